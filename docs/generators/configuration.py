@@ -12,7 +12,7 @@ from typing import Annotated, Any, Literal, Union, get_args, get_origin
 from aquifer_broker.config.broker_keys import BROKER_DEFINITIONS
 from aquifer_broker.config.definitions import INT_MAX, LONG_MAX, Definition
 from aquifer_broker.config.topic_config import SERVER_SYNONYMS, TOPIC_DEFINITIONS
-from aquifer_rpc.environment import NESTED_DELIMITER
+from aquifer_rpc.process.environment import NESTED_DELIMITER
 from aquifer_rpc.settings import ServiceSettings
 from pydantic import BaseModel, SecretBytes, SecretStr
 from pydantic.fields import FieldInfo

@@ -1,10 +1,10 @@
-"""Page of spans, metrics and attributes, from `aquifer_rpc.semconv` and what services add under names of OpenTelemetry's."""
+"""Page of spans, metrics and attributes, from `aquifer_rpc.telemetry.semconv` and what services add under names of OpenTelemetry's."""
 
 from typing import Any
 
-from aquifer_metadata.adapters.postgres import pool_semconv
-from aquifer_rpc import semconv
-from aquifer_rpc.semconv import Attribute, InstrumentKind, Metric, Span
+from aquifer_metadata.adapters.postgres.engine import pool_semconv
+from aquifer_rpc.telemetry import semconv
+from aquifer_rpc.telemetry.semconv import Attribute, InstrumentKind, Metric, Span
 
 from generators.page import MARK, table
 

@@ -16,8 +16,8 @@ import traceback
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from pathlib import Path
 
-from aquifer_rpc.log_setup import configure_logging
 from aquifer_rpc.settings import LogLevel, LogSettings
+from aquifer_rpc.telemetry.log_setup import configure_logging
 from bench.e2e import measure as measure_e2e
 from bench.kafka import measure as measure_kafka
 from bench.manager import PARTS as MANAGER_PARTS

@@ -12,9 +12,9 @@ from typing import Any
 import grpc
 import grpc.aio
 import uvloop
-from aquifer_rpc.allocator import keep_freed_memory
 from aquifer_rpc.flow_control import window_options
 from aquifer_rpc.large_messages import MAX_DATA_BYTES
+from aquifer_rpc.process.allocator import keep_freed_memory
 from aquifer_rpc.settings import GrpcClientSettings, GrpcServerSettings
 from aquifer_standalone.ports import LOOPBACK, hold_ports
 

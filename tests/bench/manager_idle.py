@@ -13,9 +13,9 @@ from aquifer.manager.v1 import remote_log_manager_service_pb2 as pb
 from aquifer.manager.v1.remote_log_manager_service_pb2_grpc import RemoteLogManagerServiceStub
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_rpc import convert
-from aquifer_rpc.calls import call_stream, call_unary
 from aquifer_rpc.channel import connect
-from aquifer_rpc.server import GrpcServer
+from aquifer_rpc.client.calls import call_stream, call_unary
+from aquifer_rpc.server.lifecycle import GrpcServer
 from aquifer_rpc.settings import GrpcServerSettings
 from aquifer_standalone.stack import Stack
 from fixtures.manager_service import BrokerLogServicer

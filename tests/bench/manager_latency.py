@@ -15,8 +15,8 @@ from aquifer.manager.v1 import remote_log_manager_service_pb2 as pb
 from aquifer.manager.v1.remote_log_manager_service_pb2_grpc import RemoteLogManagerServiceStub
 from aquifer.metadata.v1 import remote_log_metadata_service_pb2 as facts
 from aquifer.metadata.v1.remote_log_metadata_service_pb2_grpc import RemoteLogMetadataServiceStub
-from aquifer_rpc.calls import call_stream
 from aquifer_rpc.channel import connect
+from aquifer_rpc.client.calls import call_stream
 from aquifer_standalone.stack import Stack
 from bench import load
 from bench.loop_watch import WatchedStack

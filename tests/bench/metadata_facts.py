@@ -12,7 +12,7 @@ from urllib.parse import urlsplit
 
 import psycopg
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
-from aquifer_metadata.adapters.postgres.database import DatabaseOptions
+from aquifer_metadata.adapters.postgres.engine.database import DatabaseOptions
 from aquifer_metadata.adapters.postgres.schema import head_revision, migrate
 from psycopg import sql
 

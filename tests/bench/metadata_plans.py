@@ -18,15 +18,14 @@ import psycopg
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.segment import RemoteLogSegmentMetadataUpdate
 from aquifer_core.state import RemoteLogSegmentState
-from aquifer_metadata.adapters.postgres import remote_log_plain_writes as plain
-from aquifer_metadata.adapters.postgres import remote_log_reads as reads
-from aquifer_metadata.adapters.postgres import remote_log_references as references
-from aquifer_metadata.adapters.postgres import remote_log_write_statements as writes
-from aquifer_metadata.adapters.postgres.remote_log_deletions import FIRST_PAGE, UNFINISHED
-from aquifer_metadata.adapters.postgres.remote_log_lookups import LOOKUP, Question, lookup_values
-from aquifer_metadata.adapters.postgres.remote_log_pruning import PRUNE
-from aquifer_metadata.adapters.postgres.remote_log_rows import partition_key, segment_values
-from aquifer_metadata.adapters.postgres.remote_log_runs import RUNS, RunQuestion, run_values
+from aquifer_metadata.adapters.postgres.remote_log import fast_writes as plain
+from aquifer_metadata.adapters.postgres.remote_log import reads, references
+from aquifer_metadata.adapters.postgres.remote_log import write_statements as writes
+from aquifer_metadata.adapters.postgres.remote_log.deletions import FIRST_PAGE, UNFINISHED
+from aquifer_metadata.adapters.postgres.remote_log.lookups import LOOKUP, Question, lookup_values
+from aquifer_metadata.adapters.postgres.remote_log.pruning import PRUNE
+from aquifer_metadata.adapters.postgres.remote_log.rows import partition_key, segment_values
+from aquifer_metadata.adapters.postgres.remote_log.runs import RUNS, RunQuestion, run_values
 from aquifer_standalone.ports import hold_port
 from aquifer_standalone.postgres import EmbeddedPostgres
 from aquifer_standalone.supervisor import Supervisor

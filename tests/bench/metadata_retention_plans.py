@@ -5,8 +5,8 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 from aquifer_core.ports import RetentionPolicy
-from aquifer_metadata.adapters.postgres.remote_log_retention import plan_values
-from aquifer_metadata.adapters.postgres.remote_log_retention_statements import (
+from aquifer_metadata.adapters.postgres.remote_log.retention import plan_values
+from aquifer_metadata.adapters.postgres.remote_log.retention_statements import (
     EXPIRY,
     PLAN,
     SURVEY,

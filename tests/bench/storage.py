@@ -19,7 +19,7 @@ from aquifer_client import GrpcRemoteStorageManager
 from aquifer_core.formats.record_batch import iter_batches, patch_header
 from aquifer_core.formats.records import Record, encode_batch
 from aquifer_core.segment import RemoteLogSegmentMetadata
-from aquifer_rpc.allocator import keep_freed_memory
+from aquifer_rpc.process.allocator import keep_freed_memory
 from aquifer_standalone.ports import LOOPBACK, hold_ports
 from aquifer_standalone.readiness import S3Target, grpc_serving
 from aquifer_standalone.s3 import EmbeddedS3

@@ -9,8 +9,8 @@ from typing import Any
 from aquifer.manager.v1 import remote_log_manager_service_pb2 as pb
 from aquifer.manager.v1.remote_log_manager_service_pb2_grpc import RemoteLogManagerServiceStub
 from aquifer_rpc import convert
-from aquifer_rpc.calls import call_stream
 from aquifer_rpc.channel import connect
+from aquifer_rpc.client.calls import call_stream
 from aquifer_standalone.demo.tiers import ManagerTierWatch, PartitionTiers
 from aquifer_standalone.stack import Stack
 from bench import load

@@ -22,7 +22,7 @@ KILLS = 2
 async def test_no_acknowledged_record_is_lost_doubled_or_changed(
     chaos_suite: RunningSuite, chaos_topics: MakeTopic, victims: tuple[str, ...]
 ) -> None:
-    """Whoever dies, clients go on by themselves, and what a crash left half done is cleaned up (T16, SR-16, SR-36)."""
+    """Whoever dies, clients go on by themselves, and what a crash left half done is cleaned up (SR-16, SR-36)."""
     topic = await chaos_topics()
     with SteadyTraffic(chaos_suite.bootstrap, topic.name) as traffic:
         await eventually(lambda: traffic.progress() >= (300, 1), timeout_s=120)

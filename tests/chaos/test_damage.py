@@ -88,7 +88,7 @@ async def without_manifest(
 async def test_a_damaged_log_object_is_found_and_never_served(
     chaos_suite: RunningSuite, chaos_topics: MakeTopic, damage: str
 ) -> None:
-    """The scrub names segment and finding, a consumer gets an error, the rest of the log is read (T17, T63)."""
+    """The scrub names segment and finding, a consumer gets an error, the rest of the log is read."""
     topic = await chaos_topics()
     acked = await asyncio.to_thread(produce, chaos_suite.bootstrap, topic.name, records_of(300))
     await topic.until_cold()
@@ -121,7 +121,7 @@ async def test_a_damaged_log_object_is_found_and_never_served(
 async def test_a_segment_that_the_store_does_not_know_is_missing(
     chaos_suite: RunningSuite, chaos_topics: MakeTopic
 ) -> None:
-    """Without its manifest a segment is not there (T17)."""
+    """Without its manifest a segment is not there."""
     topic = await chaos_topics()
     await asyncio.to_thread(produce, chaos_suite.bootstrap, topic.name, records_of(200))
     await topic.until_cold()

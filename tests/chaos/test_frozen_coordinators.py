@@ -14,8 +14,8 @@ from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadat
 from aquifer_broker.coordination.placement import coordinator_of
 from aquifer_broker.protocol.versions import ApiKey
 from aquifer_metadata.app import running_server
-from aquifer_rpc.calls import call_unary
 from aquifer_rpc.channel import connect
+from aquifer_rpc.client.calls import call_unary
 from fixtures.broker_process import BrokerProcess, running, wire, write_properties
 from fixtures.cluster_calls import snapshot
 from fixtures.kafka_wire import KafkaWire

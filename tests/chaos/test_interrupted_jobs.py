@@ -17,7 +17,7 @@ PROCESSES = ("broker-1", "manager", "metadata", "storage")
 async def test_a_deleted_topic_leaves_nothing_whoever_dies_meanwhile(
     chaos_suite: RunningSuite, chaos_topics: MakeTopic, process: str
 ) -> None:
-    """Deletion is a job that nobody forgets, wherever it was interrupted (T20)."""
+    """Deletion is a job that nobody forgets, wherever it was interrupted."""
     topic = await chaos_topics(2)
     for partition in range(2):
         await asyncio.to_thread(
@@ -33,7 +33,7 @@ async def test_a_deleted_topic_leaves_nothing_whoever_dies_meanwhile(
 async def test_a_topic_deleted_without_a_manager_is_forgotten_by_nobody(
     chaos_suite: RunningSuite, chaos_topics: MakeTopic
 ) -> None:
-    """Manager down, its disk lost, and the broker that was to tell it dies as well: metadata knows (T20)."""
+    """Manager down, its disk lost, and the broker that was to tell it dies as well: metadata knows."""
     topic = await chaos_topics()
     await asyncio.to_thread(produce, chaos_suite.bootstrap, topic.name, records_of(600))
     await topic.until_cold()

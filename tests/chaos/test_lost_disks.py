@@ -39,7 +39,7 @@ async def check(topic: TieredTopic, expected: Sequence[Record]) -> None:
 async def test_a_leader_with_an_empty_disk_goes_on_behind_the_last_remote_record(
     chaos_suite: RunningSuite, chaos_topics: MakeTopic
 ) -> None:
-    """Killed, its whole log dir gone: consumers get all remote records, then the new ones (K-3.11)."""
+    """Killed, its whole log dir gone: consumers get all remote records, then the new ones (Kafka's TierStateMachine)."""
     topic = await chaos_topics()
     acked = await push(topic, 300, seed=0)
     before = await topic.until_cold()

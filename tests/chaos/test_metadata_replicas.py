@@ -50,7 +50,7 @@ async def killed(service: Service) -> None:
 async def test_writes_go_on_through_the_death_of_every_replica_and_happen_once(
     metadata_dsn: str,
 ) -> None:
-    """T37: an answer that was lost is repeated, and the repeat finds the write done or does it."""
+    """An answer that was lost is repeated, and the repeat finds the write done or does it."""
     settings = {"LOG__LEVEL": "error"}
     addresses = free_addresses(2)
     work = Work()

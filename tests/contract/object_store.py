@@ -144,7 +144,7 @@ class ObjectStoreContract:
         await upload.abort()
 
     async def test_deleting_twice_is_harmless(self, objects: ObjectStore) -> None:
-        """T22: no store needs to know batch deletion."""
+        """No store needs to know batch deletion."""
         await objects.put("a/b/c", b"1")
         await objects.put("a/b/d", b"2")
         await objects.delete(["a/b/c", "missing"])

@@ -158,7 +158,7 @@ class RemoteStorageManagerContract:
     async def test_a_first_batch_larger_than_the_limit_comes_alone_or_not_at_all(
         self, rsm: RemoteStorageManager
     ) -> None:
-        """T27: at least one whole batch when asked for."""
+        """At least one whole batch when asked for."""
         segment = builders.segment()
         metadata = await copied(rsm, segment)
         start = metadata.start_offset
@@ -169,7 +169,7 @@ class RemoteStorageManagerContract:
     async def test_an_offset_in_a_hole_gives_the_next_batch(
         self, rsm: RemoteStorageManager
     ) -> None:
-        """T14: offsets may have holes."""
+        """Offsets may have holes."""
         batches = [builders.record_batch(offset) for offset in (100, 150, 200)]
         segment = builders.segment(b"".join(batches), start_offset=90)
         metadata = await copied(rsm, segment)
@@ -332,7 +332,7 @@ class RemoteStorageManagerContract:
 
     @pytest.mark.parametrize("part", ["offset_index", "time_index", "transaction_index"])
     async def test_a_malformed_index_is_refused(self, rsm: RemoteStorageManager, part: str) -> None:
-        """T43: a corrupt index is not tiered."""
+        """A corrupt index is not tiered."""
         segment = builders.segment().with_data(**{part: b"\x00\x01\x02"})
         with pytest.raises(CorruptIndexError):
             await copied(rsm, segment)
@@ -388,7 +388,7 @@ class RemoteStorageManagerContract:
     async def test_what_a_copy_answered_can_be_had_from_the_store_alone(
         self, rsm: RemoteStorageManager
     ) -> None:
-        """T59: metadata can be rebuilt."""
+        """Metadata can be rebuilt."""
         segment = builders.segment()
         result = await rsm.copy_log_segment_data(segment.metadata, segment.data)
         (listed,) = [stored async for stored in rsm.list_stored_segments()]

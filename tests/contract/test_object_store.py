@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 from aquifer_storage.adapters.filesystem import FilesystemObjectStore
-from aquifer_storage.adapters.s3 import S3ObjectStore
-from aquifer_storage.adapters.s3_client import S3Options
+from aquifer_storage.adapters.s3.client import S3Options
+from aquifer_storage.adapters.s3.store import S3ObjectStore
 from aquifer_storage.domain.ports import ObjectStore
 from contract.object_store import ObjectStoreContract
 from fixtures.object_store import S3Endpoint

@@ -11,13 +11,13 @@ from aquifer_core.clock import SystemClock
 from aquifer_core.fakes.remote_log_metadata import InMemoryRemoteLogMetadataManager
 from aquifer_core.ports import RemoteLogMetadataManager
 from aquifer_metadata.adapters.managers import SqlRemoteLogMetadataManager
-from aquifer_metadata.adapters.postgres.change_signal import ChangeSignal
-from aquifer_metadata.adapters.postgres.database import Database
-from aquifer_metadata.adapters.postgres.remote_log_metadata_manager import (
+from aquifer_metadata.adapters.postgres.engine.change_signal import ChangeSignal
+from aquifer_metadata.adapters.postgres.engine.database import Database
+from aquifer_metadata.adapters.postgres.remote_log.manager import (
     PostgresRemoteLogMetadataManager,
 )
 from aquifer_metadata.servicer.remote_log_metadata_servicer import RemoteLogMetadataServicer
-from aquifer_rpc.server import GrpcServer
+from aquifer_rpc.server.lifecycle import GrpcServer
 from aquifer_rpc.settings import GrpcServerSettings
 from contract.remote_log_metadata_manager import RemoteLogMetadataManagerContract
 

@@ -113,7 +113,7 @@ def consume_big(bootstrap: str, topic: str) -> str:
 async def test_a_gibibyte_goes_out_and_comes_back_in_bounded_memory(
     suite: RunningSuite, topics: MakeTopic
 ) -> None:
-    """Memory of every process is a budget, whatever the size of the log (T45, T50)."""
+    """Memory of every process is a budget, whatever the size of the log."""
     topic = await topics(segment_bytes=str(SEGMENT_BYTES))
     peaks = Peaks(suite)
     async with asyncio.TaskGroup() as group:

@@ -121,7 +121,7 @@ async def test_a_reader_behind_passes_from_cold_to_hot_while_records_arrive(
 async def test_a_batch_larger_than_every_limit_is_still_read(
     suite: RunningSuite, topics: MakeTopic
 ) -> None:
-    """A fetch of one byte gets a whole batch, so that no consumer is stuck (T27)."""
+    """A fetch of one byte gets a whole batch, so that no consumer is stuck."""
     topic = await topics()
     acked = await asyncio.to_thread(
         produce, suite.bootstrap, topic.name, records_of(150), linger_ms=50
@@ -136,7 +136,7 @@ async def test_a_batch_larger_than_every_limit_is_still_read(
 async def test_many_cold_partitions_are_read_by_one_consumer(
     suite: RunningSuite, topics: MakeTopic
 ) -> None:
-    """Partitions of one fetch are read at once, none starves (T26)."""
+    """Partitions of one fetch are read at once, none starves."""
     partitions = 8
     topic = await topics(partitions)
     acked = {

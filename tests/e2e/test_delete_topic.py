@@ -15,7 +15,7 @@ pytestmark = pytest.mark.xdist_group(E2E_GROUP)
 async def test_the_bucket_has_nothing_of_a_deleted_topic(
     suite: RunningSuite, topics: MakeTopic
 ) -> None:
-    """All partitions, on all brokers; a topic whose name begins the same keeps its data (T20)."""
+    """All partitions, on all brokers; a topic whose name begins the same keeps its data."""
     doomed = await topics(4)
     bystander = await topics(name=f"{doomed.name}-2")
     kept = await asyncio.to_thread(produce, suite.bootstrap, bystander.name, records_of(200))

@@ -78,7 +78,7 @@ def check_segment(folder: Path, base_offset: int) -> int:
 async def test_files_of_a_log_are_as_kafka_writes_them(
     suite: RunningSuite, topics: MakeTopic, codec: str
 ) -> None:
-    """Segments, both indexes, producer snapshots, checkpoints, ids (K-6.1 to K-6.5, SR-37)."""
+    """Segments, both indexes, producer snapshots, checkpoints, ids (Kafka's LogFileUtils to Kafka's ProducerStateManager, SR-37)."""
     topic = await topics(remote_storage_enable="false", local_retention_bytes="-2")
     acked = await asyncio.to_thread(
         produce,
@@ -112,7 +112,7 @@ async def test_files_of_a_log_are_as_kafka_writes_them(
 async def test_checkpoints_of_a_stopped_broker_are_as_kafka_writes_them(
     suite: RunningSuite, topics: MakeTopic
 ) -> None:
-    """Recovery points, log start offsets of tiered logs, meta.properties (K-6.4)."""
+    """Recovery points, log start offsets of tiered logs, meta.properties (Kafka's LeaderEpochFileCache)."""
     topic = await topics()
     await asyncio.to_thread(produce, suite.bootstrap, topic.name, records_of(300))
     offsets = await topic.until_cold()

@@ -44,7 +44,7 @@ async def test_local_retention_by_size_keeps_that_much(
 async def test_local_retention_by_time_rolls_copies_and_drops_even_the_active_segment(
     suite: RunningSuite, topics: MakeTopic
 ) -> None:
-    """As in Kafka, an expired active segment is rolled, so that a quiet topic becomes cold as a whole (K-7.1)."""
+    """As in Kafka, an expired active segment is rolled, so that a quiet topic becomes cold as a whole (Kafka's TieredStorageTestHarness)."""
     topic = await topics(local_retention_ms="1")
     acked = await asyncio.to_thread(produce, suite.bootstrap, topic.name, records_of(10))
     end = len(acked)
@@ -61,7 +61,7 @@ async def test_local_retention_by_time_rolls_copies_and_drops_even_the_active_se
 async def test_what_is_not_remote_stays_local_however_old(
     suite: RunningSuite, topics: MakeTopic
 ) -> None:
-    """While copying is paused the local log grows; afterwards it shrinks by itself (K-3.5)."""
+    """While copying is paused the local log grows; afterwards it shrinks by itself (Kafka's UnifiedLog)."""
     topic = await topics()
     async with suite.manager_stub() as manager:
         await eventually(topic.tasks)

@@ -119,7 +119,7 @@ async def test_a_broker_at_its_defaults_has_no_trace_of_tiering(
 async def test_a_tiered_topic_is_refused_where_tiering_is_off(
     suite: RunningSuite, tmp_path: Path
 ) -> None:
-    """With a message that names the remedy (K-7.2)."""
+    """With a message that names the remedy (Kafka's RemoteTopicCrudTest)."""
     topic = {
         "name": "refused",
         "num_partitions": 1,

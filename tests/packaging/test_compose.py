@@ -12,7 +12,7 @@ from aquifer_broker.config.broker_config import BrokerConfig
 from aquifer_broker.config.properties import load_properties, parse_override
 from aquifer_manager.settings import ManagerSettings
 from aquifer_metadata.settings import MetadataSettings
-from aquifer_rpc.environment import load_settings
+from aquifer_rpc.process.environment import load_settings
 from aquifer_standalone.kafka.properties import read_properties
 from aquifer_storage.settings import StorageSettings
 from fixtures.members import ROOT

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 import yaml
-from aquifer_rpc.semconv import InstrumentKind, Metric
+from aquifer_rpc.telemetry.semconv import InstrumentKind, Metric
 from fixtures.members import ROOT
 
 _DASHBOARD: dict[str, Any] = json.loads(

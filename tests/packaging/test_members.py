@@ -10,7 +10,7 @@ from fixtures.members import ROOT, distribution_of, imported_modules, members
 _NOT_IMPORTED = {
     # The broker's and the manager's configurations name its classes.
     "aquifer-broker": {"aquifer-client"},
-    # `aquifer_rpc.service` takes uvloop where it finds it.
+    # `aquifer_rpc.process.service` takes uvloop where it finds it.
     "aquifer-manager": {"aquifer-client", "uvloop"},
     "aquifer-storage": {"uvloop"},
     # SQLAlchemy finds psycopg by the address of the database.

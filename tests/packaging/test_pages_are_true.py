@@ -17,8 +17,8 @@ from aquifer_broker.tiering.plugin_properties import plugin_properties
 from aquifer_client import RemoteRoleConfig
 from aquifer_manager.settings import ManagerSettings
 from aquifer_metadata.settings import MetadataSettings
-from aquifer_rpc import semconv
-from aquifer_rpc.environment import refuse_unknown_variables
+from aquifer_rpc.process.environment import refuse_unknown_variables
+from aquifer_rpc.telemetry import semconv
 from aquifer_storage.settings import StorageSettings
 from fixtures.members import ROOT, tracked_files
 

@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 from aquifer_broker.config.broker_keys import BROKER_DEFINITIONS
 from aquifer_broker.config.topic_config import TOPIC_DEFINITIONS
-from aquifer_rpc import semconv
-from aquifer_rpc.semconv import Attribute, InstrumentKind, Metric, Span
+from aquifer_rpc.telemetry import semconv
+from aquifer_rpc.telemetry.semconv import Attribute, InstrumentKind, Metric, Span
 from fixtures.members import ROOT
 
 

@@ -7,7 +7,7 @@ import pytest
 import yaml
 from aquifer_manager.settings import ManagerSettings
 from aquifer_metadata.settings import MetadataSettings
-from aquifer_rpc.service import own_stop_s
+from aquifer_rpc.process.service import own_stop_s
 from aquifer_rpc.settings import ServiceSettings
 from aquifer_standalone import background
 from aquifer_standalone.ports import release_all

@@ -96,7 +96,7 @@ class WritingContract:
     async def test_a_forbidden_transition_is_refused_and_changes_nothing(
         self, rlmm: Manager, source: RemoteLogSegmentState, target: RemoteLogSegmentState
     ) -> None:
-        """K-1.3; Kafka's own manager drops it silently."""
+        """Kafka's RemoteLogSegmentMetadata; Kafka's own manager drops it silently."""
         partition = tip()
         metadata = await brought_to(rlmm, builders.remote_segment(partition, 0, 10), source)
         before = await listed(rlmm, partition)
@@ -191,7 +191,7 @@ class FencingContract:
     async def test_a_replaced_leader_can_neither_start_nor_finish_a_copy(
         self, rlmm: Manager
     ) -> None:
-        """T12: the zombie leader's commit is refused."""
+        """The zombie leader's commit is refused."""
         partition = tip()
         metadata = builders.remote_segment(partition, 0, 10)
         await rlmm.add_remote_log_segment_metadata(metadata, leader_epoch=3)

@@ -66,7 +66,7 @@ LINEAGE_VECTORS = [
         ]
     ),
 ]
-"""(lineage, log end offset, end of the segment, its epochs, whether the lineage wrote it): K-3.4."""
+"""(lineage, log end offset, end of the segment, its epochs, whether the lineage wrote it): Kafka's RLMExpirationTask."""
 
 
 class RetentionContract:
@@ -99,7 +99,7 @@ class RetentionContract:
         assert len(await listed(rlmm, partition)) == 4, "nothing is changed"
 
     async def test_the_oldest_that_are_too_much_are_chosen_and_no_more(self, rlmm: Manager) -> None:
-        """K-3.4: 50 segments of 1024 bytes in the epochs 0@0, 1@20, 3@50, 4@100, and 512 bytes that are local alone."""
+        """50 segments of 1024 bytes in the epochs 0@0, 1@20, 3@50, 4@100, and 512 bytes that are local alone."""
         partition, lineage = tip(), {0: 0, 1: 20, 3: 50, 4: 100}
         for start in range(0, 5_000, 100):
             inside = {epoch: at for epoch, at in lineage.items() if start <= at < start + 100}
@@ -122,7 +122,7 @@ class RetentionContract:
             assert plan.remote_bytes == 50 * 1024
 
     async def test_only_segments_of_the_lineage_expire(self, rlmm: Manager) -> None:
-        """K-3.4: `isRemoteSegmentWithinLeaderEpochs`."""
+        """`isRemoteSegmentWithinLeaderEpochs`."""
         for lineage, log_end_offset, end_offset, epochs, inside in LINEAGE_VECTORS:
             partition, start_offset = tip(), min(epochs.values())
             metadata = builders.remote_segment(partition, start_offset, end_offset, epochs)
@@ -145,7 +145,7 @@ class PartitionDeletionContract:
     async def test_segments_stay_readable_until_the_deletion_has_finished(
         self, rlmm: Manager
     ) -> None:
-        """K-7.3, testRemotePartitionDeletion."""
+        """Kafka's metadata manager tests, testRemotePartitionDeletion."""
         partition = tip()
         metadata = await brought_to(
             rlmm, builders.remote_segment(partition, 0, 100, {0: 0, 1: 20, 2: 50, 3: 80})

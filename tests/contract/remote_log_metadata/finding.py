@@ -35,7 +35,7 @@ EPOCH_VECTORS: list[tuple[list[tuple[str, int, int]], int, dict[int, str | None]
     ([("A", 10, 100), ("B", 10, 50)], 100, {30: "A", 60: "A"}),
     ([("A", 10, 100), ("B", 50, 150)], 150, {49: "A", 50: "B", 100: "B", 150: "B"}),
 ]
-"""(segments in the order they were finished, highest offset, offset -> segment found): K-2.2."""
+"""(segments in the order they were finished, highest offset, offset -> segment found): Kafka's RemoteLogMetadataCache."""
 
 
 class LookupContract:
@@ -51,7 +51,6 @@ class LookupContract:
         assert await rlmm.remote_log_segment_metadata(partition, 0, 50) == expected
 
     async def test_lookups_in_one_epoch_are_those_of_the_vectors(self, rlmm: Manager) -> None:
-        """K-2.2."""
         for segments, highest, lookups in EPOCH_VECTORS:
             partition = tip()
             names: dict[RemoteLogSegmentId | None, str | None] = {None: None}
@@ -66,7 +65,7 @@ class LookupContract:
     async def test_the_life_of_segments_across_epochs_is_that_of_the_vectors(
         self, rlmm: Manager
     ) -> None:
-        """K-7.3, RemoteLogSegmentLifecycleTest."""
+        """Kafka's metadata manager tests, RemoteLogSegmentLifecycleTest."""
         partition = tip()
         vectors = [
             (0, 100, {0: 0, 1: 20, 2: 80}),
@@ -183,7 +182,6 @@ class ListingContract:
     async def test_each_state_is_listed_until_the_deletion_has_finished(
         self, rlmm: Manager
     ) -> None:
-        """K-7.3."""
         partition = tip()
         metadata = builders.remote_segment(partition, 0, 10)
         await rlmm.add_remote_log_segment_metadata(metadata)
@@ -212,7 +210,7 @@ class ListingContract:
             assert [segment.start_offset for segment in segments] == sorted(expected)
 
     async def test_the_size_of_an_epoch_is_the_sum_of_its_listing(self, rlmm: Manager) -> None:
-        """K-7.3, TopicBasedRemoteLogMetadataManagerTest."""
+        """Kafka's metadata manager tests, TopicBasedRemoteLogMetadataManagerTest."""
         partition = tip()
         for number in range(6):
             await brought_to(rlmm, builders.remote_segment(partition, number * 10, number * 10 + 9))

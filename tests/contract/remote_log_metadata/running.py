@@ -66,7 +66,7 @@ class RunContract:
     async def test_only_finished_segments_that_no_other_covers_are_in_a_run(
         self, rlmm: Manager
     ) -> None:
-        """K-2.2: what is copied or deleted does not exist for a reader."""
+        """What is copied or deleted does not exist for a reader."""
         partition = tip()
         for bounds in [(0, 99), (50, 149), (10, 60)]:
             await brought_to(rlmm, builders.remote_segment(partition, *bounds))

@@ -81,7 +81,7 @@ class SummaryContract:
         assert after[1:] == [None, before[1]]
 
     async def test_highest_offsets_outlive_their_segments(self, rlmm: Manager) -> None:
-        """K-3.2: what was copied once is not copied again after retention deleted it."""
+        """What was copied once is not copied again after retention deleted it."""
         partition = tip()
         gone = await brought_to(rlmm, builders.remote_segment(partition, 0, 99))
         await move(rlmm, gone, DELETING, DELETED)

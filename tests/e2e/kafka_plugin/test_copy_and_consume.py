@@ -1,4 +1,4 @@
-"""Apache Kafka with the plugin: what was produced is consumed as it was, whatever tier it lies in (K-7.1)."""
+"""Apache Kafka with the plugin: what was produced is consumed as it was, whatever tier it lies in (Kafka's TieredStorageTestHarness)."""
 
 import asyncio
 import time
@@ -148,7 +148,7 @@ async def test_offsets_of_every_kind_and_by_time(kafka_topics: MakeKafkaTopic) -
 async def test_transactions_are_read_committed_across_tiers(
     kafka_suite: KafkaSuite, kafka_topics: MakeKafkaTopic
 ) -> None:
-    """Aborted records stay hidden when the segment that holds them is remote (TransactionsWithTieredStoreTest, K-3.8)."""
+    """Aborted records stay hidden when the segment that holds them is remote (TransactionsWithTieredStoreTest, Kafka's RemoteLogManager)."""
     topic = await kafka_topics(batches=3)
     committed = await asyncio.to_thread(_transactions, kafka_suite.bootstrap, topic.name, 8)
     offsets = await topic.until_cold()

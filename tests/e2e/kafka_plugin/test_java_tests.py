@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Final
 
 import pytest
-from aquifer_rpc.server import GrpcServer
+from aquifer_rpc.server.lifecycle import GrpcServer
 from aquifer_rpc.settings import GrpcServerSettings
 from aquifer_standalone.programs import run_program
 from aquifer_storage.app import running_server
@@ -36,7 +36,7 @@ async def storage_server(tmp_path: Path) -> AsyncIterator[GrpcServer]:
 async def test_the_tests_of_the_plugin_pass_against_running_services(
     storage_server: GrpcServer, metadata_server: GrpcServer, tmp_path: Path
 ) -> None:
-    """K-7.3 and K-1.1 in Java, compiled in a folder of their own; the jar is built first, so that Maven has all it needs."""
+    """Kafka's metadata manager tests and Kafka's RemoteStorageManager in Java, compiled in a folder of their own; the jar is built first, so that Maven has all it needs."""
     services = (
         f"AQUIFER_TEST_STORAGE_ENDPOINTS=127.0.0.1:{storage_server.port}",
         f"AQUIFER_TEST_METADATA_ENDPOINTS=127.0.0.1:{metadata_server.port}",

@@ -85,7 +85,7 @@ async def assert_all_there(topic: KafkaTopic, acked: list[Record]) -> None:
 def test_a_cluster_moves_to_the_metadata_service_and_back(
     kafka_suite: KafkaSuite, kafka_plugin: Path, tmp_path: Path
 ) -> None:
-    """What the topic knows is read through the service afterwards, and the other way round (K-1.4, SR-3, SR-29)."""
+    """What the topic knows is read through the service afterwards, and the other way round (Kafka's RemoteLogMetadataSerde, SR-3, SR-29)."""
     installation = kafka_suite.cluster.settings.installation
     settings = kafka_stack_settings(tmp_path, installation, kafka_plugin, brokers=1).kafka
     assert settings is not None
@@ -101,7 +101,7 @@ def test_a_cluster_moves_to_the_metadata_service_and_back(
 
 
 async def _expire_and_import(mover: Mover, suite: KafkaSuite) -> None:
-    """Every segment is gone; how far their leader epoch reached is known to the service afterwards (K-2)."""
+    """Every segment is gone; how far their leader epoch reached is known to the service afterwards (Kafka's RemoteLogMetadataCache)."""
     topic = KafkaTopic(suite, "expired", 1)
     await topic.create_on(tiered_configs(), [[1]])
     await topic.produce(records_of(4))

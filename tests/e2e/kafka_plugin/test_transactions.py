@@ -1,4 +1,4 @@
-"""Apache Kafka with the plugin: what readers see of transactions in remote storage (TransactionsWithTieredStoreTest, K-7.1, K-3.8)."""
+"""Apache Kafka with the plugin: what readers see of transactions in remote storage (TransactionsWithTieredStoreTest, Kafka's TieredStorageTestHarness, Kafka's RemoteLogManager)."""
 
 import asyncio
 import time

@@ -1,4 +1,4 @@
-"""`aquifer metadata rebuild`: the database is lost, the bucket is all that is left (T59)."""
+"""`aquifer metadata rebuild`: the database is lost, the bucket is all that is left."""
 
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager

@@ -10,7 +10,7 @@ from aquifer.metadata.v1 import cluster_metadata_service_pb2 as cluster_pb2
 from aquifer.metadata.v1 import cluster_metadata_service_pb2_grpc as cluster_grpc
 from aquifer_core.errors import ErrorReason, UnavailableError
 from aquifer_core.ids import KafkaUuid
-from aquifer_rpc.server import GrpcServer
+from aquifer_rpc.server.lifecycle import GrpcServer
 from aquifer_rpc.settings import GrpcServerSettings
 from fixtures.admin_command import AdminCommand
 

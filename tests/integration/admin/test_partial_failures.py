@@ -24,7 +24,7 @@ from aquifer_core.errors import (
     UnavailableError,
 )
 from aquifer_core.ids import KafkaUuid
-from aquifer_rpc.server import GrpcServer
+from aquifer_rpc.server.lifecycle import GrpcServer
 from aquifer_rpc.settings import GrpcServerSettings
 from fixtures.admin_command import AdminCommand
 

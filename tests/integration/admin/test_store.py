@@ -1,7 +1,7 @@
 """`aquifer store check` against running services."""
 
 import pytest
-from aquifer_rpc.server import GrpcServer
+from aquifer_rpc.server.lifecycle import GrpcServer
 from aquifer_rpc.settings import GrpcServerSettings
 from aquifer_storage.app import running_server
 from aquifer_storage.settings import S3Settings, StorageSettings
@@ -45,7 +45,7 @@ async def test_a_store_that_does_everything_passes(settings: StorageSettings) ->
 async def test_a_store_that_lacks_something_is_told_with_an_exit_code(
     settings: StorageSettings, faulty_s3: FaultyS3
 ) -> None:
-    """T56: what is wrong has its own message."""
+    """What is wrong has its own message."""
     async with running_server(settings) as server:
         faulty_s3.fail("list_uploads", fault=Fault(status=501, code="NotImplemented"))
         document = await admin(server).json("store", "check")

@@ -7,8 +7,8 @@ import pytest
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
 from aquifer_core.ids import KafkaUuid
 from aquifer_metadata.app import running_server
-from aquifer_rpc.calls import call_unary
-from aquifer_rpc.server import GrpcServer
+from aquifer_rpc.client.calls import call_unary
+from aquifer_rpc.server.lifecycle import GrpcServer
 from fixtures.admin_command import AdminCommand
 from fixtures.metadata_service import metadata_settings
 

@@ -6,10 +6,10 @@ from contextlib import asynccontextmanager
 from dataclasses import replace
 from pathlib import Path
 
-from aquifer_broker.tiering.announcer import Announcer
-from aquifer_broker.tiering.manager_client import ManagerClient, PartitionRole, TieringConfig
+from aquifer_broker.tiering.manager.announcer import Announcer
+from aquifer_broker.tiering.manager.client import ManagerClient, PartitionRole, TieringConfig
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
-from aquifer_manager.domain.tasks import TaskType
+from aquifer_manager.domain.scheduling.tasks import TaskType
 from aquifer_rpc.channel import connect
 from fixtures.manager_service import ManagerBench, manager_bench
 from fixtures.manager_world import SimulatedLog, partition

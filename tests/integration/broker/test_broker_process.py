@@ -15,7 +15,7 @@ from aquifer_broker.cluster.metadata_client import GrpcClusterMetadata
 from aquifer_core.formats.record_batch import iter_batches
 from aquifer_metadata.app import running_server
 from aquifer_rpc.channel import connect
-from aquifer_rpc.server import GrpcServer
+from aquifer_rpc.server.lifecycle import GrpcServer
 from confluent_kafka.admin import AdminClient, NewPartitions, NewTopic
 from fixtures.broker_logs import client_batch
 from fixtures.broker_process import running, wire, write_properties

@@ -8,7 +8,7 @@ from aquifer_broker.cluster.hosted_partitions import HostedPartition
 from aquifer_broker.handlers.fetch_read import FetchPass, FetchTarget, PartitionRead
 from aquifer_broker.handlers.fetch_remote import read_remote
 from aquifer_broker.handlers.services import BrokerServices
-from aquifer_broker.log.log_values import FetchIsolation
+from aquifer_broker.log.values import FetchIsolation
 from aquifer_broker.protocol.budget import ResponseBudget
 from aquifer_core.formats.record_batch import iter_batches
 from fixtures.polling import eventually

@@ -11,8 +11,8 @@ import pytest
 from aquifer_broker.cluster.hosted_partitions import HostedPartition
 from aquifer_broker.handlers.hot_traffic import HotTraffic
 from aquifer_broker.handlers.remote_log import RemoteReadRequest
-from aquifer_broker.log.log_values import FetchIsolation
-from aquifer_broker.tiering.read_yield import ReadYield
+from aquifer_broker.log.values import FetchIsolation
+from aquifer_broker.tiering.reads.backpressure import ReadYield
 from aquifer_core.fakes.remote_storage import InMemoryRemoteStorageManager
 from fixtures.polling import eventually
 from fixtures.tiered_broker import TieredBroker, fill

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from aquifer_broker.cluster.hosted_partitions import HostedPartition
 from aquifer_broker.handlers.remote_log import RemoteRead, RemoteReadRequest
-from aquifer_broker.log.log_values import FetchIsolation
+from aquifer_broker.log.values import FetchIsolation
 from aquifer_core.errors import QuotaExceededError
 from aquifer_core.fakes.remote_storage import InMemoryRemoteStorageManager
 from fixtures.polling import eventually
@@ -51,7 +51,7 @@ async def slow(tmp_path: Path) -> AsyncIterator[tuple[TieredBroker, _SlowStorage
 async def test_a_client_that_asks_for_very_much_leaves_reads_to_another(
     slow: tuple[TieredBroker, _SlowStorage],
 ) -> None:
-    """T52: a fair split between clients."""
+    """A fair split between clients."""
     broker, storage = slow
     hosted = await broker.create()
     await fill(hosted, 3)

@@ -10,7 +10,7 @@ import psutil
 import pytest
 from aquifer_broker.app import BrokerNode
 from aquifer_broker.handlers.fetch_read import FetchPass, FetchTarget
-from aquifer_broker.log.log_values import FetchIsolation
+from aquifer_broker.log.values import FetchIsolation
 from aquifer_broker.protocol.versions import ApiKey
 from aquifer_core.formats.record_batch import iter_batches
 from fixtures.broker_logs import client_batch

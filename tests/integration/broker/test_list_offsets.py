@@ -1,4 +1,4 @@
-"""ListOffsets on the wire (K-3.9)."""
+"""ListOffsets on the wire (Kafka's ListOffsets)."""
 
 from collections.abc import AsyncIterator
 

@@ -1,4 +1,4 @@
-"""A leader whose disk or files were lost takes its log's end, epochs and producers from remote storage (K-3.11)."""
+"""A leader whose disk or files were lost takes its log's end, epochs and producers from remote storage (Kafka's TierStateMachine)."""
 
 import asyncio
 import shutil
@@ -10,8 +10,8 @@ from typing import Final
 import pytest
 from aquifer_broker.cluster.hosted_partitions import HostedPartition
 from aquifer_broker.handlers.remote_log import RemoteRead, RemoteReadRequest
-from aquifer_broker.log.log_values import FetchIsolation
-from aquifer_broker.log.remote_check import REMOTE_CHECK_NAME
+from aquifer_broker.log.recovery.remote_check import REMOTE_CHECK_NAME
+from aquifer_broker.log.values import FetchIsolation
 from aquifer_core.errors import RemoteStorageUnavailableError
 from aquifer_core.fakes.remote_log_metadata import InMemoryRemoteLogMetadataManager
 from aquifer_core.formats.record_batch import iter_batches

@@ -1,12 +1,12 @@
-"""Several reads by one plan of the manager, and what ends its use (SR-19, K-3.7, K-3.8)."""
+"""Several reads by one plan of the manager, and what ends its use (SR-19, Kafka's RemoteLogReader, Kafka's RemoteLogManager)."""
 
 from collections.abc import AsyncIterator
 from typing import Any
 
 import pytest
-from aquifer_broker.tiering.fetch_paths import DirectFetchPath
-from aquifer_broker.tiering.manager_client import ManagerClient
-from aquifer_broker.tiering.remote_fetch import AbortedRange, FetchPlan, RemoteFetch
+from aquifer_broker.tiering.manager.client import ManagerClient
+from aquifer_broker.tiering.reads.fetch_paths import DirectFetchPath
+from aquifer_broker.tiering.reads.remote_fetch import AbortedRange, FetchPlan, RemoteFetch
 from aquifer_core.errors import RemoteResourceNotFoundError
 from aquifer_core.formats.record_batch import iter_batches
 from aquifer_core.formats.transaction_index import AbortedTransaction
@@ -115,7 +115,7 @@ async def test_a_segment_with_little_more_than_asked_for_is_read_to_its_end(read
 async def test_where_transactions_were_aborted_no_more_is_read_than_was_asked_for(
     reader: Reader,
 ) -> None:
-    """K-3.8: the plan names what was aborted in so many bytes."""
+    """The plan names what was aborted in so many bytes."""
     ended = AbortedTransaction(producer_id=7, first_offset=5, last_offset=8, last_stable_offset=9)
     segment = await reader.put(0, 9, aborted=(ended,))
     read = await reader.read(0, max_bytes=1, rest_bytes=segment.segment_size_bytes)
@@ -156,7 +156,7 @@ async def test_records_deleted_since_the_plan_are_not_found(reader: Reader) -> N
 async def test_what_was_aborted_behind_the_plan_is_found_when_it_is_no_longer_local(
     reader: Reader,
 ) -> None:
-    """K-3.8: the marker was local when the plan was made; once the local log begins behind it only a search finds it."""
+    """The marker was local when the plan was made; once the local log begins behind it only a search finds it."""
     await reader.put(0, 9)
     assert (await reader.read(0, max_bytes=1, local_log_start_offset=10))[1] == ()
     ended = AbortedTransaction(producer_id=7, first_offset=5, last_offset=12, last_stable_offset=13)

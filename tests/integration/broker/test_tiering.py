@@ -5,7 +5,7 @@ from aquifer.broker.v1 import broker_log_service_pb2 as pb
 from aquifer.broker.v1.broker_log_service_pb2_grpc import BrokerLogServiceStub
 from aquifer_broker.cluster.hosted_partitions import HostedPartition
 from aquifer_broker.handlers.remote_log import RemoteRead, RemoteReadRequest
-from aquifer_broker.log.log_values import AppendOrigin, FetchIsolation
+from aquifer_broker.log.values import AppendOrigin, FetchIsolation
 from aquifer_core.errors import (
     NotLeaderError,
     OffsetOutOfRangeError,
@@ -18,8 +18,8 @@ from aquifer_core.formats.record_batch import iter_batches
 from aquifer_core.formats.records import decode_records
 from aquifer_core.state import RemoteLogSegmentState
 from aquifer_rpc import convert
-from aquifer_rpc.calls import call_unary
 from aquifer_rpc.channel import connect
+from aquifer_rpc.client.calls import call_unary
 from fixtures.broker_logs import NOW_MS, client_batch, end_marker
 from fixtures.manager_world import Fault, Faults, faulty
 from fixtures.polling import eventually
@@ -109,7 +109,6 @@ async def test_a_remote_read_stays_within_its_size_and_gives_one_batch_at_least(
 async def test_aborted_transactions_are_found_in_remote_and_local_segments(
     tiered: TieredBroker,
 ) -> None:
-    """K-3.8"""
     hosted = await tiered.create()
     log = hosted.log
 
@@ -139,7 +138,7 @@ async def test_aborted_transactions_are_found_in_remote_and_local_segments(
 async def test_a_part_of_a_large_read_names_no_transaction_that_ended_before_it(
     tiered: TieredBroker,
 ) -> None:
-    """A consumer would skip what the same producer committed next (K-3.8)."""
+    """A consumer would skip what the same producer committed next (Kafka's RemoteLogManager)."""
     hosted = await tiered.create()
     log = hosted.log
     for sequence, commit in enumerate((False, True, False, True)):
@@ -213,7 +212,7 @@ async def test_a_deleted_topic_loses_its_remote_data(tiered: TieredBroker) -> No
 async def test_a_deletion_that_metadata_cannot_be_told_of_is_repeated_and_holds_up_nothing(
     tiered: TieredBroker,
 ) -> None:
-    """T20: it is answered only when it cannot be lost any more."""
+    """It is answered only when it cannot be lost any more."""
     mark, faults = "put_remote_partition_delete_metadata", Faults()
     await tiered.stop_manager()
     tiered.metadata = faulty(InMemoryRemoteLogMetadataManager, faults, [mark])

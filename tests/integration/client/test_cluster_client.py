@@ -8,8 +8,8 @@ from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
 from aquifer_client import ClusterMetadataClient, ConfigResource, NewTopic
 from aquifer_core.errors import ErrorReason, RemoteResourceNotFoundError
 from aquifer_core.ids import KafkaUuid
-from aquifer_rpc.calls import call_unary
-from aquifer_rpc.server import GrpcServer
+from aquifer_rpc.client.calls import call_unary
+from aquifer_rpc.server.lifecycle import GrpcServer
 
 
 @pytest.fixture

@@ -10,7 +10,7 @@ from aquifer_client import GrpcRemoteLogMetadataManager
 from aquifer_core.errors import RemoteStorageUnavailableError, UnavailableError
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.partition_summary import SummariesUnsupportedError
-from aquifer_rpc.server import GrpcServer
+from aquifer_rpc.server.lifecycle import GrpcServer
 from aquifer_rpc.settings import GrpcServerSettings
 
 TIP = TopicIdPartition(KafkaUuid.random(), "t", 0)

@@ -11,8 +11,8 @@ from aquifer.metadata.v1 import remote_log_metadata_service_pb2 as facts_pb2
 from aquifer.metadata.v1.remote_log_metadata_service_pb2_grpc import RemoteLogMetadataServiceStub
 from aquifer_core.segment import RemoteLogSegmentState
 from aquifer_rpc import convert
-from aquifer_rpc.calls import call_stream
 from aquifer_rpc.channel import connect
+from aquifer_rpc.client.calls import call_stream
 from fixtures.admin_suite import AdminSuite
 from fixtures.polling import eventually
 

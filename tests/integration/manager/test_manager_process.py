@@ -17,7 +17,7 @@ from aquifer.manager.v1.remote_log_manager_service_pb2_grpc import RemoteLogMana
 from aquifer_core.errors import RemoteStorageUnavailableError, UnavailableError
 from aquifer_rpc import convert
 from aquifer_rpc.channel import Channel, connect
-from aquifer_rpc.server import GrpcServer
+from aquifer_rpc.server.lifecycle import GrpcServer
 from aquifer_rpc.settings import GrpcClientSettings, GrpcServerSettings
 from fixtures.manager_service import INCARNATION, BrokerLogServicer
 from fixtures.manager_world import SimulatedBroker, SimulatedLog, partition

@@ -147,7 +147,7 @@ async def test_a_run_that_fails_answers_what_it_failed_with(bench: ManagerBench)
 
 
 async def test_the_copy_lag_rises_while_copies_fail(bench: ManagerBench) -> None:
-    """T03, KAFKA-19995: lag is known whether copies succeed or not."""
+    """KAFKA-19995: lag is known whether copies succeed or not."""
     log = prepared_log(bench)
     bench.broker.faults.inject("copy_segment", Fault(times=10**6))
     await bench.register()
@@ -227,7 +227,7 @@ async def test_a_watch_begins_with_everything_and_tells_changes(bench: ManagerBe
 async def test_stopped_partitions_with_delete_remote_lose_their_remote_data(
     bench: ManagerBench,
 ) -> None:
-    """T20: answered at once, retried until done."""
+    """Answered at once, retried until done."""
     log = prepared_log(bench)
     await bench.register()
     await bench.lead(TIP)
@@ -246,7 +246,7 @@ async def test_stopped_partitions_with_delete_remote_lose_their_remote_data(
 
 
 async def test_a_deletion_is_answered_when_metadata_knows_of_it(tmp_path: Path) -> None:
-    """T20: a manager that is killed right after the answer loses nothing; without metadata the broker repeats."""
+    """A manager that is killed right after the answer loses nothing; without metadata the broker repeats."""
     faults = Faults()
     metadata = faulty(
         InMemoryRemoteLogMetadataManager, faults, ["put_remote_partition_delete_metadata"]
@@ -270,7 +270,7 @@ async def test_a_deletion_is_answered_when_metadata_knows_of_it(tmp_path: Path) 
 
 
 async def test_a_deletion_that_metadata_knows_of_is_done_by_any_manager(tmp_path: Path) -> None:
-    """T20: nobody has to ask, and nothing on its disk is needed."""
+    """Nobody has to ask, and nothing on its disk is needed."""
     storage, metadata = InMemoryRemoteStorageManager(), InMemoryRemoteLogMetadataManager()
     await put(Segment(tip=TIP, batches=[batch(0)]), storage, metadata)
 
@@ -332,7 +332,7 @@ async def test_changed_settings_take_effect_at_once(bench: ManagerBench) -> None
 
 
 async def test_an_upload_without_progress_is_given_up(tmp_path: Path) -> None:
-    """T01: hang mid-upload; the copy is taken back and tried again."""
+    """Hang mid-upload; the copy is taken back and tried again."""
     async with manager_bench(tmp_path, copy_stall_timeout_ms=500) as bench:
         log = prepared_log(bench)
         upload = bench.broker.upload

@@ -76,7 +76,6 @@ async def test_record_bytes_come_in_messages_of_at_most_one_mebibyte(bench: Mana
 
 
 async def test_aborted_transactions_travel_with_the_plan(bench: ManagerBench) -> None:
-    """K-3.8."""
     entry = AbortedTransaction(producer_id=7, first_offset=0, last_offset=1, last_stable_offset=2)
     await put(
         Segment(tip=TIP, batches=[batch(0), batch(1)], aborted=[entry]),

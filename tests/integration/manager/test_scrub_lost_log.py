@@ -1,12 +1,12 @@
-"""A segment whose log is gone from the store is missing, although its manifest is there: every scrub notices (T17)."""
+"""A segment whose log is gone from the store is missing, although its manifest is there: every scrub notices."""
 
 from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
 from aquifer_manager.domain.ports import NoTelemetry
-from aquifer_manager.domain.scrub_task import ScrubTask
-from aquifer_manager.domain.tasks import TaskKey, TaskType
+from aquifer_manager.domain.scheduling.tasks import TaskKey, TaskType
+from aquifer_manager.domain.scrub.task import ScrubTask
 from aquifer_storage.adapters.filesystem import FilesystemObjectStore
 from aquifer_storage.domain.options import StorageOptions
 from aquifer_storage.domain.remote_storage import RemoteStorage

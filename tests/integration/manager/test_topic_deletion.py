@@ -1,4 +1,4 @@
-"""A deleted topic loses its remote data, whatever dies meanwhile: the real metadata service, managers that come and go (T20)."""
+"""A deleted topic loses its remote data, whatever dies meanwhile: the real metadata service, managers that come and go."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -21,8 +21,8 @@ from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_manager.app import Manager
 from aquifer_manager.settings import ManagerSettings
-from aquifer_rpc.calls import call_unary
-from aquifer_rpc.server import GrpcServer
+from aquifer_rpc.client.calls import call_unary
+from aquifer_rpc.server.lifecycle import GrpcServer
 from aquifer_rpc.settings import GrpcServerSettings
 from fixtures.manager_segments import Segment, batch, put
 from fixtures.polling import eventually

@@ -5,12 +5,12 @@ from contextlib import aclosing
 import pytest
 from aquifer_core.clock import SystemClock
 from aquifer_core.errors import RemoteResourceNotFoundError
-from aquifer_metadata.adapters.postgres import cluster_log
-from aquifer_metadata.adapters.postgres.change_signal import ChangeSignal
-from aquifer_metadata.adapters.postgres.cluster_groups import SqlGroupStore
-from aquifer_metadata.adapters.postgres.cluster_partitions import SqlPartitionStore
-from aquifer_metadata.adapters.postgres.cluster_watch import SqlClusterWatch
-from aquifer_metadata.adapters.postgres.database import Database
+from aquifer_metadata.adapters.postgres.cluster import change_log as cluster_log
+from aquifer_metadata.adapters.postgres.cluster.groups import SqlGroupStore
+from aquifer_metadata.adapters.postgres.cluster.partitions import SqlPartitionStore
+from aquifer_metadata.adapters.postgres.cluster.watch import SqlClusterWatch
+from aquifer_metadata.adapters.postgres.engine.change_signal import ChangeSignal
+from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.domain.cluster import ClusterDelta, GroupOffset, TopicPartition
 from sqlalchemy import text
 from sqlalchemy.ext.asyncio import AsyncConnection

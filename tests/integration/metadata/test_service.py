@@ -8,7 +8,7 @@ from uuid import uuid4
 import builders
 import psycopg
 import pytest
-from aquifer_metadata.adapters.postgres.database import Database, DatabaseOptions
+from aquifer_metadata.adapters.postgres.engine.database import Database, DatabaseOptions
 from aquifer_metadata.adapters.postgres.schema import check_schema
 from contract.remote_log_metadata.steps import brought_to, found, listed
 from fixtures.metadata_process import process, running
@@ -98,7 +98,7 @@ async def test_statements_are_spans_of_their_rpc_and_history_names_the_trace(
 async def test_a_killed_service_leaves_nothing_behind_that_a_new_one_does_not_know(
     metadata_dsn: str,
 ) -> None:
-    """T38: no state outside of PostgreSQL, ready at once."""
+    """No state outside of PostgreSQL, ready at once."""
     partition = builders.topic_id_partition()
     async with running(metadata_dsn) as service:
         segment = await brought_to(service.client, builders.remote_segment(partition, 0, 9))

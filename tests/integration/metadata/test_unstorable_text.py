@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
 from aquifer_core.errors import InvalidRequestError
-from aquifer_rpc.calls import call_unary
+from aquifer_rpc.client.calls import call_unary
 from fixtures.cluster_calls import Stub, create, register
 
 NUL = "a\0b"

@@ -10,8 +10,8 @@ import pytest
 from aquifer.storage.v1 import remote_storage_service_pb2 as pb
 from aquifer.storage.v1 import remote_storage_service_pb2_grpc as pb_grpc
 from aquifer_core.errors import DeadlineExceededError, ErrorReason, RemoteStorageUnavailableError
-from aquifer_rpc.calls import FOREVER, call_stream, call_unary
 from aquifer_rpc.channel import connect
+from aquifer_rpc.client.calls import FOREVER, call_stream, call_unary
 from aquifer_rpc.settings import GrpcServerSettings
 from fixtures.scripted_storage import ScriptedStorage, collect, serving, talking
 

@@ -18,9 +18,9 @@ from aquifer_core.errors import (
     InvalidConfigurationError,
     UnavailableError,
 )
-from aquifer_rpc.calls import FOREVER, call_stream, call_unary
 from aquifer_rpc.channel import connect
-from aquifer_rpc.server import GrpcServer
+from aquifer_rpc.client.calls import FOREVER, call_stream, call_unary
+from aquifer_rpc.server.lifecycle import GrpcServer
 from aquifer_rpc.settings import GrpcServerSettings
 from fixtures.polling import eventually
 from fixtures.scripted_storage import SERVICE, ScriptedStorage, serving
@@ -259,8 +259,8 @@ async def test_a_signal_drains_the_process_and_exits_cleanly(
 _SERVE = """
 import asyncio, signal
 import grpc
-from aquifer_rpc.server import GrpcServer
-from aquifer_rpc.service import run_service
+from aquifer_rpc.server.lifecycle import GrpcServer
+from aquifer_rpc.process.service import run_service
 from aquifer_rpc.settings import ServiceSettings
 
 

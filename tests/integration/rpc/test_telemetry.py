@@ -11,7 +11,7 @@ import grpc
 import pytest
 from aquifer_core.errors import InvalidConfigurationError
 from aquifer_rpc.settings import TelemetrySettings
-from aquifer_rpc.telemetry import telemetry
+from aquifer_rpc.telemetry.setup import telemetry
 from aquifer_standalone.ports import hold_port
 from fixtures.otlp import OtlpCollector, collecting
 from fixtures.polling import eventually
@@ -21,7 +21,7 @@ from fixtures.tls_authority import Authority, TlsFolder
 _SENDING = """
 import sys, time
 from aquifer_rpc.settings import TelemetrySettings
-from aquifer_rpc.telemetry import telemetry
+from aquifer_rpc.telemetry.setup import telemetry
 from opentelemetry import metrics, trace
 
 with telemetry(TelemetrySettings(otlp_endpoint=sys.argv[1], metrics_interval_s=1), "sender"):
@@ -34,7 +34,7 @@ with telemetry(TelemetrySettings(otlp_endpoint=sys.argv[1], metrics_interval_s=1
 _MANY = """
 import sys
 from aquifer_rpc.settings import TelemetrySettings
-from aquifer_rpc.telemetry import telemetry
+from aquifer_rpc.telemetry.setup import telemetry
 from opentelemetry import metrics
 
 with telemetry(TelemetrySettings(otlp_endpoint=sys.argv[1], export_timeout_s=60), "many"):

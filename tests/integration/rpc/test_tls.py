@@ -5,8 +5,8 @@ from typing import Any
 import pytest
 from aquifer.storage.v1 import remote_storage_service_pb2 as pb
 from aquifer_core.errors import InvalidConfigurationError, RemoteStorageUnavailableError
-from aquifer_rpc.calls import call_unary
 from aquifer_rpc.channel import connect
+from aquifer_rpc.client.calls import call_unary
 from aquifer_rpc.settings import (
     GrpcClientSettings,
     GrpcServerSettings,

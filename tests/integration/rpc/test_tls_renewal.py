@@ -13,9 +13,9 @@ import structlog
 from aquifer.storage.v1 import remote_storage_service_pb2 as pb
 from aquifer.storage.v1 import remote_storage_service_pb2_grpc as pb_grpc
 from aquifer_core.errors import RemoteStorageUnavailableError
-from aquifer_rpc.calls import call_stream, call_unary, call_upload
 from aquifer_rpc.channel import Channel, connect
-from aquifer_rpc.server import GrpcServer
+from aquifer_rpc.client.calls import call_stream, call_unary, call_upload
+from aquifer_rpc.server.lifecycle import GrpcServer
 from aquifer_rpc.settings import (
     GrpcClientSettings,
     GrpcServerSettings,
@@ -309,8 +309,8 @@ def _counted(collector: OtlpCollector, outcome: str) -> bool:
 
 
 _SERVICE = """
-from aquifer_rpc.server import GrpcServer
-from aquifer_rpc.service import run_service
+from aquifer_rpc.server.lifecycle import GrpcServer
+from aquifer_rpc.process.service import run_service
 from aquifer_rpc.settings import ServiceSettings
 
 

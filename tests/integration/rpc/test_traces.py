@@ -143,11 +143,11 @@ _SERVICE = '''
 import asyncio, os, sys
 import grpc
 from aquifer_core.errors import CorruptSegmentError
-from aquifer_rpc.calls import call_stream
+from aquifer_rpc.client.calls import call_stream
 from aquifer_rpc.channel import connect
 from aquifer_rpc.request_context import REQUEST_ID
-from aquifer_rpc.server import GrpcServer
-from aquifer_rpc.service import run_service
+from aquifer_rpc.server.lifecycle import GrpcServer
+from aquifer_rpc.process.service import run_service
 from aquifer_rpc.settings import ServiceSettings
 
 NAME = sys.argv[1]

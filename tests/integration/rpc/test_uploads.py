@@ -14,8 +14,8 @@ from aquifer_core.errors import (
     OffsetOutOfRangeError,
     RemoteStorageUnavailableError,
 )
-from aquifer_rpc.calls import call_upload
 from aquifer_rpc.channel import connect
+from aquifer_rpc.client.calls import call_upload
 from fixtures.polling import eventually
 from fixtures.scripted_storage import ScriptedStorage, serving, talking
 

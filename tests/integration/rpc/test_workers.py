@@ -14,8 +14,8 @@ import psutil
 from aquifer.storage.v1 import remote_storage_service_pb2 as pb
 from aquifer.storage.v1 import remote_storage_service_pb2_grpc as pb_grpc
 from aquifer_core.errors import UnavailableError
-from aquifer_rpc.calls import call_unary
 from aquifer_rpc.channel import connect
+from aquifer_rpc.client.calls import call_unary
 from aquifer_rpc.settings import GrpcClientSettings
 from aquifer_standalone.ports import hold_port
 from fixtures.polling import eventually
@@ -25,8 +25,8 @@ import asyncio, os, sys
 from aquifer.storage.v1 import remote_storage_service_pb2 as pb
 from aquifer.storage.v1 import remote_storage_service_pb2_grpc as pb_grpc
 from aquifer_core.errors import InvalidConfigurationError
-from aquifer_rpc.server import GrpcServer
-from aquifer_rpc.service import run_service
+from aquifer_rpc.server.lifecycle import GrpcServer
+from aquifer_rpc.process.service import run_service
 from aquifer_rpc.settings import ServiceSettings
 
 class Worker(pb_grpc.RemoteStorageServiceServicer):
@@ -54,7 +54,7 @@ run_service("aquifer-rpc", Settings, "AQUIFER_MANY_", serve, [], workers=lambda 
 BEATING = """
 import asyncio, os, sys
 import structlog
-from aquifer_rpc.workers import WorkerProcesses
+from aquifer_rpc.process.workers import WorkerProcesses
 
 structlog.configure(logger_factory=structlog.WriteLoggerFactory(file=sys.stderr))
 outcome = WorkerProcesses(2, stop_s=30, silence_s=3).run()

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 from aquifer_storage.adapters.filesystem import FilesystemObjectStore
-from aquifer_storage.adapters.s3 import S3ObjectStore
-from aquifer_storage.adapters.s3_client import S3Options
+from aquifer_storage.adapters.s3.client import S3Options
+from aquifer_storage.adapters.s3.store import S3ObjectStore
 from aquifer_storage.domain.remote_storage import RemoteStorage
 from fixtures.faulty_s3 import FaultyS3
 from fixtures.hooked_object_store import COPY_OPTIONS, HookedObjectStore

@@ -16,7 +16,7 @@ from aquifer_client import GrpcRemoteStorageManager
 from aquifer_core.errors import AquiferError, CorruptSegmentError
 from aquifer_rpc.health_check import check
 from aquifer_standalone.ports import hold_port
-from aquifer_storage.adapters.s3_client import S3Client, S3Options
+from aquifer_storage.adapters.s3.client import S3Client, S3Options
 from aquifer_storage.domain.options import MIB
 from contract.remote_storage_manager import copied, joined
 from fixtures.object_store import S3Endpoint
@@ -109,7 +109,7 @@ SMALL_PARTS = {
 async def test_after_a_kill_in_the_middle_of_a_copy_it_can_be_repeated_or_deleted(
     s3_server: S3Endpoint, bucket: str, then: str
 ) -> None:
-    """T16: kill -9 leaves nothing that a repeat or a deletion does not put right."""
+    """Kill -9 leaves nothing that a repeat or a deletion does not put right."""
     beside = s3_client(s3_server, bucket)
     log = builders.renumbered_log(24 * MIB, builders.record_batch(100, 16, 8_000), 100)
     segment = builders.segment(log)
@@ -176,7 +176,7 @@ class PeakMemory:
 async def test_memory_is_bounded_whatever_the_size_of_a_segment(
     s3_server: S3Endpoint, bucket: str
 ) -> None:
-    """T45, T50: a segment of 256 MiB is copied and read within budgets of 32 MiB each."""
+    """A segment of 256 MiB is copied and read within budgets of 32 MiB each."""
     settings = {
         "COPYING__PART_SIZE_BYTES": str(8 * MIB),
         "COPYING__SINGLE_PUT_MAX_BYTES": str(8 * MIB),

@@ -7,8 +7,8 @@ from pathlib import Path
 import builders
 import pytest
 from aquifer_core.errors import RemoteResourceNotFoundError
-from aquifer_storage.adapters.file_key_ring import FileKeyRing
 from aquifer_storage.adapters.filesystem import FilesystemObjectStore
+from aquifer_storage.adapters.keys.file_key_ring import FileKeyRing
 from aquifer_storage.domain.options import StorageOptions
 from aquifer_storage.domain.remote_storage import RemoteStorage
 from contract.remote_storage_manager import copied

@@ -6,7 +6,7 @@ import tempfile
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from aquifer_broker.log.log_config import LogConfig
+from aquifer_broker.log.config import LogConfig
 from aquifer_broker.log.partition_log import PartitionLog
 from fixtures.broker_logs import NOW_MS, LogWorkshop, client_batch, read_values
 from fixtures.power_cut import PowerCut

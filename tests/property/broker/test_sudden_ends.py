@@ -6,8 +6,8 @@ import tempfile
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
-from aquifer_broker.log.log_config import LogConfig
-from aquifer_broker.log.log_manager import LogManager
+from aquifer_broker.log.config import LogConfig
+from aquifer_broker.log.manager import LogManager
 from aquifer_broker.log.partition_log import PartitionLog
 from aquifer_core.ids import TopicIdPartition
 from fixtures.broker_logs import TOPIC_ID, ManualClock, client_batch, read_values

@@ -1,7 +1,7 @@
 """Committed reads of a whole remote partition, with transactions across segments and leader epochs, holes, and limits of any size.
 
 Every record comes once and in order, every plan has the aborted transactions of what it reads, and one that may be used again has none
-to miss (SR-19, SR-23, K-3.8). It makes no difference whether metadata answers, a local remote index, or that alone (SR-33).
+to miss (SR-19, SR-23, Kafka's RemoteLogManager). It makes no difference whether metadata answers, a local remote index, or that alone (SR-33).
 """
 
 import random

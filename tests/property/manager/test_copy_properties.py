@@ -1,4 +1,4 @@
-"""Whatever fails and whoever dies, in the end everything is remote once and nothing dangles (T10, T16)."""
+"""Whatever fails and whoever dies, in the end everything is remote once and nothing dangles."""
 
 import asyncio
 import contextlib

@@ -1,7 +1,7 @@
 """Scrubs that heal while copies, deletions and other scrubs of two managers are under way, objects get lost and records are deleted.
 
 Whatever meets whatever: what is at or above the log start is in a finished segment whose objects are there, or still local; and
-nothing is left in the store that metadata does not know (T17, SR-16, SR-25).
+nothing is left in the store that metadata does not know (SR-16, SR-25).
 """
 
 import asyncio
@@ -14,10 +14,10 @@ from aquifer_core.errors import AquiferError, RemoteStorageUnavailableError
 from aquifer_core.leader_epoch import LeaderEpochCache, LeaderEpochEntry
 from aquifer_core.segment import CopyResult, RemoteLogSegmentMetadata
 from aquifer_core.state import RemoteLogSegmentState
+from aquifer_manager.domain.partitions.topic_config import TopicConfig
 from aquifer_manager.domain.ports import NoTelemetry
-from aquifer_manager.domain.scrub_task import ScrubTask
-from aquifer_manager.domain.tasks import TaskKey, TaskOutcome, TaskType
-from aquifer_manager.domain.topic_config import TopicConfig
+from aquifer_manager.domain.scheduling.tasks import TaskKey, TaskOutcome, TaskType
+from aquifer_manager.domain.scrub.task import ScrubTask
 from fixtures.manager_segments import Segment, batch
 from fixtures.manager_tasks import ABANDONED_AFTER_MS, TIP, TaskWorld
 from fixtures.manager_world import START_MS, settle

@@ -10,9 +10,9 @@ from aquifer_core.fakes.remote_storage import InMemoryRemoteStorageManager
 from aquifer_core.ids import KafkaUuid, RemoteLogSegmentId, TopicIdPartition
 from aquifer_core.segment import RemoteLogSegmentMetadata, StoredSegment
 from aquifer_core.state import RemoteLogSegmentState
-from aquifer_manager.domain import segment_pages
-from aquifer_manager.domain.coverage import Coverage, Coverages
-from aquifer_manager.domain.scrub_listings import unlisted_segments
+from aquifer_manager.domain.partitions import segment_pages
+from aquifer_manager.domain.scrub.coverage import Coverage, Coverages
+from aquifer_manager.domain.scrub.listings import unlisted_segments
 from fixtures.manager_world import partition
 from hypothesis import given, settings
 from hypothesis import strategies as st

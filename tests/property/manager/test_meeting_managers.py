@@ -13,8 +13,8 @@ import pytest
 from aquifer_core.errors import AquiferError, RemoteStorageUnavailableError
 from aquifer_core.leader_epoch import LeaderEpochEntry
 from aquifer_core.ports import RemoteLogMetadataManager
-from aquifer_manager.domain.tasks import TaskKey, TaskOutcome, TaskType
-from aquifer_manager.domain.topic_config import TopicConfig
+from aquifer_manager.domain.partitions.topic_config import TopicConfig
+from aquifer_manager.domain.scheduling.tasks import TaskKey, TaskOutcome, TaskType
 from fixtures.manager_tasks import ABANDONED_AFTER_MS, TIP, TaskWorld
 from fixtures.manager_world import START_MS, settle
 

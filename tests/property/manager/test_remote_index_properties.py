@@ -12,7 +12,7 @@ from aquifer_core.ids import RemoteLogSegmentId
 from aquifer_core.leader_epoch import LeaderEpochEntry
 from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_manager.adapters.remote_index import IndexDirectory
-from aquifer_manager.domain.remote_index import CoveredSegment
+from aquifer_manager.domain.remote_index.ports import CoveredSegment
 from fixtures.manager_world import partition
 from hypothesis import given, settings
 from hypothesis import strategies as st

@@ -6,9 +6,9 @@ from collections.abc import Awaitable, Callable
 
 from aquifer_core.errors import RemoteStorageUnavailableError
 from aquifer_manager.domain.backoff import Backoff
-from aquifer_manager.domain.scheduler import Scheduler
-from aquifer_manager.domain.task_lane import LaneSettings
-from aquifer_manager.domain.tasks import TaskKey, TaskOutcome, TaskType
+from aquifer_manager.domain.scheduling.lane import LaneSettings
+from aquifer_manager.domain.scheduling.scheduler import Scheduler
+from aquifer_manager.domain.scheduling.tasks import TaskKey, TaskOutcome, TaskType
 from fixtures.manager_world import SteppedClock, partition, settle
 from hypothesis import given, settings
 from hypothesis import strategies as st

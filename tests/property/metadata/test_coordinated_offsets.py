@@ -20,12 +20,15 @@ from aquifer_broker.coordination.group_values import (
 from aquifer_broker.coordination.placement import coordinator_of
 from aquifer_core.errors import ConcurrentUpdateError
 from aquifer_core.ids import KafkaUuid
-from aquifer_metadata.adapters.postgres.change_signal import ChangeSignal
-from aquifer_metadata.adapters.postgres.cluster_brokers import SqlBrokerStore
-from aquifer_metadata.adapters.postgres.cluster_groups import SqlGroupStore
-from aquifer_metadata.adapters.postgres.cluster_log import current_version, initialize_cluster
-from aquifer_metadata.adapters.postgres.cluster_rows import load_brokers
-from aquifer_metadata.adapters.postgres.database import Database, DatabaseOptions
+from aquifer_metadata.adapters.postgres.cluster.brokers import SqlBrokerStore
+from aquifer_metadata.adapters.postgres.cluster.change_log import (
+    current_version,
+    initialize_cluster,
+)
+from aquifer_metadata.adapters.postgres.cluster.groups import SqlGroupStore
+from aquifer_metadata.adapters.postgres.cluster.rows import load_brokers
+from aquifer_metadata.adapters.postgres.engine.change_signal import ChangeSignal
+from aquifer_metadata.adapters.postgres.engine.database import Database, DatabaseOptions
 from aquifer_metadata.domain import cluster
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st

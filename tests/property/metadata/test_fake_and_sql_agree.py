@@ -18,9 +18,9 @@ from aquifer_core.segment import (
     RemotePartitionDeleteMetadata,
 )
 from aquifer_core.state import RemoteLogSegmentState, RemotePartitionDeleteState
-from aquifer_metadata.adapters.postgres.change_signal import ChangeSignal
-from aquifer_metadata.adapters.postgres.database import Database, DatabaseOptions
-from aquifer_metadata.adapters.postgres.remote_log_metadata_manager import (
+from aquifer_metadata.adapters.postgres.engine.change_signal import ChangeSignal
+from aquifer_metadata.adapters.postgres.engine.database import Database, DatabaseOptions
+from aquifer_metadata.adapters.postgres.remote_log.manager import (
     PostgresRemoteLogMetadataManager,
 )
 from hypothesis import HealthCheck, settings

@@ -15,12 +15,12 @@ from aquifer_core.ports import RetentionPolicy
 from aquifer_core.retention import plan_retention
 from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_core.state import RemoteLogSegmentState
-from aquifer_metadata.adapters.postgres.database import Database, DatabaseOptions
-from aquifer_metadata.adapters.postgres.remote_log_retention import (
+from aquifer_metadata.adapters.postgres.engine.database import Database, DatabaseOptions
+from aquifer_metadata.adapters.postgres.remote_log.retention import (
     RemoteLogRetention,
     RetentionSizes,
 )
-from aquifer_metadata.adapters.postgres.remote_log_rows import segment_values
+from aquifer_metadata.adapters.postgres.remote_log.rows import segment_values
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
@@ -118,7 +118,7 @@ def connection(metadata_dsn: str) -> Iterator[psycopg.Connection[Any]]:
 def test_the_statement_and_the_function_choose_the_same(
     metadata_dsn: str, connection: psycopg.Connection[Any]
 ) -> None:
-    """K-3.4, SR-10, SR-11, SR-17: reasons, order, log start and bytes."""
+    """Kafka's RLMExpirationTask, SR-10, SR-11, SR-17: reasons, order, log start and bytes."""
     with asyncio.Runner() as runner:
         database = runner.run(_connected(metadata_dsn))
         walks = [(sizes, RemoteLogRetention(database, sizes)) for sizes in SIZES]

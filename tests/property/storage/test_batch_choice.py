@@ -2,7 +2,7 @@
 
 import builders
 from aquifer_core.formats.record_batch import iter_batches
-from aquifer_storage.domain.batch_range import BatchRange, ChunkBatches
+from aquifer_storage.domain.read.batch_range import BatchRange, ChunkBatches
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -38,7 +38,7 @@ BATCHES = st.lists(
 def test_batches_are_chosen_as_by_reading_from_the_front(
     batches: list[tuple[int, int, int]], requests: list[tuple[int, int, bool]]
 ) -> None:
-    """T27: holes in the offsets, batches larger than the limit, any order of requests."""
+    """Holes in the offsets, batches larger than the limit, any order of requests."""
     chunk, offset = b"", 0
     for hole, records, value_bytes in batches:
         chunk += builders.record_batch(offset + hole, records, value_bytes)

@@ -8,7 +8,7 @@ from aquifer_core.errors import AquiferError, CorruptRecordError
 from aquifer_core.formats.record_batch import complete_batches_size, iter_batches
 from aquifer_core.formats.remote_data_id import RemoteDataId
 from aquifer_core.formats.remote_log_index import RemoteLogIndex, RemoteLogIndexEntry
-from aquifer_storage.domain.chunker import Chunk, Chunker
+from aquifer_storage.domain.write.chunker import Chunk, Chunker
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -119,7 +119,7 @@ def test_a_flipped_bit_is_refused_or_lies_outside_of_the_checksum(
         for batch in iter_batches(segment.log)
         if batch.position <= position < batch.position + batch.size_bytes
     )
-    # Base offset and leader epoch are outside of a batch's CRC (K-6.2).
+    # Base offset and leader epoch are outside of a batch's CRC (Kafka's DefaultRecordBatch).
     if inside < 8 or 12 <= inside < 16:
         try:
             chunks = chunked(damaged, cuts, 1_000)

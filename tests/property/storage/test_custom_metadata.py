@@ -13,7 +13,7 @@ from aquifer_core.formats.remote_log_index import RemoteLogIndex, RemoteLogIndex
 from aquifer_core.ids import KafkaUuid
 from aquifer_core.segment import MAX_CUSTOM_METADATA_BYTES, RemoteLogSegmentMetadata
 from aquifer_storage.adapters.filesystem import FilesystemObjectStore
-from aquifer_storage.domain.custom_metadata import (
+from aquifer_storage.domain.manifest.custom_metadata import (
     MAX_CHUNKS,
     RemoteLogIndexLocation,
     decode_chunks,

@@ -19,18 +19,18 @@ from aquifer_core.formats.remote_log_index import RemoteLogIndex, RemoteLogIndex
 from aquifer_core.ids import KafkaUuid
 from aquifer_core.segment import IndexType, RemoteLogSegmentMetadata, VerifyFinding
 from aquifer_storage.adapters.filesystem import FilesystemObjectStore
-from aquifer_storage.domain.custom_metadata import RemoteLogIndexLocation
-from aquifer_storage.domain.envelope import Envelope, WrappedKey
-from aquifer_storage.domain.index_bundle import build_bundle
-from aquifer_storage.domain.manifest import BundlePart, Manifest, PartLocation, StoredLog
-from aquifer_storage.domain.manifest_codec import (
+from aquifer_storage.domain.manifest.codec import (
     FORMAT_VERSION,
     decode_manifest,
     encode_manifest,
 )
+from aquifer_storage.domain.manifest.custom_metadata import RemoteLogIndexLocation
+from aquifer_storage.domain.manifest.index_bundle import build_bundle
+from aquifer_storage.domain.manifest.model import BundlePart, Manifest, PartLocation, StoredLog
 from aquifer_storage.domain.options import StorageOptions
 from aquifer_storage.domain.remote_storage import RemoteStorage
-from aquifer_storage.domain.transform import SegmentTransform
+from aquifer_storage.domain.transform.chunk_transform import SegmentTransform
+from aquifer_storage.domain.transform.envelope import Envelope, WrappedKey
 from hypothesis import given, settings
 from hypothesis import strategies as st
 

@@ -12,11 +12,11 @@ import pytest
 from aquifer_core.errors import AquiferError, UnavailableError
 from aquifer_core.ids import KafkaUuid, RemoteLogSegmentId, TopicIdPartition
 from aquifer_core.segment import IndexType
-from aquifer_storage.domain.envelope import WrappedKey
-from aquifer_storage.domain.leftover_sweeper import LeftoverSweeper
+from aquifer_storage.domain.maintenance.leftover_sweeper import LeftoverSweeper
 from aquifer_storage.domain.object_key import ObjectKeys
 from aquifer_storage.domain.options import StorageOptions
 from aquifer_storage.domain.remote_storage import RemoteStorage
+from aquifer_storage.domain.transform.envelope import WrappedKey
 from contract.remote_storage_manager import joined
 from fixtures.hooked_object_store import COPY_OPTIONS
 from fixtures.simulated_bucket import BucketAccess, SimulatedBucket

@@ -13,12 +13,12 @@ from aquifer_core.formats.records import Record, encode_batch
 from aquifer_core.formats.remote_data_id import RemoteDataId
 from aquifer_core.formats.remote_log_index import RemoteLogIndexEntry
 from aquifer_core.ids import KafkaUuid
-from aquifer_storage.domain.chunker import Chunk, Chunker
-from aquifer_storage.domain.manifest import BundlePart
+from aquifer_storage.domain.manifest.model import BundlePart
 from aquifer_storage.domain.ports import StoredChunk
-from aquifer_storage.domain.segment_cipher import SegmentCipher
-from aquifer_storage.domain.transform import SegmentTransform
-from aquifer_storage.domain.zstd_codec import compress, decompress
+from aquifer_storage.domain.transform.chunk_transform import SegmentTransform
+from aquifer_storage.domain.transform.cipher import SegmentCipher
+from aquifer_storage.domain.transform.zstd_codec import compress, decompress
+from aquifer_storage.domain.write.chunker import Chunk, Chunker
 from hypothesis import assume, given, settings
 from hypothesis import strategies as st
 

@@ -117,7 +117,7 @@ def test_what_is_written_is_read_again(record: Segment | Update) -> None:
 
 
 def test_the_bytes_are_those_of_the_format() -> None:
-    """K-1.4: frame, kind and version, compact texts, fixed numbers, tagged fields at the end of each structure."""
+    """Frame, kind and version, compact texts, fixed numbers, tagged fields at the end of each structure."""
     written = encode(update(5, FINISHED, b"cm"))
     assert written == (
         bytes([1, 1, 0])
@@ -230,7 +230,7 @@ def peaks(records: list[Record]) -> dict[int, int]:
 
 
 def test_epochs_whose_segments_are_all_gone_keep_their_highest_offset() -> None:
-    """K-2: the highest offset of an epoch never decreases."""
+    """The highest offset of an epoch never decreases."""
     records: list[Record] = [
         spanning(0, 99, e0=0, e1=40),
         spanning(100, 199, e1=100, e3=150),

@@ -1,4 +1,4 @@
-"""What a rebuild of metadata would write (T59)."""
+"""What a rebuild of metadata would write."""
 
 from __future__ import annotations
 

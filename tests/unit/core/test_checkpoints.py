@@ -1,4 +1,4 @@
-"""Checkpoints, property files and file names of a log directory (K-6.1, K-6.4)."""
+"""Checkpoints, property files and file names of a log directory (Kafka's LogFileUtils, Kafka's LeaderEpochFileCache)."""
 
 import pytest
 from aquifer_core.errors import CorruptIndexError

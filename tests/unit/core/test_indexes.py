@@ -1,4 +1,4 @@
-"""Offset, time and transaction indexes on golden bytes (K-6.3, K-3.8)."""
+"""Offset, time and transaction indexes on golden bytes (Kafka's index formats, Kafka's RemoteLogManager)."""
 
 import pytest
 from aquifer_core.errors import CorruptIndexError
@@ -59,7 +59,6 @@ def test_offset_lookup_is_the_floor(offset: int, expected: tuple[int, int]) -> N
 def test_upper_bound_is_the_first_entry_at_or_past_the_end(
     start: int, size: int, expected: int | None
 ) -> None:
-    """K-3.8."""
     assert OffsetIndex(OFFSET_BYTES, BASE).fetch_upper_bound_offset(start, size) == expected
 
 
@@ -202,6 +201,6 @@ def test_sanity_check_of_a_transaction_index_names_what_is_wrong(
 def test_aborted_transactions_are_collected_up_to_the_bound(
     fetch_offset: int, upper_bound: int, expected: list[int], complete: bool
 ) -> None:
-    """K-3.8: an entry that overlaps the range counts; a large enough LSO ends the search."""
+    """An entry that overlaps the range counts; a large enough LSO ends the search."""
     collected = collect_aborted(ABORTED, fetch_offset, upper_bound)
     assert collected == ([ABORTED[number] for number in expected], complete)

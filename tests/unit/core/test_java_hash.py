@@ -1,4 +1,4 @@
-"""Java's hashes and the metadata partitioners, against JDK vectors (SR-30, K-4.5)."""
+"""Java's hashes and the metadata partitioners, against JDK vectors (SR-30, Kafka's RemoteLogMetadataTopicPartitioner)."""
 
 import pytest
 from aquifer_core.ids import KafkaUuid
@@ -46,7 +46,6 @@ def test_metadata_partition_of_the_kip_is_never_negative(
 def test_metadata_partition_of_shipped_brokers_hashes_the_topic_id(
     partition: int, topic_id: str, objects_hash: int, murmur: int, expected: int
 ) -> None:
-    """K-4.4."""
     uuid = KafkaUuid.parse(topic_id)
     most = int.from_bytes(uuid.raw[:8], "big")
     least = int.from_bytes(uuid.raw[8:], "big")

@@ -1,4 +1,4 @@
-"""Leader epoch cache and lineage, with the reference's vectors (K-3.2, K-3.4, K-6.4)."""
+"""Leader epoch cache and lineage, with the reference's vectors (Kafka's RLMCopyTask, Kafka's RLMExpirationTask, Kafka's LeaderEpochFileCache)."""
 
 import pytest
 from aquifer_core.leader_epoch import (
@@ -138,7 +138,7 @@ def test_epoch_of_an_offset_is_the_last_that_starts_at_or_below(
 def test_entries_in_a_range_start_at_the_range(
     start: int, end: int, expected: dict[int, int]
 ) -> None:
-    """K-3.2: segmentLeaderEpochs, and with -1 the checkpoint copied along."""
+    """SegmentLeaderEpochs, and with -1 the checkpoint copied along."""
     cache = cache_of({0: 0, 1: 50, 2: 100})
     entries = cache.entries_in_range(start, end)
     assert {entry.epoch: entry.start_offset for entry in entries} == expected
@@ -154,7 +154,7 @@ def test_clearing_forgets_everything() -> None:
 
 
 def test_epochs_without_records_are_filtered_out() -> None:
-    """K-3.4's vector."""
+    """Kafka's RLMExpirationTask's vector."""
     epochs = {0: 0, 1: 0, 2: 0, 3: 30, 4: 40, 5: 60, 6: 60, 7: 70, 8: 70}
     filtered = build_filtered_leader_epoch_map(epochs)
     assert filtered == {2: 0, 3: 30, 4: 40, 6: 60, 8: 70}
@@ -164,7 +164,7 @@ def test_epochs_without_records_are_filtered_out() -> None:
 
 
 def test_highest_remote_offset_is_bounded_by_the_truncated_epoch() -> None:
-    """K-3.2's vector."""
+    """Kafka's RLMCopyTask's vector."""
     cache = cache_of({0: 0, 1: 150, 2: 300})
     assert find_highest_remote_offset(cache, 500, {0: 200}) == 149
     assert find_highest_remote_offset(cache, 500, {0: 200}.get) == 149
@@ -200,7 +200,7 @@ LINEAGE = {0: 0, 1: 10, 2: 20, 3: 30, 4: 40, 5: 50, 7: 70}
 def test_segments_of_the_lineage_are_told_from_others(
     end_offset: int, epochs: dict[int, int], expected: bool
 ) -> None:
-    """SR-17, K-3.4: the in-lineage vectors."""
+    """SR-17, Kafka's RLMExpirationTask: the in-lineage vectors."""
     assert (
         is_segment_within_leader_epochs(
             segment_leader_epochs=epochs, end_offset=end_offset, log_end_offset=90, lineage=LINEAGE
@@ -223,7 +223,7 @@ def test_segments_of_the_lineage_are_told_from_others(
 def test_overlapping_segments_reach_below_the_raised_lineage(
     end_offset: int, epochs: dict[int, int], expected: bool
 ) -> None:
-    """SR-17, K-3.4: the overlap vectors."""
+    """SR-17, Kafka's RLMExpirationTask: the overlap vectors."""
     assert (
         is_segment_within_leader_epochs(
             segment_leader_epochs=epochs,

@@ -1,4 +1,4 @@
-"""Producer snapshots on golden bytes (K-6.5)."""
+"""Producer snapshots on golden bytes (Kafka's ProducerStateManager)."""
 
 import struct
 

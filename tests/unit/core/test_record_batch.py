@@ -1,4 +1,4 @@
-"""The batch view, iteration and in-place patches, on golden bytes (K-6.2, K-6.8)."""
+"""The batch view, iteration and in-place patches, on golden bytes (Kafka's DefaultRecordBatch, Kafka's RemoteLogInputStream)."""
 
 import struct
 
@@ -89,7 +89,6 @@ def test_iteration_does_not_copy_and_stops_at_a_partial_batch() -> None:
 
 @pytest.mark.parametrize("size", range(len(GOLDEN)))
 def test_every_truncated_batch_is_the_end_of_data(size: int) -> None:
-    """K-6.8."""
     assert list(iter_batches(GOLDEN[:size])) == []
     assert complete_batches_size(GOLDEN[:size]) == 0
     with pytest.raises(CorruptRecordError, match="incomplete"):
@@ -99,7 +98,6 @@ def test_every_truncated_batch_is_the_end_of_data(size: int) -> None:
 @pytest.mark.parametrize("length", [-(2**31), -12, 0, 13])
 @pytest.mark.parametrize("size", [17, len(GOLDEN)])
 def test_stored_length_below_14_is_corrupt(length: int, size: int) -> None:
-    """K-6.8."""
     data = bytearray(GOLDEN)
     struct.pack_into(">i", data, 8, length)
 

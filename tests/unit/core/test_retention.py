@@ -1,4 +1,4 @@
-"""What retention deletes: K-3.4 with all its vectors, and where Aquifer goes beyond it (SR-10, SR-11, SR-17)."""
+"""What retention deletes: Kafka's RLMExpirationTask with all its vectors, and where Aquifer goes beyond it (SR-10, SR-11, SR-17)."""
 
 from collections.abc import Iterable
 from dataclasses import replace
@@ -62,7 +62,7 @@ def fifty_segments() -> tuple[list[RemoteLogSegmentMetadata], dict[int, int]]:
 
 @pytest.mark.parametrize("count", [0, 1, 23, 50])
 def test_size_retention_deletes_exactly_the_oldest_that_are_too_much(count: int) -> None:
-    """K-3.4, RemoteLogManagerTest."""
+    """Kafka's RLMExpirationTask, RemoteLogManagerTest."""
     segments, lineage = fifty_segments()
     rules = policy(
         retention_bytes=(50 - count) * 1024 + 512, local_only_bytes=512, log_end_offset=5_000
@@ -92,7 +92,7 @@ def test_retention_of_nothing_deletes_everything(
 
 @pytest.mark.parametrize("rules", [policy(retention_bytes=0), policy(retention_ms=0)])
 def test_overlapping_segments_are_both_deleted(rules: RetentionPolicy) -> None:
-    """K-3.4: 0-99 and 0-104."""
+    """0-99 and 0-104."""
     result = plan([segment(0, 104), segment(0, 99)], rules)
     assert [start for start, _ in chosen(result)] == [0, 0]
     assert result.new_log_start_offset == 105
@@ -142,7 +142,7 @@ def test_what_goes_because_of_its_age_counts_towards_the_size() -> None:
 
 
 def test_copies_that_are_not_finished_count_nothing() -> None:
-    """T08, KAFKA-17062: failed copies must not push good data out."""
+    """KAFKA-17062: failed copies must not push good data out."""
     good = [segment(start, start + 9) for start in (0, 10)]
     rest = [segment(20, 29, state=STARTED, event_timestamp_ms=NOW_MS) for _ in range(50)]
     rest += [segment(20, 29, state=DELETING) for _ in range(50)]
@@ -229,7 +229,7 @@ def test_a_log_start_offset_that_has_moved_further_does_not_move_back() -> None:
 def test_only_segments_of_the_lineage_expire(
     bounds: tuple[int, int], epochs: dict[int, int], inside: bool
 ) -> None:
-    """K-3.4, vectors for LEO 90."""
+    """Kafka's RLMExpirationTask, vectors for LEO 90."""
     lineage = {0: 0, 1: 10, 2: 20, 3: 30, 4: 40, 5: 50, 7: 70}
     result = plan([segment(*bounds, epochs)], policy(retention_ms=0, log_end_offset=90), lineage)
     assert [reason for _, reason in chosen(result)] == [RetentionReason.RETENTION_TIME] * inside
@@ -247,7 +247,7 @@ def test_a_segment_outside_the_lineage_is_passed_over() -> None:
 
 
 def test_segments_of_leaders_from_before_the_lineage_go() -> None:
-    """T11, KAFKA-16511: unclean election, then retention."""
+    """KAFKA-16511: unclean election, then retention."""
     segments = [
         segment(0, 99, {0: 0, 1: 50}),
         segment(100, 199, {1: 100, 3: 150}),
@@ -275,7 +275,7 @@ def test_epochs_without_records_count_when_the_earliest_one_is_looked_for() -> N
 
 
 def test_unfinished_deletions_go_last_whatever_retention_says() -> None:
-    """K-3.3. Those first that were tried longest ago."""
+    """Kafka's RemoteLogManager. Those first that were tried longest ago."""
     segments = [
         segment(0, 9, max_timestamp_ms=0),
         segment(10, 19, max_timestamp_ms=NOW_MS),
@@ -292,7 +292,7 @@ def test_unfinished_deletions_go_last_whatever_retention_says() -> None:
 
 
 def test_only_abandoned_copies_go_and_nothing_else_makes_them() -> None:
-    """T10, KAFKA-17428."""
+    """KAFKA-17428."""
     rules = policy(
         retention_ms=0, retention_bytes=0, log_start_offset=1_000, copy_abandoned_after_ms=500
     )

@@ -1,4 +1,4 @@
-"""Rules of a segment's metadata (K-1.3)."""
+"""Rules of a segment's metadata (Kafka's RemoteLogSegmentMetadata)."""
 
 import pytest
 from aquifer_core.errors import InvalidRequestError

@@ -9,7 +9,7 @@ import pytest
 from aquifer_core.errors import OffsetOutOfRangeError
 from aquifer_core.fakes.remote_storage import InMemoryRemoteStorageManager
 from aquifer_core.segment import RemoteLogSegmentMetadata
-from aquifer_manager.domain.upload_slots import UploadSlots
+from aquifer_manager.domain.copy.upload_slots import UploadSlots
 from fixtures.manager_fetches import CountingMetadata, Reads, aborted, committed
 from fixtures.manager_segments import batch
 from fixtures.manager_tasks import TaskWorld

@@ -1,4 +1,4 @@
-"""Vectors of Kafka's own tests of its RemoteLogManager that no other test here has (K-3)."""
+"""Vectors of Kafka's own tests of its RemoteLogManager that no other test here has (Kafka's RemoteLogManager)."""
 
 import asyncio
 
@@ -7,10 +7,13 @@ from aquifer_core.fakes.remote_log_metadata import InMemoryRemoteLogMetadataMana
 from aquifer_core.leader_epoch import LeaderEpochEntry
 from aquifer_core.segment import RemoteLogSegmentMetadata, RemoteLogSegmentMetadataUpdate
 from aquifer_core.state import RemoteLogSegmentState
-from aquifer_manager.domain.leader_log import find_highest_remote_offset, find_log_start_offset
+from aquifer_manager.domain.partitions.leader_log import (
+    find_highest_remote_offset,
+    find_log_start_offset,
+)
+from aquifer_manager.domain.partitions.topic_config import TopicConfig
 from aquifer_manager.domain.ports import LogQuery
-from aquifer_manager.domain.tasks import ActionKind, TaskKey, TaskType
-from aquifer_manager.domain.topic_config import TopicConfig
+from aquifer_manager.domain.scheduling.tasks import ActionKind, TaskKey, TaskType
 from fixtures.manager_segments import Segment, batch, put
 from fixtures.manager_tasks import TIP, TaskWorld
 from fixtures.manager_world import START_MS, SimulatedLog
@@ -40,7 +43,7 @@ async def stored(
 
 
 async def test_the_highest_remote_offset_after_an_unclean_election(world: TaskWorld) -> None:
-    """K-3.2: epochs 0@0, 1@150, 2@300 and a copy of epoch 0 up to 200 -> 149."""
+    """Epochs 0@0, 1@150, 2@300 and a copy of epoch 0 up to 200 -> 149."""
     log = world.leading(epoch=2)
     log.epochs, log.log_end_offset, log.last_stable_offset = EPOCHS, 500, 500
     described = log.describe(_everything())
@@ -54,7 +57,7 @@ async def test_the_highest_remote_offset_after_an_unclean_election(world: TaskWo
 async def test_the_log_start_is_the_first_remote_segment_else_the_first_local_one(
     world: TaskWorld,
 ) -> None:
-    """K-3.2, `findLogStartOffset`."""
+    """Kafka's RLMCopyTask, `findLogStartOffset`."""
     log = world.leading(epoch=2)
     log.epochs, log.log_end_offset, log.last_stable_offset = EPOCHS, 500, 500
     log.local_log_start_offset = 250
@@ -68,7 +71,7 @@ async def test_the_log_start_is_the_first_remote_segment_else_the_first_local_on
 async def test_segments_that_are_not_finished_or_not_in_the_lineage_have_no_times(
     unfinished: str,
 ) -> None:
-    """K-3.9: the same three records, in a copy that is not finished, or of another leader -> none."""
+    """The same three records, in a copy that is not finished, or of another leader -> none."""
     metadata = InMemoryRemoteLogMetadataManager()
     records = [batch(120 + n, timestamp_ms=START_MS + t) for n, t in enumerate((-1, 1, 2))]
     epochs = {10: 120} if unfinished == "started" else {9: 120}
@@ -84,7 +87,7 @@ async def test_segments_that_are_not_finished_or_not_in_the_lineage_have_no_time
 async def test_segments_being_copied_are_skipped_and_deleted_by_the_next_run(
     world: TaskWorld,
 ) -> None:
-    """K-3.4, `testDeletionSkippedForSegmentsBeingCopied`."""
+    """Kafka's RLMExpirationTask, `testDeletionSkippedForSegmentsBeingCopied`."""
     log = world.leading(config=TopicConfig(retention_ms=0))
     world.roll(log, 2)
     during: list[int] = []
@@ -113,7 +116,7 @@ async def test_segments_being_copied_are_skipped_and_deleted_by_the_next_run(
 async def test_a_deletion_cancelled_between_two_segments_goes_on_with_the_next_run(
     world: TaskWorld,
 ) -> None:
-    """K-3.4, `testDeleteLogSegmentDueToRetentionTimeBreachWithCancellation`."""
+    """Kafka's RLMExpirationTask, `testDeleteLogSegmentDueToRetentionTimeBreachWithCancellation`."""
     log = world.leading(config=TopicConfig(retention_ms=0))
     world.roll(log, 3)
     await world.copy()
@@ -142,7 +145,7 @@ async def test_a_deletion_cancelled_between_two_segments_goes_on_with_the_next_r
 
 
 async def test_copies_that_are_not_finished_do_not_count_in_the_size(world: TaskWorld) -> None:
-    """K-3.4: a COPY_SEGMENT_STARTED leftover makes nothing else go."""
+    """A COPY_SEGMENT_STARTED leftover makes nothing else go."""
     log: SimulatedLog = world.leading()
     world.roll(log, 2)
     await world.copy()

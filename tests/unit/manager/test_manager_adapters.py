@@ -5,7 +5,7 @@ from aquifer_core.errors import InvalidConfigurationError
 from aquifer_core.ports import RemoteStorageManager
 from aquifer_manager.adapters.plugin import load_role
 from aquifer_manager.settings import ENV_PREFIX, ManagerSettings, RoleSettings
-from aquifer_rpc.environment import load_settings
+from aquifer_rpc.process.environment import load_settings
 
 KEY = "remote.log.storage.manager.class.name"
 

@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 from aquifer_core.errors import AquiferError
 from aquifer_core.segment import CopyResult, RemoteLogSegmentMetadata
-from aquifer_manager.domain.tasks import TaskKey, TaskOutcome, TaskType
-from aquifer_manager.domain.topic_config import TopicConfig
+from aquifer_manager.domain.partitions.topic_config import TopicConfig
+from aquifer_manager.domain.scheduling.tasks import TaskKey, TaskOutcome, TaskType
 from fixtures.manager_tasks import ABANDONED_AFTER_MS, TIP, TaskWorld
 from fixtures.manager_world import START_MS, settle
 

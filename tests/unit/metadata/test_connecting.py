@@ -5,8 +5,8 @@ A server keeps a connection that says nothing for a minute, and its database can
 
 import asyncio
 
-from aquifer_metadata.adapters.postgres.change_signal import ChangeSignal
-from aquifer_metadata.adapters.postgres.database import Database, DatabaseOptions
+from aquifer_metadata.adapters.postgres.engine.change_signal import ChangeSignal
+from aquifer_metadata.adapters.postgres.engine.database import Database, DatabaseOptions
 from fixtures.silent_postgres import SilentPostgres
 
 WAIT_S = 60

@@ -3,7 +3,7 @@
 import pytest
 from aquifer_core.errors import InvalidConfigurationError
 from aquifer_metadata.settings import PREFIX, ClusterSettings, MetadataSettings
-from aquifer_rpc.environment import load_settings
+from aquifer_rpc.process.environment import load_settings
 
 DEFAULT = f"{PREFIX}CLUSTER__DEFAULT_REPLICATION_FACTOR"
 

@@ -1,4 +1,4 @@
-"""Settings of topics: values, combinations, changes (K-4.2, K-7.2, SR-10, SR-11, SR-12)."""
+"""Settings of topics: values, combinations, changes (Kafka's LogConfig, Kafka's RemoteTopicCrudTest, SR-10, SR-11, SR-12)."""
 
 import pytest
 from aquifer_core.errors import InvalidConfigurationError

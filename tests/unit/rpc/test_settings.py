@@ -2,7 +2,7 @@ from pathlib import Path
 
 import pytest
 from aquifer_core.errors import InvalidConfigurationError
-from aquifer_rpc.environment import load_settings, refuse_unknown_variables
+from aquifer_rpc.process.environment import load_settings, refuse_unknown_variables
 from aquifer_rpc.settings import Group, LogFormat, ServiceSettings
 from pydantic import SecretStr
 

@@ -41,7 +41,7 @@ def test_settings_come_from_the_environment(monkeypatch: pytest.MonkeyPatch) -> 
 def test_misspelt_and_impossible_settings_stop_the_start(
     monkeypatch: pytest.MonkeyPatch, name: str, value: str
 ) -> None:
-    """T57: configuration is validated."""
+    """Configuration is validated."""
     monkeypatch.setenv(name, value)
     with pytest.raises(InvalidConfigurationError, match=name):
         load_settings(StorageSettings, PREFIX)
@@ -61,7 +61,7 @@ def test_misspelt_and_impossible_settings_stop_the_start(
 def test_settings_that_contradict_each_other_stop_the_start(
     monkeypatch: pytest.MonkeyPatch, settings: dict[str, str], named: str
 ) -> None:
-    """T57. An upload in use that is taken for a crashed one's is a copy that never succeeds."""
+    """An upload in use that is taken for a crashed one's is a copy that never succeeds."""
     for name, value in settings.items():
         monkeypatch.setenv(PREFIX + name, value)
     with pytest.raises(InvalidConfigurationError, match=named):

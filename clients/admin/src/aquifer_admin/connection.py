@@ -8,8 +8,8 @@ from typing import Self, TypeVar
 
 import grpc.aio
 from aquifer_core.errors import AquiferError, ErrorReason
-from aquifer_rpc.calls import call_stream, call_unary
 from aquifer_rpc.channel import Channel, connect
+from aquifer_rpc.client.calls import call_stream, call_unary
 from aquifer_rpc.settings import GrpcClientSettings, TlsClientSettings
 
 __all__ = ["ConnectionOptions", "Peer", "Role", "Session", "cause"]

@@ -13,10 +13,10 @@ from typing import Final, NoReturn
 import structlog
 import uvloop
 from aquifer_core.errors import InvalidConfigurationError, PreconditionError
-from aquifer_rpc.allocator import keep_freed_memory
-from aquifer_rpc.log_setup import configure_logging, log_unhandled
+from aquifer_rpc.process.allocator import keep_freed_memory
 from aquifer_rpc.settings import LogFormat, LogLevel, LogSettings, TelemetrySettings
-from aquifer_rpc.telemetry import telemetry
+from aquifer_rpc.telemetry.log_setup import configure_logging, log_unhandled
+from aquifer_rpc.telemetry.setup import telemetry
 
 from aquifer_broker.app import BrokerNode
 from aquifer_broker.config.broker_config import BrokerConfig

@@ -9,8 +9,8 @@ from aquifer_core.clock import SystemClock
 from aquifer_core.errors import InvalidConfigurationError
 from aquifer_core.ids import KafkaUuid
 from aquifer_rpc.channel import connect
+from aquifer_rpc.process.supervised import SupervisedLoop
 from aquifer_rpc.settings import GrpcClientSettings
-from aquifer_rpc.supervised import SupervisedLoop
 
 from aquifer_broker.cluster.hosted_partitions import HostedPartitions
 from aquifer_broker.cluster.metadata_client import GrpcClusterMetadata
@@ -28,8 +28,8 @@ from aquifer_broker.handlers.registry import build_handlers
 from aquifer_broker.handlers.services import BrokerServices
 from aquifer_broker.handlers.topic_creation import TopicCreation
 from aquifer_broker.listening import endpoints_told, listen
-from aquifer_broker.log.log_maintenance import LogManagerSettings
-from aquifer_broker.log.log_manager import LogManager
+from aquifer_broker.log.maintenance import LogManagerSettings
+from aquifer_broker.log.manager import LogManager
 from aquifer_broker.protocol.budget import ResponseBudget
 from aquifer_broker.protocol.client import Client, Reply
 from aquifer_broker.protocol.dispatch import Dispatcher

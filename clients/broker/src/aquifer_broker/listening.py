@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from contextlib import AsyncExitStack
 from typing import Final
 
-from aquifer_rpc.supervised import SupervisedLoop
+from aquifer_rpc.process.supervised import SupervisedLoop
 
 from aquifer_broker.cluster.view import Endpoint
 from aquifer_broker.config.broker_config import BrokerConfig

@@ -10,8 +10,8 @@ from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
 from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadataServiceStub
 from aquifer_core.errors import InternalError
 from aquifer_core.ids import KafkaUuid
-from aquifer_rpc.calls import call_stream, call_unary
 from aquifer_rpc.channel import Channel, connect
+from aquifer_rpc.client.calls import call_stream, call_unary
 from aquifer_rpc.cluster_parts import whole_changes
 
 from aquifer_client._cluster_values import (

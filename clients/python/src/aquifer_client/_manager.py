@@ -12,8 +12,8 @@ from aquifer_core.errors import InternalError
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.segment import IsolationLevel
 from aquifer_rpc import convert
-from aquifer_rpc.calls import FOREVER, call_stream, call_unary
 from aquifer_rpc.channel import Channel, connect
+from aquifer_rpc.client.calls import FOREVER, call_stream, call_unary
 
 from aquifer_client._manager_values import (
     FoundOffset,

@@ -33,7 +33,7 @@ from aquifer_core.segment import (
 from aquifer_core.segment_run import RunsUnsupportedError, SegmentRun
 from aquifer_core.task_pauses import PauseTarget, TaskPause
 from aquifer_rpc import convert
-from aquifer_rpc.calls import FOREVER, call_stream, call_unary
+from aquifer_rpc.client.calls import FOREVER, call_stream, call_unary
 from aquifer_rpc.errors import is_unimplemented
 
 from aquifer_client._connected import Connection

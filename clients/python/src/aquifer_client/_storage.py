@@ -19,7 +19,7 @@ from aquifer_core.segment import (
     VerifyProgress,
 )
 from aquifer_rpc import convert
-from aquifer_rpc.calls import call_stream, call_unary, call_upload
+from aquifer_rpc.client.calls import call_stream, call_unary, call_upload
 from aquifer_rpc.large_messages import WirePiece, decode_piece
 from google.protobuf.message import Message
 

@@ -10,7 +10,7 @@ from aquifer.metadata.v1 import remote_log_metadata_service_pb2 as pb
 from aquifer_core.errors import InternalError
 from aquifer_core.task_pauses import PausesUnsupportedError, PauseTarget, TaskPause
 from aquifer_rpc import convert
-from aquifer_rpc.calls import call_stream, call_unary
+from aquifer_rpc.client.calls import call_stream, call_unary
 from aquifer_rpc.errors import is_unimplemented
 
 if TYPE_CHECKING:

@@ -6,8 +6,8 @@ import sys
 from pathlib import Path
 
 from aquifer_core.errors import AquiferError
-from aquifer_rpc.log_setup import configure_logging
 from aquifer_rpc.settings import LogLevel, LogSettings
+from aquifer_rpc.telemetry.log_setup import configure_logging
 
 from aquifer_standalone.background import down, status, up
 from aquifer_standalone.demo.kafka_story import run_kafka_demo

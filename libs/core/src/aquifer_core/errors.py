@@ -161,7 +161,7 @@ class PreconditionError(AquiferError):
 
 
 class InvalidStateTransitionError(PreconditionError):
-    """A state change that the segment or partition state machine forbids (K-1.3)."""
+    """A state change that the segment or partition state machine forbids (Kafka's RemoteLogSegmentMetadata)."""
 
     default_reason = ErrorReason.INVALID_SEGMENT_TRANSITION
 

@@ -1,4 +1,4 @@
-"""Java's and Kafka's hashes, bit for bit, and the partitioners built on them (K-4.4, K-4.5)."""
+"""Java's and Kafka's hashes, bit for bit, and the partitioners built on them (Kafka's RemoteLogMetadataTopicPartitioner, Kafka's RemoteLogMetadataTopicPartitioner)."""
 
 import struct
 from typing import Final
@@ -82,7 +82,7 @@ def metadata_partition(topic: str, partition: int, partition_count: int) -> int:
 
 
 def kafka_metadata_partition(topic_id: KafkaUuid, partition: int, partition_count: int) -> int:
-    """Return the partition of `__remote_log_metadata` that a shipped broker uses (K-4.4).
+    """Return the partition of `__remote_log_metadata` that a shipped broker uses (Kafka's RemoteLogMetadataTopicPartitioner).
 
     Source: `RemoteLogMetadataTopicPartitioner`; the topic's name is not part of it.
     """

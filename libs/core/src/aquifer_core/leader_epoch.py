@@ -1,4 +1,4 @@
-"""Leader epochs of a partition: the cache, and questions asked of its lineage (K-3.2, K-3.4, K-6.4)."""
+"""Leader epochs of a partition: the cache, and questions asked of its lineage (Kafka's RLMCopyTask, Kafka's RLMExpirationTask, Kafka's LeaderEpochFileCache)."""
 
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Mapping
@@ -150,7 +150,7 @@ class LeaderEpochCache:
         """Return the entries that cover a range of offsets; the first one raised to its start.
 
         A start of -1 leaves the entries as they are, from the beginning on
-        (`epochEntriesInRange`, K-3.2).
+        (`epochEntriesInRange`, Kafka's RLMCopyTask).
         """
         copy = LeaderEpochCache()
         copy._entries = list(self._entries)
@@ -163,7 +163,7 @@ class LeaderEpochCache:
 
 
 def build_filtered_leader_epoch_map(leader_epochs: Mapping[int, int]) -> dict[int, int]:
-    """Return epoch -> start offset without epochs that hold no record, ascending (K-3.4)."""
+    """Return epoch -> start offset without epochs that hold no record, ascending (Kafka's RLMExpirationTask)."""
     filtered: dict[int, int] = {}
     previous: int | None = None
     for epoch in sorted(leader_epochs):
@@ -192,7 +192,7 @@ def find_highest_remote_offset(
     log_end_offset: int,
     highest_offset_for_epoch: Callable[[int], int | None] | Mapping[int, int],
 ) -> int:
-    """Return the highest remote offset that belongs to the lineage; -1 when there is none (K-3.2).
+    """Return the highest remote offset that belongs to the lineage; -1 when there is none (Kafka's RLMCopyTask).
 
     Args:
         cache: The leader's epochs.
@@ -217,7 +217,7 @@ def is_segment_within_leader_epochs(
     log_end_offset: int,
     lineage: Mapping[int, int],
 ) -> bool:
-    """Tell whether a remote segment was written by the lineage of the current leader (K-3.4).
+    """Tell whether a remote segment was written by the lineage of the current leader (Kafka's RLMExpirationTask).
 
     Args:
         segment_leader_epochs: The segment's epoch -> first offset.

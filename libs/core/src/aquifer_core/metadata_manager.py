@@ -55,7 +55,7 @@ class SegmentEvent:
 
 
 class RemoteLogMetadataManager(ABC):
-    """Facts about remote segments (Kafka's `RemoteLogMetadataManager`, K-1.2 and K-2).
+    """Facts about remote segments (Kafka's `RemoteLogMetadataManager`, Kafka's RemoteLogMetadataManager and Kafka's RemoteLogMetadataCache).
 
     Strongly consistent: when a write returned, every later read by anybody sees it. Every method raises
     `RemoteStorageUnavailableError` when the facts cannot be had, never an empty answer instead.
@@ -169,7 +169,7 @@ class RemoteLogMetadataManager(ABC):
         policy: RetentionPolicy,
         now_ms: int,
     ) -> RetentionPlan:
-        """What retention deletes now, oldest first, each offset of the lineage counted once (K-3.4)."""
+        """What retention deletes now, oldest first, each offset of the lineage counted once (Kafka's RLMExpirationTask)."""
 
     @abstractmethod
     async def earliest_log_offset(self, topic_id_partition: TopicIdPartition) -> int | None:

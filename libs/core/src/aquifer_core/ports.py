@@ -54,7 +54,7 @@ class Clock(Protocol):
 
 
 class RemoteStorageManager(ABC):
-    """Segment bytes in remote storage (Kafka's `RemoteStorageManager`, K-1.1).
+    """Segment bytes in remote storage (Kafka's `RemoteStorageManager`, Kafka's RemoteStorageManager).
 
     Every method may be called concurrently and raises `RemoteStorageUnavailableError` when the store does not answer.
     """

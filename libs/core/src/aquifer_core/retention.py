@@ -1,4 +1,4 @@
-"""What retention deletes: a pure decision over a listing of segments (K-3.4, SR-10, SR-11, SR-17)."""
+"""What retention deletes: a pure decision over a listing of segments (Kafka's RLMExpirationTask, SR-10, SR-11, SR-17)."""
 
 from bisect import bisect_right
 from collections.abc import Iterable, Mapping

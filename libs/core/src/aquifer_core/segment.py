@@ -38,7 +38,7 @@ def _invalid(message: str) -> InvalidRequestError:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RemoteLogSegmentMetadata:
-    """Everything that is known about one copy of a log segment (K-1.3).
+    """Everything that is known about one copy of a log segment (Kafka's RemoteLogSegmentMetadata).
 
     Attributes:
         segment_id: names the copy.
@@ -175,7 +175,7 @@ class LogSource(Protocol):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LogSegmentData:
-    """What is copied of a segment. Kafka's `LogSegmentData` with the small parts in memory (K-1.3).
+    """What is copied of a segment. Kafka's `LogSegmentData` with the small parts in memory (Kafka's RemoteLogSegmentMetadata).
 
     Attributes:
         offset_index, time_index: the files' bytes, trimmed to their entries.

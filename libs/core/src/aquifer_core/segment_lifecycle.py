@@ -1,4 +1,4 @@
-"""Refusals that every RemoteLogMetadataManager shares: invalid transitions and writes of leaders that were replaced (K-1.3)."""
+"""Refusals that every RemoteLogMetadataManager shares: invalid transitions and writes of leaders that were replaced (Kafka's RemoteLogSegmentMetadata)."""
 
 from typing import Final
 

@@ -1,4 +1,4 @@
-"""State machines of a remote log segment and of a remote partition's deletion (K-1.3)."""
+"""State machines of a remote log segment and of a remote partition's deletion (Kafka's RemoteLogSegmentMetadata)."""
 
 from enum import IntEnum
 

@@ -8,13 +8,13 @@ from typing import Any, Final
 import grpc
 import grpc.aio
 
-from aquifer_rpc.calls import Method
-from aquifer_rpc.endpoints import Endpoint, Endpoints
+from aquifer_rpc.client.calls import Method
+from aquifer_rpc.client.endpoints import Endpoint, Endpoints
+from aquifer_rpc.client.retry import RetryPolicy
 from aquifer_rpc.flow_control import window_options
-from aquifer_rpc.renewed_channel import RenewedChannel
-from aquifer_rpc.retry import RetryPolicy
 from aquifer_rpc.settings import GrpcClientSettings
-from aquifer_rpc.tls_files import client_files
+from aquifer_rpc.tls.files import client_files
+from aquifer_rpc.tls.renewed_channel import RenewedChannel
 
 _ROUND_ROBIN: Final = '{"loadBalancingConfig": [{"round_robin": {}}]}'
 _CONNECTED_S: Final = 3.0

@@ -12,8 +12,8 @@ from typing import Any, Final
 from aquifer_core.errors import AquiferError
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 
-from aquifer_rpc.calls import call_unary
 from aquifer_rpc.channel import connect
+from aquifer_rpc.client.calls import call_unary
 from aquifer_rpc.settings import GrpcClientSettings, TlsClientSettings
 
 _SERVING: Final = health_pb2.HealthCheckResponse.SERVING

@@ -10,7 +10,7 @@ from pathlib import Path
 from pydantic import BaseModel, ConfigDict, Field, PositiveFloat, PositiveInt
 from pydantic_settings import BaseSettings, SettingsConfigDict
 
-from aquifer_rpc.environment import NESTED_DELIMITER, load_settings
+from aquifer_rpc.process.environment import NESTED_DELIMITER, load_settings
 
 __all__ = [
     "Group",

@@ -2,7 +2,7 @@
 
 from typing import NoReturn
 
-from aquifer_rpc.service import run_service
+from aquifer_rpc.process.service import run_service
 
 from aquifer_manager.app import serve
 from aquifer_manager.settings import ENV_PREFIX, ManagerSettings

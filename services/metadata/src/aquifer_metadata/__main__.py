@@ -4,7 +4,7 @@ import sys
 from functools import partial
 from typing import Final, NoReturn
 
-from aquifer_rpc.service import run_service
+from aquifer_rpc.process.service import run_service
 
 from aquifer_metadata.app import migrate_only, serve
 from aquifer_metadata.settings import PREFIX, MetadataSettings

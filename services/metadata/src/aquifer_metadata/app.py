@@ -11,27 +11,27 @@ from aquifer.metadata.v1.remote_log_metadata_service_pb2_grpc import (
     add_RemoteLogMetadataServiceServicer_to_server,
 )
 from aquifer_core.clock import SystemClock
-from aquifer_rpc.garbage import collect_less_often
-from aquifer_rpc.server import GrpcServer
-from aquifer_rpc.supervised import SupervisedLoop
+from aquifer_rpc.process.gc_tuning import collect_less_often
+from aquifer_rpc.process.supervised import SupervisedLoop
+from aquifer_rpc.server.lifecycle import GrpcServer
 
 from aquifer_metadata.adapters.managers import current_trace_id
-from aquifer_metadata.adapters.postgres.change_signal import ChangeSignal
-from aquifer_metadata.adapters.postgres.cluster_brokers import SqlBrokerStore
-from aquifer_metadata.adapters.postgres.cluster_configs import SqlConfigStore
-from aquifer_metadata.adapters.postgres.cluster_groups import SqlGroupStore
-from aquifer_metadata.adapters.postgres.cluster_log import initialize_cluster
-from aquifer_metadata.adapters.postgres.cluster_partitions import SqlPartitionStore
-from aquifer_metadata.adapters.postgres.cluster_topics import SqlTopicStore
-from aquifer_metadata.adapters.postgres.cluster_transactions import SqlTransactionStore
-from aquifer_metadata.adapters.postgres.cluster_watch import SqlClusterWatch
-from aquifer_metadata.adapters.postgres.database import Database, DatabaseOptions
-from aquifer_metadata.adapters.postgres.new_partitions import TopicDefaults
-from aquifer_metadata.adapters.postgres.remote_log_metadata_manager import (
+from aquifer_metadata.adapters.postgres.cluster.brokers import SqlBrokerStore
+from aquifer_metadata.adapters.postgres.cluster.change_log import initialize_cluster
+from aquifer_metadata.adapters.postgres.cluster.configs import SqlConfigStore
+from aquifer_metadata.adapters.postgres.cluster.groups import SqlGroupStore
+from aquifer_metadata.adapters.postgres.cluster.new_partitions import TopicDefaults
+from aquifer_metadata.adapters.postgres.cluster.partitions import SqlPartitionStore
+from aquifer_metadata.adapters.postgres.cluster.topics import SqlTopicStore
+from aquifer_metadata.adapters.postgres.cluster.transactions import SqlTransactionStore
+from aquifer_metadata.adapters.postgres.cluster.watch import SqlClusterWatch
+from aquifer_metadata.adapters.postgres.engine.change_signal import ChangeSignal
+from aquifer_metadata.adapters.postgres.engine.database import Database, DatabaseOptions
+from aquifer_metadata.adapters.postgres.engine.tracing import trace_statements
+from aquifer_metadata.adapters.postgres.remote_log.manager import (
     PostgresRemoteLogMetadataManager,
 )
 from aquifer_metadata.adapters.postgres.schema import check_schema, migrate
-from aquifer_metadata.adapters.postgres.tracing import trace_statements
 from aquifer_metadata.domain.lease_expiry import LeaseWatchman
 from aquifer_metadata.domain.ports import BrokerStore
 from aquifer_metadata.servicer.cluster_metadata_servicer import (

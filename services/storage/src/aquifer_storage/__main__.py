@@ -2,7 +2,7 @@
 
 from typing import NoReturn
 
-from aquifer_rpc.service import run_service
+from aquifer_rpc.process.service import run_service
 
 from aquifer_storage.adapters.allocator import share_heaps
 from aquifer_storage.app import serve

@@ -8,27 +8,27 @@ from aquifer.storage.v1.remote_storage_service_pb2_grpc import (
     add_RemoteStorageServiceServicer_to_server,
 )
 from aquifer_core.clock import SystemClock
-from aquifer_rpc.server import GrpcServer
-from aquifer_rpc.supervised import SupervisedLoop
+from aquifer_rpc.process.supervised import SupervisedLoop
+from aquifer_rpc.server.lifecycle import GrpcServer
 
 from aquifer_storage import __version__
-from aquifer_storage.adapters.disk_cache import DiskCache
-from aquifer_storage.adapters.file_key_ring import FileKeyRing
+from aquifer_storage.adapters.disk_cache.cache import DiskCache
 from aquifer_storage.adapters.filesystem import FilesystemObjectStore
+from aquifer_storage.adapters.keys.file_key_ring import FileKeyRing
 from aquifer_storage.adapters.limits_file import LimitsFile
-from aquifer_storage.adapters.s3 import S3ObjectStore
-from aquifer_storage.adapters.s3_client import S3Options
+from aquifer_storage.adapters.s3.client import S3Options
+from aquifer_storage.adapters.s3.store import S3ObjectStore
 from aquifer_storage.adapters.sweep_record import recorded
-from aquifer_storage.domain.leftover_sweeper import LeftoverSweeper
-from aquifer_storage.domain.limited_store import LimitedObjectStore
+from aquifer_storage.domain.limits.limited_store import LimitedObjectStore
+from aquifer_storage.domain.limits.work_limits import Work, WorkLimits
+from aquifer_storage.domain.maintenance.leftover_sweeper import LeftoverSweeper
+from aquifer_storage.domain.maintenance.store_check import StoreCheck
+from aquifer_storage.domain.maintenance.store_checks import STORE_CHECKS
+from aquifer_storage.domain.maintenance.upload_sweeper import StaleUploads, UploadSweeper
 from aquifer_storage.domain.object_key import ObjectKeys
 from aquifer_storage.domain.options import StorageOptions, TopicOptions
 from aquifer_storage.domain.ports import KeyRing
 from aquifer_storage.domain.remote_storage import RemoteStorage
-from aquifer_storage.domain.store_check import StoreCheck
-from aquifer_storage.domain.store_checks import STORE_CHECKS
-from aquifer_storage.domain.upload_sweeper import StaleUploads, UploadSweeper
-from aquifer_storage.domain.work_limits import Work, WorkLimits
 from aquifer_storage.servicer import RemoteStorageServicer
 from aquifer_storage.servicer.copy_stream import decode_copy_message
 from aquifer_storage.settings import Backend, S3Settings, StorageSettings

@@ -8,7 +8,7 @@ from aquifer_rpc.settings import Group, GrpcServerSettings, ServiceSettings
 from pydantic import Field, PositiveFloat, PositiveInt, SecretStr, model_validator
 
 from aquifer_storage.domain.options import MIB
-from aquifer_storage.domain.zstd_codec import DEFAULT_LEVEL, MAX_LEVEL, NO_CODEC, ZSTD
+from aquifer_storage.domain.transform.zstd_codec import DEFAULT_LEVEL, MAX_LEVEL, NO_CODEC, ZSTD
 
 PREFIX: Final = "AQUIFER_STORAGE_"
 

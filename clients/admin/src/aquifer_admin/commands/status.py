@@ -9,7 +9,7 @@ from aquifer.metadata.v1 import cluster_metadata_service_pb2 as cluster_pb2
 from aquifer.storage.v1 import remote_storage_service_pb2 as storage_pb2
 from aquifer.storage.v1.remote_storage_service_pb2_grpc import RemoteStorageServiceStub
 from aquifer_core.errors import AquiferError
-from aquifer_rpc.calls import call_unary
+from aquifer_rpc.client.calls import call_unary
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 from rich.console import RenderableType
 

@@ -1,4 +1,4 @@
-"""Segments that are gone and were the last of their leader epochs: the highest offset of an epoch outlives them (K-2)."""
+"""Segments that are gone and were the last of their leader epochs: the highest offset of an epoch outlives them (Kafka's RemoteLogMetadataCache)."""
 
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass

@@ -1,4 +1,4 @@
-"""Records of `__remote_log_metadata`, as `RemoteLogMetadataSerde` writes them (K-1.4)."""
+"""Records of `__remote_log_metadata`, as `RemoteLogMetadataSerde` writes them (Kafka's RemoteLogMetadataSerde)."""
 
 from dataclasses import dataclass
 from typing import Final, TypeAlias

@@ -7,15 +7,15 @@ from typing import Final
 
 import structlog
 from aquifer_core.ids import TopicIdPartition
-from aquifer_rpc.supervised import SupervisedLoop
+from aquifer_rpc.process.supervised import SupervisedLoop
 from kio.schema.errors import ErrorCode
 
 from aquifer_broker.cluster.awaited_logs import AwaitedLog, AwaitedLogs
 from aquifer_broker.cluster.view import ClusterChange, ClusterView, PartitionInfo, TopicInfo
 from aquifer_broker.config.topic_config import effective_log_config
-from aquifer_broker.log.log_config import LogConfig
-from aquifer_broker.log.log_errors import LogStorageError
-from aquifer_broker.log.log_manager import LogManager
+from aquifer_broker.log.config import LogConfig
+from aquifer_broker.log.errors import LogStorageError
+from aquifer_broker.log.manager import LogManager
 from aquifer_broker.log.partition_log import PartitionLog
 
 __all__ = ["HostedPartition", "HostedPartitions", "LeadershipListener"]

@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Final
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
 from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadataServiceStub
 from aquifer_core.ids import KafkaUuid
-from aquifer_rpc.calls import FOREVER, call_stream, call_unary
 from aquifer_rpc.channel import Channel
+from aquifer_rpc.client.calls import FOREVER, call_stream, call_unary
 from aquifer_rpc.cluster_parts import whole_changes
 
 from aquifer_broker.cluster.metadata_convert import (

@@ -13,7 +13,7 @@ from aquifer_core.errors import (
     PreconditionError,
     RemoteResourceNotFoundError,
 )
-from aquifer_rpc.supervised import SupervisedLoop
+from aquifer_rpc.process.supervised import SupervisedLoop
 
 from aquifer_broker.cluster.ports import ClusterMetadata, Lease
 from aquifer_broker.cluster.view import BrokerInfo, ClusterView

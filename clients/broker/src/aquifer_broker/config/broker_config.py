@@ -18,7 +18,7 @@ from aquifer_broker.config.listeners import (
 )
 from aquifer_broker.config.remote_keys import METADATA_PREFIX, STORAGE_PREFIX
 from aquifer_broker.config.suite_tls import check_tls
-from aquifer_broker.log.log_config import LogConfig, parse_server_defaults
+from aquifer_broker.log.config import LogConfig, parse_server_defaults
 
 __all__ = ["BrokerConfig"]
 

@@ -1,4 +1,4 @@
-"""Keys of tiered storage (SR-1 to SR-11, K-4.1)."""
+"""Keys of tiered storage (SR-1 to SR-11, Kafka's RemoteLogManagerConfig)."""
 
 from typing import Final
 

@@ -1,4 +1,4 @@
-"""Topic configs: what is known, what a value means, what is refused (K-4.2, K-3.12, SR-12)."""
+"""Topic configs: what is known, what a value means, what is refused (Kafka's LogConfig, KIP-405, SR-12)."""
 
 from collections.abc import Mapping
 from dataclasses import replace
@@ -17,7 +17,7 @@ from aquifer_broker.config.definitions import (
     define,
     one_of,
 )
-from aquifer_broker.log.log_config import LogConfig, parse_log_config, validate_log_config
+from aquifer_broker.log.config import LogConfig, parse_log_config, validate_log_config
 
 __all__ = [
     "SERVER_SYNONYMS",
@@ -245,7 +245,7 @@ def effective_log_config(configs: Mapping[str, str], defaults: LogConfig) -> Log
 
 
 def _validate_copy_disabled(config: LogConfig) -> None:
-    """With copying paused nothing local may go before its time (K-3.12)."""
+    """With copying paused nothing local may go before its time (KIP-405)."""
     if not (config.remote_storage_enable and config.remote_log_copy_disable):
         return
     pairs: tuple[tuple[str, Any, Any], ...] = (
@@ -262,7 +262,7 @@ def _validate_copy_disabled(config: LogConfig) -> None:
 
 
 def _validate_disabling(config: LogConfig, before: LogConfig) -> None:
-    """Tiering is only turned off together with the remote data (K-3.12)."""
+    """Tiering is only turned off together with the remote data (KIP-405)."""
     turned_off = before.remote_storage_enable and not config.remote_storage_enable
     if turned_off and not config.remote_log_delete_on_disable:
         raise InvalidConfigurationError(

@@ -10,7 +10,7 @@ from aquifer_broker.config.broker_keys import BROKER_DEFINITIONS
 from aquifer_broker.config.config_text import config_text
 from aquifer_broker.config.definitions import ConfigType, Definition
 from aquifer_broker.config.topic_config import SERVER_SYNONYMS, TOPIC_DEFINITIONS
-from aquifer_broker.log.log_config import parse_server_defaults
+from aquifer_broker.log.config import parse_server_defaults
 
 __all__ = ["Dynamic", "broker_entries", "topic_entries"]
 

@@ -13,7 +13,7 @@ from aquifer_broker.cluster.view import TopicInfo
 from aquifer_broker.handlers.fetch_read import FetchPass, FetchTarget, PartitionRead
 from aquifer_broker.handlers.fetch_remote import read_remote
 from aquifer_broker.handlers.services import BrokerServices, topic_key
-from aquifer_broker.log.log_values import FetchIsolation
+from aquifer_broker.log.values import FetchIsolation
 from aquifer_broker.protocol.client import Client
 from aquifer_broker.protocol.dispatch import Answer, Call
 from aquifer_broker.protocol.entities import millis

@@ -15,7 +15,7 @@ from aquifer_broker.cluster.hosted_partitions import HostedPartition
 from aquifer_broker.handlers.error_codes import error_code_of
 from aquifer_broker.handlers.remote_log import RemoteReadRequest
 from aquifer_broker.handlers.services import BrokerServices
-from aquifer_broker.log.log_values import FetchIsolation, LogOffsets
+from aquifer_broker.log.values import FetchIsolation, LogOffsets
 from aquifer_broker.protocol.codec import BufferChain
 
 __all__ = ["FetchPass", "FetchTarget", "PartitionRead"]
@@ -163,7 +163,7 @@ class FetchPass:
             self._min_one_batch = False
 
     def _out_of_range(self, read: PartitionRead, hosted: HostedPartition) -> None:
-        """Below the local log lies what is remote; everything else is outside the log (K-3.7)."""
+        """Below the local log lies what is remote; everything else is outside the log (Kafka's RemoteLogReader)."""
         log = hosted.log
         offset = read.target.fetch_offset
         is_remote = log.tiering_enabled and (

@@ -1,4 +1,4 @@
-"""Tiered reads of a fetch: all partitions at once, with a wait of their own (K-3.7, SR-19)."""
+"""Tiered reads of a fetch: all partitions at once, with a wait of their own (Kafka's RemoteLogReader, SR-19)."""
 
 import asyncio
 from collections.abc import Sequence

@@ -1,4 +1,4 @@
-"""ListOffsets: earliest, latest, tiered and by time (K-3.9, SR-26, SR-27)."""
+"""ListOffsets: earliest, latest, tiered and by time (Kafka's ListOffsets, SR-26, SR-27)."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -13,8 +13,8 @@ from kio.schema.errors import ErrorCode
 from aquifer_broker.cluster.hosted_partitions import HostedPartition
 from aquifer_broker.handlers.error_codes import error_code_of
 from aquifer_broker.handlers.services import BrokerServices, topic_key
-from aquifer_broker.log.log_values import TimestampAndOffset
 from aquifer_broker.log.partition_log import PartitionLog
+from aquifer_broker.log.values import TimestampAndOffset
 from aquifer_broker.protocol.dispatch import Answer, Call
 from aquifer_broker.protocol.entities import millis
 

@@ -18,7 +18,7 @@ from kio.schema.errors import ErrorCode
 from aquifer_broker.cluster.hosted_partitions import HostedPartition
 from aquifer_broker.handlers.error_codes import error_code_of
 from aquifer_broker.handlers.services import BrokerServices, topic_key
-from aquifer_broker.log.log_values import AppendInfo
+from aquifer_broker.log.values import AppendInfo
 from aquifer_broker.protocol.dispatch import Answer, Call
 from aquifer_broker.protocol.entities import millis
 from aquifer_broker.protocol.traffic_metrics import produced

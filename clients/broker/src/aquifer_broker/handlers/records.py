@@ -21,7 +21,7 @@ _TO_HIGH_WATERMARK = -1
 
 
 class DeleteRecordsHandler:
-    """Answers DeleteRecords v0 to v2 (K-3.10, SR-25)."""
+    """Answers DeleteRecords v0 to v2 (Kafka's DeleteRecords, SR-25)."""
 
     def __init__(self, services: BrokerServices) -> None:
         self._services = services

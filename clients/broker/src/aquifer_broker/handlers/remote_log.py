@@ -6,8 +6,8 @@ from typing import Protocol
 
 from aquifer_core.formats.transaction_index import AbortedTransaction
 
-from aquifer_broker.log.log_values import FetchIsolation, TimestampAndOffset
 from aquifer_broker.log.partition_log import PartitionLog
+from aquifer_broker.log.values import FetchIsolation, TimestampAndOffset
 from aquifer_broker.protocol.codec import BufferChain
 
 __all__ = ["RemoteLog", "RemoteRead", "RemoteReadRequest"]

@@ -14,7 +14,7 @@ from aquifer_broker.coordination.group_coordinator import GroupCoordinator
 from aquifer_broker.coordination.producer_ids import ProducerIdAllocator
 from aquifer_broker.handlers.hot_traffic import HotTraffic
 from aquifer_broker.handlers.remote_log import RemoteLog
-from aquifer_broker.log.log_manager import LogManager
+from aquifer_broker.log.manager import LogManager
 from aquifer_broker.protocol.budget import ResponseBudget
 
 __all__ = ["BrokerServices", "topic_key"]

@@ -5,7 +5,7 @@ from pathlib import Path
 
 from aquifer_core.formats.checksum import Buffer
 
-from aquifer_broker.log.open_files import needs_free_file
+from aquifer_broker.log.segments.open_files import needs_free_file
 
 __all__ = ["fsync_directory", "fsync_path", "write_atomically"]
 

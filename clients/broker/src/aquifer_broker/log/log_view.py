@@ -6,9 +6,9 @@ from pathlib import Path
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.leader_epoch import LeaderEpochCache
 
-from aquifer_broker.log.log_config import LogConfig
-from aquifer_broker.log.log_state import LogState
-from aquifer_broker.log.log_values import ActiveProducer, LogOffsets
+from aquifer_broker.log.config import LogConfig
+from aquifer_broker.log.state import LogState
+from aquifer_broker.log.values import ActiveProducer, LogOffsets
 
 __all__ = ["LogView"]
 

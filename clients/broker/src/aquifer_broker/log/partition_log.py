@@ -10,25 +10,25 @@ from aquifer_core.formats.checksum import Buffer
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.leader_epoch import LeaderEpochEntry
 
+from aquifer_broker.log.append.appender import append_records
+from aquifer_broker.log.append.flush import flush_log, save_leader_epochs
+from aquifer_broker.log.append.roll import roll_log
+from aquifer_broker.log.config import LogConfig
+from aquifer_broker.log.dirs.log_copy import LogCopy
+from aquifer_broker.log.dirs.log_dir import LogDir
+from aquifer_broker.log.dirs.move_completion import install_copy
 from aquifer_broker.log.disk_work import on_disk
-from aquifer_broker.log.epoch_rebuild import add_older_entries
-from aquifer_broker.log.log_append import append_records
-from aquifer_broker.log.log_config import LogConfig
-from aquifer_broker.log.log_copy import LogCopy
-from aquifer_broker.log.log_dir import LogDir
-from aquifer_broker.log.log_flush import flush_log, save_leader_epochs
-from aquifer_broker.log.log_installation import install_copy
-from aquifer_broker.log.log_loader import LogCheckpoints, load_log
-from aquifer_broker.log.log_resources import LogResources
-from aquifer_broker.log.log_roll import roll_log
-from aquifer_broker.log.log_state import LogState
-from aquifer_broker.log.log_truncation import restart_log, truncate_log
-from aquifer_broker.log.log_values import AppendInfo, AppendOrigin
-from aquifer_broker.log.open_files import needs_free_file
-from aquifer_broker.log.producer_snapshots import write_snapshot
+from aquifer_broker.log.producers.snapshots import write_snapshot
 from aquifer_broker.log.readable_log import ReadableLog
-from aquifer_broker.log.remote_check import remove_check
-from aquifer_broker.log.retention_pass import run_retention_pass
+from aquifer_broker.log.recovery.epoch_rebuild import add_older_entries
+from aquifer_broker.log.recovery.loader import LogCheckpoints, load_log
+from aquifer_broker.log.recovery.remote_check import remove_check
+from aquifer_broker.log.recovery.truncation import restart_log, truncate_log
+from aquifer_broker.log.resources import LogResources
+from aquifer_broker.log.retention.enforcement import run_retention_pass
+from aquifer_broker.log.segments.open_files import needs_free_file
+from aquifer_broker.log.state import LogState
+from aquifer_broker.log.values import AppendInfo, AppendOrigin
 
 __all__ = ["PartitionLog"]
 
@@ -168,7 +168,7 @@ class PartitionLog(ReadableLog):
     async def truncate_fully_and_start_at(
         self, offset: int, *, log_start_offset: int | None = None
     ) -> None:
-        """Empties the log; the next record gets `offset`. `log_start_offset` may be lower (tiered bootstrap, K-3.11)."""
+        """Empties the log; the next record gets `offset`. `log_start_offset` may be lower (tiered bootstrap, Kafka's TierStateMachine)."""
         async with self._restructuring:
             with self._guard:
                 await restart_log(
@@ -184,7 +184,7 @@ class PartitionLog(ReadableLog):
         epochs: Iterable[LeaderEpochEntry],
         producer_snapshot: bytes | None,
     ) -> None:
-        """As `truncate_fully_and_start_at`, with leader epochs and producer state from remote storage (K-3.11).
+        """As `truncate_fully_and_start_at`, with leader epochs and producer state from remote storage (Kafka's TierStateMachine).
 
         Raises:
             CorruptIndexError: The snapshot is damaged; nothing was changed.
@@ -238,7 +238,7 @@ class PartitionLog(ReadableLog):
             return self.active_base_offset
 
     async def apply_local_retention(self) -> int:
-        """One retention pass (K-3.5); number of segments deleted."""
+        """One retention pass (Kafka's UnifiedLog); number of segments deleted."""
         async with self._restructuring:
             with self._guard:
                 deleted = run_retention_pass(self._state, self._resources)
@@ -264,7 +264,7 @@ class PartitionLog(ReadableLog):
             await flush_log(self._state, self.active_base_offset)
 
     def update_config(self, config: LogConfig) -> None:
-        """Takes effect at once. A topic whose tiering ends keeps only its local part, and has nothing remote any more (K-3.12)."""
+        """Takes effect at once. A topic whose tiering ends keeps only its local part, and has nothing remote any more (KIP-405)."""
         state = self._state
         if state.config.tiered and not config.tiered:
             state.log_start_offset = state.local_log_start_offset

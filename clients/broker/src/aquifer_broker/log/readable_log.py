@@ -6,20 +6,20 @@ from contextlib import AbstractAsyncContextManager
 from aquifer_core.formats.transaction_index import AbortedTransaction
 from aquifer_core.segment import LogSegmentData
 
-from aquifer_broker.log.log_reader import local_aborted_transactions, read_log
-from aquifer_broker.log.log_resources import LogResources
-from aquifer_broker.log.log_state import LogState
-from aquifer_broker.log.log_values import (
+from aquifer_broker.log.dirs.guard import LogGuard
+from aquifer_broker.log.log_view import LogView
+from aquifer_broker.log.reader import local_aborted_transactions, read_log
+from aquifer_broker.log.resources import LogResources
+from aquifer_broker.log.segments.export import describe_rolled_segments, export_segment
+from aquifer_broker.log.segments.timestamp_lookup import find_by_timestamp, find_max_timestamp
+from aquifer_broker.log.state import LogState
+from aquifer_broker.log.values import (
     FetchIsolation,
     LogRead,
     RolledSegment,
     TimestampAndOffset,
 )
-from aquifer_broker.log.log_view import LogView
-from aquifer_broker.log.log_waiters import LogWaiters
-from aquifer_broker.log.segment_export import describe_rolled_segments, export_segment
-from aquifer_broker.log.storage_guard import LogGuard
-from aquifer_broker.log.timestamp_lookup import find_by_timestamp, find_max_timestamp
+from aquifer_broker.log.waiters import LogWaiters
 
 __all__ = ["ReadableLog"]
 
@@ -96,7 +96,7 @@ class ReadableLog(LogView):
     def aborted_transactions(
         self, fetch_offset: int, upper_bound: int
     ) -> Sequence[AbortedTransaction]:
-        """Aborted transactions that local segments know of, for a read of [fetch_offset, upper_bound) of older segments (K-3.8).
+        """Aborted transactions that local segments know of, for a read of [fetch_offset, upper_bound) of older segments (Kafka's RemoteLogManager).
 
         Raises:
             CorruptIndexError: A transaction index is damaged.

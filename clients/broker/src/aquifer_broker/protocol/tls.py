@@ -7,7 +7,7 @@ from typing import Any, Final
 
 import structlog
 from aquifer_core.errors import InvalidConfigurationError
-from aquifer_rpc.tls_files import TlsFiles
+from aquifer_rpc.tls.files import TlsFiles
 
 __all__ = ["ListenerTls"]
 

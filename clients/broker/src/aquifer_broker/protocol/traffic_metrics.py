@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from aquifer_rpc import semconv
+from aquifer_rpc.telemetry import semconv
 from opentelemetry import metrics
 
 from aquifer_broker.protocol.versions import ApiKey

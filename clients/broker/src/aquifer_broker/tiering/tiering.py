@@ -11,7 +11,7 @@ from aquifer.broker.v1.broker_log_service_pb2_grpc import (
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.ports import RemoteLogMetadataManager, RemoteStorageManager
 from aquifer_rpc.channel import connect
-from aquifer_rpc.server import GrpcServer
+from aquifer_rpc.server.lifecycle import GrpcServer
 from aquifer_rpc.settings import GrpcClientSettings, GrpcServerSettings
 
 from aquifer_broker.cluster.hosted_partitions import (
@@ -28,19 +28,19 @@ from aquifer_broker.config.remote_keys import (
 )
 from aquifer_broker.config.suite_tls import client_tls, role_tls, server_tls
 from aquifer_broker.handlers.hot_traffic import HotTraffic
-from aquifer_broker.log.log_manager import LogManager
-from aquifer_broker.tiering.announcer import Announcer
-from aquifer_broker.tiering.broker_log_service import BrokerLogs
-from aquifer_broker.tiering.broker_log_servicer import BrokerLogServicer
-from aquifer_broker.tiering.fetch_paths import DirectFetchPath, FetchPath, ManagerFetchPath
-from aquifer_broker.tiering.hosted_roles import HostedRoles
-from aquifer_broker.tiering.lost_logs import LostLogs
-from aquifer_broker.tiering.manager_client import ManagerClient
+from aquifer_broker.log.manager import LogManager
+from aquifer_broker.tiering.copy.broker_log_service import BrokerLogs
+from aquifer_broker.tiering.copy.broker_log_servicer import BrokerLogServicer
+from aquifer_broker.tiering.manager.announcer import Announcer
+from aquifer_broker.tiering.manager.client import ManagerClient
+from aquifer_broker.tiering.manager.hosted_roles import HostedRoles
 from aquifer_broker.tiering.plugin_properties import plugin_properties
-from aquifer_broker.tiering.read_silence import ReadSilence, WatchedFetchPath
-from aquifer_broker.tiering.read_yield import ReadYield
-from aquifer_broker.tiering.remote_log import TieredRemoteLog
-from aquifer_broker.tiering.remote_reads import RemoteReads
+from aquifer_broker.tiering.reads.backpressure import ReadYield
+from aquifer_broker.tiering.reads.fetch_paths import DirectFetchPath, FetchPath, ManagerFetchPath
+from aquifer_broker.tiering.reads.purgatory import RemoteReads
+from aquifer_broker.tiering.reads.remote_log import TieredRemoteLog
+from aquifer_broker.tiering.reads.stall_detection import ReadSilence, WatchedFetchPath
+from aquifer_broker.tiering.restore.lost_logs import LostLogs
 
 __all__ = ["TieringComponents"]
 

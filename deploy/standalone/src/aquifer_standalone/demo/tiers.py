@@ -10,8 +10,8 @@ from typing import Self
 
 from aquifer.manager.v1 import remote_log_manager_service_pb2 as pb
 from aquifer.manager.v1.remote_log_manager_service_pb2_grpc import RemoteLogManagerServiceStub
-from aquifer_rpc.calls import call_stream
 from aquifer_rpc.channel import Channel, connect
+from aquifer_rpc.client.calls import call_stream
 from rich.table import Table
 
 from aquifer_standalone.stack import BUCKET, Stack

@@ -1,4 +1,4 @@
-"""Layout of the record batch of magic 2 (K-6.2)."""
+"""Layout of the record batch of magic 2 (Kafka's DefaultRecordBatch)."""
 
 import struct
 from enum import IntEnum
@@ -34,7 +34,7 @@ BATCH_PREFIX: Final = struct.Struct(">qiib")
 """Base offset, length, leader epoch and magic: what every format version starts with."""
 
 MIN_STORED_LENGTH: Final = 14
-"""Below it no format version has a batch (K-6.8)."""
+"""Below it no format version has a batch (Kafka's RemoteLogInputStream)."""
 LEADER_EPOCH_POSITION: Final = 12
 CRC_POSITION: Final = 17
 ATTRIBUTES_POSITION: Final = 21

@@ -1,4 +1,4 @@
-"""Text checkpoints: a version line, a count line, then one entry a line (K-6.1, K-6.4)."""
+"""Text checkpoints: a version line, a count line, then one entry a line (Kafka's LogFileUtils, Kafka's LeaderEpochFileCache)."""
 
 import re
 from collections.abc import Iterable, Iterator

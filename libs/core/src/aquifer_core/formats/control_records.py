@@ -1,4 +1,4 @@
-"""Control batches that end transactions (K-6.2)."""
+"""Control batches that end transactions (Kafka's DefaultRecordBatch)."""
 
 import struct
 from dataclasses import dataclass

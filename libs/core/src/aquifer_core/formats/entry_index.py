@@ -1,4 +1,4 @@
-"""What offset and time index have in common: entries of one size, in order, relative to a base offset (K-6.3)."""
+"""What offset and time index have in common: entries of one size, in order, relative to a base offset (Kafka's index formats)."""
 
 import struct
 from abc import ABC, abstractmethod

@@ -1,4 +1,4 @@
-"""The leader epoch checkpoint, which is also the remote LEADER_EPOCH index (K-6.4)."""
+"""The leader epoch checkpoint, which is also the remote LEADER_EPOCH index (Kafka's LeaderEpochFileCache)."""
 
 from collections.abc import Iterable
 

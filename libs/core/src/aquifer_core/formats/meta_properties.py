@@ -1,4 +1,4 @@
-"""The meta.properties file, which ties a log directory to a broker and a cluster (K-6.1)."""
+"""The meta.properties file, which ties a log directory to a broker and a cluster (Kafka's LogFileUtils)."""
 
 from dataclasses import dataclass
 from typing import Final

@@ -1,4 +1,4 @@
-"""Offset checkpoints of a log directory: log start, recovery point, high watermark (K-6.1)."""
+"""Offset checkpoints of a log directory: log start, recovery point, high watermark (Kafka's LogFileUtils)."""
 
 from collections.abc import Mapping
 

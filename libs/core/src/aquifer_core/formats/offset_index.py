@@ -1,4 +1,4 @@
-"""Offset index: offset to position in the log file, 8 bytes an entry (K-6.3)."""
+"""Offset index: offset to position in the log file, 8 bytes an entry (Kafka's index formats)."""
 
 import struct
 from typing import Final, NamedTuple

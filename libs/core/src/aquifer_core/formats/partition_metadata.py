@@ -1,4 +1,4 @@
-"""The partition.metadata file, which ties a partition's directory to a topic id (K-6.1)."""
+"""The partition.metadata file, which ties a partition's directory to a topic id (Kafka's LogFileUtils)."""
 
 from typing import Final
 

@@ -1,4 +1,4 @@
-"""Producer snapshots: the producer state before an offset (K-6.5)."""
+"""Producer snapshots: the producer state before an offset (Kafka's ProducerStateManager)."""
 
 import struct
 from collections.abc import Iterable

@@ -1,4 +1,4 @@
-"""Record batch v2: a view over a buffer, iteration, checksum and in-place patches (K-6.2, K-6.8)."""
+"""Record batch v2: a view over a buffer, iteration, checksum and in-place patches (Kafka's DefaultRecordBatch, Kafka's RemoteLogInputStream)."""
 
 import struct
 from collections.abc import Iterator
@@ -225,7 +225,7 @@ class RecordBatch:
 def iter_batches(buffer: Buffer, position: int = 0) -> Iterator[RecordBatch]:
     """Yield the complete batches from a position on, without copying.
 
-    A partial batch at the end is legal and ends the iteration (K-6.8). CRCs are not checked.
+    A partial batch at the end is legal and ends the iteration (Kafka's RemoteLogInputStream). CRCs are not checked.
 
     Raises:
         CorruptRecordError: A stored length is impossible or a magic is not supported.

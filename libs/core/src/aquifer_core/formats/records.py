@@ -1,4 +1,4 @@
-"""Records inside a batch: decoding, and building whole batches (K-6.2)."""
+"""Records inside a batch: decoding, and building whole batches (Kafka's DefaultRecordBatch)."""
 
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass

@@ -1,4 +1,4 @@
-"""Names of the files and directories of a log (K-6.1)."""
+"""Names of the files and directories of a log (Kafka's LogFileUtils)."""
 
 import re
 from typing import Final

@@ -1,4 +1,4 @@
-"""Time index: timestamp to offset, 12 bytes an entry (K-6.3)."""
+"""Time index: timestamp to offset, 12 bytes an entry (Kafka's index formats)."""
 
 import struct
 from typing import Final, NamedTuple

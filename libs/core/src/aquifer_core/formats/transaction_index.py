@@ -1,4 +1,4 @@
-"""Transaction index: one 34-byte entry per aborted transaction (K-6.3)."""
+"""Transaction index: one 34-byte entry per aborted transaction (Kafka's index formats)."""
 
 import struct
 from collections.abc import Iterable, Iterator
@@ -92,7 +92,7 @@ def sanity_check(data: Buffer, base_offset: int) -> None:
 def collect_aborted(
     entries: Iterable[AbortedTransaction], fetch_offset: int, upper_bound: int
 ) -> tuple[list[AbortedTransaction], bool]:
-    """Choose the aborted transactions that a read of a range must carry (K-3.8).
+    """Choose the aborted transactions that a read of a range must carry (Kafka's RemoteLogManager).
 
     Args:
         entries: Entries of one segment, in file order.

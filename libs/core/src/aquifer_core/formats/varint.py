@@ -1,4 +1,4 @@
-"""Zig-zag variable length integers of record batches (K-6.2)."""
+"""Zig-zag variable length integers of record batches (Kafka's DefaultRecordBatch)."""
 
 from aquifer_core.errors import CorruptRecordError
 

@@ -18,8 +18,8 @@ from aquifer_core.ids import TopicIdPartition
 from aquifer_core.leader_epoch import LeaderEpochEntry
 from aquifer_core.segment import CopyResult, RemoteLogSegmentMetadata
 from aquifer_rpc import convert
-from aquifer_rpc.calls import call_stream, call_unary
 from aquifer_rpc.channel import Channel, connect
+from aquifer_rpc.client.calls import call_stream, call_unary
 from aquifer_rpc.settings import GrpcClientSettings
 
 from aquifer_manager.domain.ports import BrokerLogs, LogDescription, LogQuery, RolledSegment

@@ -1,4 +1,4 @@
-"""Spans and metrics of the manager over the OpenTelemetry API; names are declared in `aquifer_rpc.semconv`."""
+"""Spans and metrics of the manager over the OpenTelemetry API; names are declared in `aquifer_rpc.telemetry.semconv`."""
 
 import weakref
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -7,12 +7,12 @@ from typing import Final, Protocol
 
 from aquifer_core.errors import AquiferError
 from aquifer_core.ids import TopicIdPartition
-from aquifer_rpc import semconv
+from aquifer_rpc.telemetry import semconv
 from opentelemetry import metrics, trace
 from opentelemetry.metrics import CallbackOptions, Observation
 
-from aquifer_manager.domain.partition_view import CopyLag
-from aquifer_manager.domain.tasks import TaskState
+from aquifer_manager.domain.partitions.view import CopyLag
+from aquifer_manager.domain.scheduling.tasks import TaskState
 
 __all__ = ["GaugeSource", "OtelTelemetry", "observe"]
 

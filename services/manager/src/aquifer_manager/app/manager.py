@@ -12,8 +12,8 @@ from aquifer_core.clock import SystemClock
 from aquifer_core.errors import ErrorReason
 from aquifer_core.ids import KafkaUuid
 from aquifer_core.ports import Clock, RemoteLogMetadataManager, RemoteStorageManager
-from aquifer_rpc.server import GrpcServer
-from aquifer_rpc.supervised import SupervisedLoop
+from aquifer_rpc.process.supervised import SupervisedLoop
+from aquifer_rpc.server.lifecycle import GrpcServer
 
 from aquifer_manager.adapters.broker_logs import GrpcBrokerConnections
 from aquifer_manager.adapters.failure_topic import KafkaFailureTopic
@@ -22,22 +22,22 @@ from aquifer_manager.adapters.plugin import load_role
 from aquifer_manager.adapters.remote_index import IndexStore
 from aquifer_manager.adapters.telemetry import OtelTelemetry, observe
 from aquifer_manager.app.parts import manager_parts
-from aquifer_manager.domain.aborted_transactions import AbortedTransactions
-from aquifer_manager.domain.batched_describes import BatchedBrokers
-from aquifer_manager.domain.deletion_failures import DeletionFailures
-from aquifer_manager.domain.fetch import FETCH_BACKOFF, FetchService
-from aquifer_manager.domain.offset_for_timestamp import OffsetForTimestamp
-from aquifer_manager.domain.partition_facts import PartitionFacts
-from aquifer_manager.domain.partition_view import CopyLag
+from aquifer_manager.domain.fetch.aborted_transactions import AbortedTransactions
+from aquifer_manager.domain.fetch.fetcher import FETCH_BACKOFF, FetchService
+from aquifer_manager.domain.fetch.offset_for_timestamp import OffsetForTimestamp
+from aquifer_manager.domain.fetch.reader_pool import ReaderPool
+from aquifer_manager.domain.fetch.segment_finder import SegmentFinder
+from aquifer_manager.domain.fetch.segment_lookup import SegmentLookup
+from aquifer_manager.domain.fetch.segment_runs import RunLookup
+from aquifer_manager.domain.partitions.batched_describes import BatchedBrokers
+from aquifer_manager.domain.partitions.summaries import PartitionFacts
+from aquifer_manager.domain.partitions.view import CopyLag
 from aquifer_manager.domain.ports import IndexSource
 from aquifer_manager.domain.quota import ByteQuota
-from aquifer_manager.domain.reader_pool import ReaderPool
-from aquifer_manager.domain.remote_indexes import RemoteIndexes
+from aquifer_manager.domain.remote_index.indexes import RemoteIndexes
 from aquifer_manager.domain.remote_log_manager import RemoteLogManager
-from aquifer_manager.domain.segment_finder import SegmentFinder
-from aquifer_manager.domain.segment_lookup import SegmentLookup
-from aquifer_manager.domain.segment_runs import RunLookup
-from aquifer_manager.domain.tasks import TaskState
+from aquifer_manager.domain.retention.deletion_failures import DeletionFailures
+from aquifer_manager.domain.scheduling.tasks import TaskState
 from aquifer_manager.servicer import RemoteLogManagerServicer
 from aquifer_manager.settings import ManagerSettings
 

@@ -11,21 +11,21 @@ from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.ports import Clock
 from aquifer_core.task_pauses import PauseTarget
 
-from aquifer_manager.domain.assignment import PartitionRole, RegisteredPartition
-from aquifer_manager.domain.expiration_task import ExpirationTask
-from aquifer_manager.domain.log_observer import LogObserver
-from aquifer_manager.domain.partition_deletions import PartitionDeletions
-from aquifer_manager.domain.partition_view import CopyLag, PartitionView, lag_of, view_of
-from aquifer_manager.domain.paused_tasks import PausedTasks
+from aquifer_manager.domain.explain.explainer import Explainer
+from aquifer_manager.domain.explain.reasons import Explanation
+from aquifer_manager.domain.partitions.assignment import PartitionRole, RegisteredPartition
+from aquifer_manager.domain.partitions.log_observer import LogObserver
+from aquifer_manager.domain.partitions.registry import Registry
+from aquifer_manager.domain.partitions.topic_config import TopicConfig
+from aquifer_manager.domain.partitions.view import CopyLag, PartitionView, lag_of, view_of
 from aquifer_manager.domain.ports import BrokerConnections
-from aquifer_manager.domain.quiet_retention import QuietRetention
-from aquifer_manager.domain.registry import Registry
-from aquifer_manager.domain.scheduler import Scheduler
-from aquifer_manager.domain.scrub_task import ScrubTask
-from aquifer_manager.domain.tasks import TaskKey, TaskOutcome, TaskState, TaskType
-from aquifer_manager.domain.topic_config import TopicConfig
-from aquifer_manager.domain.why import Explainer
-from aquifer_manager.domain.why_reasons import Explanation
+from aquifer_manager.domain.retention.expiration_task import ExpirationTask
+from aquifer_manager.domain.retention.idle_partitions import QuietRetention
+from aquifer_manager.domain.retention.partition_deletions import PartitionDeletions
+from aquifer_manager.domain.scheduling.pauses import PausedTasks
+from aquifer_manager.domain.scheduling.scheduler import Scheduler
+from aquifer_manager.domain.scheduling.tasks import TaskKey, TaskOutcome, TaskState, TaskType
+from aquifer_manager.domain.scrub.task import ScrubTask
 
 __all__ = ["ManagerParts", "RemoteLogManager"]
 

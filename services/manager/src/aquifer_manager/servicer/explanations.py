@@ -2,7 +2,7 @@
 
 from aquifer.manager.v1 import remote_log_manager_service_pb2 as pb
 
-from aquifer_manager.domain.why_reasons import Explanation
+from aquifer_manager.domain.explain.reasons import Explanation
 
 __all__ = ["explanation_to_pb"]
 

@@ -10,11 +10,11 @@ from aquifer.manager.v1 import remote_log_manager_service_pb2_grpc as pb_grpc
 from aquifer_rpc import convert
 from aquifer_rpc.large_messages import encoded_data
 
-from aquifer_manager.domain.fetch import FetchService
-from aquifer_manager.domain.fetch_plan import FetchPlan
-from aquifer_manager.domain.offset_for_timestamp import OffsetForTimestamp
+from aquifer_manager.domain.fetch.fetcher import FetchService
+from aquifer_manager.domain.fetch.offset_for_timestamp import OffsetForTimestamp
+from aquifer_manager.domain.fetch.plan import FetchPlan
 from aquifer_manager.domain.remote_log_manager import RemoteLogManager
-from aquifer_manager.domain.tasks import TaskType
+from aquifer_manager.domain.scheduling.tasks import TaskType
 from aquifer_manager.servicer import messages
 from aquifer_manager.servicer.explanations import explanation_to_pb
 

@@ -13,12 +13,12 @@ from aquifer_core.ids import TopicIdPartition
 from aquifer_core.leader_epoch import LeaderEpochEntry
 from aquifer_rpc import convert
 
-from aquifer_manager.domain.assignment import PartitionRole
-from aquifer_manager.domain.fetch_plan import FetchPlan, FetchRequest
-from aquifer_manager.domain.offset_for_timestamp import FoundOffset, TimestampQuery
-from aquifer_manager.domain.partition_view import PartitionView
-from aquifer_manager.domain.tasks import TaskAction, TaskState, TaskType
-from aquifer_manager.domain.topic_config import TopicConfig
+from aquifer_manager.domain.fetch.offset_for_timestamp import FoundOffset, TimestampQuery
+from aquifer_manager.domain.fetch.plan import FetchPlan, FetchRequest
+from aquifer_manager.domain.partitions.assignment import PartitionRole
+from aquifer_manager.domain.partitions.topic_config import TopicConfig
+from aquifer_manager.domain.partitions.view import PartitionView
+from aquifer_manager.domain.scheduling.tasks import TaskAction, TaskState, TaskType
 
 __all__ = [
     "action_to_pb",

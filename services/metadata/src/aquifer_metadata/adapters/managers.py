@@ -8,16 +8,16 @@ from aquifer_core.clock import SystemClock
 from aquifer_core.errors import InvalidConfigurationError
 from opentelemetry import trace
 
-from aquifer_metadata.adapters.postgres.change_signal import ChangeSignal
-from aquifer_metadata.adapters.postgres.database import Database, DatabaseOptions
-from aquifer_metadata.adapters.postgres.remote_log_metadata_manager import (
+from aquifer_metadata.adapters.postgres.engine.change_signal import ChangeSignal
+from aquifer_metadata.adapters.postgres.engine.database import Database, DatabaseOptions
+from aquifer_metadata.adapters.postgres.engine.tracing import trace_statements
+from aquifer_metadata.adapters.postgres.remote_log.manager import (
     PostgresRemoteLogMetadataManager,
 )
 from aquifer_metadata.adapters.postgres.schema import check_schema, migrate
-from aquifer_metadata.adapters.postgres.tracing import trace_statements
 
 _OF_THE_NODE = frozenset({"broker.id", "cluster.id", "log.dir"})
-"""Handed to every plugin (K-4.1); not needed here."""
+"""Handed to every plugin (Kafka's RemoteLogManagerConfig); not needed here."""
 _NUMBERS = {
     "pool.size": "pool_size",
     "statement.timeout.ms": "statement_timeout_ms",

@@ -1,4 +1,4 @@
-"""Settings of topics: which exist, which values they take, and which do not go together (K-4.2, SR-10, SR-11, SR-12)."""
+"""Settings of topics: which exist, which values they take, and which do not go together (Kafka's LogConfig, SR-10, SR-11, SR-12)."""
 
 import math
 from collections.abc import Callable, Mapping, Sequence

@@ -7,7 +7,7 @@ import structlog
 from aquifer_core.errors import InvalidConfigurationError
 from pydantic import BaseModel, ConfigDict, PositiveInt, TypeAdapter, ValidationError
 
-from aquifer_storage.domain.work_limits import Work, WorkLimit, WorkLimits
+from aquifer_storage.domain.limits.work_limits import Work, WorkLimit, WorkLimits
 
 logger = structlog.get_logger(__name__)
 

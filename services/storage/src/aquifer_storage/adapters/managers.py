@@ -16,11 +16,11 @@ from aquifer_core.segment import (
 )
 
 from aquifer_storage import __version__
-from aquifer_storage.adapters.file_key_ring import FileKeyRing
 from aquifer_storage.adapters.filesystem import FilesystemObjectStore
+from aquifer_storage.adapters.keys.file_key_ring import FileKeyRing
 from aquifer_storage.adapters.properties import Properties
-from aquifer_storage.adapters.s3 import S3ObjectStore
-from aquifer_storage.adapters.s3_client import S3Options
+from aquifer_storage.adapters.s3.client import S3Options
+from aquifer_storage.adapters.s3.store import S3ObjectStore
 from aquifer_storage.domain.options import StorageOptions
 from aquifer_storage.domain.ports import ObjectStore
 from aquifer_storage.domain.remote_storage import RemoteStorage

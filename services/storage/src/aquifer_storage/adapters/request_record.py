@@ -12,7 +12,7 @@ from aquifer_core.errors import (
     RemoteResourceNotFoundError,
     UnavailableError,
 )
-from aquifer_rpc import semconv
+from aquifer_rpc.telemetry import semconv
 from opentelemetry import metrics, trace
 
 logger = structlog.get_logger(__name__)

@@ -3,7 +3,7 @@
 from collections.abc import Awaitable, Callable
 from typing import Final
 
-from aquifer_rpc import semconv
+from aquifer_rpc.telemetry import semconv
 from opentelemetry import metrics
 
 _LEFTOVERS: Final = metrics.get_meter("aquifer_storage").create_counter(

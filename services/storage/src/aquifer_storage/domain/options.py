@@ -7,7 +7,7 @@ from typing import Final
 
 from aquifer_core.errors import InvalidConfigurationError
 
-from aquifer_storage.domain.zstd_codec import CODECS, DEFAULT_LEVEL, MAX_LEVEL, NO_CODEC
+from aquifer_storage.domain.transform.zstd_codec import CODECS, DEFAULT_LEVEL, MAX_LEVEL, NO_CODEC
 
 MIB: Final = 1 << 20
 MAX_SEGMENT_BYTES: Final = (1 << 31) - 1

@@ -8,8 +8,8 @@ from typing import Protocol
 from aquifer_core.formats.checksum import Buffer
 from aquifer_core.ids import KafkaUuid
 
-from aquifer_storage.domain.chunk_cache import ChunkKey
-from aquifer_storage.domain.envelope import WrappedKey
+from aquifer_storage.domain.read.chunk_cache import ChunkKey
+from aquifer_storage.domain.transform.envelope import WrappedKey
 
 
 class HeldChunks(Protocol):

@@ -14,25 +14,25 @@ from aquifer_core.segment import (
     VerifyProgress,
 )
 
-from aquifer_storage.domain.chunk_reader import ChunkReader
-from aquifer_storage.domain.chunk_tables import ChunkTables
-from aquifer_storage.domain.cpu_threads import CpuThreads
-from aquifer_storage.domain.index_bundle import index_bytes
-from aquifer_storage.domain.index_parts import IndexParts
-from aquifer_storage.domain.limited_store import LimitedObjectStore
-from aquifer_storage.domain.manifest_store import ManifestStore
+from aquifer_storage.domain.concurrency.cpu_threads import CpuThreads
+from aquifer_storage.domain.limits.limited_store import LimitedObjectStore
+from aquifer_storage.domain.limits.work_limits import Work, WorkLimits
+from aquifer_storage.domain.maintenance.rewrapping import Rewrapped
+from aquifer_storage.domain.maintenance.segment_verifier import SegmentVerifier
+from aquifer_storage.domain.manifest.index_bundle import index_bytes
+from aquifer_storage.domain.manifest.store import ManifestStore
 from aquifer_storage.domain.object_key import ObjectKeys
-from aquifer_storage.domain.opened_segments import OpenedSegments
 from aquifer_storage.domain.options import StorageOptions
 from aquifer_storage.domain.ports import HeldChunks, KeyRing, ObjectStore
-from aquifer_storage.domain.rewrapping import Rewrapped
-from aquifer_storage.domain.segment_reader import SegmentReader
-from aquifer_storage.domain.segment_transforms import SegmentTransforms
-from aquifer_storage.domain.segment_verifier import SegmentVerifier
-from aquifer_storage.domain.segment_writer import SegmentWriter
-from aquifer_storage.domain.stored_chunks import StoredChunks
-from aquifer_storage.domain.warming import SegmentWarmer, WarmProgress
-from aquifer_storage.domain.work_limits import Work, WorkLimits
+from aquifer_storage.domain.read.chunk_reader import ChunkReader
+from aquifer_storage.domain.read.chunk_tables import ChunkTables
+from aquifer_storage.domain.read.index_parts import IndexParts
+from aquifer_storage.domain.read.opened_segments import OpenedSegments
+from aquifer_storage.domain.read.segment_reader import SegmentReader
+from aquifer_storage.domain.read.stored_chunks import StoredChunks
+from aquifer_storage.domain.read.warming import SegmentWarmer, WarmProgress
+from aquifer_storage.domain.transform.data_keys import SegmentTransforms
+from aquifer_storage.domain.write.segment_writer import SegmentWriter
 
 
 class RemoteStorage(RemoteStorageManager):

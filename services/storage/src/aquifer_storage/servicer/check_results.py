@@ -4,7 +4,7 @@ from typing import Final
 
 from aquifer.storage.v1 import remote_storage_service_pb2 as pb
 
-from aquifer_storage.domain.store_check import CheckResult, Outcome
+from aquifer_storage.domain.maintenance.store_check import CheckResult, Outcome
 
 _OUTCOMES: Final = {
     Outcome.OK: pb.CHECK_OUTCOME_OK,

@@ -12,9 +12,9 @@ from aquifer_rpc import convert
 from aquifer_rpc.large_messages import MAX_DATA_BYTES, encoded_pieces
 
 from aquifer_storage import __version__
+from aquifer_storage.domain.maintenance.store_check import StoreCheck
 from aquifer_storage.domain.options import MAX_SEGMENT_BYTES
 from aquifer_storage.domain.remote_storage import RemoteStorage
-from aquifer_storage.domain.store_check import StoreCheck
 from aquifer_storage.servicer.check_results import check_result_to_pb
 from aquifer_storage.servicer.copy_stream import CopyStream
 

@@ -17,7 +17,7 @@ from aquifer_core.leader_epoch import LeaderEpochEntry
 from aquifer_core.segment import RemoteLogSegmentMetadata
 
 from aquifer_manager.adapters.remote_index.index_file import IndexFile
-from aquifer_manager.domain.remote_index import CoveredSegment
+from aquifer_manager.domain.remote_index.ports import CoveredSegment
 
 __all__ = ["IndexDirectory"]
 

@@ -38,7 +38,7 @@ from aquifer_manager.adapters.remote_index.segment_records import (
     encode_record,
     record_heads,
 )
-from aquifer_manager.domain.remote_index import CoveredSegment
+from aquifer_manager.domain.remote_index.ports import CoveredSegment
 
 __all__ = ["IndexFile"]
 

@@ -19,7 +19,7 @@ from sqlalchemy.exc import OperationalError, PendingRollbackError
 from sqlalchemy.ext.asyncio import AsyncConnection, create_async_engine
 from sqlalchemy.pool import NullPool
 
-from aquifer_metadata.adapters.postgres.database import (
+from aquifer_metadata.adapters.postgres.engine.database import (
     Database,
     DatabaseOptions,
     connect_arguments,

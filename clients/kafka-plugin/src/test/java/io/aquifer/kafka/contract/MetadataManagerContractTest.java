@@ -24,7 +24,7 @@ import org.apache.kafka.server.log.remote.storage.RemoteResourceNotFoundExceptio
 import org.apache.kafka.server.log.remote.storage.RemoteStorageException;
 import org.junit.jupiter.api.Test;
 
-/** Kafka's own scenarios for metadata managers (K-7.3), against a running service. */
+/** Kafka's own scenarios for metadata managers (Kafka's metadata manager tests), against a running service. */
 class MetadataManagerContractTest extends MetadataScenario {
     @Test
     void aSegmentIsFoundOnlyAfterItsCopyFinished() throws Exception {

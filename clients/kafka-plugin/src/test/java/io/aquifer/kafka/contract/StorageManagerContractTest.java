@@ -22,7 +22,7 @@ import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
 
-/** What Kafka expects of a storage manager (K-1.1), against a running service. */
+/** What Kafka expects of a storage manager (Kafka's RemoteStorageManager), against a running service. */
 @RequiresServices
 class StorageManagerContractTest {
     @TempDir

@@ -11,7 +11,7 @@ import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.ValueSource;
 
-/** The vectors of Kafka's RemoteLogLeaderEpochStateTest (K-2.2), and the rule behind them against a naive search. */
+/** The vectors of Kafka's RemoteLogLeaderEpochStateTest (Kafka's RemoteLogMetadataCache), and the rule behind them against a naive search. */
 class EpochIndexTest {
     private final EpochIndex index = new EpochIndex();
 

@@ -1,0 +1,1 @@
+"""Validating, appending, rolling and flushing."""

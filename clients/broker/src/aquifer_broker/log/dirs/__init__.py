@@ -1,0 +1,1 @@
+"""Log directories: admission, checkpoints, failures and moves."""

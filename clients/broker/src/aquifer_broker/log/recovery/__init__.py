@@ -1,0 +1,1 @@
+"""Loading, recovering and truncating logs."""

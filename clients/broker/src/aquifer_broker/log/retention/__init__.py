@@ -1,0 +1,1 @@
+"""Local retention and file deletion."""

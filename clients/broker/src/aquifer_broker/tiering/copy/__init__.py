@@ -1,0 +1,1 @@
+"""Uploads of local segments at the manager's request."""

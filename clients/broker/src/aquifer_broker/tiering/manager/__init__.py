@@ -1,0 +1,1 @@
+"""The broker's client of the manager service."""

@@ -1,0 +1,1 @@
+"""Remote reads and their admission."""

@@ -1,0 +1,1 @@
+"""Restoring lost local logs from remote storage."""

@@ -1,0 +1,1 @@
+"""Client calls: endpoints, deadlines and retries."""

@@ -1,0 +1,1 @@
+"""Service processes: start-up, workers and supervised loops."""

@@ -1,0 +1,1 @@
+"""gRPC servers: lifecycle, health and request handling."""

@@ -1,0 +1,1 @@
+"""Copying local segments to remote storage."""

@@ -1,0 +1,1 @@
+"""Explanations of why a segment is local, retained or unreadable."""

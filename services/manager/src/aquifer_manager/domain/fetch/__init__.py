@@ -1,0 +1,1 @@
+"""Tiered fetches and searches by timestamp."""

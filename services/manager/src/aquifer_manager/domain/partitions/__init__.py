@@ -1,0 +1,1 @@
+"""Registered brokers and the state of their partitions."""

@@ -1,0 +1,1 @@
+"""Local indexes of remote segments."""

@@ -1,0 +1,1 @@
+"""Expiration of remote segments and deletion of remote partitions."""

@@ -1,0 +1,1 @@
+"""Comparison of metadata with the object store, and repair."""

@@ -1,0 +1,1 @@
+"""Brokers, topics, partitions, groups and producer ids."""

@@ -1,0 +1,1 @@
+"""Connections, transactions, notifications and their telemetry."""

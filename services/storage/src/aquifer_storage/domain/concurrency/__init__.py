@@ -1,0 +1,1 @@
+"""Concurrency primitives of the storage service."""

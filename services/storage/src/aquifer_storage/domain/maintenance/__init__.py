@@ -1,0 +1,1 @@
+"""Sweeping, verification, key rotation and store checks."""

@@ -1,0 +1,1 @@
+"""Segment manifests, index bundles and custom metadata."""

@@ -1,0 +1,1 @@
+"""Writing segments to the object store."""
