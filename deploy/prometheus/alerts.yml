@@ -1,4 +1,4 @@
-# What should wake or at least tell somebody. Remedies: docs/operations.md, "Alerts".
+# Alerting rules. Remedies: docs/monitoring.md, "Alerts".
 groups:
   - name: aquifer
     rules:

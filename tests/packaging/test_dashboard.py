@@ -111,7 +111,7 @@ def test_an_alert_is_about_what_is_measured(
 
 
 def test_operators_are_told_what_to_do_about_every_alert_and_of_no_other() -> None:
-    page = (ROOT / "docs/operations.md").read_text()
+    page = (ROOT / "docs/monitoring.md").read_text()
     assert re.findall(r"^\| `(Aquifer\w+)` \|", page, re.MULTILINE) == [
         rule["alert"] for rule in _RULES
     ]

@@ -28,7 +28,10 @@ _SETTINGS = {
     "AQUIFER_METADATA_": MetadataSettings,
     "AQUIFER_MANAGER_": ManagerSettings,
 }
-_OPERATIONS = ROOT / "docs/operations.md"
+_OPERATIONS = "\n".join(
+    (ROOT / f"docs/{name}.md").read_text()
+    for name in ("operations", "monitoring", "outages", "security", "limits")
+)
 
 every_page = pytest.mark.parametrize(
     "page", _PAGES, ids=[str(path.relative_to(ROOT)) for path in _PAGES]
@@ -157,14 +160,14 @@ def test_metrics_and_keys_that_operators_are_told_of_exist() -> None:
     known |= set(re.findall(r'"(db\.client\.[\w.]+)"', _source("services/metadata")))
     known |= {definition.name for definition in BROKER_DEFINITIONS}
     known |= set(_code(ROOT / "clients/kafka-plugin/README.md"))
-    for name in re.findall(r"`((?:aquifer|db)\.[\w.*]+)", _OPERATIONS.read_text()):
+    for name in re.findall(r"`((?:aquifer|db)\.[\w.*]+)", _OPERATIONS):
         pattern = re.escape(name).replace(r"\*", ".*")
         assert any(re.fullmatch(pattern, each) for each in known), name
 
 
 def test_log_events_that_operators_are_told_of_are_logged() -> None:
     source = " ".join(_source(folder) for folder in ("clients", "services", "libs"))
-    for name in re.findall(r"`((?:log|loop|tls|remote)_[a-z_]+)`", _OPERATIONS.read_text()):
+    for name in re.findall(r"`((?:log|loop|tls|remote)_[a-z_]+)`", _OPERATIONS):
         assert f'"{name}"' in source, name
 
 
