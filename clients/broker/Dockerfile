@@ -26,7 +26,7 @@ FROM python:3.11.14-slim-bookworm
 RUN useradd --uid 10001 --user-group --create-home --home-dir /var/lib/aquifer aquifer
 COPY --from=build /venv /venv
 ENV PATH=/venv/bin:$PATH PYTHONUNBUFFERED=1 PYTHONDONTWRITEBYTECODE=1
-USER aquifer
+USER 10001:10001
 WORKDIR /var/lib/aquifer
 RUN mkdir data
 VOLUME /var/lib/aquifer/data

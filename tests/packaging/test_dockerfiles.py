@@ -1,4 +1,4 @@
-"""Every image is made the same way: two stages, pinned base, exactly its members, nobody's root."""
+"""Every image is made the same way: two stages, pinned base, exactly its members, a numeric non-root user."""
 
 import json
 import re
@@ -71,7 +71,7 @@ def test_nothing_but_the_last_lines_differs_between_images(folder: Path) -> None
 
 @pytest.mark.parametrize("folder", _IMAGES, ids=_IDS)
 def test_the_process_is_the_members_command_and_not_root(folder: Path) -> None:
-    assert _values(folder, "USER") == ["aquifer"]
+    assert _values(folder, "USER") == ["10001:10001"]
     [entry_point] = _values(folder, "ENTRYPOINT")
     assert json.loads(entry_point)[0] in members()[_member_of(folder)].scripts
 
