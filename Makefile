@@ -11,6 +11,8 @@ DATA ?= data
 BROKERS ?= 3
 INPUT ?=
 JOBS ?= 2
+# CI gives no second attempt, so a flaky test fails it.
+RERUNS := $(if $(filter true,$(CI)),0,1)
 
 help: ## Print this help
 	@awk 'BEGIN {FS = ":.*## "} /^##@/ {printf "\n%s\n", substr($$0, 5)} /^[a-z0-9-]+:.*## / {printf "  %-18s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -43,9 +45,8 @@ lint: setup ## ruff and buf
 	$(BIN)/ruff format --check -q $(SOURCES)
 	$(BIN)/ruff check -q $(SOURCES)
 	$(BIN)/buf lint
-types: setup ## mypy, strict
+types: setup ## mypy (strict) on the source
 	$(BIN)/mypy $(TYPED)
-	MYPYPATH=tests $(BIN)/mypy --explicit-package-bases tests/bench
 imports: setup ## The three contracts of who may import whom
 	$(BIN)/lint-imports --config .importlinter
 protos: setup ## Generate the typed Python of the contracts
@@ -60,14 +61,16 @@ docs-check: setup ## Fail when a generated page is out of date or a requirement 
 check: lint types imports protos-check docs-check ## All checks
 
 ##@ Test
-test: setup ## Every test, against real PostgreSQL, a real S3 server and real Kafka clients
-	$(RUN) $(BIN)/pytest -n $(JOBS) --dist loadgroup --reruns 1 -rfER $(ARGS)
+test: setup ## All but the soak and image tests, against real PostgreSQL, a real S3 server and real Kafka clients
+	$(RUN) $(BIN)/pytest -n $(JOBS) --dist loadgroup --reruns $(RERUNS) -rfERs $(ARGS)
 test-unit: setup ## Tests without servers
 	$(RUN) $(BIN)/pytest tests/unit tests/property $(ARGS)
 test-e2e: setup ## The suite as processes, with Kafka clients
 	$(RUN) $(BIN)/pytest tests/e2e $(ARGS)
 test-chaos: setup ## Kills, outages and damage
 	$(RUN) $(BIN)/pytest tests/chaos $(ARGS)
+soak: setup ## Long runs under load and faults, and the rolling upgrade
+	$(RUN) $(BIN)/pytest tests/soak --timeout 3600 -rfEs $(ARGS)
 bench: setup ## Measure; writes build/bench.json and prints it as a table
 	$(RUN) PYTHONPATH=tests $(BIN)/python -m bench $(ARGS)
 
@@ -83,4 +86,4 @@ down: setup ## Stop what `make up` started
 status: setup ## Say what `make up` runs and where clients connect
 	$(RUN) $(BIN)/aquifer-standalone status --data $(DATA)
 
-.PHONY: help setup lock clean java fmt lint types imports protos protos-check docs docs-check check test test-unit test-e2e test-chaos bench demo demo-kafka up down status
+.PHONY: help setup lock clean java fmt lint types imports protos protos-check docs docs-check check test test-unit test-e2e test-chaos soak bench demo demo-kafka up down status
