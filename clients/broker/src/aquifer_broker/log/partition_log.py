@@ -1,50 +1,70 @@
-"""One partition's log: what changes it, and how its parts work together."""
+"""The local log of one partition (Kafka's UnifiedLog): offsets, reads, appends, truncation and retention."""
 
 import asyncio
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import AbstractAsyncContextManager
 from pathlib import Path
 
 import structlog
 from aquifer_core.errors import OffsetOutOfRangeError
 from aquifer_core.formats.checksum import Buffer
+from aquifer_core.formats.transaction_index import AbortedTransaction
 from aquifer_core.ids import TopicIdPartition
-from aquifer_core.leader_epoch import LeaderEpochEntry
+from aquifer_core.leader_epoch import LeaderEpochCache, LeaderEpochEntry
+from aquifer_core.segment import LogSegmentData
 
 from aquifer_broker.log.append.appender import append_records
 from aquifer_broker.log.append.flush import flush_log, save_leader_epochs
 from aquifer_broker.log.append.roll import roll_log
 from aquifer_broker.log.config import LogConfig
+from aquifer_broker.log.dirs.guard import LogGuard
 from aquifer_broker.log.dirs.log_copy import LogCopy
 from aquifer_broker.log.dirs.log_dir import LogDir
 from aquifer_broker.log.dirs.move_completion import install_copy
 from aquifer_broker.log.disk_work import on_disk
 from aquifer_broker.log.producers.snapshots import write_snapshot
-from aquifer_broker.log.readable_log import ReadableLog
+from aquifer_broker.log.reader import local_aborted_transactions, read_log
 from aquifer_broker.log.recovery.epoch_rebuild import add_older_entries
 from aquifer_broker.log.recovery.loader import LogCheckpoints, load_log
 from aquifer_broker.log.recovery.remote_check import remove_check
 from aquifer_broker.log.recovery.truncation import restart_log, truncate_log
 from aquifer_broker.log.resources import LogResources
-from aquifer_broker.log.retention.enforcement import run_retention_pass
+from aquifer_broker.log.retention.enforcement import delete_expired_segments
+from aquifer_broker.log.retention.policy import RetentionReason
+from aquifer_broker.log.segments.export import describe_rolled_segments, export_segment
 from aquifer_broker.log.segments.open_files import needs_free_file
+from aquifer_broker.log.segments.timestamp_lookup import find_by_timestamp, find_max_timestamp
 from aquifer_broker.log.state import LogState
-from aquifer_broker.log.values import AppendInfo, AppendOrigin
+from aquifer_broker.log.values import (
+    ActiveProducer,
+    AppendInfo,
+    AppendOrigin,
+    FetchIsolation,
+    LogOffsets,
+    LogRead,
+    RolledSegment,
+    TimestampAndOffset,
+)
+from aquifer_broker.log.waiters import LogWaiters
 
 __all__ = ["PartitionLog"]
 
 logger = structlog.get_logger(__name__)
 
 
-class PartitionLog(ReadableLog):
+class PartitionLog:
     """The local log of one partition. Made by `LogManager`; lives in the event loop's thread.
 
     An append is one vectored write to the page cache in the event loop; whatever may wait for the disk runs in a thread.
     Every method that touches the disk raises `LogStorageError` when the log dir is offline.
+    Only this class moves the log start offset.
     """
 
     def __init__(self, state: LogState, resources: LogResources) -> None:
         """Takes over a loaded log; use `open`."""
-        super().__init__(state, resources)
+        self._state = state
+        self._guard = LogGuard(resources.guard, str(state.topic_id_partition))
+        self._waiters = LogWaiters()
         self._resources = resources
         self._replicated = True
         self._flushed_ms = resources.clock.now_ms()
@@ -78,6 +98,224 @@ class PartitionLog(ReadableLog):
                 resources.clock.now_ms(),
             )
         return cls(state, resources)
+
+    @property
+    def topic_id_partition(self) -> TopicIdPartition:
+        """The partition."""
+        return self._state.topic_id_partition
+
+    @property
+    def directory(self) -> Path:
+        """Where the files are."""
+        return self._state.directory
+
+    @property
+    def config(self) -> LogConfig:
+        """The configuration in force."""
+        return self._state.config
+
+    @property
+    def offsets(self) -> LogOffsets:
+        """All offsets at this moment."""
+        return self._state.offsets()
+
+    @property
+    def log_start_offset(self) -> int:
+        """First offset of the log, remote part included."""
+        return self._state.log_start_offset
+
+    @property
+    def local_log_start_offset(self) -> int:
+        """First offset on the local disk; the log start when the topic is not tiered."""
+        return self._state.local_log_start_offset
+
+    @property
+    def high_watermark(self) -> int:
+        """Offset after the last record that consumers see."""
+        return self._state.high_watermark
+
+    @property
+    def last_stable_offset(self) -> int:
+        """Offset up to which every transaction is decided."""
+        return self._state.last_stable_offset
+
+    @property
+    def log_end_offset(self) -> int:
+        """Offset of the next record."""
+        return self._state.log_end_offset
+
+    @property
+    def recovery_point(self) -> int:
+        """Everything below is on the disk."""
+        return self._state.recovery_point
+
+    @property
+    def checkpointed_recovery_point(self) -> int:
+        """The recovery point to write to the checkpoint file."""
+        return self._state.checkpointed_recovery_point
+
+    @property
+    def highest_offset_in_remote_storage(self) -> int:
+        """-1: none known."""
+        return self._state.highest_offset_in_remote_storage
+
+    @property
+    def size_bytes(self) -> int:
+        """Bytes of all `.log` files."""
+        return self._state.segments.size_bytes
+
+    @property
+    def local_only_bytes(self) -> int:
+        """Bytes of the segments that are not known to be remote, the active one included."""
+        highest = self._state.highest_offset_in_remote_storage
+        return sum(
+            segment.size_bytes
+            for segment in self._state.segments.from_offset(highest + 1)
+            if segment.base_offset > highest
+        )
+
+    @property
+    def segment_count(self) -> int:
+        """Number of local segments, the active one included."""
+        return len(self._state.segments)
+
+    @property
+    def active_base_offset(self) -> int:
+        """Base offset of the active segment."""
+        return self._state.segments.active.base_offset
+
+    @property
+    def tiering_enabled(self) -> bool:
+        """Whether the topic is tiered."""
+        return self._state.config.tiered
+
+    @property
+    def may_lack_records(self) -> bool:
+        """Whether the log may have to be restored from remote storage before it is served."""
+        return self._state.may_lack_records and self._state.config.tiered
+
+    @property
+    def lacks_leader_epochs(self) -> bool:
+        """Whether the epochs of the remote part are unknown because the checkpoint was lost.
+
+        Until they are restored, remote segments must not be checked against the lineage.
+        """
+        state = self._state
+        if state.epochs_completed or state.log_start_offset >= state.local_log_start_offset:
+            return False
+        earliest = state.leader_epochs.earliest
+        return earliest is None or earliest.start_offset > state.log_start_offset
+
+    @property
+    def leader_epochs(self) -> LeaderEpochCache:
+        """The leader epochs; only to be read, `assign_epoch_start` changes them."""
+        return self._state.leader_epochs
+
+    @property
+    def latest_epoch(self) -> int | None:
+        """The highest leader epoch known."""
+        latest = self._state.leader_epochs.latest
+        return None if latest is None else latest.epoch
+
+    def end_offset_for_epoch(self, epoch: int) -> tuple[int, int]:
+        """(epoch, end offset) as OffsetForLeaderEpoch answers; (-1, -1) when unknown."""
+        return self._state.leader_epochs.end_offset_for(epoch, self._state.log_end_offset)
+
+    def active_producers(self) -> Sequence[ActiveProducer]:
+        """For DescribeProducers."""
+        return [
+            ActiveProducer(
+                producer_id=entry.producer_id,
+                producer_epoch=entry.epoch,
+                last_sequence=entry.last_sequence,
+                last_timestamp_ms=entry.last_timestamp_ms,
+                coordinator_epoch=entry.coordinator_epoch,
+                current_txn_start_offset=(
+                    -1 if entry.txn_first_offset is None else entry.txn_first_offset
+                ),
+            )
+            for entry in self._state.producers.entries()
+        ]
+
+    async def read(
+        self,
+        fetch_offset: int,
+        max_bytes: int,
+        *,
+        min_one_batch: bool = True,
+        isolation: FetchIsolation = FetchIsolation.HIGH_WATERMARK,
+    ) -> LogRead:
+        """File bytes from the batch holding `fetch_offset`, of one segment, never past the bound of the isolation.
+
+        Raises:
+            OffsetOutOfRangeError: outside [local_log_start_offset, log_end_offset]; the offset is remote when
+                log_start_offset <= fetch_offset < local_log_start_offset.
+        """
+        with self._guard:
+            return await read_log(
+                self._state,
+                fetch_offset,
+                max_bytes,
+                min_one_batch=min_one_batch,
+                isolation=isolation,
+            )
+
+    def subscribe(self, callback: Callable[[], None]) -> Callable[[], None]:
+        """Calls back in the loop after every move of end offset, high watermark or last stable offset; returns the undo."""
+        return self._waiters.subscribe(callback)
+
+    async def wait_for_data(
+        self, offset: int, isolation: FetchIsolation = FetchIsolation.HIGH_WATERMARK
+    ) -> None:
+        """Returns once a record at `offset` is readable. Use with `asyncio.timeout`."""
+        await self._waiters.wait_until(lambda: self._state.upper_bound(isolation) > offset)
+
+    async def offset_for_timestamp(self, timestamp_ms: int) -> TimestampAndOffset | None:
+        """First record of the LOCAL log at or after a time; None: none."""
+        with self._guard:
+            return await find_by_timestamp(self._state, timestamp_ms)
+
+    async def max_timestamp(self) -> TimestampAndOffset | None:
+        """The record with the largest timestamp of the local log; None: there is none."""
+        with self._guard:
+            return await find_max_timestamp(self._state)
+
+    def rolled_segments(
+        self, from_offset: int = 0, limit: int | None = None
+    ) -> Sequence[RolledSegment]:
+        """From the segment holding `from_offset` on, without the active one; at most `limit`."""
+        with self._guard:
+            return describe_rolled_segments(self._state, from_offset, limit)
+
+    def copyable_segments(
+        self, from_offset: int = 0, limit: int | None = None
+    ) -> Sequence[RolledSegment]:
+        """As `rolled_segments`, without those that are not on the disk yet.
+
+        A copy of what a power cut takes from the disk would be of no use: the log goes on below it, with other records.
+        """
+        durable_end = self._state.recovery_point
+        rolled = self.rolled_segments(from_offset, limit)
+        return [segment for segment in rolled if segment.end_offset < durable_end]
+
+    def aborted_transactions(
+        self, fetch_offset: int, upper_bound: int
+    ) -> Sequence[AbortedTransaction]:
+        """Aborted transactions that local segments know of, for a read of [fetch_offset, upper_bound) of older segments (Kafka's RemoteLogManager).
+
+        Raises:
+            CorruptIndexError: A transaction index is damaged.
+        """
+        with self._guard:
+            return local_aborted_transactions(self._state, fetch_offset, upper_bound)
+
+    def segment_data(self, base_offset: int) -> AbstractAsyncContextManager[LogSegmentData]:
+        """`async with` the parts of a rolled segment; its files stay readable inside.
+
+        Raises:
+            RemoteResourceNotFoundError: no such rolled segment.
+        """
+        return export_segment(self._state, base_offset, self._guard)
 
     async def append(
         self, records: Buffer, *, leader_epoch: int, origin: AppendOrigin = AppendOrigin.CLIENT
@@ -149,11 +387,7 @@ class PartitionLog(ReadableLog):
             after=offset,
             reason=reason,
         )
-        state.log_start_offset = offset
-        state.first_local_offset = max(state.first_local_offset, offset)
-        state.producers.truncate_start(offset)
-        if state.leader_epochs.truncate_from_start(offset):
-            state.epochs_saved = False
+        self._advance_log_start(offset)
         self._waiters.wake()
         return True
 
@@ -161,7 +395,14 @@ class PartitionLog(ReadableLog):
         """Drops records at and after `offset` (followers); True when something was dropped."""
         async with self._restructuring:
             with self._guard:
-                dropped = await truncate_log(self._state, self._resources, offset)
+                state = self._state
+                start = min(state.log_start_offset, offset)
+                if offset < state.segments.first.base_offset:
+                    await self._restart(offset, start)
+                    dropped = True
+                else:
+                    state.log_start_offset = start
+                    dropped = await truncate_log(state, offset)
         self._waiters.wake()
         return dropped
 
@@ -171,8 +412,8 @@ class PartitionLog(ReadableLog):
         """Empties the log; the next record gets `offset`. `log_start_offset` may be lower (tiered bootstrap, Kafka's TierStateMachine)."""
         async with self._restructuring:
             with self._guard:
-                await restart_log(
-                    self._state, self._resources, offset, log_start_offset=log_start_offset
+                await self._restart(
+                    offset, offset if log_start_offset is None else log_start_offset
                 )
         self._waiters.wake()
 
@@ -191,14 +432,7 @@ class PartitionLog(ReadableLog):
         """
         async with self._restructuring:
             with self._guard:
-                await restart_log(
-                    self._state,
-                    self._resources,
-                    offset,
-                    log_start_offset=log_start_offset,
-                    epochs=epochs,
-                    producer_snapshot=producer_snapshot,
-                )
+                await self._restart(offset, log_start_offset, epochs, producer_snapshot)
         self._waiters.wake()
 
     async def confirm_records(self) -> None:
@@ -241,7 +475,7 @@ class PartitionLog(ReadableLog):
         """One retention pass (Kafka's UnifiedLog); number of segments deleted."""
         async with self._restructuring:
             with self._guard:
-                deleted = run_retention_pass(self._state, self._resources)
+                deleted = sum(map(self._apply_retention_rule, RetentionReason))
         if deleted:
             self._waiters.wake()
         return deleted
@@ -295,7 +529,7 @@ class PartitionLog(ReadableLog):
     async def switch_to(
         self, final: Path, home: LogDir, copy: LogCopy, resources: LogResources
     ) -> None:
-        """Finishes a copy while appends wait, and goes on from it. Whoever holds this log does not notice.
+        """Finishes a copy while appends wait, and goes on from it. References to this log stay valid.
 
         Args:
             final: What the copy's directory is to be called.
@@ -312,10 +546,15 @@ class PartitionLog(ReadableLog):
             async with self._state.flushing:
                 await copy.finish()
                 installed = await install_copy(
-                    self, copy, guard=self._guard, final=final, home=home, resources=resources
+                    self._state,
+                    copy,
+                    guard=self._guard,
+                    final=final,
+                    home=home,
+                    resources=resources,
                 )
                 left = self._state.segments
-                # Who waits meanwhile, for a lock or for a thread, goes on with the new files and the new disk.
+                # Operations waiting for a lock or a thread continue with the new files and the new disk.
                 self._state.go_on_in(installed)
                 self._guard.move_to(resources.guard)
                 self._resources = resources
@@ -327,6 +566,38 @@ class PartitionLog(ReadableLog):
         self._guard.retired = True
         async with self._restructuring, self._state.flushing:
             self._release()
+
+    def _advance_log_start(self, offset: int) -> None:
+        state = self._state
+        state.log_start_offset = offset
+        state.first_local_offset = max(state.first_local_offset, offset)
+        state.producers.truncate_start(offset)
+        if state.leader_epochs.truncate_from_start(offset):
+            state.epochs_saved = False
+
+    def _apply_retention_rule(self, reason: RetentionReason) -> int:
+        state = self._state
+        deleted = delete_expired_segments(state, self._resources, reason)
+        if deleted:
+            first = state.segments.first.base_offset
+            state.first_local_offset = max(state.first_local_offset, first)
+            if not state.config.copied_to_remote and first > state.log_start_offset:
+                self._advance_log_start(first)
+        return deleted
+
+    async def _restart(
+        self,
+        offset: int,
+        log_start_offset: int,
+        epochs: Iterable[LeaderEpochEntry] = (),
+        producer_snapshot: bytes | None = None,
+    ) -> None:
+        state = self._state
+        await restart_log(
+            state, self._resources, offset, epochs=epochs, producer_snapshot=producer_snapshot
+        )
+        state.log_start_offset = log_start_offset
+        state.first_local_offset = offset
 
     def _release(self) -> None:
         for segment in self._state.segments:

@@ -22,6 +22,7 @@ class LogState:
     """Mutable state of a log, changed only in the event loop's thread.
 
     Attributes:
+        log_start_offset: Assigned only by `PartitionLog`, like `first_local_offset`.
         first_local_offset: Where the local part starts; counts only when the topic is tiered.
         recovery_point: Everything below is on the disk with its indexes, but for what `finished` says.
         finished: Segments that were ended, so that their indexes got their last entries, and were not flushed since.
@@ -66,6 +67,18 @@ class LogState:
         if unstable is None:
             return self.high_watermark
         return min(self.high_watermark, max(unstable, self.log_start_offset))
+
+    @property
+    def checkpointed_recovery_point(self) -> int:
+        """The recovery point to write to the checkpoint file.
+
+        Finishing a segment adds to its indexes, so a segment that is active, or was not flushed since it was finished, must be
+        recovered after a crash even if all of its records are on the disk.
+        """
+        if self.closed:
+            return self.recovery_point
+        unfinished = (*self.finished, self.segments.active)
+        return min(self.recovery_point, *(segment.base_offset for segment in unfinished))
 
     def segments_in_step(self, offset: int = 0) -> Iterator[LogSegment]:
         """Segments from the one that may hold an offset on, each the next one at the time: for those who wait in between.

@@ -3,7 +3,7 @@
 import threading
 from collections.abc import Callable, Collection, Iterable, Mapping
 from pathlib import Path
-from typing import Final
+from typing import Final, Protocol
 
 import structlog
 from aquifer_core.errors import CorruptIndexError
@@ -13,18 +13,43 @@ from aquifer_core.formats.segment_files import (
     RECOVERY_POINT_CHECKPOINT_NAME,
     REPLICATION_OFFSET_CHECKPOINT_NAME,
 )
+from aquifer_core.ids import TopicIdPartition
 
 from aquifer_broker.log.atomic_file import write_atomically
-from aquifer_broker.log.log_view import LogView
 from aquifer_broker.log.recovery.loader import LogCheckpoints
 
-__all__ = ["DirCheckpoints"]
+__all__ = ["CheckpointedLog", "DirCheckpoints"]
 
 logger = structlog.get_logger(__name__)
 
 _Key = tuple[str, int]
 
-_OFFSETS: Final[Mapping[str, Callable[[LogView], int]]] = {
+
+class CheckpointedLog(Protocol):
+    """What the checkpoint files record about a log."""
+
+    @property
+    def topic_id_partition(self) -> TopicIdPartition:
+        """The partition."""
+
+    @property
+    def directory(self) -> Path:
+        """Where its files are."""
+
+    @property
+    def checkpointed_recovery_point(self) -> int:
+        """Where recovery starts after a crash."""
+
+    @property
+    def log_start_offset(self) -> int:
+        """First offset, remote part included."""
+
+    @property
+    def high_watermark(self) -> int:
+        """Offset after the last committed record."""
+
+
+_OFFSETS: Final[Mapping[str, Callable[[CheckpointedLog], int]]] = {
     RECOVERY_POINT_CHECKPOINT_NAME: lambda log: log.checkpointed_recovery_point,
     LOG_START_OFFSET_CHECKPOINT_NAME: lambda log: log.log_start_offset,
     REPLICATION_OFFSET_CHECKPOINT_NAME: lambda log: log.high_watermark,
@@ -77,7 +102,7 @@ class DirCheckpoints:
             offsets.pop(key, None)
         self._forgotten.add(key)
 
-    def take(self, logs: Iterable[LogView]) -> None:
+    def take(self, logs: Iterable[CheckpointedLog]) -> None:
         """Takes over the offsets of open logs as they are now."""
         for log in logs:
             key = (log.topic_id_partition.topic, log.topic_id_partition.partition)

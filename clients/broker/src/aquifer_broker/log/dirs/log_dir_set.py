@@ -11,12 +11,12 @@ from aquifer_core.formats.segment_files import partition_directory
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 
 from aquifer_broker.log.dirs.admission import admit_log_dirs
+from aquifer_broker.log.dirs.checkpoints import CheckpointedLog
 from aquifer_broker.log.dirs.conflicts import RivalLogs
 from aquifer_broker.log.dirs.discovery import FoundLog
 from aquifer_broker.log.dirs.log_dir import LogDir, read_topic_id
 from aquifer_broker.log.dirs.move_markers import MOVING_TO_NAME, has_note
 from aquifer_broker.log.errors import LogStorageError, NoFreeFileError
-from aquifer_broker.log.log_view import LogView
 
 __all__ = ["LogDirSet"]
 
@@ -237,7 +237,7 @@ class LogDirSet:
         self._homes[key].checkpoints.forget(key)
         self._homes[key] = home
 
-    def close(self, logs: Collection[LogView], failed: Collection[Path]) -> None:
+    def close(self, logs: Collection[CheckpointedLog], failed: Collection[Path]) -> None:
         """Writes the checkpoints, marks dirs clean and unlocks them. Blocks.
 
         Args:
@@ -253,7 +253,9 @@ class LogDirSet:
             finally:
                 log_dir.close()
 
-    def _finish(self, log_dir: LogDir, logs: Collection[LogView], failed: Collection[Path]) -> None:
+    def _finish(
+        self, log_dir: LogDir, logs: Collection[CheckpointedLog], failed: Collection[Path]
+    ) -> None:
         here = [log for log in logs if log.directory.parent == log_dir.path]
         opened = {(log.topic_id_partition.topic, log.topic_id_partition.partition) for log in here}
         found = {key for key, home in self._homes.items() if home is log_dir}

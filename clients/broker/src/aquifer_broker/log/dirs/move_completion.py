@@ -7,7 +7,6 @@ from aquifer_broker.log.dirs.log_copy import LogCopy
 from aquifer_broker.log.dirs.log_dir import LogDir
 from aquifer_broker.log.dirs.move_markers import MOVING_TO_NAME, leave_note, remove_note
 from aquifer_broker.log.disk_work import on_disk
-from aquifer_broker.log.log_view import LogView
 from aquifer_broker.log.recovery.loader import LogCheckpoints, load_log
 from aquifer_broker.log.resources import LogResources
 from aquifer_broker.log.state import LogState
@@ -16,7 +15,7 @@ __all__ = ["install_copy"]
 
 
 async def install_copy(
-    log: LogView,
+    log: LogState,
     copy: LogCopy,
     *,
     guard: LogGuard,

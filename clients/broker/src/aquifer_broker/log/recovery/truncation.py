@@ -27,8 +27,8 @@ __all__ = ["restart_log", "truncate_log"]
 logger = structlog.get_logger(__name__)
 
 
-async def truncate_log(state: LogState, resources: LogResources, offset: int) -> bool:
-    """Drops records at and after an offset; answers whether there were any. The caller keeps appends away.
+async def truncate_log(state: LogState, offset: int) -> bool:
+    """Drops records at and after an offset of the local log; returns whether there were any. The caller blocks appends.
 
     Raises:
         OSError: The disk failed.
@@ -43,11 +43,6 @@ async def truncate_log(state: LogState, resources: LogResources, offset: int) ->
         before=state.log_end_offset,
         after=offset,
     )
-    if offset < state.segments.first.base_offset:
-        await restart_log(
-            state, resources, offset, log_start_offset=min(state.log_start_offset, offset)
-        )
-        return True
     for segment in state.segments:
         if segment.base_offset > offset:
             _remove_now(state, segment)
@@ -55,7 +50,6 @@ async def truncate_log(state: LogState, resources: LogResources, offset: int) ->
     active.start_growing()
     state.segments.size_bytes -= active.truncate(offset)
     state.log_end_offset = offset
-    state.log_start_offset = min(state.log_start_offset, offset)
     state.high_watermark = min(state.high_watermark, offset)
     state.recovery_point = min(state.recovery_point, offset)
     remove_snapshots_above(state.directory, offset)
@@ -79,7 +73,6 @@ async def restart_log(
     resources: LogResources,
     offset: int,
     *,
-    log_start_offset: int | None = None,
     epochs: Iterable[LeaderEpochEntry] = (),
     producer_snapshot: bytes | None = None,
 ) -> None:
@@ -110,8 +103,6 @@ async def restart_log(
     state.leader_epochs.clear()
     for entry in new_epochs:
         state.leader_epochs.assign(entry.epoch, entry.start_offset)
-    state.log_start_offset = offset if log_start_offset is None else log_start_offset
-    state.first_local_offset = offset
     state.log_end_offset = state.high_watermark = state.recovery_point = offset
     state.epochs_saved = True
 

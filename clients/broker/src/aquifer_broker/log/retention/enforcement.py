@@ -7,7 +7,6 @@ from aquifer_broker.log.append.roll import delete_segments, roll_log
 from aquifer_broker.log.resources import LogResources
 from aquifer_broker.log.retention.policy import (
     LocalRetentionPolicy,
-    RetentionDecision,
     RetentionReason,
     SegmentFacts,
     decide_local_retention,
@@ -15,25 +14,20 @@ from aquifer_broker.log.retention.policy import (
 from aquifer_broker.log.segments.collection import LogSegments
 from aquifer_broker.log.state import LogState
 
-__all__ = ["run_retention_pass"]
+__all__ = ["delete_expired_segments"]
 
 
-def run_retention_pass(state: LogState, resources: LogResources) -> int:
-    """Applies log start, size and time in Kafka's order; answers how many segments were deleted. Idempotent.
+def delete_expired_segments(
+    state: LogState, resources: LogResources, reason: RetentionReason
+) -> int:
+    """Deletes the segments that breach one retention rule and returns their number. Idempotent.
 
     Raises:
         OSError: The disk failed.
     """
-    deleted = 0
-    for reason in RetentionReason:
-        decision = decide_local_retention(
-            _facts(state.segments), _policy(state), reason, resources.clock.now_ms()
-        )
-        deleted += _apply(state, resources, decision)
-    return deleted
-
-
-def _apply(state: LogState, resources: LogResources, decision: RetentionDecision) -> int:
+    decision = decide_local_retention(
+        _facts(state.segments), _policy(state), reason, resources.clock.now_ms()
+    )
     doomed = list(islice(state.segments.oldest_first(), decision.segments))
     if decision.roll or len(doomed) == len(state.segments):
         # There is always an active segment; one that goes is replaced first.
@@ -41,13 +35,6 @@ def _apply(state: LogState, resources: LogResources, decision: RetentionDecision
     if not doomed:
         return 0
     delete_segments(state, resources, doomed, decision.reason.value)
-    first = state.segments.first.base_offset
-    state.first_local_offset = max(state.first_local_offset, first)
-    if not state.config.copied_to_remote and first > state.log_start_offset:
-        state.log_start_offset = first
-        state.producers.truncate_start(first)
-        if state.leader_epochs.truncate_from_start(first):
-            state.epochs_saved = False
     return len(doomed)
 
 
