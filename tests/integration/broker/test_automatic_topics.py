@@ -5,9 +5,9 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from aquifer_broker.app import BrokerNode
-from aquifer_broker.cluster.ports import NewTopic, TopicResult
 from aquifer_broker.config.broker_config import BrokerConfig
 from aquifer_broker.protocol.versions import ApiKey
+from aquifer_core.cluster import NewTopic, TopicResult
 from fixtures.broker_logs import client_batch
 from fixtures.broker_node import broker_properties
 from fixtures.cluster_metadata import InMemoryClusterMetadata

@@ -4,9 +4,9 @@ from typing import Any
 
 import pytest
 from aquifer_broker.app import BrokerNode
-from aquifer_broker.cluster.ports import ConfigChange, NewTopic
 from aquifer_broker.cluster.ports import ConfigResource as StoredResource
 from aquifer_broker.protocol.versions import ApiKey
+from aquifer_core.cluster import ConfigChange, NewTopic
 from confluent_kafka import KafkaError, KafkaException
 from confluent_kafka.admin import (
     AdminClient,

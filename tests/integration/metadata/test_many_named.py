@@ -4,6 +4,7 @@ from contextlib import aclosing
 
 import pytest
 from aquifer_core.clock import SystemClock
+from aquifer_core.cluster import ClusterUpdate, GroupOffset, TopicPartition
 from aquifer_core.errors import RemoteResourceNotFoundError
 from aquifer_metadata.adapters.postgres.cluster import change_log as cluster_log
 from aquifer_metadata.adapters.postgres.cluster.groups import SqlGroupStore
@@ -11,7 +12,6 @@ from aquifer_metadata.adapters.postgres.cluster.partitions import SqlPartitionSt
 from aquifer_metadata.adapters.postgres.cluster.watch import SqlClusterWatch
 from aquifer_metadata.adapters.postgres.engine.change_signal import ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database
-from aquifer_metadata.domain.cluster import ClusterDelta, GroupOffset, TopicPartition
 from sqlalchemy import text
 from sqlalchemy.ext.asyncio import AsyncConnection
 
@@ -50,7 +50,7 @@ async def test_a_change_of_many_topics_reaches_the_watches(metadata_database: Da
     watch = SqlClusterWatch(metadata_database, ChangeSignal(metadata_database), SystemClock())
     async with aclosing(watch.changes(version)) as changes:  # type: ignore[type-var]
         delta = await anext(changes)
-    assert isinstance(delta.content, ClusterDelta)
+    assert isinstance(delta.content, ClusterUpdate)
     assert len(delta.content.topics) == MANY
 
 

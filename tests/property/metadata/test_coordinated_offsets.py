@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from dataclasses import asdict, dataclass, field
 
 from aquifer_broker.cluster import ports
-from aquifer_broker.cluster.view import BrokerInfo, ClusterUpdate, ClusterView
+from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.coordination.group_coordinator import GroupCoordinator
 from aquifer_broker.coordination.group_values import (
     GroupSettings,
@@ -18,6 +18,7 @@ from aquifer_broker.coordination.group_values import (
     SyncRequest,
 )
 from aquifer_broker.coordination.placement import coordinator_of
+from aquifer_core.cluster import BrokerInfo, ClusterUpdate
 from aquifer_core.errors import ConcurrentUpdateError
 from aquifer_core.ids import KafkaUuid
 from aquifer_metadata.adapters.postgres.cluster.brokers import SqlBrokerStore

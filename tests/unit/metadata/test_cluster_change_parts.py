@@ -2,40 +2,33 @@
 
 from collections.abc import AsyncGenerator, Iterable
 from contextlib import aclosing
+from dataclasses import replace
 
 import pytest
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
+from aquifer_core.cluster import BrokerInfo, ClusterUpdate, PartitionInfo, TopicInfo
 from aquifer_core.ids import KafkaUuid
-from aquifer_metadata.domain.cluster import (
-    Broker,
-    ClusterChange,
-    ClusterDelta,
-    ClusterSnapshot,
-    Partition,
-    Topic,
-)
 from aquifer_metadata.servicer.cluster_change_parts import change_parts, change_to_pb
-from aquifer_metadata.servicer.cluster_convert import topic_to_pb
+from aquifer_rpc.cluster_convert import topic_to_pb
 from aquifer_rpc.cluster_parts import whole_changes
 
-BROKER = Broker(
+BROKER = BrokerInfo(
     broker_id=1, incarnation="x", endpoints=(), rack="", broker_log_address="", log_dirs=()
 )
 
 
-def topic(name: str, partitions: int) -> Topic:
-    return Topic(
+def topic(name: str, partitions: int) -> TopicInfo:
+    return TopicInfo(
         topic_id=KafkaUuid.random(),
         name=name,
         partitions=tuple(
-            Partition(
+            PartitionInfo(
                 partition=number,
                 replicas=(1, 2, 3),
                 isr=(1, 2, 3),
                 leader=1,
                 leader_epoch=300,
                 partition_epoch=300,
-                target_replicas=(),
             )
             for number in range(partitions)
         ),
@@ -43,16 +36,25 @@ def topic(name: str, partitions: int) -> Topic:
     )
 
 
-def snapshot(*topics: Topic) -> ClusterSnapshot:
-    return ClusterSnapshot(
-        cluster_id="c", brokers=(BROKER,), topics=topics, broker_configs={"1": {"a": "b"}}
+def snapshot(*topics: TopicInfo) -> ClusterUpdate:
+    return ClusterUpdate(
+        version=0,
+        is_snapshot=True,
+        cluster_id="c",
+        brokers=(BROKER,),
+        topics=topics,
+        broker_configs={"1": {"a": "b"}},
     )
 
 
-def delta(*topics: Topic) -> ClusterDelta:
+def delta(*topics: TopicInfo) -> ClusterUpdate:
     deleted = (KafkaUuid.random(),)
-    return ClusterDelta(
-        brokers=(BROKER,), topics=topics, deleted_topic_ids=deleted, broker_configs={"1": {}}
+    return ClusterUpdate(
+        version=0,
+        brokers=(BROKER,),
+        topics=topics,
+        deleted_topic_ids=deleted,
+        broker_configs={"1": {}},
     )
 
 
@@ -72,7 +74,7 @@ async def joined(
 @pytest.mark.parametrize("sizes", [[], [1], [3, 0, 2, 5], [25, 1, 10, 11]])
 async def test_parts_are_the_change_again(make: object, sizes: list[int]) -> None:
     content = make(*(topic(f"t{number}", size) for number, size in enumerate(sizes)))  # type: ignore[operator]
-    change = ClusterChange(version=7, content=content)
+    change = replace(content, version=7)
     for part_bytes in (1, 200, 1024 * 1024):
         parts = list(change_parts(change, part_bytes, piece_partitions=10))
         assert [part.continues for part in parts] == [True] * (len(parts) - 1) + [False]
@@ -81,7 +83,7 @@ async def test_parts_are_the_change_again(make: object, sizes: list[int]) -> Non
 
 async def test_no_message_is_larger_than_a_part_and_a_topic() -> None:
     topics = [topic(f"t{number}", 100) for number in range(30)]
-    change = ClusterChange(version=7, content=snapshot(*topics))
+    change = replace(snapshot(*topics), version=7)
     largest = max(topic_to_pb(each).ByteSize() for each in topics)
     parts = list(change_parts(change, part_bytes=10_000))
     assert len(parts) > 5
@@ -90,9 +92,9 @@ async def test_no_message_is_larger_than_a_part_and_a_topic() -> None:
 
 async def test_changes_follow_one_another_and_heartbeats_come_as_they_are() -> None:
     changes = [
-        ClusterChange(version=1, content=snapshot(topic("a", 1), topic("b", 1))),
-        ClusterChange(version=1),
-        ClusterChange(version=2, content=delta(topic("a", 2), topic("b", 2))),
+        replace(snapshot(topic("a", 1), topic("b", 1)), version=1),
+        ClusterUpdate(version=1),
+        replace(delta(topic("a", 2), topic("b", 2)), version=2),
     ]
     parts = [part for change in changes for part in change_parts(change, 1)]
     assert await joined(parts) == [change_to_pb(change) for change in changes]
@@ -100,8 +102,7 @@ async def test_changes_follow_one_another_and_heartbeats_come_as_they_are() -> N
 
 async def test_what_a_broken_stream_began_is_dropped() -> None:
     first, second = [
-        ClusterChange(version=version, content=delta(topic("a", 2), topic("b", 2)))
-        for version in (1, 2)
+        replace(delta(topic("a", 2), topic("b", 2)), version=version) for version in (1, 2)
     ]
     parts = [*change_parts(first, 1), *list(change_parts(second, 1))[:1]]
     assert await joined(parts) == [change_to_pb(first)]

@@ -3,6 +3,7 @@
 from dataclasses import replace
 
 import pytest
+from aquifer_core.cluster import NO_LEADER, IsrChange, PartitionInfo
 from aquifer_core.errors import (
     ConcurrentUpdateError,
     InvalidRequestError,
@@ -11,14 +12,13 @@ from aquifer_core.errors import (
 )
 from aquifer_core.ids import KafkaUuid
 from aquifer_metadata.domain import leadership
-from aquifer_metadata.domain.cluster import NO_LEADER, IsrChange, Partition
 
-PARTITION = Partition(
+PARTITION = PartitionInfo(
     partition=0, replicas=(1, 2, 3), isr=(1, 2), leader=1, leader_epoch=4, partition_epoch=9
 )
 
 
-def isr_change(isr: tuple[int, ...], partition: Partition = PARTITION) -> IsrChange:
+def isr_change(isr: tuple[int, ...], partition: PartitionInfo = PARTITION) -> IsrChange:
     return IsrChange(
         topic_id=KafkaUuid.random(),
         partition=0,

@@ -3,8 +3,8 @@
 from collections import Counter
 
 import pytest
+from aquifer_core.cluster import BrokerInfo
 from aquifer_core.errors import ErrorReason, InvalidRequestError
-from aquifer_metadata.domain.cluster import Broker
 from aquifer_metadata.domain.placement import (
     MAX_REPLICATION_FACTOR,
     check_assignments,
@@ -15,9 +15,9 @@ from aquifer_metadata.domain.placement import (
 from aquifer_metadata.domain.topic_names import check_topic_name, collision_name
 
 
-def brokers(racks: list[str]) -> list[Broker]:
+def brokers(racks: list[str]) -> list[BrokerInfo]:
     return [
-        Broker(broker_id=number, incarnation="", rack=rack) for number, rack in enumerate(racks)
+        BrokerInfo(broker_id=number, incarnation="", rack=rack) for number, rack in enumerate(racks)
     ]
 
 

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Final
 
 import structlog
 from aquifer_core.clock import SystemClock
+from aquifer_core.cluster import BrokerInfo
 from aquifer_core.errors import InvalidConfigurationError
 from aquifer_core.ids import KafkaUuid
 from aquifer_rpc.channel import connect
@@ -16,7 +17,7 @@ from aquifer_broker.cluster.hosted_partitions import HostedPartitions
 from aquifer_broker.cluster.metadata_client import GrpcClusterMetadata
 from aquifer_broker.cluster.metadata_link import BrokerLease, ClusterWatch
 from aquifer_broker.cluster.ports import ClusterMetadata
-from aquifer_broker.cluster.view import BrokerInfo, ClusterChange, ClusterView
+from aquifer_broker.cluster.view import ClusterChange, ClusterView
 from aquifer_broker.config.broker_config import BrokerConfig
 from aquifer_broker.config.plugins import Plugins, check_plugins
 from aquifer_broker.config.suite_tls import client_tls

@@ -11,9 +11,10 @@ from aquifer_broker.cluster.hosted_partitions import (
     HostedPartitions,
     LeadershipListener,
 )
-from aquifer_broker.cluster.view import ClusterUpdate, ClusterView
+from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.log.config import LogConfig
 from aquifer_broker.log.manager import LogManager
+from aquifer_core.cluster import ClusterUpdate
 from fixtures.polling import eventually
 from fixtures.tiered_broker import tiered_topic
 from kio.schema.errors import ErrorCode

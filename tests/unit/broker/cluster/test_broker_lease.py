@@ -5,8 +5,7 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 
 from aquifer_broker.cluster.metadata_link import BrokerLease
-from aquifer_broker.cluster.ports import Lease
-from aquifer_broker.cluster.view import BrokerInfo
+from aquifer_core.cluster import BrokerInfo, Lease
 from aquifer_core.errors import DeadlineExceededError
 from fixtures.cluster_metadata import InMemoryClusterMetadata
 from fixtures.polling import eventually

@@ -2,14 +2,8 @@
 
 import asyncio
 
-from aquifer_broker.cluster.view import (
-    BrokerInfo,
-    ClusterChange,
-    ClusterUpdate,
-    ClusterView,
-    PartitionInfo,
-    TopicInfo,
-)
+from aquifer_broker.cluster.view import ClusterChange, ClusterView
+from aquifer_core.cluster import BrokerInfo, ClusterUpdate, PartitionInfo, TopicInfo
 from aquifer_core.ids import KafkaUuid
 
 

@@ -6,9 +6,10 @@ from pathlib import Path
 
 import pytest
 from aquifer_broker.cluster.hosted_partitions import HostedPartitions
-from aquifer_broker.cluster.view import ClusterUpdate, ClusterView, TopicInfo
+from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.log.config import LogConfig
 from aquifer_broker.log.manager import LogManager
+from aquifer_core.cluster import ClusterUpdate, TopicInfo
 from fixtures.held_disk import HeldCall
 from fixtures.tiered_broker import tiered_topic
 from kio.schema.errors import ErrorCode

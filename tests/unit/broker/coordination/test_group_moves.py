@@ -4,13 +4,13 @@ import asyncio
 import itertools
 
 import pytest
-from aquifer_broker.cluster.ports import Coordination, GroupOffset
-from aquifer_broker.cluster.view import BrokerInfo, ClusterUpdate, ClusterView
+from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.coordination.group_coordinator import GroupCoordinator
 from aquifer_broker.coordination.group_placement import GroupRefusedError
 from aquifer_broker.coordination.group_values import GroupSettings, JoinRequest, MemberIdentity
 from aquifer_broker.coordination.offset_cleanup import OffsetCleanup
 from aquifer_broker.coordination.placement import coordinator_of
+from aquifer_core.cluster import BrokerInfo, ClusterUpdate, Coordination, GroupOffset
 from aquifer_core.errors import ConcurrentUpdateError, UnavailableError
 from fixtures.broker_logs import ManualClock
 from fixtures.cluster_metadata import InMemoryClusterMetadata

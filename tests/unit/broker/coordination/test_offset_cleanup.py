@@ -3,11 +3,11 @@
 from dataclasses import replace
 
 import pytest
-from aquifer_broker.cluster.ports import GroupOffset
-from aquifer_broker.cluster.view import BrokerInfo, ClusterUpdate, ClusterView, TopicInfo
+from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.coordination.group_coordinator import GroupCoordinator
 from aquifer_broker.coordination.group_values import GroupSettings, JoinRequest, MemberIdentity
 from aquifer_broker.coordination.offset_cleanup import OffsetCleanup
+from aquifer_core.cluster import BrokerInfo, ClusterUpdate, GroupOffset, TopicInfo
 from aquifer_core.errors import UnavailableError
 from aquifer_core.ids import KafkaUuid
 from fixtures.broker_logs import ManualClock

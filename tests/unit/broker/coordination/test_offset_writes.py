@@ -3,11 +3,11 @@
 import asyncio
 from collections.abc import Sequence
 
-from aquifer_broker.cluster.ports import Coordination, GroupOffset
-from aquifer_broker.cluster.view import BrokerInfo, ClusterUpdate, ClusterView
+from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.coordination.group_coordinator import GroupCoordinator
 from aquifer_broker.coordination.group_values import GroupSettings, JoinRequest, MemberIdentity
 from aquifer_broker.coordination.offset_cleanup import OffsetCleanup
+from aquifer_core.cluster import BrokerInfo, ClusterUpdate, Coordination, GroupOffset
 from fixtures.broker_logs import ManualClock
 from fixtures.cluster_metadata import InMemoryClusterMetadata
 from kio.schema.errors import ErrorCode

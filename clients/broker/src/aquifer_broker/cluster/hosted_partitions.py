@@ -6,12 +6,13 @@ from dataclasses import dataclass
 from typing import Final
 
 import structlog
+from aquifer_core.cluster import PartitionInfo, TopicInfo
 from aquifer_core.ids import TopicIdPartition
 from aquifer_rpc.process.supervised import SupervisedLoop
 from kio.schema.errors import ErrorCode
 
 from aquifer_broker.cluster.awaited_logs import AwaitedLog, AwaitedLogs
-from aquifer_broker.cluster.view import ClusterChange, ClusterView, PartitionInfo, TopicInfo
+from aquifer_broker.cluster.view import ClusterChange, ClusterView
 from aquifer_broker.config.topic_config import effective_log_config
 from aquifer_broker.log.config import LogConfig
 from aquifer_broker.log.errors import LogStorageError

@@ -8,12 +8,21 @@ from typing import TYPE_CHECKING, Final
 
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
 from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadataServiceStub
+from aquifer_core.cluster import (
+    BrokerInfo,
+    ClusterUpdate,
+    ConfigChange,
+    Coordination,
+    GroupOffset,
+    Lease,
+    NewPartitions,
+    NewTopic,
+    TopicResult,
+)
 from aquifer_core.ids import KafkaUuid
 from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.calls import FOREVER, call_stream, call_unary
-from aquifer_rpc.cluster_parts import whole_changes
-
-from aquifer_broker.cluster.metadata_convert import (
+from aquifer_rpc.cluster_convert import (
     broker_to_pb,
     config_change_to_pb,
     coordination_to_pb,
@@ -24,18 +33,9 @@ from aquifer_broker.cluster.metadata_convert import (
     topic_result_from_pb,
     update_from_pb,
 )
-from aquifer_broker.cluster.ports import (
-    ConfigChange,
-    ConfigResource,
-    Coordination,
-    GroupOffset,
-    Lease,
-    NewPartitions,
-    NewTopic,
-    ProducerIdBlock,
-    TopicResult,
-)
-from aquifer_broker.cluster.view import BrokerInfo, ClusterUpdate
+from aquifer_rpc.cluster_parts import whole_changes
+
+from aquifer_broker.cluster.ports import ConfigResource, ProducerIdBlock
 
 if TYPE_CHECKING:
     from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import (

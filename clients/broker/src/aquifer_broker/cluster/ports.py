@@ -1,14 +1,23 @@
 """The port to the cluster's metadata, implemented over gRPC by `metadata_link`."""
 
-from collections.abc import AsyncIterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from collections.abc import AsyncIterator, Sequence
+from dataclasses import dataclass
 from enum import Enum
 from typing import Protocol
 
-from aquifer_core.errors import ErrorReason
+from aquifer_core.cluster import (
+    BrokerInfo,
+    ClusterUpdate,
+    ConfigChange,
+    ConfigOperation,
+    Coordination,
+    GroupOffset,
+    Lease,
+    NewPartitions,
+    NewTopic,
+    TopicResult,
+)
 from aquifer_core.ids import KafkaUuid
-
-from aquifer_broker.cluster.view import BrokerInfo, ClusterUpdate, TopicInfo
 
 __all__ = [
     "ClusterMetadata",
@@ -33,91 +42,12 @@ class ConfigResource(Enum):
     BROKER = "BROKER"
 
 
-class ConfigOperation(Enum):
-    """How a setting changes; the values are Kafka's."""
-
-    SET = 0
-    DELETE = 1
-    APPEND = 2
-    SUBTRACT = 3
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class ConfigChange:
-    """Change of one setting; `value` is None for DELETE."""
-
-    key: str
-    value: str | None
-    operation: ConfigOperation = ConfigOperation.SET
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Lease:
-    """A registration of this broker, to be renewed at a third of `lease_ms`."""
-
-    cluster_id: str
-    broker_epoch: int
-    lease_ms: int
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class NewTopic:
-    """A topic to create; `assignments` (partition -> replicas) replaces the two numbers when not empty."""
-
-    name: str
-    num_partitions: int
-    replication_factor: int
-    assignments: Mapping[int, Sequence[int]] = field(default_factory=dict)
-    configs: Mapping[str, str] = field(default_factory=dict)
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class NewPartitions:
-    """Partitions to add to a topic; `assignments` are the replicas of the new ones in order."""
-
-    name: str
-    total_count: int
-    assignments: Sequence[Sequence[int]] = ()
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class TopicResult:
-    """Outcome for one topic; `reason` None: done. `topic` is the state afterwards where it exists."""
-
-    name: str
-    topic_id: KafkaUuid | None = None
-    reason: ErrorReason | None = None
-    message: str | None = None
-    topic: TopicInfo | None = None
-
-
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ProducerIdBlock:
     """Producer ids that are never given again."""
 
     first_id: int
     count: int
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class GroupOffset:
-    """A committed offset; `leader_epoch` -1: unknown."""
-
-    topic: str
-    partition: int
-    offset: int
-    leader_epoch: int = -1
-    metadata: str = ""
-    commit_timestamp_ms: int = 0
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Coordination:
-    """By which registration, and which version of the cluster, this broker coordinates a group."""
-
-    broker_id: int
-    broker_epoch: int
-    cluster_version: int
 
 
 class OffsetStore(Protocol):

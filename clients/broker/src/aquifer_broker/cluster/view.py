@@ -2,11 +2,20 @@
 
 import asyncio
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 
-from aquifer_core.ids import KafkaUuid, TopicIdPartition
+from aquifer_core.cluster import (
+    NO_LEADER,
+    BrokerInfo,
+    ClusterUpdate,
+    Endpoint,
+    PartitionInfo,
+    TopicInfo,
+)
+from aquifer_core.ids import KafkaUuid
 
 __all__ = [
+    "NO_LEADER",
     "BrokerInfo",
     "ClusterChange",
     "ClusterUpdate",
@@ -15,80 +24,6 @@ __all__ = [
     "PartitionInfo",
     "TopicInfo",
 ]
-
-NO_LEADER = -1
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Endpoint:
-    """Where a listener of a broker is reached."""
-
-    listener: str
-    host: str
-    port: int
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class BrokerInfo:
-    """A broker; `broker_epoch` rises with every registration of the id."""
-
-    broker_id: int
-    incarnation: str
-    broker_epoch: int = 0
-    endpoints: tuple[Endpoint, ...] = ()
-    rack: str = ""
-    broker_log_address: str = ""
-    alive: bool = True
-    log_dirs: tuple[str, ...] = ()
-
-    def endpoint(self, listener: str) -> Endpoint | None:
-        """The endpoint of a listener name; None: the broker has no such listener."""
-        return next((each for each in self.endpoints if each.listener == listener), None)
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class PartitionInfo:
-    """A partition; `leader` is -1 when there is none."""
-
-    partition: int
-    replicas: tuple[int, ...]
-    isr: tuple[int, ...]
-    leader: int
-    leader_epoch: int
-    partition_epoch: int = 0
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class TopicInfo:
-    """A topic; `configs` holds only what was set."""
-
-    topic_id: KafkaUuid
-    name: str
-    partitions: tuple[PartitionInfo, ...]
-    configs: Mapping[str, str] = field(default_factory=dict)
-
-    def partition(self, number: int) -> PartitionInfo | None:
-        """A partition by its number."""
-        if 0 <= number < len(self.partitions) and self.partitions[number].partition == number:
-            return self.partitions[number]
-        return next((each for each in self.partitions if each.partition == number), None)
-
-    def id_of(self, number: int) -> TopicIdPartition:
-        """The full identity of a partition."""
-        return TopicIdPartition(self.topic_id, self.name, number)
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class ClusterUpdate:
-    """One message of the watch: a snapshot replaces everything, a delta only what it names."""
-
-    version: int
-    is_snapshot: bool = False
-    cluster_id: str | None = None
-    brokers: tuple[BrokerInfo, ...] = ()
-    topics: tuple[TopicInfo, ...] = ()
-    deleted_topic_ids: tuple[KafkaUuid, ...] = ()
-    broker_configs: Mapping[str, Mapping[str, str]] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -3,6 +3,7 @@
 from collections.abc import Awaitable, Sequence
 from typing import Final
 
+from aquifer_core.cluster import Coordination, GroupOffset
 from aquifer_core.errors import (
     ConcurrentUpdateError,
     ErrorReason,
@@ -11,7 +12,7 @@ from aquifer_core.errors import (
 )
 from kio.schema.errors import ErrorCode
 
-from aquifer_broker.cluster.ports import Coordination, GroupOffset, OffsetStore
+from aquifer_broker.cluster.ports import OffsetStore
 from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.coordination.group_placement import GroupRefusedError
 

@@ -6,10 +6,11 @@ from contextlib import AbstractAsyncContextManager
 from typing import TypeVar
 
 import structlog
+from aquifer_core.cluster import BrokerInfo, Coordination, GroupOffset
 from kio.schema.errors import ErrorCode
 
-from aquifer_broker.cluster.ports import Coordination, GroupOffset, OffsetStore
-from aquifer_broker.cluster.view import BrokerInfo, ClusterView
+from aquifer_broker.cluster.ports import OffsetStore
+from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.coordination.coordinated_offsets import CoordinatedOffsets
 from aquifer_broker.coordination.group import Group
 from aquifer_broker.coordination.group_placement import GroupPlacement, GroupRefusedError, Moved

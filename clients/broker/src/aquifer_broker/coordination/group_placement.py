@@ -3,10 +3,10 @@
 from collections.abc import Callable, Collection
 from typing import Final
 
+from aquifer_core.cluster import BrokerInfo, Coordination
 from kio.schema.errors import ErrorCode
 
-from aquifer_broker.cluster.ports import Coordination
-from aquifer_broker.cluster.view import BrokerInfo, ClusterChange, ClusterView
+from aquifer_broker.cluster.view import ClusterChange, ClusterView
 from aquifer_broker.coordination.placement import coordinator_of
 
 __all__ = ["GroupPlacement", "GroupRefusedError", "Moved"]

@@ -5,9 +5,9 @@ from contextlib import suppress
 from typing import NamedTuple
 
 import structlog
+from aquifer_core.cluster import GroupOffset
 from aquifer_core.ports import Clock
 
-from aquifer_broker.cluster.ports import GroupOffset
 from aquifer_broker.cluster.view import ClusterChange, ClusterView
 from aquifer_broker.coordination.group_coordinator import GroupCoordinator
 from aquifer_broker.coordination.group_placement import GroupRefusedError, Moved

@@ -5,10 +5,10 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any
 
 import structlog
+from aquifer_core.cluster import ConfigChange, ConfigOperation
 from aquifer_core.errors import InvalidRequestError
 from kio.schema.errors import ErrorCode
 
-from aquifer_broker.cluster.ports import ConfigChange, ConfigOperation
 from aquifer_broker.handlers.config_alteration import ConfigAlteration
 from aquifer_broker.handlers.config_entries import Dynamic, broker_entries, topic_entries
 from aquifer_broker.handlers.config_resources import (

@@ -6,10 +6,10 @@ from contextlib import ExitStack, asynccontextmanager
 from typing import Any
 
 import structlog
+from aquifer_core.cluster import TopicInfo
 from aquifer_core.ids import TopicIdPartition
 from kio.schema.errors import ErrorCode
 
-from aquifer_broker.cluster.view import TopicInfo
 from aquifer_broker.handlers.fetch_read import FetchPass, FetchTarget, PartitionRead
 from aquifer_broker.handlers.fetch_remote import read_remote
 from aquifer_broker.handlers.services import BrokerServices, topic_key

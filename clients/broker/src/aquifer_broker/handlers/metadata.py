@@ -4,10 +4,10 @@ import re
 from typing import Any, Final
 
 import structlog
+from aquifer_core.cluster import NO_LEADER, BrokerInfo, PartitionInfo, TopicInfo
 from aquifer_core.ids import KafkaUuid
 from kio.schema.errors import ErrorCode
 
-from aquifer_broker.cluster.view import NO_LEADER, BrokerInfo, PartitionInfo, TopicInfo
 from aquifer_broker.handlers.services import BrokerServices
 from aquifer_broker.handlers.topic_creation import TopicCreation
 from aquifer_broker.protocol.dispatch import Answer, Call

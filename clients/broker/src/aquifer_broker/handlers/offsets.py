@@ -4,9 +4,9 @@ from collections.abc import Sequence
 from typing import Any
 
 import structlog
+from aquifer_core.cluster import GroupOffset
 from kio.schema.errors import ErrorCode
 
-from aquifer_broker.cluster.ports import GroupOffset
 from aquifer_broker.coordination.group_values import GroupState, MemberIdentity
 from aquifer_broker.coordination.subscriptions import subscribed_topics
 from aquifer_broker.handlers.error_codes import error_code_of

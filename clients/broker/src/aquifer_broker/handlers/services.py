@@ -3,12 +3,13 @@
 from dataclasses import dataclass, field
 from typing import Any
 
+from aquifer_core.cluster import TopicInfo
 from aquifer_core.ids import KafkaUuid
 from aquifer_core.ports import Clock
 
 from aquifer_broker.cluster.hosted_partitions import HostedPartitions
 from aquifer_broker.cluster.ports import ClusterMetadata
-from aquifer_broker.cluster.view import ClusterView, TopicInfo
+from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.config.broker_config import BrokerConfig
 from aquifer_broker.coordination.group_coordinator import GroupCoordinator
 from aquifer_broker.coordination.producer_ids import ProducerIdAllocator

@@ -6,10 +6,10 @@ from collections.abc import Mapping, Sequence
 from typing import Final, Self
 
 import structlog
+from aquifer_core.cluster import NewTopic, TopicResult
 from aquifer_core.errors import ErrorReason, InvalidConfigurationError
 from kio.schema.errors import ErrorCode
 
-from aquifer_broker.cluster.ports import NewTopic, TopicResult
 from aquifer_broker.config.topic_config import validate_topic_configs
 from aquifer_broker.handlers.error_codes import error_code_of, error_code_of_reason
 from aquifer_broker.handlers.services import BrokerServices

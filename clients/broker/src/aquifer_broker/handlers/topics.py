@@ -6,11 +6,11 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 import structlog
+from aquifer_core.cluster import NewPartitions, NewTopic, TopicResult
 from aquifer_core.errors import AquiferError
 from aquifer_core.ids import KafkaUuid
 from kio.schema.errors import ErrorCode
 
-from aquifer_broker.cluster.ports import NewPartitions, NewTopic, TopicResult
 from aquifer_broker.handlers.config_entries import topic_entries
 from aquifer_broker.handlers.config_resources import dynamic_of
 from aquifer_broker.handlers.error_codes import error_code_of, error_code_of_reason
@@ -156,7 +156,10 @@ class CreatePartitionsHandler:
             NewPartitions(
                 name=topic.name,
                 total_count=topic.count,
-                assignments=[tuple(each.broker_ids) for each in topic.assignments or ()],
+                assignments={
+                    topic.count - len(topic.assignments) + index: tuple(each.broker_ids)
+                    for index, each in enumerate(topic.assignments or ())
+                },
             )
             for topic in body.topics
         ]

@@ -5,12 +5,11 @@ lasts and no broker has registered since it looked: brokers that went away were 
 to know how it is chosen.
 """
 
+from aquifer_core.cluster import Coordination
 from aquifer_core.errors import ConcurrentUpdateError, ErrorReason, PreconditionError
 
-from aquifer_metadata.domain.cluster import GroupCoordinator
 
-
-def check_coordinator(said: GroupCoordinator, live_epoch: int | None, newest_epoch: int) -> None:
+def check_coordinator(said: Coordination, live_epoch: int | None, newest_epoch: int) -> None:
     """Refuses one that another may have followed.
 
     Args:

@@ -3,6 +3,7 @@
 from collections.abc import Collection
 from dataclasses import replace
 
+from aquifer_core.cluster import NO_LEADER, IsrChange, PartitionInfo
 from aquifer_core.errors import (
     ConcurrentUpdateError,
     ErrorReason,
@@ -11,10 +12,8 @@ from aquifer_core.errors import (
     StaleLeaderEpochError,
 )
 
-from aquifer_metadata.domain.cluster import NO_LEADER, IsrChange, Partition
 
-
-def claimed(partition: Partition, broker_id: int, *, unclean: bool) -> Partition | None:
+def claimed(partition: PartitionInfo, broker_id: int, *, unclean: bool) -> PartitionInfo | None:
     """The partition after a new incarnation of a broker has registered; None when it has no claim.
 
     A partition it led goes to it again under a higher leader epoch: an earlier incarnation may still write.
@@ -29,8 +28,8 @@ def claimed(partition: Partition, broker_id: int, *, unclean: bool) -> Partition
 
 
 def abandoned(
-    partition: Partition, gone: Collection[int], live: Collection[int], *, unclean: bool
-) -> Partition | None:
+    partition: PartitionInfo, gone: Collection[int], live: Collection[int], *, unclean: bool
+) -> PartitionInfo | None:
     """The partition after brokers have lost their leases; None when nothing changes.
 
     The last in-sync replicas stay recorded when nobody is left, so that only they may lead again.
@@ -51,7 +50,9 @@ def abandoned(
     return _led_by(partition, NO_LEADER)
 
 
-def elected(partition: Partition, live: Collection[int], *, unclean: bool) -> Partition | None:
+def elected(
+    partition: PartitionInfo, live: Collection[int], *, unclean: bool
+) -> PartitionInfo | None:
     """The partition led by the first live in-sync replica in preferred order; None when it is so already.
 
     Raises:
@@ -69,7 +70,9 @@ def elected(partition: Partition, live: Collection[int], *, unclean: bool) -> Pa
     )
 
 
-def with_isr(partition: Partition, change: IsrChange, live: Collection[int]) -> Partition | None:
+def with_isr(
+    partition: PartitionInfo, change: IsrChange, live: Collection[int]
+) -> PartitionInfo | None:
     """The partition with other in-sync replicas; None when it has them already.
 
     A reassignment under way ends here, once its target replicas are in sync.
@@ -100,14 +103,16 @@ def with_isr(partition: Partition, change: IsrChange, live: Collection[int]) -> 
     return _finished(_changed(replace(partition, isr=isr)), live)
 
 
-def reassigned(partition: Partition, target: tuple[int, ...], live: Collection[int]) -> Partition:
+def reassigned(
+    partition: PartitionInfo, target: tuple[int, ...], live: Collection[int]
+) -> PartitionInfo:
     """The partition on its way to other replicas: old ones are kept until the new ones are in sync."""
     kept = tuple(member for member in partition.replicas if member not in target)
     moved = replace(partition, replicas=(*target, *kept), target_replicas=target)
     return _finished(_changed(moved), live)
 
 
-def _finished(partition: Partition, live: Collection[int]) -> Partition:
+def _finished(partition: PartitionInfo, live: Collection[int]) -> PartitionInfo:
     target = partition.target_replicas
     if not target or not frozenset(target) <= frozenset(partition.isr):
         return partition
@@ -118,7 +123,7 @@ def _finished(partition: Partition, live: Collection[int]) -> Partition:
     return replace(done, leader=leader, leader_epoch=done.leader_epoch + 1)
 
 
-def _check_leader(partition: Partition, change: IsrChange) -> None:
+def _check_leader(partition: PartitionInfo, change: IsrChange) -> None:
     if change.leader_epoch < partition.leader_epoch:
         raise StaleLeaderEpochError(
             f"leader epoch {change.leader_epoch} has been followed by {partition.leader_epoch}",
@@ -132,9 +137,9 @@ def _check_leader(partition: Partition, change: IsrChange) -> None:
         )
 
 
-def _led_by(partition: Partition, leader: int) -> Partition:
+def _led_by(partition: PartitionInfo, leader: int) -> PartitionInfo:
     return _changed(replace(partition, leader=leader, leader_epoch=partition.leader_epoch + 1))
 
 
-def _changed(partition: Partition) -> Partition:
+def _changed(partition: PartitionInfo) -> PartitionInfo:
     return replace(partition, partition_epoch=partition.partition_epoch + 1)

@@ -4,9 +4,8 @@ from collections import defaultdict, deque
 from collections.abc import Mapping, Sequence
 from typing import Final
 
+from aquifer_core.cluster import BrokerInfo
 from aquifer_core.errors import ErrorReason, InvalidRequestError
-
-from aquifer_metadata.domain.cluster import Broker
 
 MAX_REPLICATION_FACTOR: Final = 1
 """Most replicas of a partition. Brokers do not replicate: a second replica would stay empty, and whatever relies on it (acks=all,
@@ -47,7 +46,7 @@ def check_move(partition: int, replicas: Sequence[int], target: Sequence[int], m
 
 
 def spread(
-    brokers: Sequence[Broker],
+    brokers: Sequence[BrokerInfo],
     *,
     first_partition: int,
     count: int,
@@ -134,7 +133,7 @@ def _replicas(ring: Sequence[int], leader: int, round_: int, factor: int) -> tup
     return (ring[leader % size], *followers)
 
 
-def _rack_alternated(brokers: Sequence[Broker]) -> list[int]:
+def _rack_alternated(brokers: Sequence[BrokerInfo]) -> list[int]:
     racks: dict[str, deque[int]] = defaultdict(deque)
     for broker in sorted(brokers, key=lambda broker: broker.broker_id):
         racks[broker.rack].append(broker.broker_id)

@@ -7,32 +7,30 @@ replicas of the service may stand on it.
 from collections.abc import AsyncIterator, Mapping, Sequence
 from typing import Protocol
 
+from aquifer_core.cluster import (
+    BrokerInfo,
+    ClusterUpdate,
+    ConfigChange,
+    Coordination,
+    GroupOffset,
+    IsrChange,
+    Lease,
+    NewPartitions,
+    NewTopic,
+    PartitionInfo,
+    TopicPartition,
+    TransactionState,
+)
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.segment import RemoteLogSegmentMetadata
 
-from aquifer_metadata.domain.cluster import (
-    Broker,
-    ClusterChange,
-    ConfigChange,
-    ConfigResource,
-    GroupCoordinator,
-    GroupOffset,
-    IsrChange,
-    NewPartitions,
-    NewTopic,
-    Partition,
-    Registration,
-    RenewedLease,
-    TopicPartition,
-    TopicResults,
-    TransactionState,
-)
+from aquifer_metadata.domain.cluster import ConfigResource, RenewedLease, TopicResults
 
 
 class BrokerStore(Protocol):
     """Brokers and their leases."""
 
-    async def register(self, broker: Broker) -> Registration:
+    async def register(self, broker: BrokerInfo) -> Lease:
         """Gives an incarnation of a broker a lease, and the leadership it has a claim to; idempotent.
 
         Raises:
@@ -112,7 +110,7 @@ class ConfigStore(Protocol):
 class PartitionStore(Protocol):
     """Leaders, in-sync replicas and replicas of partitions."""
 
-    async def change_isr(self, change: IsrChange) -> Partition:
+    async def change_isr(self, change: IsrChange) -> PartitionInfo:
         """Sets the in-sync replicas.
 
         Raises:
@@ -151,7 +149,7 @@ class GroupStore(Protocol):
     """
 
     async def commit(
-        self, group_id: str, offsets: Sequence[GroupOffset], coordinator: GroupCoordinator | None
+        self, group_id: str, offsets: Sequence[GroupOffset], coordinator: Coordination | None
     ) -> None:
         """Stores offsets, all or none; without a coordinator in any case."""
         ...
@@ -166,7 +164,7 @@ class GroupStore(Protocol):
         self,
         group_id: str,
         partitions: Sequence[TopicPartition],
-        coordinator: GroupCoordinator | None,
+        coordinator: Coordination | None,
     ) -> None:
         """Deletes offsets, of the whole group when no partitions are named; without a coordinator in any case. Idempotent."""
         ...
@@ -199,7 +197,7 @@ class TransactionStore(Protocol):
 class ClusterWatch(Protocol):
     """Changes of the cluster as they happen."""
 
-    def changes(self, from_version: int) -> AsyncIterator[ClusterChange]:
+    def changes(self, from_version: int) -> AsyncIterator[ClusterUpdate]:
         """A snapshot when `from_version` is 0 or too old, then every change after it, without end."""
         ...
 

@@ -4,35 +4,31 @@ from collections.abc import Iterator, Mapping, MutableSequence
 from typing import Final
 
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
-
-from aquifer_metadata.domain import cluster
-from aquifer_metadata.servicer.cluster_convert import broker_to_pb, topic_to_pb
+from aquifer_core.cluster import ClusterUpdate, TopicInfo
+from aquifer_rpc.cluster_convert import broker_to_pb, topic_to_pb
 
 PART_BYTES: Final = 1024 * 1024
 """A message ends with the topic that brings it here: gRPC takes 4 MiB by default."""
 _PIECE_PARTITIONS: Final = 10_000
 
 
-def change_to_pb(value: cluster.ClusterChange) -> pb.WatchClusterMetadataResponse:
+def change_to_pb(value: ClusterUpdate) -> pb.WatchClusterMetadataResponse:
     """A change as one message, whatever its size, for callers that know no parts."""
     whole = _without_topics(value)
-    if value.content is not None:
-        _topics_of(whole).extend(topic_to_pb(topic) for topic in value.content.topics)
+    if value.topics:
+        _topics_of(whole).extend(topic_to_pb(topic) for topic in value.topics)
     return whole
 
 
 def change_parts(
-    value: cluster.ClusterChange,
+    value: ClusterUpdate,
     part_bytes: int = PART_BYTES,
     piece_partitions: int = _PIECE_PARTITIONS,
 ) -> Iterator[pb.WatchClusterMetadataResponse]:
     """A change as messages that continue one another; a part is larger by one topic, or a piece of it, at most."""
     part = _without_topics(value)
-    if value.content is None:
-        yield part
-        return
     size = 0
-    for topic in value.content.topics:
+    for topic in value.topics:
         for piece in _pieces(topic, piece_partitions):
             if size >= part_bytes:
                 part.continues = True
@@ -43,7 +39,7 @@ def change_parts(
     yield part
 
 
-def _pieces(topic: cluster.Topic, most: int) -> Iterator[pb.Topic]:
+def _pieces(topic: TopicInfo, most: int) -> Iterator[pb.Topic]:
     """A topic, and under the same id the partitions that are too many for one message."""
     whole = topic_to_pb(topic)
     yield whole if len(topic.partitions) <= most else _piece(whole, 0, most)
@@ -68,23 +64,22 @@ def _add(part: pb.WatchClusterMetadataResponse, piece: pb.Topic) -> None:
         topics.append(piece)
 
 
-def _without_topics(value: cluster.ClusterChange) -> pb.WatchClusterMetadataResponse:
-    content = value.content
+def _without_topics(value: ClusterUpdate) -> pb.WatchClusterMetadataResponse:
     response = pb.WatchClusterMetadataResponse(version=value.version)
-    if isinstance(content, cluster.ClusterSnapshot):
+    if value.is_snapshot:
         response.snapshot.CopyFrom(
             pb.ClusterSnapshot(
-                cluster_id=content.cluster_id,
-                brokers=map(broker_to_pb, content.brokers),
-                broker_configs=_configs_to_pb(content.broker_configs),
+                cluster_id=value.cluster_id,
+                brokers=map(broker_to_pb, value.brokers),
+                broker_configs=_configs_to_pb(value.broker_configs),
             )
         )
-    elif content is not None:
+    elif value != ClusterUpdate(version=value.version):
         response.delta.CopyFrom(
             pb.ClusterDelta(
-                brokers=map(broker_to_pb, content.brokers),
-                deleted_topic_ids=map(str, content.deleted_topic_ids),
-                broker_configs=_configs_to_pb(content.broker_configs),
+                brokers=map(broker_to_pb, value.brokers),
+                deleted_topic_ids=map(str, value.deleted_topic_ids),
+                broker_configs=_configs_to_pb(value.broker_configs),
             )
         )
     return response

@@ -7,12 +7,14 @@ from typing import Any, TypeAlias
 import grpc.aio
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
 from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadataServiceServicer
+from aquifer_core.cluster import BrokerInfo, TopicPartition
+from aquifer_core.errors import InvalidRequestError
+from aquifer_rpc import cluster_convert as convert
 from aquifer_rpc.convert import uuid_from_pb
 
 from aquifer_metadata.domain import ports
-from aquifer_metadata.domain.cluster import TopicPartition
+from aquifer_metadata.domain.cluster import ConfigResource, ConfigResourceType
 from aquifer_metadata.domain.producer_ids import check_block_size
-from aquifer_metadata.servicer import cluster_convert as convert
 from aquifer_metadata.servicer.cluster_change_parts import change_parts, change_to_pb
 
 # In quotes: the class is generic in its stub only.
@@ -42,7 +44,7 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
         self, request: pb.RegisterBrokerRequest, context: Context
     ) -> pb.RegisterBrokerResponse:
         """See the contract."""
-        lease = await self._stores.brokers.register(convert.broker_from_pb(request.broker))
+        lease = await self._stores.brokers.register(_valid_broker(request.broker))
         return pb.RegisterBrokerResponse(
             cluster_id=lease.cluster_id, broker_epoch=lease.broker_epoch, lease_ms=lease.lease_ms
         )
@@ -104,7 +106,7 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
     ) -> pb.AlterConfigsResponse:
         """See the contract."""
         configs, version = await self._stores.configs.alter(
-            convert.config_resource_from_pb(request.resource_type, request.resource_name),
+            _config_resource(request.resource_type, request.resource_name),
             [convert.config_change_from_pb(change) for change in request.changes],
             validate_only=request.validate_only,
         )
@@ -115,7 +117,7 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
     ) -> pb.DescribeConfigsResponse:
         """See the contract."""
         configs = await self._stores.configs.describe(
-            convert.config_resource_from_pb(request.resource_type, request.resource_name)
+            _config_resource(request.resource_type, request.resource_name)
         )
         return pb.DescribeConfigsResponse(configs=configs)
 
@@ -171,7 +173,7 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
         await self._stores.groups.commit(
             request.group_id,
             [convert.group_offset_from_pb(offset) for offset in request.offsets],
-            convert.group_coordinator_from_pb(request),
+            convert.coordination_from_pb(request),
         )
         return pb.CommitOffsetsResponse()
 
@@ -193,7 +195,7 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
         await self._stores.groups.delete(
             request.group_id,
             convert.topic_partitions_from_pb(request.partitions),
-            convert.group_coordinator_from_pb(request),
+            convert.coordination_from_pb(request),
         )
         return pb.DeleteOffsetsResponse()
 
@@ -220,3 +222,18 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
             convert.transaction_state_from_pb(request.state)
         )
         return pb.PutTransactionStateResponse(version=version)
+
+
+def _valid_broker(message: pb.Broker) -> BrokerInfo:
+    if message.broker_id < 0:
+        raise InvalidRequestError(f"broker id {message.broker_id} is negative")
+    uuid_from_pb(message.incarnation, "broker.incarnation")
+    return convert.broker_from_pb(message)
+
+
+def _config_resource(kind: int, name: str) -> ConfigResource:
+    if kind == pb.CONFIG_RESOURCE_TYPE_TOPIC:
+        return ConfigResource(type=ConfigResourceType.TOPIC, name=name)
+    if kind == pb.CONFIG_RESOURCE_TYPE_BROKER:
+        return ConfigResource(type=ConfigResourceType.BROKER, name=name)
+    raise InvalidRequestError(f"resource_type has the unknown value {kind}")

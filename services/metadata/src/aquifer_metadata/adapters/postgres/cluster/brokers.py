@@ -5,6 +5,7 @@ from collections.abc import Collection, Sequence
 from datetime import timedelta
 from typing import Any
 
+from aquifer_core.cluster import NO_LEADER, BrokerInfo, Lease, PartitionInfo
 from aquifer_core.errors import ErrorReason, PreconditionError, RemoteResourceNotFoundError
 from sqlalchemy import Row, func, or_, select, text, update
 from sqlalchemy.dialects.postgresql import insert
@@ -23,13 +24,7 @@ from aquifer_metadata.adapters.postgres.engine.change_signal import CLUSTER, Cha
 from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.tables import broker, topic_partition
 from aquifer_metadata.domain import leadership
-from aquifer_metadata.domain.cluster import (
-    NO_LEADER,
-    Broker,
-    Partition,
-    Registration,
-    RenewedLease,
-)
+from aquifer_metadata.domain.cluster import RenewedLease
 
 _CONTROLLER_LOCK = 4_919_405_002
 """Key of the advisory lock that lets one replica expire leases at a time."""
@@ -47,10 +42,10 @@ class SqlBrokerStore:
         self._signal = signal
         self._lease_ms = lease_ms
 
-    async def register(self, broker_: Broker) -> Registration:
+    async def register(self, broker_: BrokerInfo) -> Lease:
         """See `BrokerStore.register`."""
 
-        async def work(connection: AsyncConnection) -> Registration:
+        async def work(connection: AsyncConnection) -> Lease:
             changes = await cluster_log.begin(connection)
             found = await self._find(connection, broker_.broker_id, lock=True)
             if found is not None and found.incarnation == broker_.incarnation and found.alive:
@@ -147,8 +142,8 @@ class SqlBrokerStore:
         return func.clock_timestamp() + timedelta(milliseconds=self._lease_ms)
 
     async def _registered_again(
-        self, changes: cluster_log.ClusterTransaction, found: Row[Any], said: Broker
-    ) -> Registration:
+        self, changes: cluster_log.ClusterTransaction, found: Row[Any], said: BrokerInfo
+    ) -> Lease:
         """A repeat: renews the lease and takes over what the broker says of itself, under the same epoch."""
         if broker_values(broker_from_row(found)) != broker_values(said):
             changes.broker_ids.add(said.broker_id)
@@ -161,8 +156,8 @@ class SqlBrokerStore:
         return self._registration(changes, found.broker_epoch)
 
     async def _registered(
-        self, changes: cluster_log.ClusterTransaction, found: Row[Any] | None, said: Broker
-    ) -> Registration:
+        self, changes: cluster_log.ClusterTransaction, found: Row[Any] | None, said: BrokerInfo
+    ) -> Lease:
         broker_epoch = changes.version + 1
         replaced = [] if found is None else [*found.replaced_incarnations, found.incarnation]
         values = {
@@ -182,10 +177,8 @@ class SqlBrokerStore:
         await changes.finish()
         return self._registration(changes, broker_epoch)
 
-    def _registration(
-        self, changes: cluster_log.ClusterTransaction, broker_epoch: int
-    ) -> Registration:
-        return Registration(
+    def _registration(self, changes: cluster_log.ClusterTransaction, broker_epoch: int) -> Lease:
+        return Lease(
             cluster_id=changes.cluster_id, broker_epoch=broker_epoch, lease_ms=self._lease_ms
         )
 
@@ -228,7 +221,7 @@ async def _end_leases(changes: cluster_log.ClusterTransaction, gone: Collection[
 
 async def _write_changed(
     changes: cluster_log.ClusterTransaction,
-    outcomes: Sequence[tuple[PartitionKey, Partition | None]],
+    outcomes: Sequence[tuple[PartitionKey, PartitionInfo | None]],
 ) -> None:
     changed = [(key, partition) for key, partition in outcomes if partition is not None]
     await update_partitions(changes.connection, changed)
@@ -236,7 +229,7 @@ async def _write_changed(
     changes.topic_ids.update(topic_ids)
 
 
-def _refuse_older(found: Row[Any], said: Broker) -> None:
+def _refuse_older(found: Row[Any], said: BrokerInfo) -> None:
     """A process that was replaced must not take its id back while its successor lives."""
     older = said.incarnation in found.replaced_incarnations
     if older and found.alive and found.lease_is_live:

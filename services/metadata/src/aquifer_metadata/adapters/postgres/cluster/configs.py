@@ -3,6 +3,7 @@
 from collections.abc import Callable, Mapping, Sequence
 from typing import TypedDict
 
+from aquifer_core.cluster import ConfigChange
 from aquifer_core.errors import ErrorReason, InvalidRequestError, RemoteResourceNotFoundError
 from aquifer_core.ports import Clock
 from sqlalchemy import select, update
@@ -16,7 +17,7 @@ from aquifer_metadata.adapters.postgres.engine.change_signal import CLUSTER, Cha
 from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.remote_log.deletions import mark_topic
 from aquifer_metadata.adapters.postgres.tables import broker_config, topic
-from aquifer_metadata.domain.cluster import ConfigChange, ConfigResource, ConfigResourceType
+from aquifer_metadata.domain.cluster import ConfigResource, ConfigResourceType
 from aquifer_metadata.domain.topic_config import (
     REMOTE_STORAGE_ENABLE,
     apply_changes,

@@ -2,6 +2,7 @@
 
 from collections.abc import Sequence
 
+from aquifer_core.cluster import Coordination, GroupOffset, TopicPartition
 from sqlalchemy import ColumnElement, delete, select, text
 from sqlalchemy.dialects.postgresql import insert
 from sqlalchemy.ext.asyncio import AsyncConnection
@@ -9,7 +10,6 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 from aquifer_metadata.adapters.postgres.cluster.rows import names_one_of
 from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.tables import group_offset
-from aquifer_metadata.domain.cluster import GroupCoordinator, GroupOffset, TopicPartition
 from aquifer_metadata.domain.coordination import check_coordinator
 
 _REGISTRATIONS = text("""
@@ -33,7 +33,7 @@ class SqlGroupStore:
         self,
         group_id: str,
         offsets: Sequence[GroupOffset],
-        coordinator: GroupCoordinator | None = None,
+        coordinator: Coordination | None = None,
     ) -> None:
         """See `GroupStore.commit`. Rows are written in one order, so that two commits cannot lock each other out."""
         latest = {(value.topic, value.partition): value for value in offsets}
@@ -89,7 +89,7 @@ class SqlGroupStore:
         self,
         group_id: str,
         partitions: Sequence[TopicPartition],
-        coordinator: GroupCoordinator | None = None,
+        coordinator: Coordination | None = None,
     ) -> None:
         """See `GroupStore.delete`."""
         statement = delete(group_offset).where(group_offset.c.group_id == group_id)
@@ -116,7 +116,7 @@ def _named(partitions: Sequence[TopicPartition]) -> ColumnElement[bool]:
     return names_one_of(group_offset.c.topic, group_offset.c.partition, partitions)
 
 
-async def _check(connection: AsyncConnection, said: GroupCoordinator | None) -> None:
+async def _check(connection: AsyncConnection, said: Coordination | None) -> None:
     if said is None:
         return
     found = (await connection.execute(_REGISTRATIONS, {"broker_id": said.broker_id})).one()

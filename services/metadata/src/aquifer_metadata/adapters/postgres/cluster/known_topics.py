@@ -5,6 +5,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any, Final
 
+from aquifer_core.cluster import NewTopic, PartitionInfo
 from aquifer_core.errors import (
     AlreadyExistsError,
     ErrorReason,
@@ -19,7 +20,6 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 from aquifer_metadata.adapters.postgres.cluster.rows import to_uuid
 from aquifer_metadata.adapters.postgres.remote_log.rows import Columns
 from aquifer_metadata.adapters.postgres.tables import topic
-from aquifer_metadata.domain.cluster import NewTopic, Partition
 
 _MARKED: Final = RemotePartitionDeleteState.DELETE_PARTITION_MARKED
 _RESERVED: Final = 100
@@ -45,8 +45,8 @@ SELECT topic_id, partition, version, :now_ms, :now_ms, 'topic created again', :t
 
 
 async def attached(
-    connection: AsyncConnection, new: NewTopic, partitions: Sequence[Partition]
-) -> tuple[Partition, ...]:
+    connection: AsyncConnection, new: NewTopic, partitions: Sequence[PartitionInfo]
+) -> tuple[PartitionInfo, ...]:
     """The partitions of a new topic with leader epochs above all that their remote segments were written in.
 
     Takes the rows of the remote partitions until the end of the transaction.

@@ -3,6 +3,7 @@
 from collections.abc import Mapping
 from dataclasses import dataclass
 
+from aquifer_core.cluster import NO_LEADER, NewPartitions, NewTopic, PartitionInfo, TopicInfo
 from aquifer_core.errors import ErrorReason, InvalidRequestError
 from sqlalchemy import func, select
 from sqlalchemy.ext.asyncio import AsyncConnection
@@ -10,7 +11,6 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 from aquifer_metadata.adapters.postgres.cluster.rows import load_brokers
 from aquifer_metadata.adapters.postgres.tables import topic_partition
 from aquifer_metadata.domain import placement
-from aquifer_metadata.domain.cluster import NO_LEADER, NewPartitions, NewTopic, Partition, Topic
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -34,7 +34,7 @@ class PartitionMaker:
     def __init__(self, defaults: TopicDefaults) -> None:
         self._defaults = defaults
 
-    async def of_new(self, connection: AsyncConnection, new: NewTopic) -> tuple[Partition, ...]:
+    async def of_new(self, connection: AsyncConnection, new: NewTopic) -> tuple[PartitionInfo, ...]:
         """All partitions of a new topic.
 
         Raises:
@@ -43,8 +43,8 @@ class PartitionMaker:
         return await _led(connection, await self._replicas_of_new(connection, new))
 
     async def of_grown(
-        self, connection: AsyncConnection, found: Topic, new: NewPartitions
-    ) -> tuple[Partition, ...]:
+        self, connection: AsyncConnection, found: TopicInfo, new: NewPartitions
+    ) -> tuple[PartitionInfo, ...]:
         """The partitions that a topic gets in addition.
 
         Raises:
@@ -80,7 +80,7 @@ class PartitionMaker:
         )
 
     async def _replicas_of_grown(
-        self, connection: AsyncConnection, found: Topic, new: NewPartitions
+        self, connection: AsyncConnection, found: TopicInfo, new: NewPartitions
     ) -> Mapping[int, tuple[int, ...]]:
         present = len(found.partitions)
         count = new.total_count - present
@@ -130,15 +130,15 @@ class PartitionMaker:
 
 async def _led(
     connection: AsyncConnection, replicas: Mapping[int, tuple[int, ...]]
-) -> tuple[Partition, ...]:
+) -> tuple[PartitionInfo, ...]:
     live = frozenset(known.broker_id for known in await load_brokers(connection) if known.alive)
     return tuple(_new_partition(number, replicas[number], live) for number in sorted(replicas))
 
 
-def _new_partition(number: int, replicas: tuple[int, ...], live: frozenset[int]) -> Partition:
+def _new_partition(number: int, replicas: tuple[int, ...], live: frozenset[int]) -> PartitionInfo:
     """Replicas that live are in sync from the start; when none does, the first live one will be."""
     isr = tuple(member for member in replicas if member in live)
-    return Partition(
+    return PartitionInfo(
         partition=number,
         replicas=replicas,
         isr=isr or replicas,

@@ -3,6 +3,7 @@
 from collections.abc import Mapping, Sequence
 from typing import Final
 
+from aquifer_core.cluster import IsrChange, PartitionInfo, TopicPartition
 from aquifer_core.errors import (
     AquiferError,
     ErrorReason,
@@ -26,12 +27,11 @@ from aquifer_metadata.adapters.postgres.engine.change_signal import CLUSTER, Cha
 from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.tables import topic, topic_partition
 from aquifer_metadata.domain import leadership, placement
-from aquifer_metadata.domain.cluster import IsrChange, Partition, TopicPartition
 
 _NAMES_TOLD: Final = 100
 """An error travels in headers, which are limited."""
 
-_Changed = list[tuple[PartitionKey, Partition]]
+_Changed = list[tuple[PartitionKey, PartitionInfo]]
 
 
 class SqlPartitionStore:
@@ -48,11 +48,11 @@ class SqlPartitionStore:
         self._signal = signal
         self._max_replication_factor = max_replication_factor
 
-    async def change_isr(self, change: IsrChange) -> Partition:
+    async def change_isr(self, change: IsrChange) -> PartitionInfo:
         """See `PartitionStore.change_isr`."""
         name = f"{change.topic_id}-{change.partition}"
 
-        async def work(connection: AsyncConnection) -> Partition:
+        async def work(connection: AsyncConnection) -> PartitionInfo:
             changes = await cluster_log.begin(connection)
             key, partition = _only(
                 await load_partitions(
@@ -139,8 +139,8 @@ async def _named(connection: AsyncConnection, partitions: Sequence[TopicPartitio
 
 
 def _only(
-    found: list[tuple[PartitionKey, Partition, bool]], name: str
-) -> tuple[PartitionKey, Partition]:
+    found: list[tuple[PartitionKey, PartitionInfo, bool]], name: str
+) -> tuple[PartitionKey, PartitionInfo]:
     if not found:
         raise _no_partition(name)
     key, partition, _ = found[0]

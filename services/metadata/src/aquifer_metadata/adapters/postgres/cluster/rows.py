@@ -5,6 +5,7 @@ from collections import defaultdict
 from collections.abc import Collection, Iterable
 from typing import Any
 
+from aquifer_core.cluster import BrokerInfo, Endpoint, PartitionInfo, TopicInfo, TopicPartition
 from aquifer_core.ids import KafkaUuid
 from sqlalchemy import (
     ColumnElement,
@@ -24,7 +25,6 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 from sqlalchemy.sql.expression import bindparam
 
 from aquifer_metadata.adapters.postgres.tables import broker, topic, topic_partition
-from aquifer_metadata.domain.cluster import Broker, Endpoint, Partition, Topic, TopicPartition
 from aquifer_metadata.domain.topic_config import UNCLEAN_ELECTION, is_true
 
 PartitionKey = tuple[uuid.UUID, int]
@@ -59,9 +59,9 @@ def names_one_of(
     return tuple_(topic_name, partition).in_(select(func.unnest(topics), func.unnest(numbers)))
 
 
-def broker_from_row(row: Row[Any]) -> Broker:
+def broker_from_row(row: Row[Any]) -> BrokerInfo:
     """A broker."""
-    return Broker(
+    return BrokerInfo(
         broker_id=row.broker_id,
         incarnation=row.incarnation,
         endpoints=tuple(Endpoint(**endpoint) for endpoint in row.endpoints),
@@ -73,7 +73,7 @@ def broker_from_row(row: Row[Any]) -> Broker:
     )
 
 
-def broker_values(value: Broker) -> dict[str, Any]:
+def broker_values(value: BrokerInfo) -> dict[str, Any]:
     """What a broker says of itself, as columns."""
     return {
         "broker_id": value.broker_id,
@@ -88,9 +88,9 @@ def broker_values(value: Broker) -> dict[str, Any]:
     }
 
 
-def partition_from_row(row: Row[Any]) -> Partition:
+def partition_from_row(row: Row[Any]) -> PartitionInfo:
     """A partition."""
-    return Partition(
+    return PartitionInfo(
         partition=row.partition,
         replicas=tuple(row.replicas),
         isr=tuple(row.isr),
@@ -101,7 +101,7 @@ def partition_from_row(row: Row[Any]) -> Partition:
     )
 
 
-def partition_values(topic_id: uuid.UUID, value: Partition) -> dict[str, Any]:
+def partition_values(topic_id: uuid.UUID, value: PartitionInfo) -> dict[str, Any]:
     """A partition as columns."""
     return {
         "topic_id": topic_id,
@@ -117,7 +117,7 @@ def partition_values(topic_id: uuid.UUID, value: Partition) -> dict[str, Any]:
 
 async def load_brokers(
     connection: AsyncConnection, *conditions: ColumnElement[bool]
-) -> tuple[Broker, ...]:
+) -> tuple[BrokerInfo, ...]:
     """Brokers by id."""
     rows = await connection.execute(select(broker).where(*conditions).order_by(broker.c.broker_id))
     return tuple(broker_from_row(row) for row in rows)
@@ -130,7 +130,7 @@ async def live_broker_ids(connection: AsyncConnection) -> frozenset[int]:
 
 async def load_topics(
     connection: AsyncConnection, *conditions: ColumnElement[bool]
-) -> tuple[Topic, ...]:
+) -> tuple[TopicInfo, ...]:
     """Topics that meet conditions on the topic table, by name, with their partitions."""
     topics = (
         await connection.execute(select(topic).where(*conditions).order_by(topic.c.name))
@@ -142,7 +142,7 @@ async def load_topics(
     )
     if conditions:
         query = query.where(has_id_of(topic_partition.c.topic_id, [row.topic_id for row in topics]))
-    partitions: dict[uuid.UUID, list[Partition]] = defaultdict(list)
+    partitions: dict[uuid.UUID, list[PartitionInfo]] = defaultdict(list)
     if len(topics) <= _FEW_TOPICS:
         for row in await connection.execute(query):
             partitions[row.topic_id].append(partition_from_row(row))
@@ -152,7 +152,7 @@ async def load_topics(
             for row in step:
                 partitions[row.topic_id].append(partition_from_row(row))
     return tuple(
-        Topic(
+        TopicInfo(
             topic_id=from_uuid(row.topic_id),
             name=row.name,
             partitions=tuple(partitions[row.topic_id]),
@@ -164,7 +164,7 @@ async def load_topics(
 
 async def load_partitions(
     connection: AsyncConnection, *conditions: ColumnElement[bool]
-) -> list[tuple[PartitionKey, Partition, bool]]:
+) -> list[tuple[PartitionKey, PartitionInfo, bool]]:
     """Partitions that meet conditions, each with its key and whether its topic allows unclean elections."""
     query = (
         select(topic_partition, topic.c.configs)
@@ -183,7 +183,7 @@ async def load_partitions(
 
 
 async def insert_partitions(
-    connection: AsyncConnection, topic_id: uuid.UUID, partitions: Iterable[Partition]
+    connection: AsyncConnection, topic_id: uuid.UUID, partitions: Iterable[PartitionInfo]
 ) -> None:
     """Adds partitions of a topic."""
     await connection.execute(
@@ -192,7 +192,7 @@ async def insert_partitions(
 
 
 async def update_partitions(
-    connection: AsyncConnection, changed: Collection[tuple[PartitionKey, Partition]]
+    connection: AsyncConnection, changed: Collection[tuple[PartitionKey, PartitionInfo]]
 ) -> None:
     """Writes the changed state of partitions."""
     if not changed:
@@ -222,7 +222,7 @@ async def update_partitions(
     )
 
 
-def _update_parameters(topic_id: uuid.UUID, value: Partition) -> dict[str, Any]:
+def _update_parameters(topic_id: uuid.UUID, value: PartitionInfo) -> dict[str, Any]:
     values = partition_values(topic_id, value)
     keys = {"of_topic": values.pop("topic_id"), "of_partition": values.pop("partition")}
     return keys | {f"new_{name}": column for name, column in values.items()}

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Sequence
 
+from aquifer_core.cluster import NewPartitions, NewTopic, TopicInfo, TopicResult
 from aquifer_core.errors import (
     AlreadyExistsError,
     AquiferError,
@@ -28,13 +29,7 @@ from aquifer_metadata.adapters.postgres.engine.change_signal import CLUSTER, Cha
 from aquifer_metadata.adapters.postgres.engine.database import Database, Work
 from aquifer_metadata.adapters.postgres.remote_log.deletions import mark_topic
 from aquifer_metadata.adapters.postgres.tables import group_offset, topic, topic_partition
-from aquifer_metadata.domain.cluster import (
-    NewPartitions,
-    NewTopic,
-    Topic,
-    TopicResult,
-    TopicResults,
-)
+from aquifer_metadata.domain.cluster import TopicResults
 from aquifer_metadata.domain.topic_config import REMOTE_STORAGE_ENABLE, check_topic_configs
 from aquifer_metadata.domain.topic_names import check_topic_name, collision_name
 
@@ -106,8 +101,8 @@ class SqlTopicStore:
             if new.topic_id is not None:
                 partitions = await known_topics.attached(changes.connection, new, partitions)
         except AquiferError as error:
-            return TopicResult(name=new.name, error=error, topic_id=_existing_id(error))
-        made = Topic(
+            return TopicResult.failed(new.name, error, _existing_id(error))
+        made = TopicInfo(
             topic_id=KafkaUuid.ZERO if validate_only else new.topic_id or KafkaUuid.random(),
             name=new.name,
             partitions=partitions,
@@ -156,10 +151,8 @@ class SqlTopicStore:
         query = query.where(topic.c.name == name if name else topic.c.topic_id == to_uuid(topic_id))
         found = (await changes.connection.execute(query)).one_or_none()
         if found is None:
-            return TopicResult(
-                name=name,
-                topic_id=None if name else topic_id,
-                error=_no_topic(name or str(topic_id)),
+            return TopicResult.failed(
+                name, _no_topic(name or str(topic_id)), None if name else topic_id
             )
         connection = changes.connection
         await mark_topic(
@@ -184,12 +177,12 @@ class SqlTopicStore:
             found = await _topic(changes.connection, topic.c.name == new.name, new.name)
             added = await self._maker.of_grown(changes.connection, found, new)
         except AquiferError as error:
-            return TopicResult(name=new.name, error=error)
+            return TopicResult.failed(new.name, error)
         if not validate_only:
             topic_id = to_uuid(found.topic_id)
             await insert_partitions(changes.connection, topic_id, added)
             changes.topic_ids.add(topic_id)
-        grown = Topic(
+        grown = TopicInfo(
             topic_id=found.topic_id,
             name=found.name,
             partitions=found.partitions + added,
@@ -198,7 +191,7 @@ class SqlTopicStore:
         return TopicResult(name=new.name, topic_id=found.topic_id, topic=grown)
 
 
-async def _insert_topic(changes: ClusterTransaction, made: Topic) -> None:
+async def _insert_topic(changes: ClusterTransaction, made: TopicInfo) -> None:
     topic_id = to_uuid(made.topic_id)
     await changes.connection.execute(
         insert(topic).values(
@@ -212,7 +205,9 @@ async def _insert_topic(changes: ClusterTransaction, made: Topic) -> None:
     changes.topic_ids.add(topic_id)
 
 
-async def _topic(connection: AsyncConnection, condition: ColumnElement[bool], name: str) -> Topic:
+async def _topic(
+    connection: AsyncConnection, condition: ColumnElement[bool], name: str
+) -> TopicInfo:
     found = await load_topics(connection, condition)
     if not found:
         raise _no_topic(name)

@@ -2,6 +2,7 @@
 
 from typing import Any
 
+from aquifer_core.cluster import TopicPartition, TransactionState
 from aquifer_core.errors import ConcurrentUpdateError, ErrorReason, RemoteStorageUnavailableError
 from sqlalchemy import select, update
 from sqlalchemy.dialects.postgresql import insert
@@ -9,7 +10,6 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.tables import producer_id_block, transaction_state
-from aquifer_metadata.domain.cluster import TopicPartition, TransactionState
 
 
 class SqlTransactionStore:

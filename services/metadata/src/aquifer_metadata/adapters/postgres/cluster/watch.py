@@ -2,6 +2,7 @@
 
 from collections.abc import AsyncIterator
 
+from aquifer_core.cluster import ClusterUpdate
 from aquifer_core.ports import Clock
 from sqlalchemy import select
 from sqlalchemy.ext.asyncio import AsyncConnection
@@ -22,7 +23,6 @@ from aquifer_metadata.adapters.postgres.tables import (
     cluster_change,
     topic,
 )
-from aquifer_metadata.domain.cluster import ClusterChange, ClusterDelta, ClusterSnapshot
 
 __all__ = ["SqlClusterWatch"]
 
@@ -47,7 +47,7 @@ class SqlClusterWatch:
         self._poll_s = poll_s
         self._heartbeat_s = heartbeat_s
 
-    async def changes(self, from_version: int) -> AsyncIterator[ClusterChange]:
+    async def changes(self, from_version: int) -> AsyncIterator[ClusterUpdate]:
         """See `ClusterWatch.changes`."""
         version = from_version
         last_sent_s = self._clock.monotonic_s()
@@ -60,26 +60,28 @@ class SqlClusterWatch:
                     last_sent_s = self._clock.monotonic_s()
                     continue
                 if self._clock.monotonic_s() - last_sent_s >= self._heartbeat_s:
-                    yield ClusterChange(version=version)
+                    yield ClusterUpdate(version=version)
                     last_sent_s = self._clock.monotonic_s()
                 await subscription.wait(self._poll_s)
 
-    async def _next(self, version: int) -> ClusterChange | None:
+    async def _next(self, version: int) -> ClusterUpdate | None:
         current = await self._database.read(cluster_log.current_version)
         if current == version:
             return None
 
-        async def work(connection: AsyncConnection) -> ClusterChange:
+        async def work(connection: AsyncConnection) -> ClusterUpdate:
             current = await cluster_log.current_version(connection)
-            content = await _delta(connection, version, current)
-            return ClusterChange(version=current, content=content or await _snapshot(connection))
+            delta = await _delta(connection, version, current)
+            return delta or await _snapshot(connection, current)
 
         return await self._database.snapshot(work)
 
 
-async def _snapshot(connection: AsyncConnection) -> ClusterSnapshot:
+async def _snapshot(connection: AsyncConnection, version: int) -> ClusterUpdate:
     configs = await connection.execute(select(broker_config))
-    return ClusterSnapshot(
+    return ClusterUpdate(
+        version=version,
+        is_snapshot=True,
         cluster_id=await connection.scalar(select(cluster.c.cluster_id)) or "",
         brokers=await load_brokers(connection),
         topics=await load_topics(connection),
@@ -87,7 +89,7 @@ async def _snapshot(connection: AsyncConnection) -> ClusterSnapshot:
     )
 
 
-async def _delta(connection: AsyncConnection, after: int, until: int) -> ClusterDelta | None:
+async def _delta(connection: AsyncConnection, after: int, until: int) -> ClusterUpdate | None:
     """What changed in (after, until]; None when the log does not reach back that far, or it is too much."""
     if not 0 < after < until <= after + _MAX_VERSIONS_PER_DELTA:
         return None
@@ -102,7 +104,8 @@ async def _delta(connection: AsyncConnection, after: int, until: int) -> Cluster
     names = {name for row in logged for name in row.broker_configs}
     configs = await connection.execute(select(broker_config).where(broker_config.c.name.in_(names)))
     found = {row.name: row.configs for row in configs}
-    return ClusterDelta(
+    return ClusterUpdate(
+        version=until,
         brokers=await load_brokers(connection, broker.c.broker_id.in_(broker_ids)),
         topics=await load_topics(connection, has_id_of(topic.c.topic_id, topic_ids - deleted)),
         deleted_topic_ids=tuple(from_uuid(topic_id) for topic_id in sorted(deleted)),

@@ -1,0 +1,348 @@
+"""Converts `aquifer_core.cluster` values to and from ClusterMetadataService messages."""
+
+from collections.abc import Iterable, Mapping
+
+from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
+from aquifer_core.cluster import (
+    BrokerInfo,
+    ClusterUpdate,
+    ConfigChange,
+    ConfigOperation,
+    Coordination,
+    Endpoint,
+    GroupOffset,
+    IsrChange,
+    NewPartitions,
+    NewTopic,
+    PartitionInfo,
+    TopicInfo,
+    TopicPartition,
+    TopicResult,
+    TransactionState,
+)
+from aquifer_core.errors import ErrorReason, InvalidRequestError
+from aquifer_core.ids import KafkaUuid
+
+from aquifer_rpc.convert import uuid_from_pb
+
+_OPERATIONS = {
+    ConfigOperation.SET: pb.CONFIG_OPERATION_SET,
+    ConfigOperation.DELETE: pb.CONFIG_OPERATION_DELETE,
+    ConfigOperation.APPEND: pb.CONFIG_OPERATION_APPEND,
+    ConfigOperation.SUBTRACT: pb.CONFIG_OPERATION_SUBTRACT,
+}
+_OPERATIONS_FROM_PB = {number: operation for operation, number in _OPERATIONS.items()}
+
+
+def broker_to_pb(broker: BrokerInfo) -> pb.Broker:
+    """The broker as it registers."""
+    return pb.Broker(
+        broker_id=broker.broker_id,
+        incarnation=broker.incarnation,
+        broker_epoch=broker.broker_epoch,
+        endpoints=[
+            pb.Endpoint(listener=each.listener, host=each.host, port=each.port)
+            for each in broker.endpoints
+        ],
+        rack=broker.rack,
+        broker_log_address=broker.broker_log_address,
+        alive=broker.alive,
+        log_dirs=broker.log_dirs,
+    )
+
+
+def broker_from_pb(message: pb.Broker) -> BrokerInfo:
+    """A broker of the cluster."""
+    return BrokerInfo(
+        broker_id=message.broker_id,
+        incarnation=message.incarnation,
+        broker_epoch=message.broker_epoch,
+        endpoints=tuple(
+            Endpoint(listener=each.listener, host=each.host, port=each.port)
+            for each in message.endpoints
+        ),
+        rack=message.rack,
+        broker_log_address=message.broker_log_address,
+        alive=message.alive,
+        log_dirs=tuple(message.log_dirs),
+    )
+
+
+def partition_to_pb(value: PartitionInfo) -> pb.Partition:
+    """A partition."""
+    return pb.Partition(
+        partition=value.partition,
+        replicas=value.replicas,
+        isr=value.isr,
+        leader=value.leader,
+        leader_epoch=value.leader_epoch,
+        partition_epoch=value.partition_epoch,
+    )
+
+
+def topic_to_pb(value: TopicInfo) -> pb.Topic:
+    """A topic."""
+    return pb.Topic(
+        topic_id=_id_to_pb(value.topic_id),
+        name=value.name,
+        partitions=[partition_to_pb(partition) for partition in value.partitions],
+        configs=value.configs,
+    )
+
+
+def topic_from_pb(message: pb.Topic) -> TopicInfo:
+    """A topic, its partitions by number.
+
+    Raises:
+        InvalidRequestError: the topic id is malformed.
+    """
+    return TopicInfo(
+        topic_id=KafkaUuid.parse(message.topic_id),
+        name=message.name,
+        partitions=tuple(
+            PartitionInfo(
+                partition=each.partition,
+                replicas=tuple(each.replicas),
+                isr=tuple(each.isr),
+                leader=each.leader,
+                leader_epoch=each.leader_epoch,
+                partition_epoch=each.partition_epoch,
+            )
+            for each in sorted(message.partitions, key=lambda each: each.partition)
+        ),
+        configs=dict(message.configs),
+    )
+
+
+def update_from_pb(message: pb.WatchClusterMetadataResponse) -> ClusterUpdate:
+    """A message of the watch; a heartbeat is an empty delta."""
+    is_snapshot = message.HasField("snapshot")
+    content = message.snapshot if is_snapshot else message.delta
+    return ClusterUpdate(
+        version=message.version,
+        is_snapshot=is_snapshot,
+        cluster_id=message.snapshot.cluster_id if is_snapshot else None,
+        brokers=tuple(map(broker_from_pb, content.brokers)),
+        topics=tuple(map(topic_from_pb, content.topics)),
+        deleted_topic_ids=tuple(map(KafkaUuid.parse, message.delta.deleted_topic_ids)),
+        broker_configs={key: dict(each.configs) for key, each in content.broker_configs.items()},
+    )
+
+
+def new_topic_to_pb(topic: NewTopic) -> pb.NewTopic:
+    """A topic to create."""
+    return pb.NewTopic(
+        name=topic.name,
+        num_partitions=topic.num_partitions,
+        replication_factor=topic.replication_factor,
+        assignments=_assignments_to_pb(topic.assignments),
+        configs=topic.configs,
+        topic_id=_id_to_pb(topic.topic_id) or None,
+    )
+
+
+def new_topic_from_pb(message: pb.NewTopic) -> NewTopic:
+    """A topic to create; absent counts stand for the defaults.
+
+    Raises:
+        InvalidRequestError: a topic id is given and malformed.
+    """
+    return NewTopic(
+        name=message.name,
+        num_partitions=message.num_partitions,
+        replication_factor=message.replication_factor,
+        assignments=_assignments_from_pb(message.assignments),
+        configs=dict(message.configs),
+        topic_id=(
+            uuid_from_pb(message.topic_id, "topic_id") if message.HasField("topic_id") else None
+        ),
+    )
+
+
+def new_partitions_to_pb(topic: NewPartitions) -> pb.NewPartitions:
+    """Partitions to add."""
+    return pb.NewPartitions(
+        name=topic.name,
+        total_count=topic.total_count,
+        assignments=_assignments_to_pb(topic.assignments),
+    )
+
+
+def new_partitions_from_pb(message: pb.NewPartitions) -> NewPartitions:
+    """Partitions to add."""
+    return NewPartitions(
+        name=message.name,
+        total_count=message.total_count,
+        assignments=_assignments_from_pb(message.assignments),
+    )
+
+
+def topic_result_to_pb(value: TopicResult) -> pb.TopicResult:
+    """Outcome for one topic."""
+    return pb.TopicResult(
+        name=value.name,
+        topic_id=_id_to_pb(value.topic_id),
+        error_reason=value.reason,
+        error_message=value.message,
+        topic=None if value.topic is None else topic_to_pb(value.topic),
+    )
+
+
+def topic_result_from_pb(message: pb.TopicResult) -> TopicResult:
+    """The outcome for a topic; a reason this version does not know is INTERNAL."""
+    reason = None
+    if message.error_reason:
+        known = ErrorReason.__members__
+        reason = known.get(message.error_reason, ErrorReason.INTERNAL)
+    return TopicResult(
+        name=message.name,
+        topic_id=KafkaUuid.parse(message.topic_id) if message.topic_id else None,
+        reason=reason,
+        message=message.error_message or None,
+        topic=topic_from_pb(message.topic) if message.HasField("topic") else None,
+    )
+
+
+def config_change_to_pb(change: ConfigChange) -> pb.ConfigChange:
+    """Change of one setting."""
+    return pb.ConfigChange(
+        key=change.key, value=change.value, operation=_OPERATIONS[change.operation]
+    )
+
+
+def config_change_from_pb(message: pb.ConfigChange) -> ConfigChange:
+    """A change of one setting.
+
+    Raises:
+        InvalidRequestError: the operation is unspecified or unknown.
+    """
+    operation = _OPERATIONS_FROM_PB.get(message.operation)
+    if operation is None:
+        raise InvalidRequestError(f"operation of {message.key!r} is not given")
+    value = message.value if message.HasField("value") else None
+    return ConfigChange(key=message.key, value=value, operation=operation)
+
+
+def isr_change_from_pb(message: pb.AlterPartitionRequest) -> IsrChange:
+    """A leader's wish for other in-sync replicas.
+
+    Raises:
+        InvalidRequestError: the topic id is malformed.
+    """
+    return IsrChange(
+        topic_id=uuid_from_pb(message.topic_id, "topic_id"),
+        partition=message.partition,
+        broker_id=message.broker_id,
+        leader_epoch=message.leader_epoch,
+        partition_epoch=message.partition_epoch,
+        isr=tuple(message.isr),
+    )
+
+
+def topic_partitions_from_pb(
+    messages: Iterable[pb.TopicPartition],
+) -> tuple[TopicPartition, ...]:
+    """Partitions as clients name them."""
+    return tuple(
+        TopicPartition(topic=message.topic, partition=message.partition) for message in messages
+    )
+
+
+def group_offset_to_pb(offset: GroupOffset) -> pb.GroupOffset:
+    """A committed offset."""
+    return pb.GroupOffset(
+        topic=offset.topic,
+        partition=offset.partition,
+        offset=offset.offset,
+        leader_epoch=offset.leader_epoch,
+        metadata=offset.metadata,
+        commit_timestamp_ms=offset.commit_timestamp_ms,
+    )
+
+
+def group_offset_from_pb(message: pb.GroupOffset) -> GroupOffset:
+    """A committed offset."""
+    return GroupOffset(
+        topic=message.topic,
+        partition=message.partition,
+        offset=message.offset,
+        leader_epoch=message.leader_epoch,
+        metadata=message.metadata,
+        commit_timestamp_ms=message.commit_timestamp_ms,
+    )
+
+
+def coordination_to_pb(coordination: Coordination) -> pb.GroupCoordinator:
+    """A coordinator's fencing token."""
+    return pb.GroupCoordinator(
+        broker_id=coordination.broker_id,
+        broker_epoch=coordination.broker_epoch,
+        cluster_version=coordination.cluster_version,
+    )
+
+
+def coordination_from_pb(
+    request: pb.CommitOffsetsRequest | pb.DeleteOffsetsRequest,
+) -> Coordination | None:
+    """The coordinator that writes a group's offsets; None for an unfenced write."""
+    if not request.HasField("coordinator"):
+        return None
+    coordinator = request.coordinator
+    return Coordination(
+        broker_id=coordinator.broker_id,
+        broker_epoch=coordinator.broker_epoch,
+        cluster_version=coordinator.cluster_version,
+    )
+
+
+def transaction_state_to_pb(value: TransactionState) -> pb.TransactionState:
+    """State of a transactional id."""
+    return pb.TransactionState(
+        transactional_id=value.transactional_id,
+        producer_id=value.producer_id,
+        producer_epoch=value.producer_epoch,
+        timeout_ms=value.timeout_ms,
+        state=value.state,
+        partitions=[
+            pb.TopicPartition(topic=named.topic, partition=named.partition)
+            for named in value.partitions
+        ],
+        start_timestamp_ms=value.start_timestamp_ms,
+        version=value.version,
+    )
+
+
+def transaction_state_from_pb(message: pb.TransactionState) -> TransactionState:
+    """State of a transactional id.
+
+    Raises:
+        InvalidRequestError: the transactional id is empty.
+    """
+    if not message.transactional_id:
+        raise InvalidRequestError("state.transactional_id is missing")
+    return TransactionState(
+        transactional_id=message.transactional_id,
+        producer_id=message.producer_id,
+        producer_epoch=message.producer_epoch,
+        timeout_ms=message.timeout_ms,
+        state=message.state,
+        partitions=topic_partitions_from_pb(message.partitions),
+        start_timestamp_ms=message.start_timestamp_ms,
+        version=message.version,
+    )
+
+
+def _assignments_from_pb(messages: Iterable[pb.ReplicaAssignment]) -> dict[int, tuple[int, ...]]:
+    return {message.partition: tuple(message.replicas) for message in messages}
+
+
+def _id_to_pb(topic_id: KafkaUuid | None) -> str:
+    """Empty for a topic that does not exist, also for one that was only checked."""
+    return "" if topic_id is None or topic_id == KafkaUuid.ZERO else str(topic_id)
+
+
+def _assignments_to_pb(assignments: Mapping[int, tuple[int, ...]]) -> list[pb.ReplicaAssignment]:
+    return [
+        pb.ReplicaAssignment(partition=partition, replicas=replicas)
+        for partition, replicas in sorted(assignments.items())
+    ]
