@@ -28,9 +28,9 @@ if _version_not_supported:
 class BrokerLogServiceStub:
     """Served by brokers, called by the manager.
 
-    Errors of every RPC besides what it names:
-    * `UNAVAILABLE` (NOT_READY): the broker is starting or stopping; retry as `RetryInfo` says.
-    * `DEADLINE_EXCEEDED` (DEADLINE_EXCEEDED): repeat it.
+    Errors common to all RPCs:
+    * `UNAVAILABLE` (NOT_READY): the broker is starting or stopping; retry after the delay in `RetryInfo`.
+    * `DEADLINE_EXCEEDED` (DEADLINE_EXCEEDED): retry.
     * `INVALID_ARGUMENT` (INVALID_REQUEST): a field is missing or malformed. Do not retry.
     * `INTERNAL` (INTERNAL): report the request id.
     RPCs that carry a leader epoch also return `FAILED_PRECONDITION` (NOT_LEADER, STALE_LEADER_EPOCH) when it is not the broker's
@@ -68,9 +68,9 @@ class BrokerLogServiceStub:
 class BrokerLogServiceServicer:
     """Served by brokers, called by the manager.
 
-    Errors of every RPC besides what it names:
-    * `UNAVAILABLE` (NOT_READY): the broker is starting or stopping; retry as `RetryInfo` says.
-    * `DEADLINE_EXCEEDED` (DEADLINE_EXCEEDED): repeat it.
+    Errors common to all RPCs:
+    * `UNAVAILABLE` (NOT_READY): the broker is starting or stopping; retry after the delay in `RetryInfo`.
+    * `DEADLINE_EXCEEDED` (DEADLINE_EXCEEDED): retry.
     * `INVALID_ARGUMENT` (INVALID_REQUEST): a field is missing or malformed. Do not retry.
     * `INTERNAL` (INTERNAL): report the request id.
     RPCs that carry a leader epoch also return `FAILED_PRECONDITION` (NOT_LEADER, STALE_LEADER_EPOCH) when it is not the broker's
@@ -78,9 +78,9 @@ class BrokerLogServiceServicer:
     """
 
     def DescribeLogs(self, request, context):
-        """State of many logs at once. Partitions that the broker does not host are answered with `missing`.
+        """State of many logs at once. Partitions that the broker does not host are returned with `missing`.
 
-        Errors: none beyond the service's.
+        Errors: only the common ones.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -99,10 +99,10 @@ class BrokerLogServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def UpdateRemoteLogOffsets(self, request, context):
-        """Tells the broker how far remote storage reaches, so that local retention may go on, and raises the log start offset.
-        Lower values change nothing. Idempotent.
+        """Reports the highest remote offset, which allows local retention, and raises the log start offset. Lower values are ignored.
+        Idempotent.
 
-        Errors: none beyond the service's.
+        Errors: only the common ones.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -111,7 +111,7 @@ class BrokerLogServiceServicer:
     def RollSegment(self, request, context):
         """Rolls the active segment when it holds records. Idempotent: an empty active segment stays.
 
-        Errors: none beyond the service's.
+        Errors: only the common ones.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -151,9 +151,9 @@ def add_BrokerLogServiceServicer_to_server(servicer, server):
 class BrokerLogService:
     """Served by brokers, called by the manager.
 
-    Errors of every RPC besides what it names:
-    * `UNAVAILABLE` (NOT_READY): the broker is starting or stopping; retry as `RetryInfo` says.
-    * `DEADLINE_EXCEEDED` (DEADLINE_EXCEEDED): repeat it.
+    Errors common to all RPCs:
+    * `UNAVAILABLE` (NOT_READY): the broker is starting or stopping; retry after the delay in `RetryInfo`.
+    * `DEADLINE_EXCEEDED` (DEADLINE_EXCEEDED): retry.
     * `INVALID_ARGUMENT` (INVALID_REQUEST): a field is missing or malformed. Do not retry.
     * `INTERNAL` (INTERNAL): report the request id.
     RPCs that carry a leader epoch also return `FAILED_PRECONDITION` (NOT_LEADER, STALE_LEADER_EPOCH) when it is not the broker's

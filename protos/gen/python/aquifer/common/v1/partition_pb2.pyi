@@ -122,7 +122,7 @@ class TopicConfig(_message.Message):
     local_retention_bytes: _builtins.int
     """`local.retention.bytes`: -2 means as `retention_bytes`."""
     remote_log_copy_disable: _builtins.bool
-    """`remote.log.copy.disable`: no new copies; reading and expiration go on."""
+    """`remote.log.copy.disable`: no new copies; reading and expiration continue."""
     remote_log_retention_minutes: _builtins.int
     """`remote.log.retention.minutes`: overrides `retention_ms` for remote segments when present."""
     remote_log_retention_bytes: _builtins.int
@@ -168,8 +168,8 @@ class AbortedTransaction(_message.Message):
     first_offset: _builtins.int
     """First offset of the transaction, inclusive."""
     last_offset: _builtins.int
-    """Offset of its abort marker. Who hands out a part of what was read leaves out transactions that ended before that part: to
-    a consumer they would seem to be still under way.
+    """Offset of its abort marker. A response must omit transactions that ended before its records, or consumers would treat them as
+    ongoing.
     """
     def __init__(
         self,
@@ -188,7 +188,7 @@ Global___AbortedTransaction: _TypeAlias = AbortedTransaction  # noqa: Y015
 
 @_typing.final
 class TaskPause(_message.Message):
-    """An operator's wish that no copies and expirations of a partition begin, or of a topic's partitions."""
+    """An operator's pause of copying and expiration for a partition or a whole topic."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -198,13 +198,13 @@ class TaskPause(_message.Message):
     PAUSED_BY_FIELD_NUMBER: _builtins.int
     REASON_FIELD_NUMBER: _builtins.int
     topic: _builtins.str
-    """Name of the topic; for whole topics it holds whatever their id is."""
+    """Topic name. A pause of a whole topic applies to any topic id."""
     since_ms: _builtins.int
-    """Since when."""
+    """When the pause began."""
     paused_by: _builtins.str
-    """Who asked for it, for people; empty: not told."""
+    """Who requested it; may be empty."""
     reason: _builtins.str
-    """Why, for people; empty: not told."""
+    """Free-text reason; may be empty."""
     @_builtins.property
     def partition(self) -> Global___TopicIdPartition:
         """The partition; absent: all of the topic."""

@@ -63,7 +63,7 @@ class _RemotePartitionDeleteStateEnumTypeWrapper(_enum_type_wrapper._EnumTypeWra
     REMOTE_PARTITION_DELETE_STATE_DELETE_PARTITION_MARKED: _RemotePartitionDeleteState.ValueType  # 1
     """Marked for deletion; segments stay readable."""
     REMOTE_PARTITION_DELETE_STATE_DELETE_PARTITION_STARTED: _RemotePartitionDeleteState.ValueType  # 2
-    """Deletion is under way; segments that are not yet deleted stay readable."""
+    """Deletion is in progress; segments that are not yet deleted stay readable."""
     REMOTE_PARTITION_DELETE_STATE_DELETE_PARTITION_FINISHED: _RemotePartitionDeleteState.ValueType  # 3
     """All segments are deleted; the partition is forgotten."""
 
@@ -75,7 +75,7 @@ REMOTE_PARTITION_DELETE_STATE_UNSPECIFIED: RemotePartitionDeleteState.ValueType 
 REMOTE_PARTITION_DELETE_STATE_DELETE_PARTITION_MARKED: RemotePartitionDeleteState.ValueType  # 1
 """Marked for deletion; segments stay readable."""
 REMOTE_PARTITION_DELETE_STATE_DELETE_PARTITION_STARTED: RemotePartitionDeleteState.ValueType  # 2
-"""Deletion is under way; segments that are not yet deleted stay readable."""
+"""Deletion is in progress; segments that are not yet deleted stay readable."""
 REMOTE_PARTITION_DELETE_STATE_DELETE_PARTITION_FINISHED: RemotePartitionDeleteState.ValueType  # 3
 """All segments are deleted; the partition is forgotten."""
 Global___RemotePartitionDeleteState: _TypeAlias = RemotePartitionDeleteState  # noqa: Y015
@@ -99,7 +99,7 @@ class _IndexTypeEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_IndexType.V
     INDEX_TYPE_LEADER_EPOCH: _IndexType.ValueType  # 5
     """Leader epoch checkpoint text, from the log's beginning to the segment's end."""
     INDEX_TYPE_REMOTE_LOG_INDEX: _IndexType.ValueType  # 6
-    """Ours: the chunk table (`.remoteLogIndex`)."""
+    """Aquifer's chunk table (`.remoteLogIndex`)."""
 
 class IndexType(_IndexType, metaclass=_IndexTypeEnumTypeWrapper):
     """Index stored with a segment. Kafka's order is these values minus one."""
@@ -117,7 +117,7 @@ INDEX_TYPE_TRANSACTION: IndexType.ValueType  # 4
 INDEX_TYPE_LEADER_EPOCH: IndexType.ValueType  # 5
 """Leader epoch checkpoint text, from the log's beginning to the segment's end."""
 INDEX_TYPE_REMOTE_LOG_INDEX: IndexType.ValueType  # 6
-"""Ours: the chunk table (`.remoteLogIndex`)."""
+"""Aquifer's chunk table (`.remoteLogIndex`)."""
 Global___IndexType: _TypeAlias = IndexType  # noqa: Y015
 
 @_typing.final
@@ -209,8 +209,8 @@ class RemoteLogSegmentMetadata(_message.Message):
 
     @_builtins.property
     def segment_leader_epochs(self) -> _containers.ScalarMap[_builtins.int, _builtins.int]:
-        """Leader epoch to its first offset inside this segment; never empty. The first entry starts at `start_offset`; a higher offset,
-        which a leader gives whose log starts inside the segment, is taken for that.
+        """First offset of each leader epoch in this segment; never empty. The first entry is normalised to `start_offset`, because a
+        leader whose log starts inside the segment reports a higher one.
         """
 
     def __init__(
@@ -259,7 +259,7 @@ class RemoteLogSegmentMetadataUpdate(_message.Message):
     broker_id: _builtins.int
     """Broker the change is for."""
     reason: _builtins.str
-    """Why, for the history; free text for people."""
+    """Free-text reason, kept in the history."""
     @_builtins.property
     def segment_id(self) -> Global___RemoteLogSegmentId:
         """Names the copy."""
@@ -333,7 +333,7 @@ class StoredSegment(_message.Message):
     writer_version: _builtins.str
     """Version of the writer."""
     custom_metadata: _builtins.bytes
-    """What the copy answered, to rebuild metadata with; `metadata` does not have it. Absent and empty differ."""
+    """Custom metadata that the copy returned, for rebuilding metadata; not set in `metadata`. Absent and empty differ."""
     @_builtins.property
     def metadata(self) -> Global___RemoteLogSegmentMetadata:
         """Metadata at the time of the copy."""

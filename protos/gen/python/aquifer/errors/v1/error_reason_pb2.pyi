@@ -39,9 +39,9 @@ class _ErrorReasonEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_ErrorReas
     ERROR_REASON_GROUP_NOT_FOUND: _ErrorReason.ValueType  # 7
     """The consumer group does not exist. Metadata: `groupId`."""
     ERROR_REASON_INVALID_REQUEST: _ErrorReason.ValueType  # 8
-    """A field is missing or malformed; the text names it. Do not retry."""
+    """A field is missing or malformed; the message names it. Do not retry."""
     ERROR_REASON_INVALID_SEGMENT: _ErrorReason.ValueType  # 9
-    """Segment metadata breaks an invariant; the text names it. Do not retry."""
+    """Segment metadata breaks an invariant; the message names it. Do not retry."""
     ERROR_REASON_INVALID_OFFSET_RANGE: _ErrorReason.ValueType  # 10
     """A range whose end lies before its start, or a negative bound. Do not retry."""
     ERROR_REASON_INVALID_CONFIGURATION: _ErrorReason.ValueType  # 11
@@ -51,13 +51,13 @@ class _ErrorReasonEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_ErrorReas
     ERROR_REASON_INVALID_PARTITIONS: _ErrorReason.ValueType  # 13
     """The number of partitions is not acceptable. Metadata: `topic`. Do not retry."""
     ERROR_REASON_INVALID_REPLICATION_FACTOR: _ErrorReason.ValueType  # 14
-    """The replication factor cannot be had with the brokers alive. Metadata: `topic`."""
+    """The replication factor is invalid or exceeds the number of live brokers. Metadata: `topic`."""
     ERROR_REASON_TOPIC_ALREADY_EXISTS: _ErrorReason.ValueType  # 15
     """A topic of this name exists. Metadata: `topic`, `topicId`. Do not retry."""
     ERROR_REASON_POSITION_PAST_END: _ErrorReason.ValueType  # 16
     """A byte position past the end of the segment. Metadata: `position`, `sizeBytes`. Do not retry."""
     ERROR_REASON_OFFSET_OUT_OF_RANGE: _ErrorReason.ValueType  # 17
-    """The offset is not in the tier asked. Metadata: `offset`. Do not retry."""
+    """The offset is not in the requested tier. Metadata: `offset`. Do not retry."""
     ERROR_REASON_INVALID_SEGMENT_TRANSITION: _ErrorReason.ValueType  # 18
     """The segment's state machine forbids the change. Metadata: `from`, `to`, `segmentId`."""
     ERROR_REASON_INVALID_PARTITION_TRANSITION: _ErrorReason.ValueType  # 19
@@ -69,27 +69,27 @@ class _ErrorReasonEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_ErrorReas
     ERROR_REASON_NOT_LEADER: _ErrorReason.ValueType  # 22
     """The broker does not lead the partition. Metadata: `topicIdPartition`. Refresh leadership."""
     ERROR_REASON_OFFSET_CONSTRAINT: _ErrorReason.ValueType  # 23
-    """The operation would break an offset constraint; the text has the offsets. Retry later."""
+    """The operation would break an offset constraint; the message has the offsets. Retry later."""
     ERROR_REASON_SCHEMA_MISMATCH: _ErrorReason.ValueType  # 24
     """The database schema is older or newer than this service. Metadata: `found`, `expected`. Migrate."""
     ERROR_REASON_CONCURRENT_UPDATE: _ErrorReason.ValueType  # 25
-    """Somebody changed the same thing at the same time. Read again, then retry."""
+    """A concurrent update conflicted with this one. Read again, then retry."""
     ERROR_REASON_COPY_QUOTA: _ErrorReason.ValueType  # 26
-    """The copy quota is spent. Retry as `RetryInfo` says."""
+    """The copy quota is exhausted. Retry after the delay in `RetryInfo`."""
     ERROR_REASON_FETCH_QUOTA: _ErrorReason.ValueType  # 27
-    """The fetch quota is spent. Retry as `RetryInfo` says."""
+    """The fetch quota is exhausted. Retry after the delay in `RetryInfo`."""
     ERROR_REASON_READER_QUEUE_FULL: _ErrorReason.ValueType  # 28
-    """Too many reads are waiting (`remote.log.reader.max.pending.tasks`). Retry as `RetryInfo` says."""
+    """Too many reads are waiting (`remote.log.reader.max.pending.tasks`). Retry after the delay in `RetryInfo`."""
     ERROR_REASON_NOT_READY: _ErrorReason.ValueType  # 29
-    """The process is starting or draining. Retry as `RetryInfo` says."""
+    """The process is starting or draining. Retry after the delay in `RetryInfo`."""
     ERROR_REASON_OBJECT_STORE_UNAVAILABLE: _ErrorReason.ValueType  # 30
-    """The object store does not answer or refuses load. Retry as `RetryInfo` says."""
+    """The object store is unavailable or throttling. Retry after the delay in `RetryInfo`."""
     ERROR_REASON_DATABASE_UNAVAILABLE: _ErrorReason.ValueType  # 31
-    """PostgreSQL does not answer. Retry as `RetryInfo` says."""
+    """PostgreSQL is unavailable. Retry after the delay in `RetryInfo`."""
     ERROR_REASON_PEER_UNAVAILABLE: _ErrorReason.ValueType  # 32
-    """Another service or a broker does not answer. Retry as `RetryInfo` says."""
+    """Another service or a broker is unavailable. Retry after the delay in `RetryInfo`."""
     ERROR_REASON_DEADLINE_EXCEEDED: _ErrorReason.ValueType  # 33
-    """The time given was over; the text says what was waited for. The operation may have happened."""
+    """The deadline expired; the message names the operation. It may still have taken effect."""
     ERROR_REASON_CHECKSUM_MISMATCH: _ErrorReason.ValueType  # 34
     """Stored or received bytes do not match their checksum. Metadata: `segmentId`, `chunk`, `position`."""
     ERROR_REASON_CORRUPT_RECORD: _ErrorReason.ValueType  # 35
@@ -97,17 +97,17 @@ class _ErrorReasonEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_ErrorReas
     ERROR_REASON_CORRUPT_INDEX: _ErrorReason.ValueType  # 36
     """An index, checkpoint or snapshot is malformed. Metadata: `segmentId`, `indexType`. Do not retry."""
     ERROR_REASON_UNAUTHENTICATED: _ErrorReason.ValueType  # 37
-    """The caller did not say who it is."""
+    """The caller has no valid credentials."""
     ERROR_REASON_PERMISSION_DENIED: _ErrorReason.ValueType  # 38
-    """The caller may not do this."""
+    """The caller is not authorized for this operation."""
     ERROR_REASON_INTERNAL: _ErrorReason.ValueType  # 39
-    """Nobody foresaw this; the text is in the server's log. Metadata: `requestId`. Report it."""
+    """Unexpected error; details are in the server's log. Metadata: `requestId`. Report it."""
     ERROR_REASON_ENCRYPTION_KEY_UNAVAILABLE: _ErrorReason.ValueType  # 40
-    """The key that wrapped a segment's data key is missing or is another one. Metadata: `keyId`. Put it back into the key ring."""
+    """The key that wrapped a segment's data key is missing or wrong. Metadata: `keyId`. Restore it to the key ring."""
 
 class ErrorReason(_ErrorReason, metaclass=_ErrorReasonEnumTypeWrapper):
-    """Value of `google.rpc.ErrorInfo.reason` (without the enum prefix) in the domain `aquifer`. Programs switch on it; the
-    message text is for people and may change. Metadata keys are lowerCamel.
+    """Value of `google.rpc.ErrorInfo.reason` (without the enum prefix) in the domain `aquifer`. Programs switch on it; the message
+    text is human-readable and may change. Metadata keys are lowerCamel.
     """
 
 ERROR_REASON_UNSPECIFIED: ErrorReason.ValueType  # 0
@@ -127,9 +127,9 @@ ERROR_REASON_BROKER_NOT_FOUND: ErrorReason.ValueType  # 6
 ERROR_REASON_GROUP_NOT_FOUND: ErrorReason.ValueType  # 7
 """The consumer group does not exist. Metadata: `groupId`."""
 ERROR_REASON_INVALID_REQUEST: ErrorReason.ValueType  # 8
-"""A field is missing or malformed; the text names it. Do not retry."""
+"""A field is missing or malformed; the message names it. Do not retry."""
 ERROR_REASON_INVALID_SEGMENT: ErrorReason.ValueType  # 9
-"""Segment metadata breaks an invariant; the text names it. Do not retry."""
+"""Segment metadata breaks an invariant; the message names it. Do not retry."""
 ERROR_REASON_INVALID_OFFSET_RANGE: ErrorReason.ValueType  # 10
 """A range whose end lies before its start, or a negative bound. Do not retry."""
 ERROR_REASON_INVALID_CONFIGURATION: ErrorReason.ValueType  # 11
@@ -139,13 +139,13 @@ ERROR_REASON_INVALID_TOPIC: ErrorReason.ValueType  # 12
 ERROR_REASON_INVALID_PARTITIONS: ErrorReason.ValueType  # 13
 """The number of partitions is not acceptable. Metadata: `topic`. Do not retry."""
 ERROR_REASON_INVALID_REPLICATION_FACTOR: ErrorReason.ValueType  # 14
-"""The replication factor cannot be had with the brokers alive. Metadata: `topic`."""
+"""The replication factor is invalid or exceeds the number of live brokers. Metadata: `topic`."""
 ERROR_REASON_TOPIC_ALREADY_EXISTS: ErrorReason.ValueType  # 15
 """A topic of this name exists. Metadata: `topic`, `topicId`. Do not retry."""
 ERROR_REASON_POSITION_PAST_END: ErrorReason.ValueType  # 16
 """A byte position past the end of the segment. Metadata: `position`, `sizeBytes`. Do not retry."""
 ERROR_REASON_OFFSET_OUT_OF_RANGE: ErrorReason.ValueType  # 17
-"""The offset is not in the tier asked. Metadata: `offset`. Do not retry."""
+"""The offset is not in the requested tier. Metadata: `offset`. Do not retry."""
 ERROR_REASON_INVALID_SEGMENT_TRANSITION: ErrorReason.ValueType  # 18
 """The segment's state machine forbids the change. Metadata: `from`, `to`, `segmentId`."""
 ERROR_REASON_INVALID_PARTITION_TRANSITION: ErrorReason.ValueType  # 19
@@ -157,27 +157,27 @@ ERROR_REASON_STALE_BROKER_EPOCH: ErrorReason.ValueType  # 21
 ERROR_REASON_NOT_LEADER: ErrorReason.ValueType  # 22
 """The broker does not lead the partition. Metadata: `topicIdPartition`. Refresh leadership."""
 ERROR_REASON_OFFSET_CONSTRAINT: ErrorReason.ValueType  # 23
-"""The operation would break an offset constraint; the text has the offsets. Retry later."""
+"""The operation would break an offset constraint; the message has the offsets. Retry later."""
 ERROR_REASON_SCHEMA_MISMATCH: ErrorReason.ValueType  # 24
 """The database schema is older or newer than this service. Metadata: `found`, `expected`. Migrate."""
 ERROR_REASON_CONCURRENT_UPDATE: ErrorReason.ValueType  # 25
-"""Somebody changed the same thing at the same time. Read again, then retry."""
+"""A concurrent update conflicted with this one. Read again, then retry."""
 ERROR_REASON_COPY_QUOTA: ErrorReason.ValueType  # 26
-"""The copy quota is spent. Retry as `RetryInfo` says."""
+"""The copy quota is exhausted. Retry after the delay in `RetryInfo`."""
 ERROR_REASON_FETCH_QUOTA: ErrorReason.ValueType  # 27
-"""The fetch quota is spent. Retry as `RetryInfo` says."""
+"""The fetch quota is exhausted. Retry after the delay in `RetryInfo`."""
 ERROR_REASON_READER_QUEUE_FULL: ErrorReason.ValueType  # 28
-"""Too many reads are waiting (`remote.log.reader.max.pending.tasks`). Retry as `RetryInfo` says."""
+"""Too many reads are waiting (`remote.log.reader.max.pending.tasks`). Retry after the delay in `RetryInfo`."""
 ERROR_REASON_NOT_READY: ErrorReason.ValueType  # 29
-"""The process is starting or draining. Retry as `RetryInfo` says."""
+"""The process is starting or draining. Retry after the delay in `RetryInfo`."""
 ERROR_REASON_OBJECT_STORE_UNAVAILABLE: ErrorReason.ValueType  # 30
-"""The object store does not answer or refuses load. Retry as `RetryInfo` says."""
+"""The object store is unavailable or throttling. Retry after the delay in `RetryInfo`."""
 ERROR_REASON_DATABASE_UNAVAILABLE: ErrorReason.ValueType  # 31
-"""PostgreSQL does not answer. Retry as `RetryInfo` says."""
+"""PostgreSQL is unavailable. Retry after the delay in `RetryInfo`."""
 ERROR_REASON_PEER_UNAVAILABLE: ErrorReason.ValueType  # 32
-"""Another service or a broker does not answer. Retry as `RetryInfo` says."""
+"""Another service or a broker is unavailable. Retry after the delay in `RetryInfo`."""
 ERROR_REASON_DEADLINE_EXCEEDED: ErrorReason.ValueType  # 33
-"""The time given was over; the text says what was waited for. The operation may have happened."""
+"""The deadline expired; the message names the operation. It may still have taken effect."""
 ERROR_REASON_CHECKSUM_MISMATCH: ErrorReason.ValueType  # 34
 """Stored or received bytes do not match their checksum. Metadata: `segmentId`, `chunk`, `position`."""
 ERROR_REASON_CORRUPT_RECORD: ErrorReason.ValueType  # 35
@@ -185,11 +185,11 @@ ERROR_REASON_CORRUPT_RECORD: ErrorReason.ValueType  # 35
 ERROR_REASON_CORRUPT_INDEX: ErrorReason.ValueType  # 36
 """An index, checkpoint or snapshot is malformed. Metadata: `segmentId`, `indexType`. Do not retry."""
 ERROR_REASON_UNAUTHENTICATED: ErrorReason.ValueType  # 37
-"""The caller did not say who it is."""
+"""The caller has no valid credentials."""
 ERROR_REASON_PERMISSION_DENIED: ErrorReason.ValueType  # 38
-"""The caller may not do this."""
+"""The caller is not authorized for this operation."""
 ERROR_REASON_INTERNAL: ErrorReason.ValueType  # 39
-"""Nobody foresaw this; the text is in the server's log. Metadata: `requestId`. Report it."""
+"""Unexpected error; details are in the server's log. Metadata: `requestId`. Report it."""
 ERROR_REASON_ENCRYPTION_KEY_UNAVAILABLE: ErrorReason.ValueType  # 40
-"""The key that wrapped a segment's data key is missing or is another one. Metadata: `keyId`. Put it back into the key ring."""
+"""The key that wrapped a segment's data key is missing or wrong. Metadata: `keyId`. Restore it to the key ring."""
 Global___ErrorReason: _TypeAlias = ErrorReason  # noqa: Y015

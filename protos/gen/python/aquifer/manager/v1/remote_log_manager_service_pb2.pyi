@@ -66,11 +66,11 @@ class _WhyQuestionEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_WhyQuesti
     WHY_QUESTION_UNSPECIFIED: _WhyQuestion.ValueType  # 0
     """Never valid."""
     WHY_QUESTION_STILL_LOCAL: _WhyQuestion.ValueType  # 1
-    """Why is it on the broker's disk, alone or still?"""
+    """Why is the segment uncopied or still on the broker's disk?"""
     WHY_QUESTION_NOT_DELETED: _WhyQuestion.ValueType  # 2
-    """Why is it in remote storage, still?"""
+    """Why is the segment still in remote storage?"""
     WHY_QUESTION_UNREADABLE: _WhyQuestion.ValueType  # 3
-    """Why can it not be read?"""
+    """Why is the segment unreadable?"""
 
 class WhyQuestion(_WhyQuestion, metaclass=_WhyQuestionEnumTypeWrapper):
     """What is asked about a segment."""
@@ -78,11 +78,11 @@ class WhyQuestion(_WhyQuestion, metaclass=_WhyQuestionEnumTypeWrapper):
 WHY_QUESTION_UNSPECIFIED: WhyQuestion.ValueType  # 0
 """Never valid."""
 WHY_QUESTION_STILL_LOCAL: WhyQuestion.ValueType  # 1
-"""Why is it on the broker's disk, alone or still?"""
+"""Why is the segment uncopied or still on the broker's disk?"""
 WHY_QUESTION_NOT_DELETED: WhyQuestion.ValueType  # 2
-"""Why is it in remote storage, still?"""
+"""Why is the segment still in remote storage?"""
 WHY_QUESTION_UNREADABLE: WhyQuestion.ValueType  # 3
-"""Why can it not be read?"""
+"""Why is the segment unreadable?"""
 Global___WhyQuestion: _TypeAlias = WhyQuestion  # noqa: Y015
 
 class _WhyReason:
@@ -98,55 +98,51 @@ class _WhyReasonEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_WhyReason.V
     WHY_REASON_COPY_DISABLED: _WhyReason.ValueType  # 2
     """The topic is tiered and `remote.log.copy.disable=true` keeps it from being copied."""
     WHY_REASON_ACTIVE_SEGMENT: _WhyReason.ValueType  # 3
-    """It is still written to; only rolled segments are copied. It rolls by `segment.bytes` and `segment.ms`."""
+    """The segment is active, and only rolled segments are copied. See `segment.bytes` and `segment.ms`."""
     WHY_REASON_NOT_STABLE: _WhyReason.ValueType  # 4
-    """It reaches beyond the last stable offset: records are not replicated yet, or a transaction is open and has to end."""
+    """The segment extends past the last stable offset: records are not yet replicated, or a transaction is open."""
     WHY_REASON_BELOW_LOG_START: _WhyReason.ValueType  # 5
-    """All of it is below the log start offset; it goes with the broker's next retention check."""
+    """The segment is below the log start offset. The broker's next retention check deletes it."""
     WHY_REASON_PAUSED: _WhyReason.ValueType  # 6
-    """An operator paused the partition or its topic; `aquifer partitions resume`."""
+    """An operator paused the partition or topic. Run `aquifer partitions resume`."""
     WHY_REASON_COPYING: _WhyReason.ValueType  # 7
-    """It is being uploaded now."""
+    """The segment is being uploaded."""
     WHY_REASON_WAITING_FOR_COPY_SLOT: _WhyReason.ValueType  # 8
-    """Its copy is due and waits for one of the copy slots."""
+    """The segment's copy is due and waits for one of the copy slots."""
     WHY_REASON_WAITING_FOR_NEXT_RUN: _WhyReason.ValueType  # 9
-    """Its copy begins with the next run of the partition's copy task."""
+    """The segment's copy begins with the next run of the partition's copy task."""
     WHY_REASON_BEHIND_OLDER_SEGMENTS: _WhyReason.ValueType  # 10
-    """Older segments of the partition go first: they are not copied yet, or retention keeps one, whose newest record may lie in the
-    future. Ask for the offset that the text names.
-    """
+    """An older segment must be copied or deleted first. Explain the offset that the message names."""
     WHY_REASON_COPY_FAILING: _WhyReason.ValueType  # 11
-    """Copies fail; the last error says how, `for_ms` since when. They are tried again for ever."""
+    """Copies are failing and being retried. See the last error, and `for_ms` for how long."""
     WHY_REASON_COPY_UNCONFIRMED: _WhyReason.ValueType  # 12
-    """It is stored, and metadata has not confirmed it yet; the next run asks again."""
+    """The segment is stored, but metadata has not confirmed the commit. The next run retries."""
     WHY_REASON_BROKER_NOT_TOLD: _WhyReason.ValueType  # 13
-    """It is remote and the broker has not been told yet."""
+    """The segment is remote, but the broker has not been notified yet."""
     WHY_REASON_LOCAL_RETENTION_NOT_REACHED: _WhyReason.ValueType  # 14
-    """It is remote, and `local.retention.ms` and `.bytes` keep it on the broker's disk."""
+    """The segment is remote, and `local.retention.ms` and `.bytes` keep it on the broker's disk."""
     WHY_REASON_LOCAL_RETENTION_DUE: _WhyReason.ValueType  # 15
-    """It is remote, and goes with the broker's next retention check."""
+    """The segment is remote. The broker's next retention check deletes the local copy."""
     WHY_REASON_RETENTION_NOT_REACHED: _WhyReason.ValueType  # 16
     """Neither time nor size retention has reached it."""
     WHY_REASON_RETENTION_UNLIMITED: _WhyReason.ValueType  # 17
-    """The topic has no retention."""
+    """The topic's retention is unlimited."""
     WHY_REASON_DELETION_DUE: _WhyReason.ValueType  # 18
-    """Retention has reached it; it goes with the next run of the expiration task."""
+    """The segment has expired. The next expiration run deletes it."""
     WHY_REASON_DELETION_PENDING: _WhyReason.ValueType  # 19
-    """Its deletion has begun and goes on with the next run."""
+    """The segment's deletion has begun and continues with the next run."""
     WHY_REASON_DELETION_FAILING: _WhyReason.ValueType  # 20
-    """Its deletion fails; the last error says how, `for_ms` since when. It is tried again for ever."""
+    """Deletion is failing and being retried. See the last error, and `for_ms` for how long."""
     WHY_REASON_EXPIRATION_FAILING: _WhyReason.ValueType  # 21
-    """The expiration task fails before it comes to deleting; the last error says how."""
+    """The expiration task fails before it deletes anything. See the last error."""
     WHY_REASON_PARTITION_DELETION: _WhyReason.ValueType  # 22
     """Remote data of the whole partition is being deleted."""
     WHY_REASON_COPY_DANGLING_YOUNG: _WhyReason.ValueType  # 23
-    """A copy that nobody is known to work on; it goes at the age `copy_abandoned_after_ms`."""
+    """An unfinished copy with no known upload. It is deleted after `copy_abandoned_after_ms`."""
     WHY_REASON_BEHIND_COPY_IN_PROGRESS: _WhyReason.ValueType  # 24
-    """Retention goes no further than a copy in progress."""
+    """Retention stops at a copy in progress."""
     WHY_REASON_BEYOND_LOG_END: _WhyReason.ValueType  # 25
-    """Its leader epochs are not the leader's, and it is kept because it reaches beyond the leader's log end; it goes when the log has
-    grown past it.
-    """
+    """The segment is outside the leader's lineage and past its log end offset. It is deleted once the log has grown past it."""
     WHY_REASON_LEADER_UNKNOWN: _WhyReason.ValueType  # 26
     """No broker that leads the partition is registered with this manager: the topic was deleted, its broker is down, or has another
     manager.
@@ -154,19 +150,19 @@ class _WhyReasonEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_WhyReason.V
     WHY_REASON_LEADERSHIP_MOVED: _WhyReason.ValueType  # 27
     """The broker that was announced as leader does not lead the partition any more."""
     WHY_REASON_LEADER_FENCED: _WhyReason.ValueType  # 28
-    """Metadata knows a newer leader; nothing is done until one is announced. When that lasts, look at the broker that leads."""
+    """Metadata knows a newer leader epoch, so tasks wait for the new leader's announcement. If this persists, check the leader."""
     WHY_REASON_BROKER_UNREACHABLE: _WhyReason.ValueType  # 29
-    """The leader does not answer; look at its process, and at the address that it registered."""
+    """The leader is unreachable. Check its process and its registered address."""
     WHY_REASON_STORE_UNREACHABLE: _WhyReason.ValueType  # 30
-    """The object store or the storage service does not answer; `aquifer status`, `aquifer store check`."""
+    """The object store or storage service is unavailable. Run `aquifer status` and `aquifer store check`."""
     WHY_REASON_METADATA_UNREACHABLE: _WhyReason.ValueType  # 31
-    """Metadata or its database does not answer; `aquifer status`."""
+    """The metadata service or its database is unavailable. Run `aquifer status`."""
     WHY_REASON_OFFSETS_CONTRADICT: _WhyReason.ValueType  # 32
-    """Offsets contradict each other; what would make it worse is deferred."""
+    """The partition's offsets are inconsistent, so operations that would worsen this are deferred."""
     WHY_REASON_ABOVE_LOG_END: _WhyReason.ValueType  # 33
     """The offset is past the log's end."""
     WHY_REASON_READ_LOCALLY: _WhyReason.ValueType  # 34
-    """It is read from the broker's disk."""
+    """The segment is read from the broker's disk."""
     WHY_REASON_READABLE: _WhyReason.ValueType  # 35
     """It was read from remote storage just now."""
     WHY_REASON_NO_LEADER_EPOCH: _WhyReason.ValueType  # 36
@@ -174,22 +170,22 @@ class _WhyReasonEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_WhyReason.V
     WHY_REASON_NOT_IN_LINEAGE: _WhyReason.ValueType  # 37
     """Remote segments hold the offset in other leader epochs than the leader's."""
     WHY_REASON_COPY_NOT_FINISHED: _WhyReason.ValueType  # 38
-    """Its copy has not finished."""
+    """The segment's copy has not finished."""
     WHY_REASON_BEING_DELETED: _WhyReason.ValueType  # 39
-    """It is being deleted."""
+    """The segment is being deleted."""
     WHY_REASON_NO_SEGMENT: _WhyReason.ValueType  # 40
     """No remote segment holds the offset."""
     WHY_REASON_OBJECTS_MISSING: _WhyReason.ValueType  # 41
-    """Metadata has it, the store does not; `aquifer scrub --heal` copies it again while its broker has it."""
+    """The segment is in metadata but not in the store. `aquifer scrub --heal` copies it again if a broker still has it."""
     WHY_REASON_OBJECTS_CORRUPT: _WhyReason.ValueType  # 42
     """Stored bytes do not match their checksum; see `aquifer segments verify`."""
     WHY_REASON_ENCRYPTION_KEY_UNAVAILABLE: _WhyReason.ValueType  # 43
     """The key that its data key is wrapped with is not in the key ring."""
     WHY_REASON_WAITING_FOR_COPY_QUOTA: _WhyReason.ValueType  # 44
-    """Its copy is due, and the bytes that may be copied in a second are spent (`remote.log.manager.copy.max.bytes.per.second`)."""
+    """The copy is waiting for quota (`remote.log.manager.copy.max.bytes.per.second`)."""
 
 class WhyReason(_WhyReason, metaclass=_WhyReasonEnumTypeWrapper):
-    """Answer to a question; the text is for people and may change, the reason may not."""
+    """Stable reason code of an explanation."""
 
 WHY_REASON_UNSPECIFIED: WhyReason.ValueType  # 0
 """Never valid."""
@@ -198,55 +194,51 @@ WHY_REASON_TIERING_DISABLED: WhyReason.ValueType  # 1
 WHY_REASON_COPY_DISABLED: WhyReason.ValueType  # 2
 """The topic is tiered and `remote.log.copy.disable=true` keeps it from being copied."""
 WHY_REASON_ACTIVE_SEGMENT: WhyReason.ValueType  # 3
-"""It is still written to; only rolled segments are copied. It rolls by `segment.bytes` and `segment.ms`."""
+"""The segment is active, and only rolled segments are copied. See `segment.bytes` and `segment.ms`."""
 WHY_REASON_NOT_STABLE: WhyReason.ValueType  # 4
-"""It reaches beyond the last stable offset: records are not replicated yet, or a transaction is open and has to end."""
+"""The segment extends past the last stable offset: records are not yet replicated, or a transaction is open."""
 WHY_REASON_BELOW_LOG_START: WhyReason.ValueType  # 5
-"""All of it is below the log start offset; it goes with the broker's next retention check."""
+"""The segment is below the log start offset. The broker's next retention check deletes it."""
 WHY_REASON_PAUSED: WhyReason.ValueType  # 6
-"""An operator paused the partition or its topic; `aquifer partitions resume`."""
+"""An operator paused the partition or topic. Run `aquifer partitions resume`."""
 WHY_REASON_COPYING: WhyReason.ValueType  # 7
-"""It is being uploaded now."""
+"""The segment is being uploaded."""
 WHY_REASON_WAITING_FOR_COPY_SLOT: WhyReason.ValueType  # 8
-"""Its copy is due and waits for one of the copy slots."""
+"""The segment's copy is due and waits for one of the copy slots."""
 WHY_REASON_WAITING_FOR_NEXT_RUN: WhyReason.ValueType  # 9
-"""Its copy begins with the next run of the partition's copy task."""
+"""The segment's copy begins with the next run of the partition's copy task."""
 WHY_REASON_BEHIND_OLDER_SEGMENTS: WhyReason.ValueType  # 10
-"""Older segments of the partition go first: they are not copied yet, or retention keeps one, whose newest record may lie in the
-future. Ask for the offset that the text names.
-"""
+"""An older segment must be copied or deleted first. Explain the offset that the message names."""
 WHY_REASON_COPY_FAILING: WhyReason.ValueType  # 11
-"""Copies fail; the last error says how, `for_ms` since when. They are tried again for ever."""
+"""Copies are failing and being retried. See the last error, and `for_ms` for how long."""
 WHY_REASON_COPY_UNCONFIRMED: WhyReason.ValueType  # 12
-"""It is stored, and metadata has not confirmed it yet; the next run asks again."""
+"""The segment is stored, but metadata has not confirmed the commit. The next run retries."""
 WHY_REASON_BROKER_NOT_TOLD: WhyReason.ValueType  # 13
-"""It is remote and the broker has not been told yet."""
+"""The segment is remote, but the broker has not been notified yet."""
 WHY_REASON_LOCAL_RETENTION_NOT_REACHED: WhyReason.ValueType  # 14
-"""It is remote, and `local.retention.ms` and `.bytes` keep it on the broker's disk."""
+"""The segment is remote, and `local.retention.ms` and `.bytes` keep it on the broker's disk."""
 WHY_REASON_LOCAL_RETENTION_DUE: WhyReason.ValueType  # 15
-"""It is remote, and goes with the broker's next retention check."""
+"""The segment is remote. The broker's next retention check deletes the local copy."""
 WHY_REASON_RETENTION_NOT_REACHED: WhyReason.ValueType  # 16
 """Neither time nor size retention has reached it."""
 WHY_REASON_RETENTION_UNLIMITED: WhyReason.ValueType  # 17
-"""The topic has no retention."""
+"""The topic's retention is unlimited."""
 WHY_REASON_DELETION_DUE: WhyReason.ValueType  # 18
-"""Retention has reached it; it goes with the next run of the expiration task."""
+"""The segment has expired. The next expiration run deletes it."""
 WHY_REASON_DELETION_PENDING: WhyReason.ValueType  # 19
-"""Its deletion has begun and goes on with the next run."""
+"""The segment's deletion has begun and continues with the next run."""
 WHY_REASON_DELETION_FAILING: WhyReason.ValueType  # 20
-"""Its deletion fails; the last error says how, `for_ms` since when. It is tried again for ever."""
+"""Deletion is failing and being retried. See the last error, and `for_ms` for how long."""
 WHY_REASON_EXPIRATION_FAILING: WhyReason.ValueType  # 21
-"""The expiration task fails before it comes to deleting; the last error says how."""
+"""The expiration task fails before it deletes anything. See the last error."""
 WHY_REASON_PARTITION_DELETION: WhyReason.ValueType  # 22
 """Remote data of the whole partition is being deleted."""
 WHY_REASON_COPY_DANGLING_YOUNG: WhyReason.ValueType  # 23
-"""A copy that nobody is known to work on; it goes at the age `copy_abandoned_after_ms`."""
+"""An unfinished copy with no known upload. It is deleted after `copy_abandoned_after_ms`."""
 WHY_REASON_BEHIND_COPY_IN_PROGRESS: WhyReason.ValueType  # 24
-"""Retention goes no further than a copy in progress."""
+"""Retention stops at a copy in progress."""
 WHY_REASON_BEYOND_LOG_END: WhyReason.ValueType  # 25
-"""Its leader epochs are not the leader's, and it is kept because it reaches beyond the leader's log end; it goes when the log has
-grown past it.
-"""
+"""The segment is outside the leader's lineage and past its log end offset. It is deleted once the log has grown past it."""
 WHY_REASON_LEADER_UNKNOWN: WhyReason.ValueType  # 26
 """No broker that leads the partition is registered with this manager: the topic was deleted, its broker is down, or has another
 manager.
@@ -254,19 +246,19 @@ manager.
 WHY_REASON_LEADERSHIP_MOVED: WhyReason.ValueType  # 27
 """The broker that was announced as leader does not lead the partition any more."""
 WHY_REASON_LEADER_FENCED: WhyReason.ValueType  # 28
-"""Metadata knows a newer leader; nothing is done until one is announced. When that lasts, look at the broker that leads."""
+"""Metadata knows a newer leader epoch, so tasks wait for the new leader's announcement. If this persists, check the leader."""
 WHY_REASON_BROKER_UNREACHABLE: WhyReason.ValueType  # 29
-"""The leader does not answer; look at its process, and at the address that it registered."""
+"""The leader is unreachable. Check its process and its registered address."""
 WHY_REASON_STORE_UNREACHABLE: WhyReason.ValueType  # 30
-"""The object store or the storage service does not answer; `aquifer status`, `aquifer store check`."""
+"""The object store or storage service is unavailable. Run `aquifer status` and `aquifer store check`."""
 WHY_REASON_METADATA_UNREACHABLE: WhyReason.ValueType  # 31
-"""Metadata or its database does not answer; `aquifer status`."""
+"""The metadata service or its database is unavailable. Run `aquifer status`."""
 WHY_REASON_OFFSETS_CONTRADICT: WhyReason.ValueType  # 32
-"""Offsets contradict each other; what would make it worse is deferred."""
+"""The partition's offsets are inconsistent, so operations that would worsen this are deferred."""
 WHY_REASON_ABOVE_LOG_END: WhyReason.ValueType  # 33
 """The offset is past the log's end."""
 WHY_REASON_READ_LOCALLY: WhyReason.ValueType  # 34
-"""It is read from the broker's disk."""
+"""The segment is read from the broker's disk."""
 WHY_REASON_READABLE: WhyReason.ValueType  # 35
 """It was read from remote storage just now."""
 WHY_REASON_NO_LEADER_EPOCH: WhyReason.ValueType  # 36
@@ -274,19 +266,19 @@ WHY_REASON_NO_LEADER_EPOCH: WhyReason.ValueType  # 36
 WHY_REASON_NOT_IN_LINEAGE: WhyReason.ValueType  # 37
 """Remote segments hold the offset in other leader epochs than the leader's."""
 WHY_REASON_COPY_NOT_FINISHED: WhyReason.ValueType  # 38
-"""Its copy has not finished."""
+"""The segment's copy has not finished."""
 WHY_REASON_BEING_DELETED: WhyReason.ValueType  # 39
-"""It is being deleted."""
+"""The segment is being deleted."""
 WHY_REASON_NO_SEGMENT: WhyReason.ValueType  # 40
 """No remote segment holds the offset."""
 WHY_REASON_OBJECTS_MISSING: WhyReason.ValueType  # 41
-"""Metadata has it, the store does not; `aquifer scrub --heal` copies it again while its broker has it."""
+"""The segment is in metadata but not in the store. `aquifer scrub --heal` copies it again if a broker still has it."""
 WHY_REASON_OBJECTS_CORRUPT: WhyReason.ValueType  # 42
 """Stored bytes do not match their checksum; see `aquifer segments verify`."""
 WHY_REASON_ENCRYPTION_KEY_UNAVAILABLE: WhyReason.ValueType  # 43
 """The key that its data key is wrapped with is not in the key ring."""
 WHY_REASON_WAITING_FOR_COPY_QUOTA: WhyReason.ValueType  # 44
-"""Its copy is due, and the bytes that may be copied in a second are spent (`remote.log.manager.copy.max.bytes.per.second`)."""
+"""The copy is waiting for quota (`remote.log.manager.copy.max.bytes.per.second`)."""
 Global___WhyReason: _TypeAlias = WhyReason  # noqa: Y015
 
 @_typing.final
@@ -330,7 +322,7 @@ class RegisterBrokerResponse(_message.Message):
     lease_ms: _builtins.int
     """Without a heartbeat for this long the manager forgets the broker."""
     manager_incarnation: _builtins.str
-    """Id of this manager's incarnation; another one means: announce everything again."""
+    """Id of this manager's incarnation. When it changes, announce all partitions again."""
     def __init__(
         self,
         *,
@@ -473,7 +465,7 @@ Global___OnLeadershipChangeRequest: _TypeAlias = OnLeadershipChangeRequest  # no
 
 @_typing.final
 class OnLeadershipChangeResponse(_message.Message):
-    """Leadership is known."""
+    """Empty acknowledgement."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -542,7 +534,7 @@ Global___OnTopicConfigChangeRequest: _TypeAlias = OnTopicConfigChangeRequest  # 
 
 @_typing.final
 class OnTopicConfigChangeResponse(_message.Message):
-    """Settings are known."""
+    """Empty acknowledgement."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -608,7 +600,7 @@ Global___StopPartitionsResponse: _TypeAlias = StopPartitionsResponse  # noqa: Y0
 
 @_typing.final
 class FetchRequest(_message.Message):
-    """Asks for cold records."""
+    """Requests cold records."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -625,13 +617,13 @@ class FetchRequest(_message.Message):
     fetch_offset: _builtins.int
     """Offset."""
     max_bytes: _builtins.int
-    """Most bytes to return; positive."""
+    """Maximum bytes to return; positive."""
     min_one_batch: _builtins.bool
     """Return the first batch even when it is larger than `max_bytes`."""
     isolation_level: _partition_pb2.IsolationLevel.ValueType
     """What the consumer sees of transactions."""
     local_log_start_offset: _builtins.int
-    """First local offset: whatever lies at or after it the broker looks up itself. While metadata is down, READ_COMMITTED needs it."""
+    """First local offset; the broker handles everything from there on. Required for READ_COMMITTED while metadata is unavailable."""
     @_builtins.property
     def topic_id_partition(self) -> _partition_pb2.TopicIdPartition:
         """Partition."""
@@ -678,11 +670,11 @@ class FetchPlan(_message.Message):
     fetch_offset: _builtins.int
     """Offset to read the segment from; differs from the request's after a hole."""
     max_bytes: _builtins.int
-    """Most bytes to read."""
+    """Maximum bytes to read."""
     reusable: _builtins.bool
-    """Whether `segment` and `following` may be read from any offset of theirs on without another plan, for a few seconds and while the reader's
-    lineage and local log start are what they were before it asked. For READ_COMMITTED only given when nothing that is remote from
-    `segment` on has a transaction index.
+    """Whether `segment` and `following` may be read at any offset without a new plan, for a few seconds and while the reader's
+    lineage and local log start offset are unchanged. For READ_COMMITTED, set only if no remote segment from `segment` on has a
+    transaction index.
     """
     @_builtins.property
     def segment(self) -> _segment_pb2.RemoteLogSegmentMetadata:
@@ -698,9 +690,7 @@ class FetchPlan(_message.Message):
 
     @_builtins.property
     def following(self) -> _containers.RepeatedCompositeFieldContainer[_segment_pb2.RemoteLogSegmentMetadata]:
-        """Segments that follow in the leader epoch asked for, each from where the one before ends; only with `reusable`. As many as `reach_bytes`
-        asks for, at most 15, fewer only where nothing follows.
-        """
+        """Contiguous following segments of the requested leader epoch, covering `reach_bytes`; at most 15. Set only with `reusable`."""
 
     def __init__(
         self,
@@ -760,7 +750,7 @@ Global___FetchResponse: _TypeAlias = FetchResponse  # noqa: Y015
 
 @_typing.final
 class PlanFetchRequest(_message.Message):
-    """Asks for a plan; the fields mean what they mean in `FetchRequest`."""
+    """Requests a plan; the fields mean what they mean in `FetchRequest`."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -779,17 +769,17 @@ class PlanFetchRequest(_message.Message):
     fetch_offset: _builtins.int
     """Offset."""
     max_bytes: _builtins.int
-    """Most bytes to return; positive."""
+    """Maximum bytes to return; positive."""
     min_one_batch: _builtins.bool
     """Return the first batch even when it is larger than `max_bytes`."""
     isolation_level: _partition_pb2.IsolationLevel.ValueType
     """What the consumer sees of transactions."""
     reach_bytes: _builtins.int
-    """How far a `reusable` plan should reach, in bytes from the offset on; 0: the caller makes no use of one."""
+    """Bytes from the offset that a `reusable` plan should cover; 0 if the caller does not reuse plans."""
     fresh: _builtins.bool
-    """Ask metadata even if the answer is remembered: what an earlier plan named is gone."""
+    """Bypass caches and query metadata, because an earlier plan named a missing segment."""
     local_log_start_offset: _builtins.int
-    """First local offset: whatever lies at or after it the broker looks up itself. While metadata is down, READ_COMMITTED needs it."""
+    """First local offset; the broker handles everything from there on. Required for READ_COMMITTED while metadata is unavailable."""
     @_builtins.property
     def topic_id_partition(self) -> _partition_pb2.TopicIdPartition:
         """Partition."""
@@ -848,7 +838,7 @@ Global___PlanFetchResponse: _TypeAlias = PlanFetchResponse  # noqa: Y015
 
 @_typing.final
 class FindOffsetForTimestampRequest(_message.Message):
-    """Asks for an offset by time."""
+    """Requests an offset by time."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -922,7 +912,7 @@ Global___FindOffsetForTimestampResponse: _TypeAlias = FindOffsetForTimestampResp
 
 @_typing.final
 class DeleteRecordsRequest(_message.Message):
-    """Tells of a raised log start offset."""
+    """Reports a raised log start offset."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -986,7 +976,7 @@ class TaskState(_message.Message):
     type: Global___TaskType.ValueType
     """Which task."""
     running: _builtins.bool
-    """A run is under way."""
+    """A run is in progress."""
     next_run_in_ms: _builtins.int
     """Milliseconds until the next run; 0: due."""
     since_success_ms: _builtins.int
@@ -998,7 +988,7 @@ class TaskState(_message.Message):
     last_error: _builtins.str
     """Text of the last failure."""
     runs: _builtins.int
-    """Runs in all."""
+    """Total runs."""
     def __init__(
         self,
         *,
@@ -1053,15 +1043,15 @@ class PartitionState(_message.Message):
     paused: _builtins.bool
     """Paused by an operator."""
     log_start_offset: _builtins.int
-    """Log start offset (Rx)."""
+    """Log start offset."""
     local_log_start_offset: _builtins.int
-    """Local log start offset (Lx)."""
+    """Local log start offset."""
     highest_remote_offset: _builtins.int
-    """Highest offset in remote storage (Ry); -1: none."""
+    """Highest offset in remote storage; -1: none."""
     last_stable_offset: _builtins.int
-    """Last stable offset (Ly)."""
+    """Last stable offset."""
     log_end_offset: _builtins.int
-    """Log end offset (Lz)."""
+    """Log end offset."""
     copy_lag_bytes: _builtins.int
     """Bytes of rolled segments that are not remote yet."""
     copy_lag_segments: _builtins.int
@@ -1123,7 +1113,7 @@ Global___PartitionState: _TypeAlias = PartitionState  # noqa: Y015
 
 @_typing.final
 class DescribePartitionRequest(_message.Message):
-    """Asks for one partition."""
+    """Requests one partition."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1171,7 +1161,7 @@ Global___DescribePartitionResponse: _TypeAlias = DescribePartitionResponse  # no
 
 @_typing.final
 class ListPartitionsRequest(_message.Message):
-    """Asks for all partitions."""
+    """Requests all partitions."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1217,7 +1207,7 @@ Global___ListPartitionsResponse: _TypeAlias = ListPartitionsResponse  # noqa: Y0
 
 @_typing.final
 class WatchPartitionsRequest(_message.Message):
-    """Asks to watch partitions."""
+    """Request to watch partitions."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1263,7 +1253,7 @@ Global___WatchPartitionsResponse: _TypeAlias = WatchPartitionsResponse  # noqa: 
 
 @_typing.final
 class RunTaskRequest(_message.Message):
-    """Asks to run a task."""
+    """Request to run a task."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1321,11 +1311,11 @@ class TaskAction(_message.Message):
     removed).
     """
     remedy: _builtins.str
-    """What heals a finding of a scrub: `remove`, `copy_again`; empty: nothing can be done by itself."""
+    """Repair for a scrub finding: `remove` or `copy_again`; empty if there is no automatic repair."""
     healed: _builtins.bool
     """The finding was healed."""
     detail: _builtins.str
-    """For people: why there is no remedy, or why it did not succeed."""
+    """Why there is no repair, or why it failed."""
     @_builtins.property
     def segment(self) -> _segment_pb2.RemoteLogSegmentMetadata:
         """Segment."""
@@ -1357,7 +1347,7 @@ class RunTaskResponse(_message.Message):
     ACTIONS_FIELD_NUMBER: _builtins.int
     MORE_FIELD_NUMBER: _builtins.int
     more: _builtins.bool
-    """There is more than was looked at: a scrub ends early when it has found very much. Repeat it when that is healed."""
+    """The scrub stopped at its limit of findings. Repair them and run it again."""
     @_builtins.property
     def actions(self) -> _containers.RepeatedCompositeFieldContainer[Global___TaskAction]:
         """In order."""
@@ -1378,7 +1368,7 @@ Global___RunTaskResponse: _TypeAlias = RunTaskResponse  # noqa: Y015
 
 @_typing.final
 class ExplainRequest(_message.Message):
-    """Asks for explanations: of an offset, of a remote segment, or (neither) of what is most overdue in the partition."""
+    """Requests explanations for an offset, a remote segment or, with neither, the partition's most overdue segments."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1417,7 +1407,7 @@ Global___ExplainRequest: _TypeAlias = ExplainRequest  # noqa: Y015
 
 @_typing.final
 class Explanation(_message.Message):
-    """An answer."""
+    """One explanation."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1431,19 +1421,19 @@ class Explanation(_message.Message):
     LAST_ERROR_REASON_FIELD_NUMBER: _builtins.int
     LAST_ERROR_FIELD_NUMBER: _builtins.int
     question: Global___WhyQuestion.ValueType
-    """To which question."""
+    """The question explained."""
     reason: Global___WhyReason.ValueType
-    """The answer."""
+    """Reason code."""
     text: _builtins.str
-    """The answer for people, with what it was derived from."""
+    """Human-readable explanation with its evidence."""
     start_offset: _builtins.int
-    """First offset that it is about."""
+    """First offset concerned."""
     end_offset: _builtins.int
-    """Last offset that it is about; below the first one: none."""
+    """Last offset concerned; below `start_offset` if the range is empty."""
     segment_id: _builtins.str
     """Remote segment that it is about."""
     for_ms: _builtins.int
-    """For how long it has been so, where that is known."""
+    """How long the condition has lasted, if known."""
     last_error_reason: _builtins.str
     """Reason of the last error, of `aquifer.errors.v1`; empty: none."""
     last_error: _builtins.str
@@ -1478,7 +1468,7 @@ Global___Explanation: _TypeAlias = Explanation  # noqa: Y015
 
 @_typing.final
 class ExplainResponse(_message.Message):
-    """Answers."""
+    """Explanations."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1511,9 +1501,9 @@ class PauseTasksRequest(_message.Message):
     PAUSED_BY_FIELD_NUMBER: _builtins.int
     REASON_FIELD_NUMBER: _builtins.int
     paused_by: _builtins.str
-    """Who asks for it, for people; at most 1,000 characters."""
+    """Who requests the pause; at most 1,000 characters."""
     reason: _builtins.str
-    """Why, for people; at most 1,000 characters."""
+    """Free-text reason; at most 1,000 characters."""
     @_builtins.property
     def partitions(self) -> _containers.RepeatedCompositeFieldContainer[_partition_pb2.TopicIdPartition]:
         """Partitions."""
@@ -1546,7 +1536,7 @@ class PauseTasksResponse(_message.Message):
 
     DURABLE_FIELD_NUMBER: _builtins.int
     durable: _builtins.bool
-    """Metadata has it. Otherwise (metadata of an older version) only this manager knows of it, until it ends."""
+    """The pause is stored in metadata. False with an older metadata service: it then lasts only as long as this manager."""
     def __init__(
         self,
         *,
@@ -1598,7 +1588,7 @@ class ResumeTasksResponse(_message.Message):
 
     DURABLE_FIELD_NUMBER: _builtins.int
     durable: _builtins.bool
-    """Metadata has it. Otherwise (metadata of an older version) only this manager knows of it."""
+    """The change is stored in metadata. False with an older metadata service: only this manager applies it."""
     def __init__(
         self,
         *,

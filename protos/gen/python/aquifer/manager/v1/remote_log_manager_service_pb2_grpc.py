@@ -28,9 +28,10 @@ if _version_not_supported:
 class RemoteLogManagerServiceStub:
     """Decides what is copied and deleted, and reads the cold part of logs.
 
-    Errors of every RPC besides what it names:
-    * `UNAVAILABLE` (OBJECT_STORE_UNAVAILABLE, DATABASE_UNAVAILABLE, PEER_UNAVAILABLE, NOT_READY): retry as `RetryInfo` says.
-    * `DEADLINE_EXCEEDED` (DEADLINE_EXCEEDED): the text says what was waited for.
+    Errors common to all RPCs:
+    * `UNAVAILABLE` (OBJECT_STORE_UNAVAILABLE, DATABASE_UNAVAILABLE, PEER_UNAVAILABLE, NOT_READY): retry after the delay in
+    `RetryInfo`.
+    * `DEADLINE_EXCEEDED` (DEADLINE_EXCEEDED): the message names the operation.
     * `INVALID_ARGUMENT` (INVALID_REQUEST): a field is missing or malformed. Do not retry.
     * `INTERNAL` (INTERNAL): report the request id.
     """
@@ -126,18 +127,19 @@ class RemoteLogManagerServiceStub:
 class RemoteLogManagerServiceServicer:
     """Decides what is copied and deleted, and reads the cold part of logs.
 
-    Errors of every RPC besides what it names:
-    * `UNAVAILABLE` (OBJECT_STORE_UNAVAILABLE, DATABASE_UNAVAILABLE, PEER_UNAVAILABLE, NOT_READY): retry as `RetryInfo` says.
-    * `DEADLINE_EXCEEDED` (DEADLINE_EXCEEDED): the text says what was waited for.
+    Errors common to all RPCs:
+    * `UNAVAILABLE` (OBJECT_STORE_UNAVAILABLE, DATABASE_UNAVAILABLE, PEER_UNAVAILABLE, NOT_READY): retry after the delay in
+    `RetryInfo`.
+    * `DEADLINE_EXCEEDED` (DEADLINE_EXCEEDED): the message names the operation.
     * `INVALID_ARGUMENT` (INVALID_REQUEST): a field is missing or malformed. Do not retry.
     * `INTERNAL` (INTERNAL): report the request id.
     """
 
     def RegisterBroker(self, request, context):
-        """Registers a broker with the address of its BrokerLogService. Forgets what an earlier incarnation had announced.
-        Idempotent for one incarnation.
+        """Registers a broker with the address of its BrokerLogService. Forgets what an earlier incarnation had announced. Idempotent
+        for one incarnation.
 
-        Errors: none beyond the service's.
+        Errors: only the common ones.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -165,32 +167,32 @@ class RemoteLogManagerServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def OnTopicConfigChange(self, request, context):
-        """Announces other settings of topics. Idempotent.
+        """Announces changed topic settings. Idempotent.
 
-        Errors: none beyond the service's. Partitions that are not registered are ignored.
+        Errors: only the common ones. Partitions that are not registered are ignored.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def StopPartitions(self, request, context):
-        """Ends the tasks of partitions; a copy in flight completes first. With `delete_remote` they are DELETE_PARTITION_MARKED in
-        metadata when this is answered, and any manager deletes their remote data until nothing is left. Idempotent.
+        """Stops the tasks of partitions; a copy in flight completes first. With `delete_remote`, they are DELETE_PARTITION_MARKED in
+        metadata before the response, and any manager then deletes their remote data. Idempotent.
 
         Errors:
-        * `UNAVAILABLE` (DATABASE_UNAVAILABLE, PEER_UNAVAILABLE): metadata could not be told. The tasks have ended; repeat it.
+        * `UNAVAILABLE` (DATABASE_UNAVAILABLE, PEER_UNAVAILABLE): metadata could not be updated. The tasks have ended; retry.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Fetch(self, request, context):
-        """Reads record batches of the cold part. The first message says what follows; then data.
+        """Reads remote record batches. The first message is the plan; data follows.
 
         Errors:
         * `OUT_OF_RANGE` (OFFSET_OUT_OF_RANGE): the offset is not remote.
         * `NOT_FOUND` (SEGMENT_NOT_FOUND): the segment was deleted meanwhile. Check the log start offset, then retry.
-        * `RESOURCE_EXHAUSTED` (READER_QUEUE_FULL, FETCH_QUOTA): retry as `RetryInfo` says.
+        * `RESOURCE_EXHAUSTED` (READER_QUEUE_FULL, FETCH_QUOTA): retry after the delay in `RetryInfo`.
         * `DATA_LOSS` (CHECKSUM_MISMATCH): stored bytes are damaged. Do not retry.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
@@ -207,10 +209,10 @@ class RemoteLogManagerServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def FindOffsetForTimestamp(self, request, context):
-        """Finds the first remote record at or after a timestamp; an answer without offset means none is remote: look locally.
+        """Finds the first remote record at or after a timestamp. If the response has no offset, search the local log.
 
         Errors:
-        * `RESOURCE_EXHAUSTED` (READER_QUEUE_FULL): retry as `RetryInfo` says.
+        * `RESOURCE_EXHAUSTED` (READER_QUEUE_FULL): retry after the delay in `RetryInfo`.
         * `DATA_LOSS` (CHECKSUM_MISMATCH): stored bytes are damaged. Do not retry.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
@@ -218,9 +220,9 @@ class RemoteLogManagerServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def DeleteRecords(self, request, context):
-        """Tells that the log start offset was raised. Answers at once; remote segments below it are cleaned asynchronously.
+        """Reports a raised log start offset. Returns at once; remote segments below it are deleted asynchronously.
 
-        Errors: none beyond the service's.
+        Errors: only the common ones.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -239,24 +241,24 @@ class RemoteLogManagerServiceServicer:
     def ListPartitions(self, request, context):
         """State of all partitions registered with this manager.
 
-        Errors: none beyond the service's.
+        Errors: only the common ones.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def WatchPartitions(self, request, context):
-        """Streams the state of partitions whenever it changes, without end; all of them first.
+        """Streams the state of all partitions, then every change, until cancelled.
 
-        Errors: none beyond the service's.
+        Errors: only the common ones.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def RunTask(self, request, context):
-        """Runs a task of a partition now and answers when the run has ended. With `dry_run` an expiration only says what would go.
-        A scrub changes nothing unless `heal` is set, and takes partitions that are not registered, deleted ones too.
+        """Runs a partition's task now and returns when it ends. With `dry_run`, an expiration only lists what it would delete. A scrub
+        changes nothing without `heal`, and accepts unregistered and deleted partitions.
 
         Errors:
         * `NOT_FOUND` (PARTITION_NOT_FOUND): not registered with this manager.
@@ -267,8 +269,7 @@ class RemoteLogManagerServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def Explain(self, request, context):
-        """Says why segments of a partition are still local, not yet deleted, or unreadable, from what is known now. Reads one record
-        batch when it has to find out whether a segment can be read; changes nothing.
+        """Explains why segments are still local, not yet deleted, or unreadable. May read one record batch as a test; changes nothing.
 
         Errors:
         * `NOT_FOUND` (SEGMENT_NOT_FOUND): metadata does not have the segment asked for.
@@ -278,13 +279,12 @@ class RemoteLogManagerServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def PauseTasks(self, request, context):
-        """Stops copies and expirations of partitions until they are resumed. Runs in flight complete. Idempotent. When it is answered as
-        durable, metadata has it: managers that start or take over know it before they begin anything, the others within their task
-        interval.
+        """Pauses copying and expiration until resumed. Runs in flight complete. Idempotent. A durable pause applies to new managers
+        before their first task, and to running ones within their task interval.
 
         Errors:
-        * `UNAVAILABLE` (DATABASE_UNAVAILABLE, PEER_UNAVAILABLE): metadata could not be told. This manager has paused them all the same,
-        others have not; repeat it.
+        * `UNAVAILABLE` (DATABASE_UNAVAILABLE, PEER_UNAVAILABLE): metadata could not be updated. This manager has paused them anyway,
+        others have not; retry.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -294,7 +294,8 @@ class RemoteLogManagerServiceServicer:
         """Ends a pause. Idempotent.
 
         Errors:
-        * `UNAVAILABLE` (DATABASE_UNAVAILABLE, PEER_UNAVAILABLE): metadata could not be told. Everything is paused as before; repeat it.
+        * `UNAVAILABLE` (DATABASE_UNAVAILABLE, PEER_UNAVAILABLE): metadata could not be updated. Everything is paused as before;
+        retry.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -394,9 +395,10 @@ def add_RemoteLogManagerServiceServicer_to_server(servicer, server):
 class RemoteLogManagerService:
     """Decides what is copied and deleted, and reads the cold part of logs.
 
-    Errors of every RPC besides what it names:
-    * `UNAVAILABLE` (OBJECT_STORE_UNAVAILABLE, DATABASE_UNAVAILABLE, PEER_UNAVAILABLE, NOT_READY): retry as `RetryInfo` says.
-    * `DEADLINE_EXCEEDED` (DEADLINE_EXCEEDED): the text says what was waited for.
+    Errors common to all RPCs:
+    * `UNAVAILABLE` (OBJECT_STORE_UNAVAILABLE, DATABASE_UNAVAILABLE, PEER_UNAVAILABLE, NOT_READY): retry after the delay in
+    `RetryInfo`.
+    * `DEADLINE_EXCEEDED` (DEADLINE_EXCEEDED): the message names the operation.
     * `INVALID_ARGUMENT` (INVALID_REQUEST): a field is missing or malformed. Do not retry.
     * `INTERNAL` (INTERNAL): report the request id.
     """

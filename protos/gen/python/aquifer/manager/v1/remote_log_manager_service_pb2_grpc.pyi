@@ -29,9 +29,10 @@ GRPC_VERSION: str
 class RemoteLogManagerServiceStub:
     """Decides what is copied and deleted, and reads the cold part of logs.
 
-    Errors of every RPC besides what it names:
-    * `UNAVAILABLE` (OBJECT_STORE_UNAVAILABLE, DATABASE_UNAVAILABLE, PEER_UNAVAILABLE, NOT_READY): retry as `RetryInfo` says.
-    * `DEADLINE_EXCEEDED` (DEADLINE_EXCEEDED): the text says what was waited for.
+    Errors common to all RPCs:
+    * `UNAVAILABLE` (OBJECT_STORE_UNAVAILABLE, DATABASE_UNAVAILABLE, PEER_UNAVAILABLE, NOT_READY): retry after the delay in
+      `RetryInfo`.
+    * `DEADLINE_EXCEEDED` (DEADLINE_EXCEEDED): the message names the operation.
     * `INVALID_ARGUMENT` (INVALID_REQUEST): a field is missing or malformed. Do not retry.
     * `INTERNAL` (INTERNAL): report the request id.
     """
@@ -41,10 +42,10 @@ class RemoteLogManagerServiceStub:
     @_typing.overload
     def __new__(cls, channel: _aio.Channel) -> RemoteLogManagerServiceAsyncStub: ...
     RegisterBroker: _grpc.UnaryUnaryMultiCallable[_remote_log_manager_service_pb2.RegisterBrokerRequest, _remote_log_manager_service_pb2.RegisterBrokerResponse]
-    """Registers a broker with the address of its BrokerLogService. Forgets what an earlier incarnation had announced.
-    Idempotent for one incarnation.
+    """Registers a broker with the address of its BrokerLogService. Forgets what an earlier incarnation had announced. Idempotent
+    for one incarnation.
 
-    Errors: none beyond the service's.
+    Errors: only the common ones.
     """
     Heartbeat: _grpc.UnaryUnaryMultiCallable[_remote_log_manager_service_pb2.HeartbeatRequest, _remote_log_manager_service_pb2.HeartbeatResponse]
     """Keeps the registration and names partitions with newly rolled segments, which become due at once.
@@ -60,24 +61,24 @@ class RemoteLogManagerServiceStub:
     * `NOT_FOUND` (BROKER_NOT_FOUND): not registered here. Register and announce all partitions again.
     """
     OnTopicConfigChange: _grpc.UnaryUnaryMultiCallable[_remote_log_manager_service_pb2.OnTopicConfigChangeRequest, _remote_log_manager_service_pb2.OnTopicConfigChangeResponse]
-    """Announces other settings of topics. Idempotent.
+    """Announces changed topic settings. Idempotent.
 
-    Errors: none beyond the service's. Partitions that are not registered are ignored.
+    Errors: only the common ones. Partitions that are not registered are ignored.
     """
     StopPartitions: _grpc.UnaryUnaryMultiCallable[_remote_log_manager_service_pb2.StopPartitionsRequest, _remote_log_manager_service_pb2.StopPartitionsResponse]
-    """Ends the tasks of partitions; a copy in flight completes first. With `delete_remote` they are DELETE_PARTITION_MARKED in
-    metadata when this is answered, and any manager deletes their remote data until nothing is left. Idempotent.
+    """Stops the tasks of partitions; a copy in flight completes first. With `delete_remote`, they are DELETE_PARTITION_MARKED in
+    metadata before the response, and any manager then deletes their remote data. Idempotent.
 
     Errors:
-    * `UNAVAILABLE` (DATABASE_UNAVAILABLE, PEER_UNAVAILABLE): metadata could not be told. The tasks have ended; repeat it.
+    * `UNAVAILABLE` (DATABASE_UNAVAILABLE, PEER_UNAVAILABLE): metadata could not be updated. The tasks have ended; retry.
     """
     Fetch: _grpc.UnaryStreamMultiCallable[_remote_log_manager_service_pb2.FetchRequest, _remote_log_manager_service_pb2.FetchResponse]
-    """Reads record batches of the cold part. The first message says what follows; then data.
+    """Reads remote record batches. The first message is the plan; data follows.
 
     Errors:
     * `OUT_OF_RANGE` (OFFSET_OUT_OF_RANGE): the offset is not remote.
     * `NOT_FOUND` (SEGMENT_NOT_FOUND): the segment was deleted meanwhile. Check the log start offset, then retry.
-    * `RESOURCE_EXHAUSTED` (READER_QUEUE_FULL, FETCH_QUOTA): retry as `RetryInfo` says.
+    * `RESOURCE_EXHAUSTED` (READER_QUEUE_FULL, FETCH_QUOTA): retry after the delay in `RetryInfo`.
     * `DATA_LOSS` (CHECKSUM_MISMATCH): stored bytes are damaged. Do not retry.
     """
     PlanFetch: _grpc.UnaryUnaryMultiCallable[_remote_log_manager_service_pb2.PlanFetchRequest, _remote_log_manager_service_pb2.PlanFetchResponse]
@@ -86,16 +87,16 @@ class RemoteLogManagerServiceStub:
     Errors: as `Fetch`.
     """
     FindOffsetForTimestamp: _grpc.UnaryUnaryMultiCallable[_remote_log_manager_service_pb2.FindOffsetForTimestampRequest, _remote_log_manager_service_pb2.FindOffsetForTimestampResponse]
-    """Finds the first remote record at or after a timestamp; an answer without offset means none is remote: look locally.
+    """Finds the first remote record at or after a timestamp. If the response has no offset, search the local log.
 
     Errors:
-    * `RESOURCE_EXHAUSTED` (READER_QUEUE_FULL): retry as `RetryInfo` says.
+    * `RESOURCE_EXHAUSTED` (READER_QUEUE_FULL): retry after the delay in `RetryInfo`.
     * `DATA_LOSS` (CHECKSUM_MISMATCH): stored bytes are damaged. Do not retry.
     """
     DeleteRecords: _grpc.UnaryUnaryMultiCallable[_remote_log_manager_service_pb2.DeleteRecordsRequest, _remote_log_manager_service_pb2.DeleteRecordsResponse]
-    """Tells that the log start offset was raised. Answers at once; remote segments below it are cleaned asynchronously.
+    """Reports a raised log start offset. Returns at once; remote segments below it are deleted asynchronously.
 
-    Errors: none beyond the service's.
+    Errors: only the common ones.
     """
     DescribePartition: _grpc.UnaryUnaryMultiCallable[_remote_log_manager_service_pb2.DescribePartitionRequest, _remote_log_manager_service_pb2.DescribePartitionResponse]
     """State of one partition's tasks.
@@ -106,61 +107,61 @@ class RemoteLogManagerServiceStub:
     ListPartitions: _grpc.UnaryStreamMultiCallable[_remote_log_manager_service_pb2.ListPartitionsRequest, _remote_log_manager_service_pb2.ListPartitionsResponse]
     """State of all partitions registered with this manager.
 
-    Errors: none beyond the service's.
+    Errors: only the common ones.
     """
     WatchPartitions: _grpc.UnaryStreamMultiCallable[_remote_log_manager_service_pb2.WatchPartitionsRequest, _remote_log_manager_service_pb2.WatchPartitionsResponse]
-    """Streams the state of partitions whenever it changes, without end; all of them first.
+    """Streams the state of all partitions, then every change, until cancelled.
 
-    Errors: none beyond the service's.
+    Errors: only the common ones.
     """
     RunTask: _grpc.UnaryUnaryMultiCallable[_remote_log_manager_service_pb2.RunTaskRequest, _remote_log_manager_service_pb2.RunTaskResponse]
-    """Runs a task of a partition now and answers when the run has ended. With `dry_run` an expiration only says what would go.
-    A scrub changes nothing unless `heal` is set, and takes partitions that are not registered, deleted ones too.
+    """Runs a partition's task now and returns when it ends. With `dry_run`, an expiration only lists what it would delete. A scrub
+    changes nothing without `heal`, and accepts unregistered and deleted partitions.
 
     Errors:
     * `NOT_FOUND` (PARTITION_NOT_FOUND): not registered with this manager.
     * what the run failed with.
     """
     Explain: _grpc.UnaryUnaryMultiCallable[_remote_log_manager_service_pb2.ExplainRequest, _remote_log_manager_service_pb2.ExplainResponse]
-    """Says why segments of a partition are still local, not yet deleted, or unreadable, from what is known now. Reads one record
-    batch when it has to find out whether a segment can be read; changes nothing.
+    """Explains why segments are still local, not yet deleted, or unreadable. May read one record batch as a test; changes nothing.
 
     Errors:
     * `NOT_FOUND` (SEGMENT_NOT_FOUND): metadata does not have the segment asked for.
     """
     PauseTasks: _grpc.UnaryUnaryMultiCallable[_remote_log_manager_service_pb2.PauseTasksRequest, _remote_log_manager_service_pb2.PauseTasksResponse]
-    """Stops copies and expirations of partitions until they are resumed. Runs in flight complete. Idempotent. When it is answered as
-    durable, metadata has it: managers that start or take over know it before they begin anything, the others within their task
-    interval.
+    """Pauses copying and expiration until resumed. Runs in flight complete. Idempotent. A durable pause applies to new managers
+    before their first task, and to running ones within their task interval.
 
     Errors:
-    * `UNAVAILABLE` (DATABASE_UNAVAILABLE, PEER_UNAVAILABLE): metadata could not be told. This manager has paused them all the same,
-      others have not; repeat it.
+    * `UNAVAILABLE` (DATABASE_UNAVAILABLE, PEER_UNAVAILABLE): metadata could not be updated. This manager has paused them anyway,
+      others have not; retry.
     """
     ResumeTasks: _grpc.UnaryUnaryMultiCallable[_remote_log_manager_service_pb2.ResumeTasksRequest, _remote_log_manager_service_pb2.ResumeTasksResponse]
     """Ends a pause. Idempotent.
 
     Errors:
-    * `UNAVAILABLE` (DATABASE_UNAVAILABLE, PEER_UNAVAILABLE): metadata could not be told. Everything is paused as before; repeat it.
+    * `UNAVAILABLE` (DATABASE_UNAVAILABLE, PEER_UNAVAILABLE): metadata could not be updated. Everything is paused as before;
+      retry.
     """
 
 @_typing.type_check_only
 class RemoteLogManagerServiceAsyncStub(RemoteLogManagerServiceStub):
     """Decides what is copied and deleted, and reads the cold part of logs.
 
-    Errors of every RPC besides what it names:
-    * `UNAVAILABLE` (OBJECT_STORE_UNAVAILABLE, DATABASE_UNAVAILABLE, PEER_UNAVAILABLE, NOT_READY): retry as `RetryInfo` says.
-    * `DEADLINE_EXCEEDED` (DEADLINE_EXCEEDED): the text says what was waited for.
+    Errors common to all RPCs:
+    * `UNAVAILABLE` (OBJECT_STORE_UNAVAILABLE, DATABASE_UNAVAILABLE, PEER_UNAVAILABLE, NOT_READY): retry after the delay in
+      `RetryInfo`.
+    * `DEADLINE_EXCEEDED` (DEADLINE_EXCEEDED): the message names the operation.
     * `INVALID_ARGUMENT` (INVALID_REQUEST): a field is missing or malformed. Do not retry.
     * `INTERNAL` (INTERNAL): report the request id.
     """
 
     def __init__(self, channel: _aio.Channel) -> None: ...
     RegisterBroker: _aio.UnaryUnaryMultiCallable[_remote_log_manager_service_pb2.RegisterBrokerRequest, _remote_log_manager_service_pb2.RegisterBrokerResponse]  # type: ignore[assignment]
-    """Registers a broker with the address of its BrokerLogService. Forgets what an earlier incarnation had announced.
-    Idempotent for one incarnation.
+    """Registers a broker with the address of its BrokerLogService. Forgets what an earlier incarnation had announced. Idempotent
+    for one incarnation.
 
-    Errors: none beyond the service's.
+    Errors: only the common ones.
     """
     Heartbeat: _aio.UnaryUnaryMultiCallable[_remote_log_manager_service_pb2.HeartbeatRequest, _remote_log_manager_service_pb2.HeartbeatResponse]  # type: ignore[assignment]
     """Keeps the registration and names partitions with newly rolled segments, which become due at once.
@@ -176,24 +177,24 @@ class RemoteLogManagerServiceAsyncStub(RemoteLogManagerServiceStub):
     * `NOT_FOUND` (BROKER_NOT_FOUND): not registered here. Register and announce all partitions again.
     """
     OnTopicConfigChange: _aio.UnaryUnaryMultiCallable[_remote_log_manager_service_pb2.OnTopicConfigChangeRequest, _remote_log_manager_service_pb2.OnTopicConfigChangeResponse]  # type: ignore[assignment]
-    """Announces other settings of topics. Idempotent.
+    """Announces changed topic settings. Idempotent.
 
-    Errors: none beyond the service's. Partitions that are not registered are ignored.
+    Errors: only the common ones. Partitions that are not registered are ignored.
     """
     StopPartitions: _aio.UnaryUnaryMultiCallable[_remote_log_manager_service_pb2.StopPartitionsRequest, _remote_log_manager_service_pb2.StopPartitionsResponse]  # type: ignore[assignment]
-    """Ends the tasks of partitions; a copy in flight completes first. With `delete_remote` they are DELETE_PARTITION_MARKED in
-    metadata when this is answered, and any manager deletes their remote data until nothing is left. Idempotent.
+    """Stops the tasks of partitions; a copy in flight completes first. With `delete_remote`, they are DELETE_PARTITION_MARKED in
+    metadata before the response, and any manager then deletes their remote data. Idempotent.
 
     Errors:
-    * `UNAVAILABLE` (DATABASE_UNAVAILABLE, PEER_UNAVAILABLE): metadata could not be told. The tasks have ended; repeat it.
+    * `UNAVAILABLE` (DATABASE_UNAVAILABLE, PEER_UNAVAILABLE): metadata could not be updated. The tasks have ended; retry.
     """
     Fetch: _aio.UnaryStreamMultiCallable[_remote_log_manager_service_pb2.FetchRequest, _remote_log_manager_service_pb2.FetchResponse]  # type: ignore[assignment]
-    """Reads record batches of the cold part. The first message says what follows; then data.
+    """Reads remote record batches. The first message is the plan; data follows.
 
     Errors:
     * `OUT_OF_RANGE` (OFFSET_OUT_OF_RANGE): the offset is not remote.
     * `NOT_FOUND` (SEGMENT_NOT_FOUND): the segment was deleted meanwhile. Check the log start offset, then retry.
-    * `RESOURCE_EXHAUSTED` (READER_QUEUE_FULL, FETCH_QUOTA): retry as `RetryInfo` says.
+    * `RESOURCE_EXHAUSTED` (READER_QUEUE_FULL, FETCH_QUOTA): retry after the delay in `RetryInfo`.
     * `DATA_LOSS` (CHECKSUM_MISMATCH): stored bytes are damaged. Do not retry.
     """
     PlanFetch: _aio.UnaryUnaryMultiCallable[_remote_log_manager_service_pb2.PlanFetchRequest, _remote_log_manager_service_pb2.PlanFetchResponse]  # type: ignore[assignment]
@@ -202,16 +203,16 @@ class RemoteLogManagerServiceAsyncStub(RemoteLogManagerServiceStub):
     Errors: as `Fetch`.
     """
     FindOffsetForTimestamp: _aio.UnaryUnaryMultiCallable[_remote_log_manager_service_pb2.FindOffsetForTimestampRequest, _remote_log_manager_service_pb2.FindOffsetForTimestampResponse]  # type: ignore[assignment]
-    """Finds the first remote record at or after a timestamp; an answer without offset means none is remote: look locally.
+    """Finds the first remote record at or after a timestamp. If the response has no offset, search the local log.
 
     Errors:
-    * `RESOURCE_EXHAUSTED` (READER_QUEUE_FULL): retry as `RetryInfo` says.
+    * `RESOURCE_EXHAUSTED` (READER_QUEUE_FULL): retry after the delay in `RetryInfo`.
     * `DATA_LOSS` (CHECKSUM_MISMATCH): stored bytes are damaged. Do not retry.
     """
     DeleteRecords: _aio.UnaryUnaryMultiCallable[_remote_log_manager_service_pb2.DeleteRecordsRequest, _remote_log_manager_service_pb2.DeleteRecordsResponse]  # type: ignore[assignment]
-    """Tells that the log start offset was raised. Answers at once; remote segments below it are cleaned asynchronously.
+    """Reports a raised log start offset. Returns at once; remote segments below it are deleted asynchronously.
 
-    Errors: none beyond the service's.
+    Errors: only the common ones.
     """
     DescribePartition: _aio.UnaryUnaryMultiCallable[_remote_log_manager_service_pb2.DescribePartitionRequest, _remote_log_manager_service_pb2.DescribePartitionResponse]  # type: ignore[assignment]
     """State of one partition's tasks.
@@ -222,50 +223,50 @@ class RemoteLogManagerServiceAsyncStub(RemoteLogManagerServiceStub):
     ListPartitions: _aio.UnaryStreamMultiCallable[_remote_log_manager_service_pb2.ListPartitionsRequest, _remote_log_manager_service_pb2.ListPartitionsResponse]  # type: ignore[assignment]
     """State of all partitions registered with this manager.
 
-    Errors: none beyond the service's.
+    Errors: only the common ones.
     """
     WatchPartitions: _aio.UnaryStreamMultiCallable[_remote_log_manager_service_pb2.WatchPartitionsRequest, _remote_log_manager_service_pb2.WatchPartitionsResponse]  # type: ignore[assignment]
-    """Streams the state of partitions whenever it changes, without end; all of them first.
+    """Streams the state of all partitions, then every change, until cancelled.
 
-    Errors: none beyond the service's.
+    Errors: only the common ones.
     """
     RunTask: _aio.UnaryUnaryMultiCallable[_remote_log_manager_service_pb2.RunTaskRequest, _remote_log_manager_service_pb2.RunTaskResponse]  # type: ignore[assignment]
-    """Runs a task of a partition now and answers when the run has ended. With `dry_run` an expiration only says what would go.
-    A scrub changes nothing unless `heal` is set, and takes partitions that are not registered, deleted ones too.
+    """Runs a partition's task now and returns when it ends. With `dry_run`, an expiration only lists what it would delete. A scrub
+    changes nothing without `heal`, and accepts unregistered and deleted partitions.
 
     Errors:
     * `NOT_FOUND` (PARTITION_NOT_FOUND): not registered with this manager.
     * what the run failed with.
     """
     Explain: _aio.UnaryUnaryMultiCallable[_remote_log_manager_service_pb2.ExplainRequest, _remote_log_manager_service_pb2.ExplainResponse]  # type: ignore[assignment]
-    """Says why segments of a partition are still local, not yet deleted, or unreadable, from what is known now. Reads one record
-    batch when it has to find out whether a segment can be read; changes nothing.
+    """Explains why segments are still local, not yet deleted, or unreadable. May read one record batch as a test; changes nothing.
 
     Errors:
     * `NOT_FOUND` (SEGMENT_NOT_FOUND): metadata does not have the segment asked for.
     """
     PauseTasks: _aio.UnaryUnaryMultiCallable[_remote_log_manager_service_pb2.PauseTasksRequest, _remote_log_manager_service_pb2.PauseTasksResponse]  # type: ignore[assignment]
-    """Stops copies and expirations of partitions until they are resumed. Runs in flight complete. Idempotent. When it is answered as
-    durable, metadata has it: managers that start or take over know it before they begin anything, the others within their task
-    interval.
+    """Pauses copying and expiration until resumed. Runs in flight complete. Idempotent. A durable pause applies to new managers
+    before their first task, and to running ones within their task interval.
 
     Errors:
-    * `UNAVAILABLE` (DATABASE_UNAVAILABLE, PEER_UNAVAILABLE): metadata could not be told. This manager has paused them all the same,
-      others have not; repeat it.
+    * `UNAVAILABLE` (DATABASE_UNAVAILABLE, PEER_UNAVAILABLE): metadata could not be updated. This manager has paused them anyway,
+      others have not; retry.
     """
     ResumeTasks: _aio.UnaryUnaryMultiCallable[_remote_log_manager_service_pb2.ResumeTasksRequest, _remote_log_manager_service_pb2.ResumeTasksResponse]  # type: ignore[assignment]
     """Ends a pause. Idempotent.
 
     Errors:
-    * `UNAVAILABLE` (DATABASE_UNAVAILABLE, PEER_UNAVAILABLE): metadata could not be told. Everything is paused as before; repeat it.
+    * `UNAVAILABLE` (DATABASE_UNAVAILABLE, PEER_UNAVAILABLE): metadata could not be updated. Everything is paused as before;
+      retry.
     """
 
 class RemoteLogManagerServiceServicer(metaclass=_abc_1.ABCMeta):
     """Decides what is copied and deleted, and reads the cold part of logs.
 
-    Errors of every RPC besides what it names:
-    * `UNAVAILABLE` (OBJECT_STORE_UNAVAILABLE, DATABASE_UNAVAILABLE, PEER_UNAVAILABLE, NOT_READY): retry as `RetryInfo` says.
-    * `DEADLINE_EXCEEDED` (DEADLINE_EXCEEDED): the text says what was waited for.
+    Errors common to all RPCs:
+    * `UNAVAILABLE` (OBJECT_STORE_UNAVAILABLE, DATABASE_UNAVAILABLE, PEER_UNAVAILABLE, NOT_READY): retry after the delay in
+      `RetryInfo`.
+    * `DEADLINE_EXCEEDED` (DEADLINE_EXCEEDED): the message names the operation.
     * `INVALID_ARGUMENT` (INVALID_REQUEST): a field is missing or malformed. Do not retry.
     * `INTERNAL` (INTERNAL): report the request id.
     """
@@ -276,10 +277,10 @@ class RemoteLogManagerServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _remote_log_manager_service_pb2.RegisterBrokerRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_remote_log_manager_service_pb2.RegisterBrokerResponse, _abc.Awaitable[_remote_log_manager_service_pb2.RegisterBrokerResponse]]:
-        """Registers a broker with the address of its BrokerLogService. Forgets what an earlier incarnation had announced.
-        Idempotent for one incarnation.
+        """Registers a broker with the address of its BrokerLogService. Forgets what an earlier incarnation had announced. Idempotent
+        for one incarnation.
 
-        Errors: none beyond the service's.
+        Errors: only the common ones.
         """
 
     @_abc_1.abstractmethod
@@ -313,9 +314,9 @@ class RemoteLogManagerServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _remote_log_manager_service_pb2.OnTopicConfigChangeRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_remote_log_manager_service_pb2.OnTopicConfigChangeResponse, _abc.Awaitable[_remote_log_manager_service_pb2.OnTopicConfigChangeResponse]]:
-        """Announces other settings of topics. Idempotent.
+        """Announces changed topic settings. Idempotent.
 
-        Errors: none beyond the service's. Partitions that are not registered are ignored.
+        Errors: only the common ones. Partitions that are not registered are ignored.
         """
 
     @_abc_1.abstractmethod
@@ -324,11 +325,11 @@ class RemoteLogManagerServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _remote_log_manager_service_pb2.StopPartitionsRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_remote_log_manager_service_pb2.StopPartitionsResponse, _abc.Awaitable[_remote_log_manager_service_pb2.StopPartitionsResponse]]:
-        """Ends the tasks of partitions; a copy in flight completes first. With `delete_remote` they are DELETE_PARTITION_MARKED in
-        metadata when this is answered, and any manager deletes their remote data until nothing is left. Idempotent.
+        """Stops the tasks of partitions; a copy in flight completes first. With `delete_remote`, they are DELETE_PARTITION_MARKED in
+        metadata before the response, and any manager then deletes their remote data. Idempotent.
 
         Errors:
-        * `UNAVAILABLE` (DATABASE_UNAVAILABLE, PEER_UNAVAILABLE): metadata could not be told. The tasks have ended; repeat it.
+        * `UNAVAILABLE` (DATABASE_UNAVAILABLE, PEER_UNAVAILABLE): metadata could not be updated. The tasks have ended; retry.
         """
 
     @_abc_1.abstractmethod
@@ -337,12 +338,12 @@ class RemoteLogManagerServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _remote_log_manager_service_pb2.FetchRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_abc.Iterator[_remote_log_manager_service_pb2.FetchResponse], _abc.AsyncIterator[_remote_log_manager_service_pb2.FetchResponse]]:
-        """Reads record batches of the cold part. The first message says what follows; then data.
+        """Reads remote record batches. The first message is the plan; data follows.
 
         Errors:
         * `OUT_OF_RANGE` (OFFSET_OUT_OF_RANGE): the offset is not remote.
         * `NOT_FOUND` (SEGMENT_NOT_FOUND): the segment was deleted meanwhile. Check the log start offset, then retry.
-        * `RESOURCE_EXHAUSTED` (READER_QUEUE_FULL, FETCH_QUOTA): retry as `RetryInfo` says.
+        * `RESOURCE_EXHAUSTED` (READER_QUEUE_FULL, FETCH_QUOTA): retry after the delay in `RetryInfo`.
         * `DATA_LOSS` (CHECKSUM_MISMATCH): stored bytes are damaged. Do not retry.
         """
 
@@ -363,10 +364,10 @@ class RemoteLogManagerServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _remote_log_manager_service_pb2.FindOffsetForTimestampRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_remote_log_manager_service_pb2.FindOffsetForTimestampResponse, _abc.Awaitable[_remote_log_manager_service_pb2.FindOffsetForTimestampResponse]]:
-        """Finds the first remote record at or after a timestamp; an answer without offset means none is remote: look locally.
+        """Finds the first remote record at or after a timestamp. If the response has no offset, search the local log.
 
         Errors:
-        * `RESOURCE_EXHAUSTED` (READER_QUEUE_FULL): retry as `RetryInfo` says.
+        * `RESOURCE_EXHAUSTED` (READER_QUEUE_FULL): retry after the delay in `RetryInfo`.
         * `DATA_LOSS` (CHECKSUM_MISMATCH): stored bytes are damaged. Do not retry.
         """
 
@@ -376,9 +377,9 @@ class RemoteLogManagerServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _remote_log_manager_service_pb2.DeleteRecordsRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_remote_log_manager_service_pb2.DeleteRecordsResponse, _abc.Awaitable[_remote_log_manager_service_pb2.DeleteRecordsResponse]]:
-        """Tells that the log start offset was raised. Answers at once; remote segments below it are cleaned asynchronously.
+        """Reports a raised log start offset. Returns at once; remote segments below it are deleted asynchronously.
 
-        Errors: none beyond the service's.
+        Errors: only the common ones.
         """
 
     @_abc_1.abstractmethod
@@ -401,7 +402,7 @@ class RemoteLogManagerServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_abc.Iterator[_remote_log_manager_service_pb2.ListPartitionsResponse], _abc.AsyncIterator[_remote_log_manager_service_pb2.ListPartitionsResponse]]:
         """State of all partitions registered with this manager.
 
-        Errors: none beyond the service's.
+        Errors: only the common ones.
         """
 
     @_abc_1.abstractmethod
@@ -410,9 +411,9 @@ class RemoteLogManagerServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _remote_log_manager_service_pb2.WatchPartitionsRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_abc.Iterator[_remote_log_manager_service_pb2.WatchPartitionsResponse], _abc.AsyncIterator[_remote_log_manager_service_pb2.WatchPartitionsResponse]]:
-        """Streams the state of partitions whenever it changes, without end; all of them first.
+        """Streams the state of all partitions, then every change, until cancelled.
 
-        Errors: none beyond the service's.
+        Errors: only the common ones.
         """
 
     @_abc_1.abstractmethod
@@ -421,8 +422,8 @@ class RemoteLogManagerServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _remote_log_manager_service_pb2.RunTaskRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_remote_log_manager_service_pb2.RunTaskResponse, _abc.Awaitable[_remote_log_manager_service_pb2.RunTaskResponse]]:
-        """Runs a task of a partition now and answers when the run has ended. With `dry_run` an expiration only says what would go.
-        A scrub changes nothing unless `heal` is set, and takes partitions that are not registered, deleted ones too.
+        """Runs a partition's task now and returns when it ends. With `dry_run`, an expiration only lists what it would delete. A scrub
+        changes nothing without `heal`, and accepts unregistered and deleted partitions.
 
         Errors:
         * `NOT_FOUND` (PARTITION_NOT_FOUND): not registered with this manager.
@@ -435,8 +436,7 @@ class RemoteLogManagerServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _remote_log_manager_service_pb2.ExplainRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_remote_log_manager_service_pb2.ExplainResponse, _abc.Awaitable[_remote_log_manager_service_pb2.ExplainResponse]]:
-        """Says why segments of a partition are still local, not yet deleted, or unreadable, from what is known now. Reads one record
-        batch when it has to find out whether a segment can be read; changes nothing.
+        """Explains why segments are still local, not yet deleted, or unreadable. May read one record batch as a test; changes nothing.
 
         Errors:
         * `NOT_FOUND` (SEGMENT_NOT_FOUND): metadata does not have the segment asked for.
@@ -448,13 +448,12 @@ class RemoteLogManagerServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _remote_log_manager_service_pb2.PauseTasksRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_remote_log_manager_service_pb2.PauseTasksResponse, _abc.Awaitable[_remote_log_manager_service_pb2.PauseTasksResponse]]:
-        """Stops copies and expirations of partitions until they are resumed. Runs in flight complete. Idempotent. When it is answered as
-        durable, metadata has it: managers that start or take over know it before they begin anything, the others within their task
-        interval.
+        """Pauses copying and expiration until resumed. Runs in flight complete. Idempotent. A durable pause applies to new managers
+        before their first task, and to running ones within their task interval.
 
         Errors:
-        * `UNAVAILABLE` (DATABASE_UNAVAILABLE, PEER_UNAVAILABLE): metadata could not be told. This manager has paused them all the same,
-          others have not; repeat it.
+        * `UNAVAILABLE` (DATABASE_UNAVAILABLE, PEER_UNAVAILABLE): metadata could not be updated. This manager has paused them anyway,
+          others have not; retry.
         """
 
     @_abc_1.abstractmethod
@@ -466,7 +465,8 @@ class RemoteLogManagerServiceServicer(metaclass=_abc_1.ABCMeta):
         """Ends a pause. Idempotent.
 
         Errors:
-        * `UNAVAILABLE` (DATABASE_UNAVAILABLE, PEER_UNAVAILABLE): metadata could not be told. Everything is paused as before; repeat it.
+        * `UNAVAILABLE` (DATABASE_UNAVAILABLE, PEER_UNAVAILABLE): metadata could not be updated. Everything is paused as before;
+          retry.
         """
 
 def add_RemoteLogManagerServiceServicer_to_server(servicer: RemoteLogManagerServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

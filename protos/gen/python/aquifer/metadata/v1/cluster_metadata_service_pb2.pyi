@@ -124,7 +124,7 @@ class Broker(_message.Message):
     incarnation: _builtins.str
     """Id of the process's incarnation, in Kafka's 22-character form."""
     broker_epoch: _builtins.int
-    """Rises with every registration of this id."""
+    """Increases with every registration of this id."""
     rack: _builtins.str
     """Rack; empty for none."""
     broker_log_address: _builtins.str
@@ -176,9 +176,9 @@ class Partition(_message.Message):
     leader: _builtins.int
     """Leader's broker id; -1 for none."""
     leader_epoch: _builtins.int
-    """Rises with every change of the leader."""
+    """Increases with every change of the leader."""
     partition_epoch: _builtins.int
-    """Rises with every change of the partition."""
+    """Increases with every change of the partition."""
     @_builtins.property
     def replicas(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """Broker ids of the replicas, the preferred one first."""
@@ -479,8 +479,8 @@ class NewTopic(_message.Message):
     replication_factor: _builtins.int
     """Replication factor; -1 for the default, or when assignments are given."""
     topic_id: _builtins.str
-    """Id to give to the topic; absent: a new one. For a topic whose remote segments are known already: its partitions begin above their
-    leader epochs, and a deletion of them that nobody has begun to carry out is taken back.
+    """Id for the topic; absent for a new one. If remote segments exist under this id, partitions start above their leader epochs,
+    and a deletion that has not started is cancelled.
     """
     @_builtins.property
     def assignments(self) -> _containers.RepeatedCompositeFieldContainer[Global___ReplicaAssignment]:
@@ -556,7 +556,7 @@ class TopicResult(_message.Message):
     error_reason: _builtins.str
     """Reason of the failure (a value of `aquifer.errors.v1.ErrorReason` without prefix); empty: done."""
     error_message: _builtins.str
-    """For people; empty: done."""
+    """Error message; empty on success."""
     @_builtins.property
     def topic(self) -> Global___Topic:
         """The topic after the call, where it exists."""
@@ -768,7 +768,7 @@ class ConfigChange(_message.Message):
     value: _builtins.str
     """Value; absent for DELETE."""
     operation: Global___ConfigOperation.ValueType
-    """How."""
+    """Operation to apply."""
     def __init__(
         self,
         *,
@@ -872,7 +872,7 @@ Global___AlterConfigsResponse: _TypeAlias = AlterConfigsResponse  # noqa: Y015
 
 @_typing.final
 class DescribeConfigsRequest(_message.Message):
-    """Asks for settings."""
+    """Requests settings."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1164,7 +1164,7 @@ Global___ReassignPartitionsResponse: _TypeAlias = ReassignPartitionsResponse  # 
 
 @_typing.final
 class WatchClusterMetadataRequest(_message.Message):
-    """Asks for the state of the cluster."""
+    """Requests the state of the cluster."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1173,8 +1173,8 @@ class WatchClusterMetadataRequest(_message.Message):
     from_version: _builtins.int
     """Last version received; 0 for none."""
     accepts_parts: _builtins.bool
-    """Whether the caller puts changes together that come in parts. Without it a snapshot of some 100,000 partitions is larger than the
-    message that gRPC takes by default.
+    """Whether the caller reassembles changes sent in parts. Without it, a snapshot of about 100,000 partitions exceeds gRPC's
+    default message size.
     """
     def __init__(
         self,
@@ -1192,7 +1192,7 @@ Global___WatchClusterMetadataRequest: _TypeAlias = WatchClusterMetadataRequest  
 
 @_typing.final
 class ClusterSnapshot(_message.Message):
-    """Everything."""
+    """The full cluster state."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1297,7 +1297,7 @@ Global___BrokerConfigs: _TypeAlias = BrokerConfigs  # noqa: Y015
 
 @_typing.final
 class ClusterDelta(_message.Message):
-    """One change: exactly what it names replaces what was known of it."""
+    """An incremental change: each entity in it replaces its previous state."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1369,7 +1369,7 @@ class WatchClusterMetadataResponse(_message.Message):
     DELTA_FIELD_NUMBER: _builtins.int
     CONTINUES_FIELD_NUMBER: _builtins.int
     version: _builtins.int
-    """Version after this message; rises without reuse."""
+    """Version after this message; strictly increasing."""
     continues: _builtins.bool
     """The next message belongs to the same change: its lists and maps follow those of this one, and partitions of a topic that is named
     in both follow as well. All parts are to be applied at once. Only for callers that accept parts.
@@ -1402,7 +1402,7 @@ Global___WatchClusterMetadataResponse: _TypeAlias = WatchClusterMetadataResponse
 
 @_typing.final
 class AllocateProducerIdsRequest(_message.Message):
-    """Asks for producer ids."""
+    """Requests producer ids."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1411,7 +1411,7 @@ class AllocateProducerIdsRequest(_message.Message):
     broker_id: _builtins.int
     """Broker that will hand them out."""
     count: _builtins.int
-    """How many, at most 10000."""
+    """Count, at most 10000."""
     def __init__(
         self,
         *,
@@ -1437,7 +1437,7 @@ class AllocateProducerIdsResponse(_message.Message):
     first_producer_id: _builtins.int
     """First id."""
     count: _builtins.int
-    """How many."""
+    """Count."""
     def __init__(
         self,
         *,
@@ -1496,7 +1496,7 @@ Global___GroupOffset: _TypeAlias = GroupOffset  # noqa: Y015
 
 @_typing.final
 class GroupCoordinator(_message.Message):
-    """The broker that coordinates a group, and the state of the cluster by which it does."""
+    """The coordinator of a group, and the cluster state that it acted on."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1508,7 +1508,7 @@ class GroupCoordinator(_message.Message):
     broker_epoch: _builtins.int
     """Epoch of its registration."""
     cluster_version: _builtins.int
-    """Version of the cluster metadata by which it found that it coordinates the group, and that the request is a member's."""
+    """Cluster metadata version at which it validated its role and the member."""
     def __init__(
         self,
         *,
@@ -1541,7 +1541,7 @@ class CommitOffsetsRequest(_message.Message):
 
     @_builtins.property
     def coordinator(self) -> Global___GroupCoordinator:
-        """Who asks for it. Absent: nobody in particular, as brokers before it existed."""
+        """The requesting coordinator. If absent, the write is not fenced."""
 
     def __init__(
         self,
@@ -1579,7 +1579,7 @@ Global___CommitOffsetsResponse: _TypeAlias = CommitOffsetsResponse  # noqa: Y015
 
 @_typing.final
 class FetchOffsetsRequest(_message.Message):
-    """Asks for offsets."""
+    """Requests offsets."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1646,7 +1646,7 @@ class DeleteOffsetsRequest(_message.Message):
 
     @_builtins.property
     def coordinator(self) -> Global___GroupCoordinator:
-        """Who asks for it. Absent: nobody in particular, as brokers before it existed."""
+        """The requesting coordinator. If absent, the write is not fenced."""
 
     def __init__(
         self,
@@ -1684,7 +1684,7 @@ Global___DeleteOffsetsResponse: _TypeAlias = DeleteOffsetsResponse  # noqa: Y015
 
 @_typing.final
 class ListGroupsRequest(_message.Message):
-    """Asks for the groups."""
+    """Requests the groups."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1750,7 +1750,7 @@ class TransactionState(_message.Message):
     start_timestamp_ms: _builtins.int
     """When the transaction began; -1 for none."""
     version: _builtins.int
-    """Rises with every write."""
+    """Increases with every write."""
     @_builtins.property
     def partitions(self) -> _containers.RepeatedCompositeFieldContainer[Global___TopicPartition]:
         """Partitions of the transaction."""
@@ -1777,7 +1777,7 @@ Global___TransactionState: _TypeAlias = TransactionState  # noqa: Y015
 
 @_typing.final
 class GetTransactionStateRequest(_message.Message):
-    """Asks for the state of a transactional id."""
+    """Requests the state of a transactional id."""
 
     DESCRIPTOR: _descriptor.Descriptor
 

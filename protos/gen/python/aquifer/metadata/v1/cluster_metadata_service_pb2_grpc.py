@@ -28,9 +28,9 @@ if _version_not_supported:
 class ClusterMetadataServiceStub:
     """Brokers, topics, leaders, settings, groups, producer ids and transactions, in PostgreSQL transactions.
 
-    Errors of every RPC besides what it names:
-    * `UNAVAILABLE` (DATABASE_UNAVAILABLE, NOT_READY): retry as `RetryInfo` says.
-    * `DEADLINE_EXCEEDED` (DEADLINE_EXCEEDED): a write may have happened; repeat it.
+    Errors common to all RPCs:
+    * `UNAVAILABLE` (DATABASE_UNAVAILABLE, NOT_READY): retry after the delay in `RetryInfo`.
+    * `DEADLINE_EXCEEDED` (DEADLINE_EXCEEDED): a write may have happened; retry.
     * `INVALID_ARGUMENT` (INVALID_REQUEST): a field is missing or malformed. Do not retry.
     * `INTERNAL` (INTERNAL): report the request id.
     RPCs over several topics answer per topic: a `TopicResult` with the reason of its own failure.
@@ -142,9 +142,9 @@ class ClusterMetadataServiceStub:
 class ClusterMetadataServiceServicer:
     """Brokers, topics, leaders, settings, groups, producer ids and transactions, in PostgreSQL transactions.
 
-    Errors of every RPC besides what it names:
-    * `UNAVAILABLE` (DATABASE_UNAVAILABLE, NOT_READY): retry as `RetryInfo` says.
-    * `DEADLINE_EXCEEDED` (DEADLINE_EXCEEDED): a write may have happened; repeat it.
+    Errors common to all RPCs:
+    * `UNAVAILABLE` (DATABASE_UNAVAILABLE, NOT_READY): retry after the delay in `RetryInfo`.
+    * `DEADLINE_EXCEEDED` (DEADLINE_EXCEEDED): a write may have happened; retry.
     * `INVALID_ARGUMENT` (INVALID_REQUEST): a field is missing or malformed. Do not retry.
     * `INTERNAL` (INTERNAL): report the request id.
     RPCs over several topics answer per topic: a `TopicResult` with the reason of its own failure.
@@ -175,7 +175,7 @@ class ClusterMetadataServiceServicer:
     def UnregisterBroker(self, request, context):
         """Ends a broker's lease at once, on a clean shutdown. Idempotent.
 
-        Errors: none beyond the service's.
+        Errors: only the common ones.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -217,14 +217,14 @@ class ClusterMetadataServiceServicer:
 
         Errors:
         * `NOT_FOUND` (TOPIC_NOT_FOUND): no such topic.
-        * `INVALID_ARGUMENT` (INVALID_CONFIGURATION): a key or value is refused; the text names key, value and remedy.
+        * `INVALID_ARGUMENT` (INVALID_CONFIGURATION): a key or value is refused; the message names key, value and remedy.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def DescribeConfigs(self, request, context):
-        """Reads the settings that were set; defaults are the broker's business.
+        """Returns explicitly set values. Brokers apply the defaults.
 
         Errors:
         * `NOT_FOUND` (TOPIC_NOT_FOUND): no such topic.
@@ -239,7 +239,7 @@ class ClusterMetadataServiceServicer:
         Errors:
         * `NOT_FOUND` (PARTITION_NOT_FOUND): no such partition.
         * `FAILED_PRECONDITION` (NOT_LEADER, STALE_LEADER_EPOCH): the caller does not lead it in that epoch.
-        * `ABORTED` (CONCURRENT_UPDATE): the partition epoch has moved on.
+        * `ABORTED` (CONCURRENT_UPDATE): the partition epoch has changed.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -269,10 +269,10 @@ class ClusterMetadataServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def WatchClusterMetadata(self, request, context):
-        """Streams the state of the cluster, without end: first a snapshot when `from_version` is 0 or too old, then every change in
+        """Streams the state of the cluster, until cancelled: first a snapshot when `from_version` is 0 or too old, then every change in
         order. A heartbeat without change comes at least every five seconds.
 
-        Errors: none beyond the service's. Resume from the last version received.
+        Errors: only the common ones. Resume from the last version received.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -281,20 +281,20 @@ class ClusterMetadataServiceServicer:
     def AllocateProducerIds(self, request, context):
         """Reserves a block of producer ids that is never given again.
 
-        Errors: none beyond the service's. A repeat reserves another block.
+        Errors: only the common ones. A repeat reserves another block.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def CommitOffsets(self, request, context):
-        """Stores consumer group offsets, all or none. With a coordinator only as long as no other broker can have coordinated the group
-        since it looked; without one whatever happens, as for tools.
+        """Stores consumer group offsets atomically. With a coordinator, the write is fenced against a newer one. Without one, as for
+        tools, it is unconditional.
 
         Errors:
-        * `FAILED_PRECONDITION` (STALE_BROKER_EPOCH): the coordinator's registration is over, its groups with it. Nothing was stored.
-        * `ABORTED` (CONCURRENT_UPDATE): brokers have registered since the coordinator looked. Nothing was stored. Look again once the
-        cluster's version is the metadata's `clusterVersion` at least.
+        * `FAILED_PRECONDITION` (STALE_BROKER_EPOCH): the coordinator's registration has expired. Nothing was stored.
+        * `ABORTED` (CONCURRENT_UPDATE): brokers have registered since the coordinator's cluster version. Nothing was stored. Retry
+        after catching up to `clusterVersion` in the error metadata.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -303,7 +303,7 @@ class ClusterMetadataServiceServicer:
     def FetchOffsets(self, request, context):
         """Reads consumer group offsets; partitions without one are left out.
 
-        Errors: none beyond the service's.
+        Errors: only the common ones.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -321,7 +321,7 @@ class ClusterMetadataServiceServicer:
     def ListGroups(self, request, context):
         """Lists groups that have offsets.
 
-        Errors: none beyond the service's.
+        Errors: only the common ones.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -330,7 +330,7 @@ class ClusterMetadataServiceServicer:
     def GetTransactionState(self, request, context):
         """Reads the state of a transactional id.
 
-        Errors: none beyond the service's; an answer without state means unknown.
+        Errors: only the common ones; a response without state means unknown.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -340,7 +340,7 @@ class ClusterMetadataServiceServicer:
         """Writes the state of a transactional id; compare-and-set on its version.
 
         Errors:
-        * `ABORTED` (CONCURRENT_UPDATE): the version has moved on.
+        * `ABORTED` (CONCURRENT_UPDATE): the version has changed.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -455,9 +455,9 @@ def add_ClusterMetadataServiceServicer_to_server(servicer, server):
 class ClusterMetadataService:
     """Brokers, topics, leaders, settings, groups, producer ids and transactions, in PostgreSQL transactions.
 
-    Errors of every RPC besides what it names:
-    * `UNAVAILABLE` (DATABASE_UNAVAILABLE, NOT_READY): retry as `RetryInfo` says.
-    * `DEADLINE_EXCEEDED` (DEADLINE_EXCEEDED): a write may have happened; repeat it.
+    Errors common to all RPCs:
+    * `UNAVAILABLE` (DATABASE_UNAVAILABLE, NOT_READY): retry after the delay in `RetryInfo`.
+    * `DEADLINE_EXCEEDED` (DEADLINE_EXCEEDED): a write may have happened; retry.
     * `INVALID_ARGUMENT` (INVALID_REQUEST): a field is missing or malformed. Do not retry.
     * `INTERNAL` (INTERNAL): report the request id.
     RPCs over several topics answer per topic: a `TopicResult` with the reason of its own failure.

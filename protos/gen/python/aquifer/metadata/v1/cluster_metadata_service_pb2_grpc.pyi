@@ -29,9 +29,9 @@ GRPC_VERSION: str
 class ClusterMetadataServiceStub:
     """Brokers, topics, leaders, settings, groups, producer ids and transactions, in PostgreSQL transactions.
 
-    Errors of every RPC besides what it names:
-    * `UNAVAILABLE` (DATABASE_UNAVAILABLE, NOT_READY): retry as `RetryInfo` says.
-    * `DEADLINE_EXCEEDED` (DEADLINE_EXCEEDED): a write may have happened; repeat it.
+    Errors common to all RPCs:
+    * `UNAVAILABLE` (DATABASE_UNAVAILABLE, NOT_READY): retry after the delay in `RetryInfo`.
+    * `DEADLINE_EXCEEDED` (DEADLINE_EXCEEDED): a write may have happened; retry.
     * `INVALID_ARGUMENT` (INVALID_REQUEST): a field is missing or malformed. Do not retry.
     * `INTERNAL` (INTERNAL): report the request id.
     RPCs over several topics answer per topic: a `TopicResult` with the reason of its own failure.
@@ -58,7 +58,7 @@ class ClusterMetadataServiceStub:
     UnregisterBroker: _grpc.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.UnregisterBrokerRequest, _cluster_metadata_service_pb2.UnregisterBrokerResponse]
     """Ends a broker's lease at once, on a clean shutdown. Idempotent.
 
-    Errors: none beyond the service's.
+    Errors: only the common ones.
     """
     CreateTopics: _grpc.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.CreateTopicsRequest, _cluster_metadata_service_pb2.CreateTopicsResponse]
     """Creates topics; partitions are spread over the live brokers. More replicas than `max_replication_factor` of the service are
@@ -84,10 +84,10 @@ class ClusterMetadataServiceStub:
 
     Errors:
     * `NOT_FOUND` (TOPIC_NOT_FOUND): no such topic.
-    * `INVALID_ARGUMENT` (INVALID_CONFIGURATION): a key or value is refused; the text names key, value and remedy.
+    * `INVALID_ARGUMENT` (INVALID_CONFIGURATION): a key or value is refused; the message names key, value and remedy.
     """
     DescribeConfigs: _grpc.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.DescribeConfigsRequest, _cluster_metadata_service_pb2.DescribeConfigsResponse]
-    """Reads the settings that were set; defaults are the broker's business.
+    """Returns explicitly set values. Brokers apply the defaults.
 
     Errors:
     * `NOT_FOUND` (TOPIC_NOT_FOUND): no such topic.
@@ -98,7 +98,7 @@ class ClusterMetadataServiceStub:
     Errors:
     * `NOT_FOUND` (PARTITION_NOT_FOUND): no such partition.
     * `FAILED_PRECONDITION` (NOT_LEADER, STALE_LEADER_EPOCH): the caller does not lead it in that epoch.
-    * `ABORTED` (CONCURRENT_UPDATE): the partition epoch has moved on.
+    * `ABORTED` (CONCURRENT_UPDATE): the partition epoch has changed.
     """
     ElectLeaders: _grpc.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.ElectLeadersRequest, _cluster_metadata_service_pb2.ElectLeadersResponse]
     """Moves leadership of partitions to their preferred, or any live, in-sync replica.
@@ -116,29 +116,29 @@ class ClusterMetadataServiceStub:
     * `INVALID_ARGUMENT` (INVALID_REPLICATION_FACTOR): unknown brokers, none, too many, or other ones than now.
     """
     WatchClusterMetadata: _grpc.UnaryStreamMultiCallable[_cluster_metadata_service_pb2.WatchClusterMetadataRequest, _cluster_metadata_service_pb2.WatchClusterMetadataResponse]
-    """Streams the state of the cluster, without end: first a snapshot when `from_version` is 0 or too old, then every change in
+    """Streams the state of the cluster, until cancelled: first a snapshot when `from_version` is 0 or too old, then every change in
     order. A heartbeat without change comes at least every five seconds.
 
-    Errors: none beyond the service's. Resume from the last version received.
+    Errors: only the common ones. Resume from the last version received.
     """
     AllocateProducerIds: _grpc.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.AllocateProducerIdsRequest, _cluster_metadata_service_pb2.AllocateProducerIdsResponse]
     """Reserves a block of producer ids that is never given again.
 
-    Errors: none beyond the service's. A repeat reserves another block.
+    Errors: only the common ones. A repeat reserves another block.
     """
     CommitOffsets: _grpc.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.CommitOffsetsRequest, _cluster_metadata_service_pb2.CommitOffsetsResponse]
-    """Stores consumer group offsets, all or none. With a coordinator only as long as no other broker can have coordinated the group
-    since it looked; without one whatever happens, as for tools.
+    """Stores consumer group offsets atomically. With a coordinator, the write is fenced against a newer one. Without one, as for
+    tools, it is unconditional.
 
     Errors:
-    * `FAILED_PRECONDITION` (STALE_BROKER_EPOCH): the coordinator's registration is over, its groups with it. Nothing was stored.
-    * `ABORTED` (CONCURRENT_UPDATE): brokers have registered since the coordinator looked. Nothing was stored. Look again once the
-      cluster's version is the metadata's `clusterVersion` at least.
+    * `FAILED_PRECONDITION` (STALE_BROKER_EPOCH): the coordinator's registration has expired. Nothing was stored.
+    * `ABORTED` (CONCURRENT_UPDATE): brokers have registered since the coordinator's cluster version. Nothing was stored. Retry
+      after catching up to `clusterVersion` in the error metadata.
     """
     FetchOffsets: _grpc.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.FetchOffsetsRequest, _cluster_metadata_service_pb2.FetchOffsetsResponse]
     """Reads consumer group offsets; partitions without one are left out.
 
-    Errors: none beyond the service's.
+    Errors: only the common ones.
     """
     DeleteOffsets: _grpc.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.DeleteOffsetsRequest, _cluster_metadata_service_pb2.DeleteOffsetsResponse]
     """Deletes offsets of a group, or the whole group. Idempotent. With a coordinator as CommitOffsets.
@@ -148,27 +148,27 @@ class ClusterMetadataServiceStub:
     ListGroups: _grpc.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.ListGroupsRequest, _cluster_metadata_service_pb2.ListGroupsResponse]
     """Lists groups that have offsets.
 
-    Errors: none beyond the service's.
+    Errors: only the common ones.
     """
     GetTransactionState: _grpc.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.GetTransactionStateRequest, _cluster_metadata_service_pb2.GetTransactionStateResponse]
     """Reads the state of a transactional id.
 
-    Errors: none beyond the service's; an answer without state means unknown.
+    Errors: only the common ones; a response without state means unknown.
     """
     PutTransactionState: _grpc.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.PutTransactionStateRequest, _cluster_metadata_service_pb2.PutTransactionStateResponse]
     """Writes the state of a transactional id; compare-and-set on its version.
 
     Errors:
-    * `ABORTED` (CONCURRENT_UPDATE): the version has moved on.
+    * `ABORTED` (CONCURRENT_UPDATE): the version has changed.
     """
 
 @_typing.type_check_only
 class ClusterMetadataServiceAsyncStub(ClusterMetadataServiceStub):
     """Brokers, topics, leaders, settings, groups, producer ids and transactions, in PostgreSQL transactions.
 
-    Errors of every RPC besides what it names:
-    * `UNAVAILABLE` (DATABASE_UNAVAILABLE, NOT_READY): retry as `RetryInfo` says.
-    * `DEADLINE_EXCEEDED` (DEADLINE_EXCEEDED): a write may have happened; repeat it.
+    Errors common to all RPCs:
+    * `UNAVAILABLE` (DATABASE_UNAVAILABLE, NOT_READY): retry after the delay in `RetryInfo`.
+    * `DEADLINE_EXCEEDED` (DEADLINE_EXCEEDED): a write may have happened; retry.
     * `INVALID_ARGUMENT` (INVALID_REQUEST): a field is missing or malformed. Do not retry.
     * `INTERNAL` (INTERNAL): report the request id.
     RPCs over several topics answer per topic: a `TopicResult` with the reason of its own failure.
@@ -192,7 +192,7 @@ class ClusterMetadataServiceAsyncStub(ClusterMetadataServiceStub):
     UnregisterBroker: _aio.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.UnregisterBrokerRequest, _cluster_metadata_service_pb2.UnregisterBrokerResponse]  # type: ignore[assignment]
     """Ends a broker's lease at once, on a clean shutdown. Idempotent.
 
-    Errors: none beyond the service's.
+    Errors: only the common ones.
     """
     CreateTopics: _aio.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.CreateTopicsRequest, _cluster_metadata_service_pb2.CreateTopicsResponse]  # type: ignore[assignment]
     """Creates topics; partitions are spread over the live brokers. More replicas than `max_replication_factor` of the service are
@@ -218,10 +218,10 @@ class ClusterMetadataServiceAsyncStub(ClusterMetadataServiceStub):
 
     Errors:
     * `NOT_FOUND` (TOPIC_NOT_FOUND): no such topic.
-    * `INVALID_ARGUMENT` (INVALID_CONFIGURATION): a key or value is refused; the text names key, value and remedy.
+    * `INVALID_ARGUMENT` (INVALID_CONFIGURATION): a key or value is refused; the message names key, value and remedy.
     """
     DescribeConfigs: _aio.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.DescribeConfigsRequest, _cluster_metadata_service_pb2.DescribeConfigsResponse]  # type: ignore[assignment]
-    """Reads the settings that were set; defaults are the broker's business.
+    """Returns explicitly set values. Brokers apply the defaults.
 
     Errors:
     * `NOT_FOUND` (TOPIC_NOT_FOUND): no such topic.
@@ -232,7 +232,7 @@ class ClusterMetadataServiceAsyncStub(ClusterMetadataServiceStub):
     Errors:
     * `NOT_FOUND` (PARTITION_NOT_FOUND): no such partition.
     * `FAILED_PRECONDITION` (NOT_LEADER, STALE_LEADER_EPOCH): the caller does not lead it in that epoch.
-    * `ABORTED` (CONCURRENT_UPDATE): the partition epoch has moved on.
+    * `ABORTED` (CONCURRENT_UPDATE): the partition epoch has changed.
     """
     ElectLeaders: _aio.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.ElectLeadersRequest, _cluster_metadata_service_pb2.ElectLeadersResponse]  # type: ignore[assignment]
     """Moves leadership of partitions to their preferred, or any live, in-sync replica.
@@ -250,29 +250,29 @@ class ClusterMetadataServiceAsyncStub(ClusterMetadataServiceStub):
     * `INVALID_ARGUMENT` (INVALID_REPLICATION_FACTOR): unknown brokers, none, too many, or other ones than now.
     """
     WatchClusterMetadata: _aio.UnaryStreamMultiCallable[_cluster_metadata_service_pb2.WatchClusterMetadataRequest, _cluster_metadata_service_pb2.WatchClusterMetadataResponse]  # type: ignore[assignment]
-    """Streams the state of the cluster, without end: first a snapshot when `from_version` is 0 or too old, then every change in
+    """Streams the state of the cluster, until cancelled: first a snapshot when `from_version` is 0 or too old, then every change in
     order. A heartbeat without change comes at least every five seconds.
 
-    Errors: none beyond the service's. Resume from the last version received.
+    Errors: only the common ones. Resume from the last version received.
     """
     AllocateProducerIds: _aio.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.AllocateProducerIdsRequest, _cluster_metadata_service_pb2.AllocateProducerIdsResponse]  # type: ignore[assignment]
     """Reserves a block of producer ids that is never given again.
 
-    Errors: none beyond the service's. A repeat reserves another block.
+    Errors: only the common ones. A repeat reserves another block.
     """
     CommitOffsets: _aio.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.CommitOffsetsRequest, _cluster_metadata_service_pb2.CommitOffsetsResponse]  # type: ignore[assignment]
-    """Stores consumer group offsets, all or none. With a coordinator only as long as no other broker can have coordinated the group
-    since it looked; without one whatever happens, as for tools.
+    """Stores consumer group offsets atomically. With a coordinator, the write is fenced against a newer one. Without one, as for
+    tools, it is unconditional.
 
     Errors:
-    * `FAILED_PRECONDITION` (STALE_BROKER_EPOCH): the coordinator's registration is over, its groups with it. Nothing was stored.
-    * `ABORTED` (CONCURRENT_UPDATE): brokers have registered since the coordinator looked. Nothing was stored. Look again once the
-      cluster's version is the metadata's `clusterVersion` at least.
+    * `FAILED_PRECONDITION` (STALE_BROKER_EPOCH): the coordinator's registration has expired. Nothing was stored.
+    * `ABORTED` (CONCURRENT_UPDATE): brokers have registered since the coordinator's cluster version. Nothing was stored. Retry
+      after catching up to `clusterVersion` in the error metadata.
     """
     FetchOffsets: _aio.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.FetchOffsetsRequest, _cluster_metadata_service_pb2.FetchOffsetsResponse]  # type: ignore[assignment]
     """Reads consumer group offsets; partitions without one are left out.
 
-    Errors: none beyond the service's.
+    Errors: only the common ones.
     """
     DeleteOffsets: _aio.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.DeleteOffsetsRequest, _cluster_metadata_service_pb2.DeleteOffsetsResponse]  # type: ignore[assignment]
     """Deletes offsets of a group, or the whole group. Idempotent. With a coordinator as CommitOffsets.
@@ -282,26 +282,26 @@ class ClusterMetadataServiceAsyncStub(ClusterMetadataServiceStub):
     ListGroups: _aio.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.ListGroupsRequest, _cluster_metadata_service_pb2.ListGroupsResponse]  # type: ignore[assignment]
     """Lists groups that have offsets.
 
-    Errors: none beyond the service's.
+    Errors: only the common ones.
     """
     GetTransactionState: _aio.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.GetTransactionStateRequest, _cluster_metadata_service_pb2.GetTransactionStateResponse]  # type: ignore[assignment]
     """Reads the state of a transactional id.
 
-    Errors: none beyond the service's; an answer without state means unknown.
+    Errors: only the common ones; a response without state means unknown.
     """
     PutTransactionState: _aio.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.PutTransactionStateRequest, _cluster_metadata_service_pb2.PutTransactionStateResponse]  # type: ignore[assignment]
     """Writes the state of a transactional id; compare-and-set on its version.
 
     Errors:
-    * `ABORTED` (CONCURRENT_UPDATE): the version has moved on.
+    * `ABORTED` (CONCURRENT_UPDATE): the version has changed.
     """
 
 class ClusterMetadataServiceServicer(metaclass=_abc_1.ABCMeta):
     """Brokers, topics, leaders, settings, groups, producer ids and transactions, in PostgreSQL transactions.
 
-    Errors of every RPC besides what it names:
-    * `UNAVAILABLE` (DATABASE_UNAVAILABLE, NOT_READY): retry as `RetryInfo` says.
-    * `DEADLINE_EXCEEDED` (DEADLINE_EXCEEDED): a write may have happened; repeat it.
+    Errors common to all RPCs:
+    * `UNAVAILABLE` (DATABASE_UNAVAILABLE, NOT_READY): retry after the delay in `RetryInfo`.
+    * `DEADLINE_EXCEEDED` (DEADLINE_EXCEEDED): a write may have happened; retry.
     * `INVALID_ARGUMENT` (INVALID_REQUEST): a field is missing or malformed. Do not retry.
     * `INTERNAL` (INTERNAL): report the request id.
     RPCs over several topics answer per topic: a `TopicResult` with the reason of its own failure.
@@ -341,7 +341,7 @@ class ClusterMetadataServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_cluster_metadata_service_pb2.UnregisterBrokerResponse, _abc.Awaitable[_cluster_metadata_service_pb2.UnregisterBrokerResponse]]:
         """Ends a broker's lease at once, on a clean shutdown. Idempotent.
 
-        Errors: none beyond the service's.
+        Errors: only the common ones.
         """
 
     @_abc_1.abstractmethod
@@ -391,7 +391,7 @@ class ClusterMetadataServiceServicer(metaclass=_abc_1.ABCMeta):
 
         Errors:
         * `NOT_FOUND` (TOPIC_NOT_FOUND): no such topic.
-        * `INVALID_ARGUMENT` (INVALID_CONFIGURATION): a key or value is refused; the text names key, value and remedy.
+        * `INVALID_ARGUMENT` (INVALID_CONFIGURATION): a key or value is refused; the message names key, value and remedy.
         """
 
     @_abc_1.abstractmethod
@@ -400,7 +400,7 @@ class ClusterMetadataServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _cluster_metadata_service_pb2.DescribeConfigsRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_cluster_metadata_service_pb2.DescribeConfigsResponse, _abc.Awaitable[_cluster_metadata_service_pb2.DescribeConfigsResponse]]:
-        """Reads the settings that were set; defaults are the broker's business.
+        """Returns explicitly set values. Brokers apply the defaults.
 
         Errors:
         * `NOT_FOUND` (TOPIC_NOT_FOUND): no such topic.
@@ -417,7 +417,7 @@ class ClusterMetadataServiceServicer(metaclass=_abc_1.ABCMeta):
         Errors:
         * `NOT_FOUND` (PARTITION_NOT_FOUND): no such partition.
         * `FAILED_PRECONDITION` (NOT_LEADER, STALE_LEADER_EPOCH): the caller does not lead it in that epoch.
-        * `ABORTED` (CONCURRENT_UPDATE): the partition epoch has moved on.
+        * `ABORTED` (CONCURRENT_UPDATE): the partition epoch has changed.
         """
 
     @_abc_1.abstractmethod
@@ -453,10 +453,10 @@ class ClusterMetadataServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _cluster_metadata_service_pb2.WatchClusterMetadataRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_abc.Iterator[_cluster_metadata_service_pb2.WatchClusterMetadataResponse], _abc.AsyncIterator[_cluster_metadata_service_pb2.WatchClusterMetadataResponse]]:
-        """Streams the state of the cluster, without end: first a snapshot when `from_version` is 0 or too old, then every change in
+        """Streams the state of the cluster, until cancelled: first a snapshot when `from_version` is 0 or too old, then every change in
         order. A heartbeat without change comes at least every five seconds.
 
-        Errors: none beyond the service's. Resume from the last version received.
+        Errors: only the common ones. Resume from the last version received.
         """
 
     @_abc_1.abstractmethod
@@ -467,7 +467,7 @@ class ClusterMetadataServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_cluster_metadata_service_pb2.AllocateProducerIdsResponse, _abc.Awaitable[_cluster_metadata_service_pb2.AllocateProducerIdsResponse]]:
         """Reserves a block of producer ids that is never given again.
 
-        Errors: none beyond the service's. A repeat reserves another block.
+        Errors: only the common ones. A repeat reserves another block.
         """
 
     @_abc_1.abstractmethod
@@ -476,13 +476,13 @@ class ClusterMetadataServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _cluster_metadata_service_pb2.CommitOffsetsRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_cluster_metadata_service_pb2.CommitOffsetsResponse, _abc.Awaitable[_cluster_metadata_service_pb2.CommitOffsetsResponse]]:
-        """Stores consumer group offsets, all or none. With a coordinator only as long as no other broker can have coordinated the group
-        since it looked; without one whatever happens, as for tools.
+        """Stores consumer group offsets atomically. With a coordinator, the write is fenced against a newer one. Without one, as for
+        tools, it is unconditional.
 
         Errors:
-        * `FAILED_PRECONDITION` (STALE_BROKER_EPOCH): the coordinator's registration is over, its groups with it. Nothing was stored.
-        * `ABORTED` (CONCURRENT_UPDATE): brokers have registered since the coordinator looked. Nothing was stored. Look again once the
-          cluster's version is the metadata's `clusterVersion` at least.
+        * `FAILED_PRECONDITION` (STALE_BROKER_EPOCH): the coordinator's registration has expired. Nothing was stored.
+        * `ABORTED` (CONCURRENT_UPDATE): brokers have registered since the coordinator's cluster version. Nothing was stored. Retry
+          after catching up to `clusterVersion` in the error metadata.
         """
 
     @_abc_1.abstractmethod
@@ -493,7 +493,7 @@ class ClusterMetadataServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_cluster_metadata_service_pb2.FetchOffsetsResponse, _abc.Awaitable[_cluster_metadata_service_pb2.FetchOffsetsResponse]]:
         """Reads consumer group offsets; partitions without one are left out.
 
-        Errors: none beyond the service's.
+        Errors: only the common ones.
         """
 
     @_abc_1.abstractmethod
@@ -515,7 +515,7 @@ class ClusterMetadataServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_cluster_metadata_service_pb2.ListGroupsResponse, _abc.Awaitable[_cluster_metadata_service_pb2.ListGroupsResponse]]:
         """Lists groups that have offsets.
 
-        Errors: none beyond the service's.
+        Errors: only the common ones.
         """
 
     @_abc_1.abstractmethod
@@ -526,7 +526,7 @@ class ClusterMetadataServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_cluster_metadata_service_pb2.GetTransactionStateResponse, _abc.Awaitable[_cluster_metadata_service_pb2.GetTransactionStateResponse]]:
         """Reads the state of a transactional id.
 
-        Errors: none beyond the service's; an answer without state means unknown.
+        Errors: only the common ones; a response without state means unknown.
         """
 
     @_abc_1.abstractmethod
@@ -538,7 +538,7 @@ class ClusterMetadataServiceServicer(metaclass=_abc_1.ABCMeta):
         """Writes the state of a transactional id; compare-and-set on its version.
 
         Errors:
-        * `ABORTED` (CONCURRENT_UPDATE): the version has moved on.
+        * `ABORTED` (CONCURRENT_UPDATE): the version has changed.
         """
 
 def add_ClusterMetadataServiceServicer_to_server(servicer: ClusterMetadataServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

@@ -38,9 +38,9 @@ class _RetentionReasonEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Reten
     RETENTION_REASON_NOT_IN_LINEAGE: _RetentionReason.ValueType  # 4
     """Its leader epochs fell out of the leader's lineage."""
     RETENTION_REASON_DELETE_UNFINISHED: _RetentionReason.ValueType  # 5
-    """Its deletion began earlier and did not finish."""
+    """The segment's deletion began earlier and did not finish."""
     RETENTION_REASON_COPY_ABANDONED: _RetentionReason.ValueType  # 6
-    """Its copy began long ago and nobody works on it."""
+    """The segment's copy started long ago and is not in progress."""
 
 class RetentionReason(_RetentionReason, metaclass=_RetentionReasonEnumTypeWrapper):
     """Why a segment is to be deleted."""
@@ -56,14 +56,14 @@ RETENTION_REASON_LOG_START_OFFSET_BREACH: RetentionReason.ValueType  # 3
 RETENTION_REASON_NOT_IN_LINEAGE: RetentionReason.ValueType  # 4
 """Its leader epochs fell out of the leader's lineage."""
 RETENTION_REASON_DELETE_UNFINISHED: RetentionReason.ValueType  # 5
-"""Its deletion began earlier and did not finish."""
+"""The segment's deletion began earlier and did not finish."""
 RETENTION_REASON_COPY_ABANDONED: RetentionReason.ValueType  # 6
-"""Its copy began long ago and nobody works on it."""
+"""The segment's copy started long ago and is not in progress."""
 Global___RetentionReason: _TypeAlias = RetentionReason  # noqa: Y015
 
 @_typing.final
 class AddRemoteLogSegmentMetadataRequest(_message.Message):
-    """Asks to record the start of a copy."""
+    """Request to record the start of a copy."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -110,7 +110,7 @@ Global___AddRemoteLogSegmentMetadataResponse: _TypeAlias = AddRemoteLogSegmentMe
 
 @_typing.final
 class UpdateRemoteLogSegmentMetadataRequest(_message.Message):
-    """Asks to move a segment to another state."""
+    """Request to move a segment to another state."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -157,7 +157,7 @@ Global___UpdateRemoteLogSegmentMetadataResponse: _TypeAlias = UpdateRemoteLogSeg
 
 @_typing.final
 class GetRemoteLogSegmentMetadataRequest(_message.Message):
-    """Asks for the segment of an offset."""
+    """Requests the segment of an offset."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -215,7 +215,7 @@ Global___GetRemoteLogSegmentMetadataResponse: _TypeAlias = GetRemoteLogSegmentMe
 
 @_typing.final
 class GetHighestOffsetForEpochRequest(_message.Message):
-    """Asks for the highest finished offset."""
+    """Requests the highest finished offset."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -278,7 +278,7 @@ class PutRemotePartitionDeleteMetadataRequest(_message.Message):
     state: _segment_pb2.RemotePartitionDeleteState.ValueType
     """State to move to."""
     event_timestamp_ms: _builtins.int
-    """When."""
+    """Time of the event."""
     broker_id: _builtins.int
     """Broker or manager that does it; -1 for none."""
     @_builtins.property
@@ -320,7 +320,7 @@ Global___PutRemotePartitionDeleteMetadataResponse: _TypeAlias = PutRemotePartiti
 
 @_typing.final
 class ListPartitionDeletionsRequest(_message.Message):
-    """Asks for the deletions that have not finished."""
+    """Requests the deletions that have not finished."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -397,7 +397,7 @@ Global___ListPartitionDeletionsResponse: _TypeAlias = ListPartitionDeletionsResp
 
 @_typing.final
 class ListRemoteLogSegmentsRequest(_message.Message):
-    """Asks for a listing."""
+    """Requests a listing."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -407,7 +407,7 @@ class ListRemoteLogSegmentsRequest(_message.Message):
     leader_epoch: _builtins.int
     """Only segments of this leader epoch; absent: all."""
     from_start_offset: _builtins.int
-    """Without a leader epoch, leave out segments that start below this offset. Services before this field list them all the same."""
+    """Without a leader epoch, omit segments that start below this offset. Older services ignore this field."""
     @_builtins.property
     def topic_id_partition(self) -> _partition_pb2.TopicIdPartition:
         """Partition."""
@@ -455,7 +455,7 @@ Global___ListRemoteLogSegmentsResponse: _TypeAlias = ListRemoteLogSegmentsRespon
 
 @_typing.final
 class ListRemoteLogSegmentsAtRequest(_message.Message):
-    """Asks for a listing of a past time."""
+    """Requests a listing of a past time."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -507,7 +507,7 @@ Global___ListRemoteLogSegmentsAtResponse: _TypeAlias = ListRemoteLogSegmentsAtRe
 
 @_typing.final
 class GetRemoteLogSizeRequest(_message.Message):
-    """Asks for the size of an epoch."""
+    """Requests the size of an epoch."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -557,7 +557,7 @@ Global___GetRemoteLogSizeResponse: _TypeAlias = GetRemoteLogSizeResponse  # noqa
 
 @_typing.final
 class GetNextSegmentWithTxnIndexRequest(_message.Message):
-    """Asks for the next segment with a transaction index."""
+    """Requests the next segment with a transaction index."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -615,7 +615,7 @@ Global___GetNextSegmentWithTxnIndexResponse: _TypeAlias = GetNextSegmentWithTxnI
 
 @_typing.final
 class GetSegmentRunRequest(_message.Message):
-    """Asks for segments that follow each other."""
+    """Requests segments that follow each other."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -628,7 +628,7 @@ class GetSegmentRunRequest(_message.Message):
     offset: _builtins.int
     """Offset that the first segment holds."""
     max_bytes: _builtins.int
-    """When the segments found hold about as many bytes from the offset on, no further one is added."""
+    """Stop adding segments once they cover about this many bytes from the offset."""
     @_builtins.property
     def topic_id_partition(self) -> _partition_pb2.TopicIdPartition:
         """Partition."""
@@ -679,7 +679,7 @@ Global___GetSegmentRunResponse: _TypeAlias = GetSegmentRunResponse  # noqa: Y015
 
 @_typing.final
 class FindSegmentForTimestampRequest(_message.Message):
-    """Asks for the segment of a timestamp."""
+    """Requests the segment of a timestamp."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -801,7 +801,7 @@ Global___OnPartitionLeadershipChangesRequest: _TypeAlias = OnPartitionLeadership
 
 @_typing.final
 class OnPartitionLeadershipChangesResponse(_message.Message):
-    """Leadership is known."""
+    """Empty acknowledgement."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -842,7 +842,7 @@ Global___OnStopPartitionsRequest: _TypeAlias = OnStopPartitionsRequest  # noqa: 
 
 @_typing.final
 class OnStopPartitionsResponse(_message.Message):
-    """The stop is known."""
+    """Empty acknowledgement."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -859,7 +859,7 @@ Global___OnStopPartitionsResponse: _TypeAlias = OnStopPartitionsResponse  # noqa
 
 @_typing.final
 class IsReadyRequest(_message.Message):
-    """Asks for readiness."""
+    """Requests readiness."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -889,7 +889,7 @@ class IsReadyResponse(_message.Message):
 
     READY_FIELD_NUMBER: _builtins.int
     ready: _builtins.bool
-    """Whether facts can be read."""
+    """Whether metadata can be read."""
     def __init__(
         self,
         *,
@@ -905,7 +905,7 @@ Global___IsReadyResponse: _TypeAlias = IsReadyResponse  # noqa: Y015
 
 @_typing.final
 class GetEarliestLogOffsetRequest(_message.Message):
-    """Asks for the recorded log start offset."""
+    """Requests the recorded log start offset."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1002,7 +1002,7 @@ Global___UpdateEarliestLogOffsetResponse: _TypeAlias = UpdateEarliestLogOffsetRe
 
 @_typing.final
 class RetentionPolicy(_message.Message):
-    """What decides expiration."""
+    """Inputs of a retention decision."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1027,7 +1027,7 @@ class RetentionPolicy(_message.Message):
     """A COPY_SEGMENT_STARTED entry older than this and not in progress is garbage."""
     @_builtins.property
     def in_progress(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Segment ids of copies under way; nothing at or after one of them is touched."""
+        """Segment ids of copies in progress; nothing at or after one of them is touched."""
 
     def __init__(
         self,
@@ -1057,7 +1057,7 @@ class RetentionCandidate(_message.Message):
     METADATA_FIELD_NUMBER: _builtins.int
     REASON_FIELD_NUMBER: _builtins.int
     reason: Global___RetentionReason.ValueType
-    """Why."""
+    """Reason for the deletion."""
     @_builtins.property
     def metadata(self) -> _segment_pb2.RemoteLogSegmentMetadata:
         """The segment."""
@@ -1078,7 +1078,7 @@ Global___RetentionCandidate: _TypeAlias = RetentionCandidate  # noqa: Y015
 
 @_typing.final
 class ListRetentionCandidatesRequest(_message.Message):
-    """Asks what retention deletes."""
+    """Requests what retention deletes."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1098,7 +1098,7 @@ class ListRetentionCandidatesRequest(_message.Message):
 
     @_builtins.property
     def policy(self) -> Global___RetentionPolicy:
-        """What decides."""
+        """Retention policy."""
 
     def __init__(
         self,
@@ -1182,7 +1182,7 @@ Global___SummarizePartition: _TypeAlias = SummarizePartition  # noqa: Y015
 
 @_typing.final
 class SummarizePartitionsRequest(_message.Message):
-    """Asks for summaries."""
+    """Requests summaries."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1232,7 +1232,7 @@ Global___EpochHighestOffset: _TypeAlias = EpochHighestOffset  # noqa: Y015
 
 @_typing.final
 class PartitionSummary(_message.Message):
-    """A partition's remote metadata in numbers, all of one moment."""
+    """A consistent summary of a partition's remote metadata."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1245,7 +1245,7 @@ class PartitionSummary(_message.Message):
     HIGHEST_END_OFFSET_FIELD_NUMBER: _builtins.int
     HIGHEST_OFFSETS_FIELD_NUMBER: _builtins.int
     version: _builtins.int
-    """Rises with every change of the partition; 0: nothing is known of it."""
+    """Increases with every change of the partition; 0: nothing is known of it."""
     unchanged: _builtins.bool
     """The version is the one that the caller knows; everything below is absent."""
     earliest_log_offset: _builtins.int
@@ -1255,7 +1255,7 @@ class PartitionSummary(_message.Message):
     unfinished_segments: _builtins.int
     """Those in another state than COPY_SEGMENT_FINISHED."""
     oldest_timestamp_ms: _builtins.int
-    """Lowest time of the segments' newest records, of the last change where that is unknown; -1: no segment."""
+    """Lowest max timestamp of any segment, using the event time where it is unknown; -1 without segments."""
     highest_end_offset: _builtins.int
     """Highest end offset of all segments; -1: no segment."""
     @_builtins.property
@@ -1310,7 +1310,7 @@ Global___SummarizePartitionsResponse: _TypeAlias = SummarizePartitionsResponse  
 
 @_typing.final
 class WatchPartitionRequest(_message.Message):
-    """Asks for a partition's changes."""
+    """Requests a partition's changes."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1347,7 +1347,7 @@ class WatchPartitionResponse(_message.Message):
     DELETE_STATE_FIELD_NUMBER: _builtins.int
     EARLIEST_LOG_OFFSET_FIELD_NUMBER: _builtins.int
     version: _builtins.int
-    """Version after the change; rises without reuse."""
+    """Version after the change; strictly increasing."""
     delete_state: _segment_pb2.RemotePartitionDeleteState.ValueType
     """State of the partition's deletion, where that changed."""
     earliest_log_offset: _builtins.int
@@ -1385,7 +1385,7 @@ Global___WatchPartitionResponse: _TypeAlias = WatchPartitionResponse  # noqa: Y0
 
 @_typing.final
 class GetSegmentHistoryRequest(_message.Message):
-    """Asks for a segment's history."""
+    """Requests a segment's history."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1422,7 +1422,7 @@ class SegmentEvent(_message.Message):
     TRACE_ID_FIELD_NUMBER: _builtins.int
     TIMESTAMP_MS_FIELD_NUMBER: _builtins.int
     sequence: _builtins.int
-    """Rises with time."""
+    """Increases with time."""
     from_state: _segment_pb2.RemoteLogSegmentState.ValueType
     """State before; UNSPECIFIED for the first event."""
     to_state: _segment_pb2.RemoteLogSegmentState.ValueType
@@ -1432,11 +1432,11 @@ class SegmentEvent(_message.Message):
     leader_epoch: _builtins.int
     """Leader epoch of the write, where given."""
     reason: _builtins.str
-    """Why."""
+    """Reason for the deletion."""
     trace_id: _builtins.str
     """Trace that did it; empty when not traced."""
     timestamp_ms: _builtins.int
-    """When."""
+    """Time of the event."""
     def __init__(
         self,
         *,
@@ -1497,9 +1497,9 @@ class UpdateTaskPausesRequest(_message.Message):
     resume: _builtins.bool
     """Resume, do not pause."""
     paused_by: _builtins.str
-    """Who pauses, for people; at most 1,000 characters."""
+    """Who requests the pause; at most 1,000 characters."""
     reason: _builtins.str
-    """Why, for people; at most 1,000 characters."""
+    """Free-text reason; at most 1,000 characters."""
     @_builtins.property
     def partitions(self) -> _containers.RepeatedCompositeFieldContainer[_partition_pb2.TopicIdPartition]:
         """Partitions; the pauses of their topics are not touched."""
@@ -1544,7 +1544,7 @@ Global___UpdateTaskPausesResponse: _TypeAlias = UpdateTaskPausesResponse  # noqa
 
 @_typing.final
 class ListTaskPausesRequest(_message.Message):
-    """Asks for everything that is paused."""
+    """Requests everything that is paused."""
 
     DESCRIPTOR: _descriptor.Descriptor
 

@@ -26,11 +26,11 @@ if _version_not_supported:
 
 
 class RemoteLogMetadataServiceStub:
-    """Facts about remote segments, strongly consistent: when a write was answered, every later read by anybody sees it.
+    """Remote segment metadata. Strongly consistent: every read sees all acknowledged writes.
 
-    Every RPC may be repeated: the second answer equals the first. Every RPC may return, besides what it names:
-    * `UNAVAILABLE` (DATABASE_UNAVAILABLE, NOT_READY): the facts cannot be had now; retry as `RetryInfo` says.
-    * `DEADLINE_EXCEEDED` (DEADLINE_EXCEEDED): a write may have happened; repeat it.
+    Every RPC is safe to retry. Errors common to all RPCs:
+    * `UNAVAILABLE` (DATABASE_UNAVAILABLE, NOT_READY): metadata is unavailable; retry after the delay in `RetryInfo`.
+    * `DEADLINE_EXCEEDED` (DEADLINE_EXCEEDED): a write may have happened; retry.
     * `ABORTED` (CONCURRENT_UPDATE): serialization failed repeatedly; read again, then retry.
     * `INVALID_ARGUMENT` (INVALID_REQUEST, INVALID_SEGMENT): a field is missing or malformed. Do not retry.
     * `INTERNAL` (INTERNAL): report the request id.
@@ -160,11 +160,11 @@ class RemoteLogMetadataServiceStub:
 
 
 class RemoteLogMetadataServiceServicer:
-    """Facts about remote segments, strongly consistent: when a write was answered, every later read by anybody sees it.
+    """Remote segment metadata. Strongly consistent: every read sees all acknowledged writes.
 
-    Every RPC may be repeated: the second answer equals the first. Every RPC may return, besides what it names:
-    * `UNAVAILABLE` (DATABASE_UNAVAILABLE, NOT_READY): the facts cannot be had now; retry as `RetryInfo` says.
-    * `DEADLINE_EXCEEDED` (DEADLINE_EXCEEDED): a write may have happened; repeat it.
+    Every RPC is safe to retry. Errors common to all RPCs:
+    * `UNAVAILABLE` (DATABASE_UNAVAILABLE, NOT_READY): metadata is unavailable; retry after the delay in `RetryInfo`.
+    * `DEADLINE_EXCEEDED` (DEADLINE_EXCEEDED): a write may have happened; retry.
     * `ABORTED` (CONCURRENT_UPDATE): serialization failed repeatedly; read again, then retry.
     * `INVALID_ARGUMENT` (INVALID_REQUEST, INVALID_SEGMENT): a field is missing or malformed. Do not retry.
     * `INTERNAL` (INTERNAL): report the request id.
@@ -195,7 +195,7 @@ class RemoteLogMetadataServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def GetRemoteLogSegmentMetadata(self, request, context):
-        """Finds the finished segment that holds an offset for a leader epoch; an answer without metadata means there is none.
+        """Finds the finished segment that holds an offset for a leader epoch; a response without metadata means there is none.
 
         Errors:
         * `NOT_FOUND` (PARTITION_NOT_FOUND): the partition's remote deletion has finished.
@@ -207,7 +207,7 @@ class RemoteLogMetadataServiceServicer:
     def GetHighestOffsetForEpoch(self, request, context):
         """Highest offset ever finished for a leader epoch; never decreases.
 
-        Errors: none beyond the service's.
+        Errors: only the common ones.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -224,11 +224,10 @@ class RemoteLogMetadataServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def ListPartitionDeletions(self, request, context):
-        """Lists partitions whose deletion has begun and not finished (DELETE_PARTITION_MARKED, DELETE_PARTITION_STARTED), by topic id and
-        partition, in pages of at most 500. Whoever deletes remote data takes its work from here. A partition that is marked while the
-        listing runs may be missing from it, and is in the next one.
+        """Lists unfinished partition deletions (DELETE_PARTITION_MARKED, DELETE_PARTITION_STARTED) by topic id and partition, in pages
+        of at most 500. A partition marked during the listing may appear only in the next one.
 
-        Errors: none beyond the service's.
+        Errors: only the common ones.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -237,7 +236,7 @@ class RemoteLogMetadataServiceServicer:
     def ListRemoteLogSegments(self, request, context):
         """Lists segments that are not yet DELETE_SEGMENT_FINISHED, by start offset, in pages of at most 500.
 
-        Errors: none beyond the service's.
+        Errors: only the common ones.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -246,7 +245,7 @@ class RemoteLogMetadataServiceServicer:
     def GetRemoteLogSize(self, request, context):
         """Sum of segment sizes over the listing of one leader epoch; 0 for an unknown epoch.
 
-        Errors: none beyond the service's.
+        Errors: only the common ones.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -255,15 +254,15 @@ class RemoteLogMetadataServiceServicer:
     def GetNextSegmentWithTxnIndex(self, request, context):
         """Finds the first finished segment at or after an offset, in an unbroken chain of the epoch, that may have a transaction index.
 
-        Errors: none beyond the service's.
+        Errors: only the common ones.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def GetSegmentRun(self, request, context):
-        """Finds the finished segment that holds an offset for a leader epoch and those that follow it in that epoch without a gap, at most 16, and
-        whether a transaction index is to be expected from there on. All of one moment.
+        """Finds the finished segment that holds an offset for a leader epoch and those that follow it in that epoch without a gap, at
+        most 16, and whether a transaction index is to be expected from there on. Read from one snapshot.
 
         Errors:
         * `NOT_FOUND` (PARTITION_NOT_FOUND): the partition's remote deletion has finished.
@@ -275,34 +274,34 @@ class RemoteLogMetadataServiceServicer:
     def FindSegmentForTimestamp(self, request, context):
         """Finds the first finished segment of a lineage that may hold a record at or after a timestamp.
 
-        Errors: none beyond the service's.
+        Errors: only the common ones.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def OnPartitionLeadershipChanges(self, request, context):
-        """Tells which partitions a node leads, with their leader epochs, and follows. The epochs fence older leaders at once.
+        """Reports the partitions that a node leads and follows. The leader epochs fence older leaders at once.
 
-        Errors: none beyond the service's.
+        Errors: only the common ones.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def OnStopPartitions(self, request, context):
-        """Tells that a node no longer hosts partitions. Facts stay.
+        """Reports that a node has stopped hosting partitions. Their metadata is kept.
 
-        Errors: none beyond the service's.
+        Errors: only the common ones.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def IsReady(self, request, context):
-        """Whether a partition's facts can be read now. Constant time, whatever the number of segments.
+        """Whether a partition's metadata can be read now. Constant time, whatever the number of segments.
 
-        Errors: none beyond the service's.
+        Errors: only the common ones.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -311,7 +310,7 @@ class RemoteLogMetadataServiceServicer:
     def GetEarliestLogOffset(self, request, context):
         """The log start offset that the leader recorded; absent when it never did.
 
-        Errors: none beyond the service's.
+        Errors: only the common ones.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -330,27 +329,26 @@ class RemoteLogMetadataServiceServicer:
     def ListRetentionCandidates(self, request, context):
         """Decides what retention deletes now, oldest first, each offset of the lineage counted once. Changes nothing.
 
-        Errors: none beyond the service's.
+        Errors: only the common ones.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def SummarizePartitions(self, request, context):
-        """Answers in a few numbers what is known of many partitions, at most 1,000, so that a caller with many of them need not ask several
-        questions for each, and asks again only about those that changed.
+        """Summarises up to 1,000 partitions in one request, omitting details of those that have not changed.
 
-        Errors: none beyond the service's.
+        Errors: only the common ones.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def WatchPartition(self, request, context):
-        """Streams the changes of a partition after a version, then new ones as they happen, without end. 0 begins with what exists.
+        """Streams the changes of a partition after a version, then new ones as they happen, until cancelled. 0 begins with what exists.
 
         Errors:
-        * `OUT_OF_RANGE` (OFFSET_OUT_OF_RANGE): changes after that version have left the history already. Begin at 0.
+        * `OUT_OF_RANGE` (OFFSET_OUT_OF_RANGE): changes after that version have been pruned from the history. Begin at 0.
 
         Resume from the last version received.
         """
@@ -359,39 +357,39 @@ class RemoteLogMetadataServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def GetSegmentHistory(self, request, context):
-        """Every state change of a segment, oldest first, also after it is gone; empty for an id never seen. Changes older than the service
-        keeps them are left out, except for the newest of a segment that is not gone.
+        """Returns a segment's state changes, oldest first, even after its deletion; empty for an unknown id. Changes past the history
+        period are omitted, except the latest one of an existing segment.
 
-        Errors: none beyond the service's.
+        Errors: only the common ones.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ListRemoteLogSegmentsAt(self, request, context):
-        """Lists the segments that were not gone at a past time, in the states of then, by start offset, in pages of at most 500. Read from the
-        history, for people who look into what happened; no fast path.
+        """Lists segments as they were at a past time, by start offset, in pages of at most 500. Reads the history; meant for
+        investigations.
 
         Errors:
-        * `OUT_OF_RANGE` (OFFSET_OUT_OF_RANGE): changes after that time have left the history already.
+        * `OUT_OF_RANGE` (OFFSET_OUT_OF_RANGE): changes after that time have been pruned from the history.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def UpdateTaskPauses(self, request, context):
-        """Pauses or resumes the tasks of partitions and topics, for whoever works for them. What is paused already stays as it was paused.
+        """Pauses or resumes tasks of partitions and topics on all managers. An existing pause keeps its author, time and reason.
 
-        Errors: none beyond the service's.
+        Errors: only the common ones.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ListTaskPauses(self, request, context):
-        """Lists everything that is paused, in pages of at most 500. Whoever copies and expires asks before it begins, and from time to time.
+        """Lists all pauses, in pages of at most 500. Managers poll this before they copy or expire.
 
-        Errors: none beyond the service's.
+        Errors: only the common ones.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -524,11 +522,11 @@ def add_RemoteLogMetadataServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class RemoteLogMetadataService:
-    """Facts about remote segments, strongly consistent: when a write was answered, every later read by anybody sees it.
+    """Remote segment metadata. Strongly consistent: every read sees all acknowledged writes.
 
-    Every RPC may be repeated: the second answer equals the first. Every RPC may return, besides what it names:
-    * `UNAVAILABLE` (DATABASE_UNAVAILABLE, NOT_READY): the facts cannot be had now; retry as `RetryInfo` says.
-    * `DEADLINE_EXCEEDED` (DEADLINE_EXCEEDED): a write may have happened; repeat it.
+    Every RPC is safe to retry. Errors common to all RPCs:
+    * `UNAVAILABLE` (DATABASE_UNAVAILABLE, NOT_READY): metadata is unavailable; retry after the delay in `RetryInfo`.
+    * `DEADLINE_EXCEEDED` (DEADLINE_EXCEEDED): a write may have happened; retry.
     * `ABORTED` (CONCURRENT_UPDATE): serialization failed repeatedly; read again, then retry.
     * `INVALID_ARGUMENT` (INVALID_REQUEST, INVALID_SEGMENT): a field is missing or malformed. Do not retry.
     * `INTERNAL` (INTERNAL): report the request id.

@@ -27,11 +27,11 @@ GRPC_GENERATED_VERSION: str
 GRPC_VERSION: str
 
 class RemoteLogMetadataServiceStub:
-    """Facts about remote segments, strongly consistent: when a write was answered, every later read by anybody sees it.
+    """Remote segment metadata. Strongly consistent: every read sees all acknowledged writes.
 
-    Every RPC may be repeated: the second answer equals the first. Every RPC may return, besides what it names:
-    * `UNAVAILABLE` (DATABASE_UNAVAILABLE, NOT_READY): the facts cannot be had now; retry as `RetryInfo` says.
-    * `DEADLINE_EXCEEDED` (DEADLINE_EXCEEDED): a write may have happened; repeat it.
+    Every RPC is safe to retry. Errors common to all RPCs:
+    * `UNAVAILABLE` (DATABASE_UNAVAILABLE, NOT_READY): metadata is unavailable; retry after the delay in `RetryInfo`.
+    * `DEADLINE_EXCEEDED` (DEADLINE_EXCEEDED): a write may have happened; retry.
     * `ABORTED` (CONCURRENT_UPDATE): serialization failed repeatedly; read again, then retry.
     * `INVALID_ARGUMENT` (INVALID_REQUEST, INVALID_SEGMENT): a field is missing or malformed. Do not retry.
     * `INTERNAL` (INTERNAL): report the request id.
@@ -58,7 +58,7 @@ class RemoteLogMetadataServiceStub:
     * `FAILED_PRECONDITION` (STALE_LEADER_EPOCH): a higher leader epoch has been seen. Refresh leadership.
     """
     GetRemoteLogSegmentMetadata: _grpc.UnaryUnaryMultiCallable[_remote_log_metadata_service_pb2.GetRemoteLogSegmentMetadataRequest, _remote_log_metadata_service_pb2.GetRemoteLogSegmentMetadataResponse]
-    """Finds the finished segment that holds an offset for a leader epoch; an answer without metadata means there is none.
+    """Finds the finished segment that holds an offset for a leader epoch; a response without metadata means there is none.
 
     Errors:
     * `NOT_FOUND` (PARTITION_NOT_FOUND): the partition's remote deletion has finished.
@@ -66,7 +66,7 @@ class RemoteLogMetadataServiceStub:
     GetHighestOffsetForEpoch: _grpc.UnaryUnaryMultiCallable[_remote_log_metadata_service_pb2.GetHighestOffsetForEpochRequest, _remote_log_metadata_service_pb2.GetHighestOffsetForEpochResponse]
     """Highest offset ever finished for a leader epoch; never decreases.
 
-    Errors: none beyond the service's.
+    Errors: only the common ones.
     """
     PutRemotePartitionDeleteMetadata: _grpc.UnaryUnaryMultiCallable[_remote_log_metadata_service_pb2.PutRemotePartitionDeleteMetadataRequest, _remote_log_metadata_service_pb2.PutRemotePartitionDeleteMetadataResponse]
     """Records a step of the deletion of a partition's remote data.
@@ -75,30 +75,29 @@ class RemoteLogMetadataServiceStub:
     * `FAILED_PRECONDITION` (INVALID_PARTITION_TRANSITION): forbidden by the state machine.
     """
     ListPartitionDeletions: _grpc.UnaryStreamMultiCallable[_remote_log_metadata_service_pb2.ListPartitionDeletionsRequest, _remote_log_metadata_service_pb2.ListPartitionDeletionsResponse]
-    """Lists partitions whose deletion has begun and not finished (DELETE_PARTITION_MARKED, DELETE_PARTITION_STARTED), by topic id and
-    partition, in pages of at most 500. Whoever deletes remote data takes its work from here. A partition that is marked while the
-    listing runs may be missing from it, and is in the next one.
+    """Lists unfinished partition deletions (DELETE_PARTITION_MARKED, DELETE_PARTITION_STARTED) by topic id and partition, in pages
+    of at most 500. A partition marked during the listing may appear only in the next one.
 
-    Errors: none beyond the service's.
+    Errors: only the common ones.
     """
     ListRemoteLogSegments: _grpc.UnaryStreamMultiCallable[_remote_log_metadata_service_pb2.ListRemoteLogSegmentsRequest, _remote_log_metadata_service_pb2.ListRemoteLogSegmentsResponse]
     """Lists segments that are not yet DELETE_SEGMENT_FINISHED, by start offset, in pages of at most 500.
 
-    Errors: none beyond the service's.
+    Errors: only the common ones.
     """
     GetRemoteLogSize: _grpc.UnaryUnaryMultiCallable[_remote_log_metadata_service_pb2.GetRemoteLogSizeRequest, _remote_log_metadata_service_pb2.GetRemoteLogSizeResponse]
     """Sum of segment sizes over the listing of one leader epoch; 0 for an unknown epoch.
 
-    Errors: none beyond the service's.
+    Errors: only the common ones.
     """
     GetNextSegmentWithTxnIndex: _grpc.UnaryUnaryMultiCallable[_remote_log_metadata_service_pb2.GetNextSegmentWithTxnIndexRequest, _remote_log_metadata_service_pb2.GetNextSegmentWithTxnIndexResponse]
     """Finds the first finished segment at or after an offset, in an unbroken chain of the epoch, that may have a transaction index.
 
-    Errors: none beyond the service's.
+    Errors: only the common ones.
     """
     GetSegmentRun: _grpc.UnaryUnaryMultiCallable[_remote_log_metadata_service_pb2.GetSegmentRunRequest, _remote_log_metadata_service_pb2.GetSegmentRunResponse]
-    """Finds the finished segment that holds an offset for a leader epoch and those that follow it in that epoch without a gap, at most 16, and
-    whether a transaction index is to be expected from there on. All of one moment.
+    """Finds the finished segment that holds an offset for a leader epoch and those that follow it in that epoch without a gap, at
+    most 16, and whether a transaction index is to be expected from there on. Read from one snapshot.
 
     Errors:
     * `NOT_FOUND` (PARTITION_NOT_FOUND): the partition's remote deletion has finished.
@@ -106,27 +105,27 @@ class RemoteLogMetadataServiceStub:
     FindSegmentForTimestamp: _grpc.UnaryUnaryMultiCallable[_remote_log_metadata_service_pb2.FindSegmentForTimestampRequest, _remote_log_metadata_service_pb2.FindSegmentForTimestampResponse]
     """Finds the first finished segment of a lineage that may hold a record at or after a timestamp.
 
-    Errors: none beyond the service's.
+    Errors: only the common ones.
     """
     OnPartitionLeadershipChanges: _grpc.UnaryUnaryMultiCallable[_remote_log_metadata_service_pb2.OnPartitionLeadershipChangesRequest, _remote_log_metadata_service_pb2.OnPartitionLeadershipChangesResponse]
-    """Tells which partitions a node leads, with their leader epochs, and follows. The epochs fence older leaders at once.
+    """Reports the partitions that a node leads and follows. The leader epochs fence older leaders at once.
 
-    Errors: none beyond the service's.
+    Errors: only the common ones.
     """
     OnStopPartitions: _grpc.UnaryUnaryMultiCallable[_remote_log_metadata_service_pb2.OnStopPartitionsRequest, _remote_log_metadata_service_pb2.OnStopPartitionsResponse]
-    """Tells that a node no longer hosts partitions. Facts stay.
+    """Reports that a node has stopped hosting partitions. Their metadata is kept.
 
-    Errors: none beyond the service's.
+    Errors: only the common ones.
     """
     IsReady: _grpc.UnaryUnaryMultiCallable[_remote_log_metadata_service_pb2.IsReadyRequest, _remote_log_metadata_service_pb2.IsReadyResponse]
-    """Whether a partition's facts can be read now. Constant time, whatever the number of segments.
+    """Whether a partition's metadata can be read now. Constant time, whatever the number of segments.
 
-    Errors: none beyond the service's.
+    Errors: only the common ones.
     """
     GetEarliestLogOffset: _grpc.UnaryUnaryMultiCallable[_remote_log_metadata_service_pb2.GetEarliestLogOffsetRequest, _remote_log_metadata_service_pb2.GetEarliestLogOffsetResponse]
     """The log start offset that the leader recorded; absent when it never did.
 
-    Errors: none beyond the service's.
+    Errors: only the common ones.
     """
     UpdateEarliestLogOffset: _grpc.UnaryUnaryMultiCallable[_remote_log_metadata_service_pb2.UpdateEarliestLogOffsetRequest, _remote_log_metadata_service_pb2.UpdateEarliestLogOffsetResponse]
     """Raises the recorded log start offset; a lower value changes nothing.
@@ -137,53 +136,52 @@ class RemoteLogMetadataServiceStub:
     ListRetentionCandidates: _grpc.UnaryUnaryMultiCallable[_remote_log_metadata_service_pb2.ListRetentionCandidatesRequest, _remote_log_metadata_service_pb2.ListRetentionCandidatesResponse]
     """Decides what retention deletes now, oldest first, each offset of the lineage counted once. Changes nothing.
 
-    Errors: none beyond the service's.
+    Errors: only the common ones.
     """
     SummarizePartitions: _grpc.UnaryUnaryMultiCallable[_remote_log_metadata_service_pb2.SummarizePartitionsRequest, _remote_log_metadata_service_pb2.SummarizePartitionsResponse]
-    """Answers in a few numbers what is known of many partitions, at most 1,000, so that a caller with many of them need not ask several
-    questions for each, and asks again only about those that changed.
+    """Summarises up to 1,000 partitions in one request, omitting details of those that have not changed.
 
-    Errors: none beyond the service's.
+    Errors: only the common ones.
     """
     WatchPartition: _grpc.UnaryStreamMultiCallable[_remote_log_metadata_service_pb2.WatchPartitionRequest, _remote_log_metadata_service_pb2.WatchPartitionResponse]
-    """Streams the changes of a partition after a version, then new ones as they happen, without end. 0 begins with what exists.
+    """Streams the changes of a partition after a version, then new ones as they happen, until cancelled. 0 begins with what exists.
 
     Errors:
-    * `OUT_OF_RANGE` (OFFSET_OUT_OF_RANGE): changes after that version have left the history already. Begin at 0.
+    * `OUT_OF_RANGE` (OFFSET_OUT_OF_RANGE): changes after that version have been pruned from the history. Begin at 0.
 
     Resume from the last version received.
     """
     GetSegmentHistory: _grpc.UnaryUnaryMultiCallable[_remote_log_metadata_service_pb2.GetSegmentHistoryRequest, _remote_log_metadata_service_pb2.GetSegmentHistoryResponse]
-    """Every state change of a segment, oldest first, also after it is gone; empty for an id never seen. Changes older than the service
-    keeps them are left out, except for the newest of a segment that is not gone.
+    """Returns a segment's state changes, oldest first, even after its deletion; empty for an unknown id. Changes past the history
+    period are omitted, except the latest one of an existing segment.
 
-    Errors: none beyond the service's.
+    Errors: only the common ones.
     """
     ListRemoteLogSegmentsAt: _grpc.UnaryStreamMultiCallable[_remote_log_metadata_service_pb2.ListRemoteLogSegmentsAtRequest, _remote_log_metadata_service_pb2.ListRemoteLogSegmentsAtResponse]
-    """Lists the segments that were not gone at a past time, in the states of then, by start offset, in pages of at most 500. Read from the
-    history, for people who look into what happened; no fast path.
+    """Lists segments as they were at a past time, by start offset, in pages of at most 500. Reads the history; meant for
+    investigations.
 
     Errors:
-    * `OUT_OF_RANGE` (OFFSET_OUT_OF_RANGE): changes after that time have left the history already.
+    * `OUT_OF_RANGE` (OFFSET_OUT_OF_RANGE): changes after that time have been pruned from the history.
     """
     UpdateTaskPauses: _grpc.UnaryUnaryMultiCallable[_remote_log_metadata_service_pb2.UpdateTaskPausesRequest, _remote_log_metadata_service_pb2.UpdateTaskPausesResponse]
-    """Pauses or resumes the tasks of partitions and topics, for whoever works for them. What is paused already stays as it was paused.
+    """Pauses or resumes tasks of partitions and topics on all managers. An existing pause keeps its author, time and reason.
 
-    Errors: none beyond the service's.
+    Errors: only the common ones.
     """
     ListTaskPauses: _grpc.UnaryStreamMultiCallable[_remote_log_metadata_service_pb2.ListTaskPausesRequest, _remote_log_metadata_service_pb2.ListTaskPausesResponse]
-    """Lists everything that is paused, in pages of at most 500. Whoever copies and expires asks before it begins, and from time to time.
+    """Lists all pauses, in pages of at most 500. Managers poll this before they copy or expire.
 
-    Errors: none beyond the service's.
+    Errors: only the common ones.
     """
 
 @_typing.type_check_only
 class RemoteLogMetadataServiceAsyncStub(RemoteLogMetadataServiceStub):
-    """Facts about remote segments, strongly consistent: when a write was answered, every later read by anybody sees it.
+    """Remote segment metadata. Strongly consistent: every read sees all acknowledged writes.
 
-    Every RPC may be repeated: the second answer equals the first. Every RPC may return, besides what it names:
-    * `UNAVAILABLE` (DATABASE_UNAVAILABLE, NOT_READY): the facts cannot be had now; retry as `RetryInfo` says.
-    * `DEADLINE_EXCEEDED` (DEADLINE_EXCEEDED): a write may have happened; repeat it.
+    Every RPC is safe to retry. Errors common to all RPCs:
+    * `UNAVAILABLE` (DATABASE_UNAVAILABLE, NOT_READY): metadata is unavailable; retry after the delay in `RetryInfo`.
+    * `DEADLINE_EXCEEDED` (DEADLINE_EXCEEDED): a write may have happened; retry.
     * `ABORTED` (CONCURRENT_UPDATE): serialization failed repeatedly; read again, then retry.
     * `INVALID_ARGUMENT` (INVALID_REQUEST, INVALID_SEGMENT): a field is missing or malformed. Do not retry.
     * `INTERNAL` (INTERNAL): report the request id.
@@ -207,7 +205,7 @@ class RemoteLogMetadataServiceAsyncStub(RemoteLogMetadataServiceStub):
     * `FAILED_PRECONDITION` (STALE_LEADER_EPOCH): a higher leader epoch has been seen. Refresh leadership.
     """
     GetRemoteLogSegmentMetadata: _aio.UnaryUnaryMultiCallable[_remote_log_metadata_service_pb2.GetRemoteLogSegmentMetadataRequest, _remote_log_metadata_service_pb2.GetRemoteLogSegmentMetadataResponse]  # type: ignore[assignment]
-    """Finds the finished segment that holds an offset for a leader epoch; an answer without metadata means there is none.
+    """Finds the finished segment that holds an offset for a leader epoch; a response without metadata means there is none.
 
     Errors:
     * `NOT_FOUND` (PARTITION_NOT_FOUND): the partition's remote deletion has finished.
@@ -215,7 +213,7 @@ class RemoteLogMetadataServiceAsyncStub(RemoteLogMetadataServiceStub):
     GetHighestOffsetForEpoch: _aio.UnaryUnaryMultiCallable[_remote_log_metadata_service_pb2.GetHighestOffsetForEpochRequest, _remote_log_metadata_service_pb2.GetHighestOffsetForEpochResponse]  # type: ignore[assignment]
     """Highest offset ever finished for a leader epoch; never decreases.
 
-    Errors: none beyond the service's.
+    Errors: only the common ones.
     """
     PutRemotePartitionDeleteMetadata: _aio.UnaryUnaryMultiCallable[_remote_log_metadata_service_pb2.PutRemotePartitionDeleteMetadataRequest, _remote_log_metadata_service_pb2.PutRemotePartitionDeleteMetadataResponse]  # type: ignore[assignment]
     """Records a step of the deletion of a partition's remote data.
@@ -224,30 +222,29 @@ class RemoteLogMetadataServiceAsyncStub(RemoteLogMetadataServiceStub):
     * `FAILED_PRECONDITION` (INVALID_PARTITION_TRANSITION): forbidden by the state machine.
     """
     ListPartitionDeletions: _aio.UnaryStreamMultiCallable[_remote_log_metadata_service_pb2.ListPartitionDeletionsRequest, _remote_log_metadata_service_pb2.ListPartitionDeletionsResponse]  # type: ignore[assignment]
-    """Lists partitions whose deletion has begun and not finished (DELETE_PARTITION_MARKED, DELETE_PARTITION_STARTED), by topic id and
-    partition, in pages of at most 500. Whoever deletes remote data takes its work from here. A partition that is marked while the
-    listing runs may be missing from it, and is in the next one.
+    """Lists unfinished partition deletions (DELETE_PARTITION_MARKED, DELETE_PARTITION_STARTED) by topic id and partition, in pages
+    of at most 500. A partition marked during the listing may appear only in the next one.
 
-    Errors: none beyond the service's.
+    Errors: only the common ones.
     """
     ListRemoteLogSegments: _aio.UnaryStreamMultiCallable[_remote_log_metadata_service_pb2.ListRemoteLogSegmentsRequest, _remote_log_metadata_service_pb2.ListRemoteLogSegmentsResponse]  # type: ignore[assignment]
     """Lists segments that are not yet DELETE_SEGMENT_FINISHED, by start offset, in pages of at most 500.
 
-    Errors: none beyond the service's.
+    Errors: only the common ones.
     """
     GetRemoteLogSize: _aio.UnaryUnaryMultiCallable[_remote_log_metadata_service_pb2.GetRemoteLogSizeRequest, _remote_log_metadata_service_pb2.GetRemoteLogSizeResponse]  # type: ignore[assignment]
     """Sum of segment sizes over the listing of one leader epoch; 0 for an unknown epoch.
 
-    Errors: none beyond the service's.
+    Errors: only the common ones.
     """
     GetNextSegmentWithTxnIndex: _aio.UnaryUnaryMultiCallable[_remote_log_metadata_service_pb2.GetNextSegmentWithTxnIndexRequest, _remote_log_metadata_service_pb2.GetNextSegmentWithTxnIndexResponse]  # type: ignore[assignment]
     """Finds the first finished segment at or after an offset, in an unbroken chain of the epoch, that may have a transaction index.
 
-    Errors: none beyond the service's.
+    Errors: only the common ones.
     """
     GetSegmentRun: _aio.UnaryUnaryMultiCallable[_remote_log_metadata_service_pb2.GetSegmentRunRequest, _remote_log_metadata_service_pb2.GetSegmentRunResponse]  # type: ignore[assignment]
-    """Finds the finished segment that holds an offset for a leader epoch and those that follow it in that epoch without a gap, at most 16, and
-    whether a transaction index is to be expected from there on. All of one moment.
+    """Finds the finished segment that holds an offset for a leader epoch and those that follow it in that epoch without a gap, at
+    most 16, and whether a transaction index is to be expected from there on. Read from one snapshot.
 
     Errors:
     * `NOT_FOUND` (PARTITION_NOT_FOUND): the partition's remote deletion has finished.
@@ -255,27 +252,27 @@ class RemoteLogMetadataServiceAsyncStub(RemoteLogMetadataServiceStub):
     FindSegmentForTimestamp: _aio.UnaryUnaryMultiCallable[_remote_log_metadata_service_pb2.FindSegmentForTimestampRequest, _remote_log_metadata_service_pb2.FindSegmentForTimestampResponse]  # type: ignore[assignment]
     """Finds the first finished segment of a lineage that may hold a record at or after a timestamp.
 
-    Errors: none beyond the service's.
+    Errors: only the common ones.
     """
     OnPartitionLeadershipChanges: _aio.UnaryUnaryMultiCallable[_remote_log_metadata_service_pb2.OnPartitionLeadershipChangesRequest, _remote_log_metadata_service_pb2.OnPartitionLeadershipChangesResponse]  # type: ignore[assignment]
-    """Tells which partitions a node leads, with their leader epochs, and follows. The epochs fence older leaders at once.
+    """Reports the partitions that a node leads and follows. The leader epochs fence older leaders at once.
 
-    Errors: none beyond the service's.
+    Errors: only the common ones.
     """
     OnStopPartitions: _aio.UnaryUnaryMultiCallable[_remote_log_metadata_service_pb2.OnStopPartitionsRequest, _remote_log_metadata_service_pb2.OnStopPartitionsResponse]  # type: ignore[assignment]
-    """Tells that a node no longer hosts partitions. Facts stay.
+    """Reports that a node has stopped hosting partitions. Their metadata is kept.
 
-    Errors: none beyond the service's.
+    Errors: only the common ones.
     """
     IsReady: _aio.UnaryUnaryMultiCallable[_remote_log_metadata_service_pb2.IsReadyRequest, _remote_log_metadata_service_pb2.IsReadyResponse]  # type: ignore[assignment]
-    """Whether a partition's facts can be read now. Constant time, whatever the number of segments.
+    """Whether a partition's metadata can be read now. Constant time, whatever the number of segments.
 
-    Errors: none beyond the service's.
+    Errors: only the common ones.
     """
     GetEarliestLogOffset: _aio.UnaryUnaryMultiCallable[_remote_log_metadata_service_pb2.GetEarliestLogOffsetRequest, _remote_log_metadata_service_pb2.GetEarliestLogOffsetResponse]  # type: ignore[assignment]
     """The log start offset that the leader recorded; absent when it never did.
 
-    Errors: none beyond the service's.
+    Errors: only the common ones.
     """
     UpdateEarliestLogOffset: _aio.UnaryUnaryMultiCallable[_remote_log_metadata_service_pb2.UpdateEarliestLogOffsetRequest, _remote_log_metadata_service_pb2.UpdateEarliestLogOffsetResponse]  # type: ignore[assignment]
     """Raises the recorded log start offset; a lower value changes nothing.
@@ -286,52 +283,51 @@ class RemoteLogMetadataServiceAsyncStub(RemoteLogMetadataServiceStub):
     ListRetentionCandidates: _aio.UnaryUnaryMultiCallable[_remote_log_metadata_service_pb2.ListRetentionCandidatesRequest, _remote_log_metadata_service_pb2.ListRetentionCandidatesResponse]  # type: ignore[assignment]
     """Decides what retention deletes now, oldest first, each offset of the lineage counted once. Changes nothing.
 
-    Errors: none beyond the service's.
+    Errors: only the common ones.
     """
     SummarizePartitions: _aio.UnaryUnaryMultiCallable[_remote_log_metadata_service_pb2.SummarizePartitionsRequest, _remote_log_metadata_service_pb2.SummarizePartitionsResponse]  # type: ignore[assignment]
-    """Answers in a few numbers what is known of many partitions, at most 1,000, so that a caller with many of them need not ask several
-    questions for each, and asks again only about those that changed.
+    """Summarises up to 1,000 partitions in one request, omitting details of those that have not changed.
 
-    Errors: none beyond the service's.
+    Errors: only the common ones.
     """
     WatchPartition: _aio.UnaryStreamMultiCallable[_remote_log_metadata_service_pb2.WatchPartitionRequest, _remote_log_metadata_service_pb2.WatchPartitionResponse]  # type: ignore[assignment]
-    """Streams the changes of a partition after a version, then new ones as they happen, without end. 0 begins with what exists.
+    """Streams the changes of a partition after a version, then new ones as they happen, until cancelled. 0 begins with what exists.
 
     Errors:
-    * `OUT_OF_RANGE` (OFFSET_OUT_OF_RANGE): changes after that version have left the history already. Begin at 0.
+    * `OUT_OF_RANGE` (OFFSET_OUT_OF_RANGE): changes after that version have been pruned from the history. Begin at 0.
 
     Resume from the last version received.
     """
     GetSegmentHistory: _aio.UnaryUnaryMultiCallable[_remote_log_metadata_service_pb2.GetSegmentHistoryRequest, _remote_log_metadata_service_pb2.GetSegmentHistoryResponse]  # type: ignore[assignment]
-    """Every state change of a segment, oldest first, also after it is gone; empty for an id never seen. Changes older than the service
-    keeps them are left out, except for the newest of a segment that is not gone.
+    """Returns a segment's state changes, oldest first, even after its deletion; empty for an unknown id. Changes past the history
+    period are omitted, except the latest one of an existing segment.
 
-    Errors: none beyond the service's.
+    Errors: only the common ones.
     """
     ListRemoteLogSegmentsAt: _aio.UnaryStreamMultiCallable[_remote_log_metadata_service_pb2.ListRemoteLogSegmentsAtRequest, _remote_log_metadata_service_pb2.ListRemoteLogSegmentsAtResponse]  # type: ignore[assignment]
-    """Lists the segments that were not gone at a past time, in the states of then, by start offset, in pages of at most 500. Read from the
-    history, for people who look into what happened; no fast path.
+    """Lists segments as they were at a past time, by start offset, in pages of at most 500. Reads the history; meant for
+    investigations.
 
     Errors:
-    * `OUT_OF_RANGE` (OFFSET_OUT_OF_RANGE): changes after that time have left the history already.
+    * `OUT_OF_RANGE` (OFFSET_OUT_OF_RANGE): changes after that time have been pruned from the history.
     """
     UpdateTaskPauses: _aio.UnaryUnaryMultiCallable[_remote_log_metadata_service_pb2.UpdateTaskPausesRequest, _remote_log_metadata_service_pb2.UpdateTaskPausesResponse]  # type: ignore[assignment]
-    """Pauses or resumes the tasks of partitions and topics, for whoever works for them. What is paused already stays as it was paused.
+    """Pauses or resumes tasks of partitions and topics on all managers. An existing pause keeps its author, time and reason.
 
-    Errors: none beyond the service's.
+    Errors: only the common ones.
     """
     ListTaskPauses: _aio.UnaryStreamMultiCallable[_remote_log_metadata_service_pb2.ListTaskPausesRequest, _remote_log_metadata_service_pb2.ListTaskPausesResponse]  # type: ignore[assignment]
-    """Lists everything that is paused, in pages of at most 500. Whoever copies and expires asks before it begins, and from time to time.
+    """Lists all pauses, in pages of at most 500. Managers poll this before they copy or expire.
 
-    Errors: none beyond the service's.
+    Errors: only the common ones.
     """
 
 class RemoteLogMetadataServiceServicer(metaclass=_abc_1.ABCMeta):
-    """Facts about remote segments, strongly consistent: when a write was answered, every later read by anybody sees it.
+    """Remote segment metadata. Strongly consistent: every read sees all acknowledged writes.
 
-    Every RPC may be repeated: the second answer equals the first. Every RPC may return, besides what it names:
-    * `UNAVAILABLE` (DATABASE_UNAVAILABLE, NOT_READY): the facts cannot be had now; retry as `RetryInfo` says.
-    * `DEADLINE_EXCEEDED` (DEADLINE_EXCEEDED): a write may have happened; repeat it.
+    Every RPC is safe to retry. Errors common to all RPCs:
+    * `UNAVAILABLE` (DATABASE_UNAVAILABLE, NOT_READY): metadata is unavailable; retry after the delay in `RetryInfo`.
+    * `DEADLINE_EXCEEDED` (DEADLINE_EXCEEDED): a write may have happened; retry.
     * `ABORTED` (CONCURRENT_UPDATE): serialization failed repeatedly; read again, then retry.
     * `INVALID_ARGUMENT` (INVALID_REQUEST, INVALID_SEGMENT): a field is missing or malformed. Do not retry.
     * `INTERNAL` (INTERNAL): report the request id.
@@ -371,7 +367,7 @@ class RemoteLogMetadataServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _remote_log_metadata_service_pb2.GetRemoteLogSegmentMetadataRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_remote_log_metadata_service_pb2.GetRemoteLogSegmentMetadataResponse, _abc.Awaitable[_remote_log_metadata_service_pb2.GetRemoteLogSegmentMetadataResponse]]:
-        """Finds the finished segment that holds an offset for a leader epoch; an answer without metadata means there is none.
+        """Finds the finished segment that holds an offset for a leader epoch; a response without metadata means there is none.
 
         Errors:
         * `NOT_FOUND` (PARTITION_NOT_FOUND): the partition's remote deletion has finished.
@@ -385,7 +381,7 @@ class RemoteLogMetadataServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_remote_log_metadata_service_pb2.GetHighestOffsetForEpochResponse, _abc.Awaitable[_remote_log_metadata_service_pb2.GetHighestOffsetForEpochResponse]]:
         """Highest offset ever finished for a leader epoch; never decreases.
 
-        Errors: none beyond the service's.
+        Errors: only the common ones.
         """
 
     @_abc_1.abstractmethod
@@ -406,11 +402,10 @@ class RemoteLogMetadataServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _remote_log_metadata_service_pb2.ListPartitionDeletionsRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_abc.Iterator[_remote_log_metadata_service_pb2.ListPartitionDeletionsResponse], _abc.AsyncIterator[_remote_log_metadata_service_pb2.ListPartitionDeletionsResponse]]:
-        """Lists partitions whose deletion has begun and not finished (DELETE_PARTITION_MARKED, DELETE_PARTITION_STARTED), by topic id and
-        partition, in pages of at most 500. Whoever deletes remote data takes its work from here. A partition that is marked while the
-        listing runs may be missing from it, and is in the next one.
+        """Lists unfinished partition deletions (DELETE_PARTITION_MARKED, DELETE_PARTITION_STARTED) by topic id and partition, in pages
+        of at most 500. A partition marked during the listing may appear only in the next one.
 
-        Errors: none beyond the service's.
+        Errors: only the common ones.
         """
 
     @_abc_1.abstractmethod
@@ -421,7 +416,7 @@ class RemoteLogMetadataServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_abc.Iterator[_remote_log_metadata_service_pb2.ListRemoteLogSegmentsResponse], _abc.AsyncIterator[_remote_log_metadata_service_pb2.ListRemoteLogSegmentsResponse]]:
         """Lists segments that are not yet DELETE_SEGMENT_FINISHED, by start offset, in pages of at most 500.
 
-        Errors: none beyond the service's.
+        Errors: only the common ones.
         """
 
     @_abc_1.abstractmethod
@@ -432,7 +427,7 @@ class RemoteLogMetadataServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_remote_log_metadata_service_pb2.GetRemoteLogSizeResponse, _abc.Awaitable[_remote_log_metadata_service_pb2.GetRemoteLogSizeResponse]]:
         """Sum of segment sizes over the listing of one leader epoch; 0 for an unknown epoch.
 
-        Errors: none beyond the service's.
+        Errors: only the common ones.
         """
 
     @_abc_1.abstractmethod
@@ -443,7 +438,7 @@ class RemoteLogMetadataServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_remote_log_metadata_service_pb2.GetNextSegmentWithTxnIndexResponse, _abc.Awaitable[_remote_log_metadata_service_pb2.GetNextSegmentWithTxnIndexResponse]]:
         """Finds the first finished segment at or after an offset, in an unbroken chain of the epoch, that may have a transaction index.
 
-        Errors: none beyond the service's.
+        Errors: only the common ones.
         """
 
     @_abc_1.abstractmethod
@@ -452,8 +447,8 @@ class RemoteLogMetadataServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _remote_log_metadata_service_pb2.GetSegmentRunRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_remote_log_metadata_service_pb2.GetSegmentRunResponse, _abc.Awaitable[_remote_log_metadata_service_pb2.GetSegmentRunResponse]]:
-        """Finds the finished segment that holds an offset for a leader epoch and those that follow it in that epoch without a gap, at most 16, and
-        whether a transaction index is to be expected from there on. All of one moment.
+        """Finds the finished segment that holds an offset for a leader epoch and those that follow it in that epoch without a gap, at
+        most 16, and whether a transaction index is to be expected from there on. Read from one snapshot.
 
         Errors:
         * `NOT_FOUND` (PARTITION_NOT_FOUND): the partition's remote deletion has finished.
@@ -467,7 +462,7 @@ class RemoteLogMetadataServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_remote_log_metadata_service_pb2.FindSegmentForTimestampResponse, _abc.Awaitable[_remote_log_metadata_service_pb2.FindSegmentForTimestampResponse]]:
         """Finds the first finished segment of a lineage that may hold a record at or after a timestamp.
 
-        Errors: none beyond the service's.
+        Errors: only the common ones.
         """
 
     @_abc_1.abstractmethod
@@ -476,9 +471,9 @@ class RemoteLogMetadataServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _remote_log_metadata_service_pb2.OnPartitionLeadershipChangesRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_remote_log_metadata_service_pb2.OnPartitionLeadershipChangesResponse, _abc.Awaitable[_remote_log_metadata_service_pb2.OnPartitionLeadershipChangesResponse]]:
-        """Tells which partitions a node leads, with their leader epochs, and follows. The epochs fence older leaders at once.
+        """Reports the partitions that a node leads and follows. The leader epochs fence older leaders at once.
 
-        Errors: none beyond the service's.
+        Errors: only the common ones.
         """
 
     @_abc_1.abstractmethod
@@ -487,9 +482,9 @@ class RemoteLogMetadataServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _remote_log_metadata_service_pb2.OnStopPartitionsRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_remote_log_metadata_service_pb2.OnStopPartitionsResponse, _abc.Awaitable[_remote_log_metadata_service_pb2.OnStopPartitionsResponse]]:
-        """Tells that a node no longer hosts partitions. Facts stay.
+        """Reports that a node has stopped hosting partitions. Their metadata is kept.
 
-        Errors: none beyond the service's.
+        Errors: only the common ones.
         """
 
     @_abc_1.abstractmethod
@@ -498,9 +493,9 @@ class RemoteLogMetadataServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _remote_log_metadata_service_pb2.IsReadyRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_remote_log_metadata_service_pb2.IsReadyResponse, _abc.Awaitable[_remote_log_metadata_service_pb2.IsReadyResponse]]:
-        """Whether a partition's facts can be read now. Constant time, whatever the number of segments.
+        """Whether a partition's metadata can be read now. Constant time, whatever the number of segments.
 
-        Errors: none beyond the service's.
+        Errors: only the common ones.
         """
 
     @_abc_1.abstractmethod
@@ -511,7 +506,7 @@ class RemoteLogMetadataServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_remote_log_metadata_service_pb2.GetEarliestLogOffsetResponse, _abc.Awaitable[_remote_log_metadata_service_pb2.GetEarliestLogOffsetResponse]]:
         """The log start offset that the leader recorded; absent when it never did.
 
-        Errors: none beyond the service's.
+        Errors: only the common ones.
         """
 
     @_abc_1.abstractmethod
@@ -534,7 +529,7 @@ class RemoteLogMetadataServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_remote_log_metadata_service_pb2.ListRetentionCandidatesResponse, _abc.Awaitable[_remote_log_metadata_service_pb2.ListRetentionCandidatesResponse]]:
         """Decides what retention deletes now, oldest first, each offset of the lineage counted once. Changes nothing.
 
-        Errors: none beyond the service's.
+        Errors: only the common ones.
         """
 
     @_abc_1.abstractmethod
@@ -543,10 +538,9 @@ class RemoteLogMetadataServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _remote_log_metadata_service_pb2.SummarizePartitionsRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_remote_log_metadata_service_pb2.SummarizePartitionsResponse, _abc.Awaitable[_remote_log_metadata_service_pb2.SummarizePartitionsResponse]]:
-        """Answers in a few numbers what is known of many partitions, at most 1,000, so that a caller with many of them need not ask several
-        questions for each, and asks again only about those that changed.
+        """Summarises up to 1,000 partitions in one request, omitting details of those that have not changed.
 
-        Errors: none beyond the service's.
+        Errors: only the common ones.
         """
 
     @_abc_1.abstractmethod
@@ -555,10 +549,10 @@ class RemoteLogMetadataServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _remote_log_metadata_service_pb2.WatchPartitionRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_abc.Iterator[_remote_log_metadata_service_pb2.WatchPartitionResponse], _abc.AsyncIterator[_remote_log_metadata_service_pb2.WatchPartitionResponse]]:
-        """Streams the changes of a partition after a version, then new ones as they happen, without end. 0 begins with what exists.
+        """Streams the changes of a partition after a version, then new ones as they happen, until cancelled. 0 begins with what exists.
 
         Errors:
-        * `OUT_OF_RANGE` (OFFSET_OUT_OF_RANGE): changes after that version have left the history already. Begin at 0.
+        * `OUT_OF_RANGE` (OFFSET_OUT_OF_RANGE): changes after that version have been pruned from the history. Begin at 0.
 
         Resume from the last version received.
         """
@@ -569,10 +563,10 @@ class RemoteLogMetadataServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _remote_log_metadata_service_pb2.GetSegmentHistoryRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_remote_log_metadata_service_pb2.GetSegmentHistoryResponse, _abc.Awaitable[_remote_log_metadata_service_pb2.GetSegmentHistoryResponse]]:
-        """Every state change of a segment, oldest first, also after it is gone; empty for an id never seen. Changes older than the service
-        keeps them are left out, except for the newest of a segment that is not gone.
+        """Returns a segment's state changes, oldest first, even after its deletion; empty for an unknown id. Changes past the history
+        period are omitted, except the latest one of an existing segment.
 
-        Errors: none beyond the service's.
+        Errors: only the common ones.
         """
 
     @_abc_1.abstractmethod
@@ -581,11 +575,11 @@ class RemoteLogMetadataServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _remote_log_metadata_service_pb2.ListRemoteLogSegmentsAtRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_abc.Iterator[_remote_log_metadata_service_pb2.ListRemoteLogSegmentsAtResponse], _abc.AsyncIterator[_remote_log_metadata_service_pb2.ListRemoteLogSegmentsAtResponse]]:
-        """Lists the segments that were not gone at a past time, in the states of then, by start offset, in pages of at most 500. Read from the
-        history, for people who look into what happened; no fast path.
+        """Lists segments as they were at a past time, by start offset, in pages of at most 500. Reads the history; meant for
+        investigations.
 
         Errors:
-        * `OUT_OF_RANGE` (OFFSET_OUT_OF_RANGE): changes after that time have left the history already.
+        * `OUT_OF_RANGE` (OFFSET_OUT_OF_RANGE): changes after that time have been pruned from the history.
         """
 
     @_abc_1.abstractmethod
@@ -594,9 +588,9 @@ class RemoteLogMetadataServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _remote_log_metadata_service_pb2.UpdateTaskPausesRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_remote_log_metadata_service_pb2.UpdateTaskPausesResponse, _abc.Awaitable[_remote_log_metadata_service_pb2.UpdateTaskPausesResponse]]:
-        """Pauses or resumes the tasks of partitions and topics, for whoever works for them. What is paused already stays as it was paused.
+        """Pauses or resumes tasks of partitions and topics on all managers. An existing pause keeps its author, time and reason.
 
-        Errors: none beyond the service's.
+        Errors: only the common ones.
         """
 
     @_abc_1.abstractmethod
@@ -605,9 +599,9 @@ class RemoteLogMetadataServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _remote_log_metadata_service_pb2.ListTaskPausesRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_abc.Iterator[_remote_log_metadata_service_pb2.ListTaskPausesResponse], _abc.AsyncIterator[_remote_log_metadata_service_pb2.ListTaskPausesResponse]]:
-        """Lists everything that is paused, in pages of at most 500. Whoever copies and expires asks before it begins, and from time to time.
+        """Lists all pauses, in pages of at most 500. Managers poll this before they copy or expire.
 
-        Errors: none beyond the service's.
+        Errors: only the common ones.
         """
 
 def add_RemoteLogMetadataServiceServicer_to_server(servicer: RemoteLogMetadataServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

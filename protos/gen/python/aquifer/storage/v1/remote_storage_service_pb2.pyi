@@ -69,11 +69,11 @@ class _CheckOutcomeEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_CheckOut
     CHECK_OUTCOME_UNSPECIFIED: _CheckOutcome.ValueType  # 0
     """Never valid."""
     CHECK_OUTCOME_OK: _CheckOutcome.ValueType  # 1
-    """The store does it."""
+    """The store supports the feature."""
     CHECK_OUTCOME_DEGRADED: _CheckOutcome.ValueType  # 2
-    """The store does not do it; the service works without, at a price that the message names."""
+    """The store lacks the feature. The service works without it; the message names the cost."""
     CHECK_OUTCOME_FAILED: _CheckOutcome.ValueType  # 3
-    """The store does not do it, and cannot be used."""
+    """The store lacks a required feature and cannot be used."""
 
 class CheckOutcome(_CheckOutcome, metaclass=_CheckOutcomeEnumTypeWrapper):
     """What a check has found."""
@@ -81,11 +81,11 @@ class CheckOutcome(_CheckOutcome, metaclass=_CheckOutcomeEnumTypeWrapper):
 CHECK_OUTCOME_UNSPECIFIED: CheckOutcome.ValueType  # 0
 """Never valid."""
 CHECK_OUTCOME_OK: CheckOutcome.ValueType  # 1
-"""The store does it."""
+"""The store supports the feature."""
 CHECK_OUTCOME_DEGRADED: CheckOutcome.ValueType  # 2
-"""The store does not do it; the service works without, at a price that the message names."""
+"""The store lacks the feature. The service works without it; the message names the cost."""
 CHECK_OUTCOME_FAILED: CheckOutcome.ValueType  # 3
-"""The store does not do it, and cannot be used."""
+"""The store lacks a required feature and cannot be used."""
 Global___CheckOutcome: _TypeAlias = CheckOutcome  # noqa: Y015
 
 @_typing.final
@@ -235,7 +235,7 @@ Global___CopyLogSegmentDataRequest: _TypeAlias = CopyLogSegmentDataRequest  # no
 
 @_typing.final
 class CopyLogSegmentDataResponse(_message.Message):
-    """Answer of a copy."""
+    """Response to a copy."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -276,7 +276,7 @@ Global___CopyLogSegmentDataResponse: _TypeAlias = CopyLogSegmentDataResponse  # 
 
 @_typing.final
 class FetchLogSegmentRequest(_message.Message):
-    """Asks for a range of positions."""
+    """Requests a range of positions."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -286,7 +286,7 @@ class FetchLogSegmentRequest(_message.Message):
     start_position: _builtins.int
     """First position, inclusive."""
     end_position: _builtins.int
-    """Last position, inclusive; absent: to the end. Past the end is cut."""
+    """Last position, inclusive; absent: to the end. Clamped to the segment size."""
     @_builtins.property
     def metadata(self) -> _segment_pb2.RemoteLogSegmentMetadata:
         """Metadata of the segment."""
@@ -340,7 +340,7 @@ Global___FetchLogSegmentResponse: _TypeAlias = FetchLogSegmentResponse  # noqa: 
 
 @_typing.final
 class FetchRecordsRequest(_message.Message):
-    """Asks for whole record batches."""
+    """Requests whole record batches."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -352,7 +352,7 @@ class FetchRecordsRequest(_message.Message):
     fetch_offset: _builtins.int
     """Offset that the first batch holds."""
     max_bytes: _builtins.int
-    """Most bytes to return; positive."""
+    """Maximum bytes to return; positive."""
     min_one_batch: _builtins.bool
     """Return the first batch even when it is larger than `max_bytes`."""
     @_builtins.property
@@ -414,7 +414,7 @@ Global___FetchRecordsResponse: _TypeAlias = FetchRecordsResponse  # noqa: Y015
 
 @_typing.final
 class FetchIndexRequest(_message.Message):
-    """Asks for an index."""
+    """Requests an index."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -472,7 +472,7 @@ Global___FetchIndexResponse: _TypeAlias = FetchIndexResponse  # noqa: Y015
 
 @_typing.final
 class DeleteLogSegmentDataRequest(_message.Message):
-    """Asks to delete a segment."""
+    """Request to delete a segment."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -496,7 +496,7 @@ Global___DeleteLogSegmentDataRequest: _TypeAlias = DeleteLogSegmentDataRequest  
 
 @_typing.final
 class DeleteLogSegmentDataResponse(_message.Message):
-    """Answer of a deletion."""
+    """Response to a deletion."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -513,7 +513,7 @@ Global___DeleteLogSegmentDataResponse: _TypeAlias = DeleteLogSegmentDataResponse
 
 @_typing.final
 class DescribeSegmentRequest(_message.Message):
-    """Asks for a manifest."""
+    """Requests a manifest."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -544,7 +544,7 @@ class DescribeSegmentResponse(_message.Message):
     SEGMENT_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def segment(self) -> _segment_pb2.StoredSegment:
-        """What the manifest says."""
+        """Contents of the manifest."""
 
     def __init__(
         self,
@@ -561,7 +561,7 @@ Global___DescribeSegmentResponse: _TypeAlias = DescribeSegmentResponse  # noqa: 
 
 @_typing.final
 class VerifySegmentRequest(_message.Message):
-    """Asks to verify a segment."""
+    """Request to verify a segment."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -600,7 +600,7 @@ class VerifyFinding(_message.Message):
     position: _builtins.int
     """Position in the stored object, where it applies."""
     message: _builtins.str
-    """For people."""
+    """Human-readable description."""
     def __init__(
         self,
         *,
@@ -662,7 +662,7 @@ Global___VerifySegmentResponse: _TypeAlias = VerifySegmentResponse  # noqa: Y015
 
 @_typing.final
 class ListStoredSegmentsRequest(_message.Message):
-    """Asks for a listing."""
+    """Requests a listing."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -691,7 +691,7 @@ class ListStoredSegmentsResponse(_message.Message):
     SEGMENT_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def segment(self) -> _segment_pb2.StoredSegment:
-        """What its manifest says."""
+        """Contents of its manifest."""
 
     def __init__(
         self,
@@ -708,7 +708,7 @@ Global___ListStoredSegmentsResponse: _TypeAlias = ListStoredSegmentsResponse  # 
 
 @_typing.final
 class RewrapSegmentRequest(_message.Message):
-    """Asks to wrap a segment's data key again."""
+    """Request to wrap a segment's data key again."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -732,7 +732,7 @@ Global___RewrapSegmentRequest: _TypeAlias = RewrapSegmentRequest  # noqa: Y015
 
 @_typing.final
 class RewrapSegmentResponse(_message.Message):
-    """Answer of a re-wrapping."""
+    """Response to a re-wrapping."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -769,7 +769,7 @@ Global___RewrapSegmentResponse: _TypeAlias = RewrapSegmentResponse  # noqa: Y015
 
 @_typing.final
 class WarmSegmentRequest(_message.Message):
-    """Asks to load a range of positions into the caches."""
+    """Request to load a range of positions into the caches."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -779,7 +779,7 @@ class WarmSegmentRequest(_message.Message):
     start_position: _builtins.int
     """First position, inclusive."""
     end_position: _builtins.int
-    """Last position, inclusive; absent: to the end. Past the end is cut."""
+    """Last position, inclusive; absent: to the end. Clamped to the segment size."""
     @_builtins.property
     def metadata(self) -> _segment_pb2.RemoteLogSegmentMetadata:
         """Metadata of the segment."""
@@ -815,7 +815,7 @@ class WarmSegmentResponse(_message.Message):
     total_bytes: _builtins.int
     """Original bytes of all chunks of the range."""
     done: _builtins.bool
-    """True in the last message: all is there, or there is no room for more."""
+    """True in the last message: the range is cached, or the cache is full."""
     def __init__(
         self,
         *,
@@ -833,7 +833,7 @@ Global___WarmSegmentResponse: _TypeAlias = WarmSegmentResponse  # noqa: Y015
 
 @_typing.final
 class CheckStoreRequest(_message.Message):
-    """Asks for the checks."""
+    """Requests the checks."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -865,13 +865,13 @@ class CheckStoreResponse(_message.Message):
     outcome: Global___CheckOutcome.ValueType
     """What it has found."""
     message: _builtins.str
-    """For people."""
+    """Human-readable description."""
     duration_ms: _builtins.int
     """How long it took."""
     number: _builtins.int
     """Number of the check, from 1."""
     total: _builtins.int
-    """How many there are."""
+    """Total number of checks."""
     def __init__(
         self,
         *,
@@ -892,7 +892,7 @@ Global___CheckStoreResponse: _TypeAlias = CheckStoreResponse  # noqa: Y015
 
 @_typing.final
 class GetCapabilitiesRequest(_message.Message):
-    """Asks for the capabilities."""
+    """Requests the capabilities."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -931,7 +931,7 @@ class GetCapabilitiesResponse(_message.Message):
     encryption: _builtins.str
     """Encryption of new chunks: `none` or `aes-256-gcm`."""
     chunk_size_bytes: _builtins.int
-    """Chunk size in bytes; chunks end at the first batch border at or after it."""
+    """Chunk size in bytes; chunks end at the first batch boundary at or after it."""
     version: _builtins.str
     """Version of the service."""
     def __init__(

@@ -28,9 +28,9 @@ if _version_not_supported:
 class RemoteStorageServiceStub:
     """Stores, reads and deletes log segments.
 
-    Every RPC may be repeated: the second answer equals the first. Every RPC may return, besides what it names:
-    * `UNAVAILABLE` (OBJECT_STORE_UNAVAILABLE, NOT_READY): retry as `RetryInfo` says.
-    * `DEADLINE_EXCEEDED` (DEADLINE_EXCEEDED): the text says what was waited for.
+    Every RPC is safe to retry. Errors common to all RPCs:
+    * `UNAVAILABLE` (OBJECT_STORE_UNAVAILABLE, NOT_READY): retry after the delay in `RetryInfo`.
+    * `DEADLINE_EXCEEDED` (DEADLINE_EXCEEDED): the message names the operation.
     * `INVALID_ARGUMENT` (INVALID_REQUEST, INVALID_SEGMENT): a field is missing or malformed. Do not retry.
     * `FAILED_PRECONDITION` (ENCRYPTION_KEY_UNAVAILABLE): the key ring lacks the key; metadata names it.
     * `INTERNAL` (INTERNAL): report the request id.
@@ -107,30 +107,30 @@ class RemoteStorageServiceStub:
 class RemoteStorageServiceServicer:
     """Stores, reads and deletes log segments.
 
-    Every RPC may be repeated: the second answer equals the first. Every RPC may return, besides what it names:
-    * `UNAVAILABLE` (OBJECT_STORE_UNAVAILABLE, NOT_READY): retry as `RetryInfo` says.
-    * `DEADLINE_EXCEEDED` (DEADLINE_EXCEEDED): the text says what was waited for.
+    Every RPC is safe to retry. Errors common to all RPCs:
+    * `UNAVAILABLE` (OBJECT_STORE_UNAVAILABLE, NOT_READY): retry after the delay in `RetryInfo`.
+    * `DEADLINE_EXCEEDED` (DEADLINE_EXCEEDED): the message names the operation.
     * `INVALID_ARGUMENT` (INVALID_REQUEST, INVALID_SEGMENT): a field is missing or malformed. Do not retry.
     * `FAILED_PRECONDITION` (ENCRYPTION_KEY_UNAVAILABLE): the key ring lacks the key; metadata names it.
     * `INTERNAL` (INTERNAL): report the request id.
     """
 
     def CopyLogSegmentData(self, request_iterator, context):
-        """Copies a segment with its indexes. What was copied is readable when the answer arrives.
+        """Copies a segment with its indexes. What was copied is readable when the response arrives.
 
         The first message is `spec`. Then `chunk`s of the parts, in the order of `spec.parts`, each part from position 0 without
         gaps; the segment's part comes last. Then one `finish`. Anything else is refused. A stream that ends without `finish` is a
         cancelled copy: what was written is deleted.
 
-        Idempotent for one segment id: a repeat overwrites nothing and answers as the first did.
+        Idempotent for one segment id: a repeat overwrites nothing and returns the same response.
 
         Errors:
         * `INVALID_ARGUMENT` (INVALID_REQUEST): order or sizes of the parts do not match the spec.
         * `DATA_LOSS` (CHECKSUM_MISMATCH): a chunk does not match its CRC. Copy again with a new segment id.
         * `DATA_LOSS` (CORRUPT_RECORD): the log is not a sequence of whole record batches.
         * `DATA_LOSS` (CORRUPT_INDEX): an index is malformed.
-        * `ABORTED` (CONCURRENT_UPDATE): another copy of this id failed or is under way. Copy again with a new segment id.
-        * `RESOURCE_EXHAUSTED` (COPY_QUOTA): retry as `RetryInfo` says.
+        * `ABORTED` (CONCURRENT_UPDATE): another copy of this id failed or is in progress. Copy again with a new segment id.
+        * `RESOURCE_EXHAUSTED` (COPY_QUOTA): retry after the delay in `RetryInfo`.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -176,14 +176,14 @@ class RemoteStorageServiceServicer:
     def DeleteLogSegmentData(self, request, context):
         """Deletes every object of a segment. Idempotent: already gone is success.
 
-        Errors: none beyond the service's. After `UNAVAILABLE` some objects may be gone already; retry.
+        Errors: only the common ones. After `UNAVAILABLE` some objects may be gone already; retry.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def DescribeSegment(self, request, context):
-        """Says what the store's manifest says of a segment.
+        """Returns a segment's manifest.
 
         Errors:
         * `NOT_FOUND` (SEGMENT_NOT_FOUND): the segment, or its log, is not in the store.
@@ -205,7 +205,7 @@ class RemoteStorageServiceServicer:
     def ListStoredSegments(self, request, context):
         """Lists the segments that the store holds, from manifests alone, in the order of their keys. For scrubbing and recovery.
 
-        Errors: none beyond the service's.
+        Errors: only the common ones.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -225,8 +225,8 @@ class RemoteStorageServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def WarmSegment(self, request, context):
-        """Loads the chunks of a range of positions into the caches of this service, from the front on, until there is no room for more.
-        What others are reading stays; what was warmed and is not read in time leaves again. Idempotent.
+        """Loads a range of a segment into this replica's caches until they are full. Chunks in use are not evicted, and unread warmed
+        chunks expire. Idempotent.
 
         Errors:
         * `NOT_FOUND` (SEGMENT_NOT_FOUND): the segment is not in the store.
@@ -238,19 +238,19 @@ class RemoteStorageServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def CheckStore(self, request, context):
-        """Tries out what segments need of the object store, and says what it lacks. Writes a few objects under `.aquifer-check/` and
-        deletes them. A store that fails is a result, not an error; one that cannot be reached ends the stream with the first result.
+        """Tests the object store features that segments need. Writes a few objects under `.aquifer-check/` and deletes them. A store
+        that fails is a result, not an error; one that cannot be reached ends the stream with the first result.
 
-        Errors: none beyond the service's.
+        Errors: only the common ones.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def GetCapabilities(self, request, context):
-        """Says what this service can do and how it is set.
+        """Returns the service's limits and settings.
 
-        Errors: none beyond the service's.
+        Errors: only the common ones.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -330,9 +330,9 @@ def add_RemoteStorageServiceServicer_to_server(servicer, server):
 class RemoteStorageService:
     """Stores, reads and deletes log segments.
 
-    Every RPC may be repeated: the second answer equals the first. Every RPC may return, besides what it names:
-    * `UNAVAILABLE` (OBJECT_STORE_UNAVAILABLE, NOT_READY): retry as `RetryInfo` says.
-    * `DEADLINE_EXCEEDED` (DEADLINE_EXCEEDED): the text says what was waited for.
+    Every RPC is safe to retry. Errors common to all RPCs:
+    * `UNAVAILABLE` (OBJECT_STORE_UNAVAILABLE, NOT_READY): retry after the delay in `RetryInfo`.
+    * `DEADLINE_EXCEEDED` (DEADLINE_EXCEEDED): the message names the operation.
     * `INVALID_ARGUMENT` (INVALID_REQUEST, INVALID_SEGMENT): a field is missing or malformed. Do not retry.
     * `FAILED_PRECONDITION` (ENCRYPTION_KEY_UNAVAILABLE): the key ring lacks the key; metadata names it.
     * `INTERNAL` (INTERNAL): report the request id.

@@ -29,9 +29,9 @@ GRPC_VERSION: str
 class RemoteStorageServiceStub:
     """Stores, reads and deletes log segments.
 
-    Every RPC may be repeated: the second answer equals the first. Every RPC may return, besides what it names:
-    * `UNAVAILABLE` (OBJECT_STORE_UNAVAILABLE, NOT_READY): retry as `RetryInfo` says.
-    * `DEADLINE_EXCEEDED` (DEADLINE_EXCEEDED): the text says what was waited for.
+    Every RPC is safe to retry. Errors common to all RPCs:
+    * `UNAVAILABLE` (OBJECT_STORE_UNAVAILABLE, NOT_READY): retry after the delay in `RetryInfo`.
+    * `DEADLINE_EXCEEDED` (DEADLINE_EXCEEDED): the message names the operation.
     * `INVALID_ARGUMENT` (INVALID_REQUEST, INVALID_SEGMENT): a field is missing or malformed. Do not retry.
     * `FAILED_PRECONDITION` (ENCRYPTION_KEY_UNAVAILABLE): the key ring lacks the key; metadata names it.
     * `INTERNAL` (INTERNAL): report the request id.
@@ -42,21 +42,21 @@ class RemoteStorageServiceStub:
     @_typing.overload
     def __new__(cls, channel: _aio.Channel) -> RemoteStorageServiceAsyncStub: ...
     CopyLogSegmentData: _grpc.StreamUnaryMultiCallable[_remote_storage_service_pb2.CopyLogSegmentDataRequest, _remote_storage_service_pb2.CopyLogSegmentDataResponse]
-    """Copies a segment with its indexes. What was copied is readable when the answer arrives.
+    """Copies a segment with its indexes. What was copied is readable when the response arrives.
 
     The first message is `spec`. Then `chunk`s of the parts, in the order of `spec.parts`, each part from position 0 without
     gaps; the segment's part comes last. Then one `finish`. Anything else is refused. A stream that ends without `finish` is a
     cancelled copy: what was written is deleted.
 
-    Idempotent for one segment id: a repeat overwrites nothing and answers as the first did.
+    Idempotent for one segment id: a repeat overwrites nothing and returns the same response.
 
     Errors:
     * `INVALID_ARGUMENT` (INVALID_REQUEST): order or sizes of the parts do not match the spec.
     * `DATA_LOSS` (CHECKSUM_MISMATCH): a chunk does not match its CRC. Copy again with a new segment id.
     * `DATA_LOSS` (CORRUPT_RECORD): the log is not a sequence of whole record batches.
     * `DATA_LOSS` (CORRUPT_INDEX): an index is malformed.
-    * `ABORTED` (CONCURRENT_UPDATE): another copy of this id failed or is under way. Copy again with a new segment id.
-    * `RESOURCE_EXHAUSTED` (COPY_QUOTA): retry as `RetryInfo` says.
+    * `ABORTED` (CONCURRENT_UPDATE): another copy of this id failed or is in progress. Copy again with a new segment id.
+    * `RESOURCE_EXHAUSTED` (COPY_QUOTA): retry after the delay in `RetryInfo`.
     """
     FetchLogSegment: _grpc.UnaryStreamMultiCallable[_remote_storage_service_pb2.FetchLogSegmentRequest, _remote_storage_service_pb2.FetchLogSegmentResponse]
     """Reads the original `.log` bytes of a range of positions. Lazy: little is read ahead of the consumer, cancelling stops it.
@@ -86,10 +86,10 @@ class RemoteStorageServiceStub:
     DeleteLogSegmentData: _grpc.UnaryUnaryMultiCallable[_remote_storage_service_pb2.DeleteLogSegmentDataRequest, _remote_storage_service_pb2.DeleteLogSegmentDataResponse]
     """Deletes every object of a segment. Idempotent: already gone is success.
 
-    Errors: none beyond the service's. After `UNAVAILABLE` some objects may be gone already; retry.
+    Errors: only the common ones. After `UNAVAILABLE` some objects may be gone already; retry.
     """
     DescribeSegment: _grpc.UnaryUnaryMultiCallable[_remote_storage_service_pb2.DescribeSegmentRequest, _remote_storage_service_pb2.DescribeSegmentResponse]
-    """Says what the store's manifest says of a segment.
+    """Returns a segment's manifest.
 
     Errors:
     * `NOT_FOUND` (SEGMENT_NOT_FOUND): the segment, or its log, is not in the store.
@@ -103,7 +103,7 @@ class RemoteStorageServiceStub:
     ListStoredSegments: _grpc.UnaryStreamMultiCallable[_remote_storage_service_pb2.ListStoredSegmentsRequest, _remote_storage_service_pb2.ListStoredSegmentsResponse]
     """Lists the segments that the store holds, from manifests alone, in the order of their keys. For scrubbing and recovery.
 
-    Errors: none beyond the service's.
+    Errors: only the common ones.
     """
     RewrapSegment: _grpc.UnaryUnaryMultiCallable[_remote_storage_service_pb2.RewrapSegmentRequest, _remote_storage_service_pb2.RewrapSegmentResponse]
     """Wraps the data key of a segment with the active key of the key ring. Only the manifest is written; no data moves.
@@ -115,8 +115,8 @@ class RemoteStorageServiceStub:
     * `DATA_LOSS` (CHECKSUM_MISMATCH): the manifest is damaged.
     """
     WarmSegment: _grpc.UnaryStreamMultiCallable[_remote_storage_service_pb2.WarmSegmentRequest, _remote_storage_service_pb2.WarmSegmentResponse]
-    """Loads the chunks of a range of positions into the caches of this service, from the front on, until there is no room for more.
-    What others are reading stays; what was warmed and is not read in time leaves again. Idempotent.
+    """Loads a range of a segment into this replica's caches until they are full. Chunks in use are not evicted, and unread warmed
+    chunks expire. Idempotent.
 
     Errors:
     * `NOT_FOUND` (SEGMENT_NOT_FOUND): the segment is not in the store.
@@ -124,24 +124,24 @@ class RemoteStorageServiceStub:
     * `DATA_LOSS` (CHECKSUM_MISMATCH): stored bytes are damaged; metadata names segment, chunk and position.
     """
     CheckStore: _grpc.UnaryStreamMultiCallable[_remote_storage_service_pb2.CheckStoreRequest, _remote_storage_service_pb2.CheckStoreResponse]
-    """Tries out what segments need of the object store, and says what it lacks. Writes a few objects under `.aquifer-check/` and
-    deletes them. A store that fails is a result, not an error; one that cannot be reached ends the stream with the first result.
+    """Tests the object store features that segments need. Writes a few objects under `.aquifer-check/` and deletes them. A store
+    that fails is a result, not an error; one that cannot be reached ends the stream with the first result.
 
-    Errors: none beyond the service's.
+    Errors: only the common ones.
     """
     GetCapabilities: _grpc.UnaryUnaryMultiCallable[_remote_storage_service_pb2.GetCapabilitiesRequest, _remote_storage_service_pb2.GetCapabilitiesResponse]
-    """Says what this service can do and how it is set.
+    """Returns the service's limits and settings.
 
-    Errors: none beyond the service's.
+    Errors: only the common ones.
     """
 
 @_typing.type_check_only
 class RemoteStorageServiceAsyncStub(RemoteStorageServiceStub):
     """Stores, reads and deletes log segments.
 
-    Every RPC may be repeated: the second answer equals the first. Every RPC may return, besides what it names:
-    * `UNAVAILABLE` (OBJECT_STORE_UNAVAILABLE, NOT_READY): retry as `RetryInfo` says.
-    * `DEADLINE_EXCEEDED` (DEADLINE_EXCEEDED): the text says what was waited for.
+    Every RPC is safe to retry. Errors common to all RPCs:
+    * `UNAVAILABLE` (OBJECT_STORE_UNAVAILABLE, NOT_READY): retry after the delay in `RetryInfo`.
+    * `DEADLINE_EXCEEDED` (DEADLINE_EXCEEDED): the message names the operation.
     * `INVALID_ARGUMENT` (INVALID_REQUEST, INVALID_SEGMENT): a field is missing or malformed. Do not retry.
     * `FAILED_PRECONDITION` (ENCRYPTION_KEY_UNAVAILABLE): the key ring lacks the key; metadata names it.
     * `INTERNAL` (INTERNAL): report the request id.
@@ -149,21 +149,21 @@ class RemoteStorageServiceAsyncStub(RemoteStorageServiceStub):
 
     def __init__(self, channel: _aio.Channel) -> None: ...
     CopyLogSegmentData: _aio.StreamUnaryMultiCallable[_remote_storage_service_pb2.CopyLogSegmentDataRequest, _remote_storage_service_pb2.CopyLogSegmentDataResponse]  # type: ignore[assignment]
-    """Copies a segment with its indexes. What was copied is readable when the answer arrives.
+    """Copies a segment with its indexes. What was copied is readable when the response arrives.
 
     The first message is `spec`. Then `chunk`s of the parts, in the order of `spec.parts`, each part from position 0 without
     gaps; the segment's part comes last. Then one `finish`. Anything else is refused. A stream that ends without `finish` is a
     cancelled copy: what was written is deleted.
 
-    Idempotent for one segment id: a repeat overwrites nothing and answers as the first did.
+    Idempotent for one segment id: a repeat overwrites nothing and returns the same response.
 
     Errors:
     * `INVALID_ARGUMENT` (INVALID_REQUEST): order or sizes of the parts do not match the spec.
     * `DATA_LOSS` (CHECKSUM_MISMATCH): a chunk does not match its CRC. Copy again with a new segment id.
     * `DATA_LOSS` (CORRUPT_RECORD): the log is not a sequence of whole record batches.
     * `DATA_LOSS` (CORRUPT_INDEX): an index is malformed.
-    * `ABORTED` (CONCURRENT_UPDATE): another copy of this id failed or is under way. Copy again with a new segment id.
-    * `RESOURCE_EXHAUSTED` (COPY_QUOTA): retry as `RetryInfo` says.
+    * `ABORTED` (CONCURRENT_UPDATE): another copy of this id failed or is in progress. Copy again with a new segment id.
+    * `RESOURCE_EXHAUSTED` (COPY_QUOTA): retry after the delay in `RetryInfo`.
     """
     FetchLogSegment: _aio.UnaryStreamMultiCallable[_remote_storage_service_pb2.FetchLogSegmentRequest, _remote_storage_service_pb2.FetchLogSegmentResponse]  # type: ignore[assignment]
     """Reads the original `.log` bytes of a range of positions. Lazy: little is read ahead of the consumer, cancelling stops it.
@@ -193,10 +193,10 @@ class RemoteStorageServiceAsyncStub(RemoteStorageServiceStub):
     DeleteLogSegmentData: _aio.UnaryUnaryMultiCallable[_remote_storage_service_pb2.DeleteLogSegmentDataRequest, _remote_storage_service_pb2.DeleteLogSegmentDataResponse]  # type: ignore[assignment]
     """Deletes every object of a segment. Idempotent: already gone is success.
 
-    Errors: none beyond the service's. After `UNAVAILABLE` some objects may be gone already; retry.
+    Errors: only the common ones. After `UNAVAILABLE` some objects may be gone already; retry.
     """
     DescribeSegment: _aio.UnaryUnaryMultiCallable[_remote_storage_service_pb2.DescribeSegmentRequest, _remote_storage_service_pb2.DescribeSegmentResponse]  # type: ignore[assignment]
-    """Says what the store's manifest says of a segment.
+    """Returns a segment's manifest.
 
     Errors:
     * `NOT_FOUND` (SEGMENT_NOT_FOUND): the segment, or its log, is not in the store.
@@ -210,7 +210,7 @@ class RemoteStorageServiceAsyncStub(RemoteStorageServiceStub):
     ListStoredSegments: _aio.UnaryStreamMultiCallable[_remote_storage_service_pb2.ListStoredSegmentsRequest, _remote_storage_service_pb2.ListStoredSegmentsResponse]  # type: ignore[assignment]
     """Lists the segments that the store holds, from manifests alone, in the order of their keys. For scrubbing and recovery.
 
-    Errors: none beyond the service's.
+    Errors: only the common ones.
     """
     RewrapSegment: _aio.UnaryUnaryMultiCallable[_remote_storage_service_pb2.RewrapSegmentRequest, _remote_storage_service_pb2.RewrapSegmentResponse]  # type: ignore[assignment]
     """Wraps the data key of a segment with the active key of the key ring. Only the manifest is written; no data moves.
@@ -222,8 +222,8 @@ class RemoteStorageServiceAsyncStub(RemoteStorageServiceStub):
     * `DATA_LOSS` (CHECKSUM_MISMATCH): the manifest is damaged.
     """
     WarmSegment: _aio.UnaryStreamMultiCallable[_remote_storage_service_pb2.WarmSegmentRequest, _remote_storage_service_pb2.WarmSegmentResponse]  # type: ignore[assignment]
-    """Loads the chunks of a range of positions into the caches of this service, from the front on, until there is no room for more.
-    What others are reading stays; what was warmed and is not read in time leaves again. Idempotent.
+    """Loads a range of a segment into this replica's caches until they are full. Chunks in use are not evicted, and unread warmed
+    chunks expire. Idempotent.
 
     Errors:
     * `NOT_FOUND` (SEGMENT_NOT_FOUND): the segment is not in the store.
@@ -231,23 +231,23 @@ class RemoteStorageServiceAsyncStub(RemoteStorageServiceStub):
     * `DATA_LOSS` (CHECKSUM_MISMATCH): stored bytes are damaged; metadata names segment, chunk and position.
     """
     CheckStore: _aio.UnaryStreamMultiCallable[_remote_storage_service_pb2.CheckStoreRequest, _remote_storage_service_pb2.CheckStoreResponse]  # type: ignore[assignment]
-    """Tries out what segments need of the object store, and says what it lacks. Writes a few objects under `.aquifer-check/` and
-    deletes them. A store that fails is a result, not an error; one that cannot be reached ends the stream with the first result.
+    """Tests the object store features that segments need. Writes a few objects under `.aquifer-check/` and deletes them. A store
+    that fails is a result, not an error; one that cannot be reached ends the stream with the first result.
 
-    Errors: none beyond the service's.
+    Errors: only the common ones.
     """
     GetCapabilities: _aio.UnaryUnaryMultiCallable[_remote_storage_service_pb2.GetCapabilitiesRequest, _remote_storage_service_pb2.GetCapabilitiesResponse]  # type: ignore[assignment]
-    """Says what this service can do and how it is set.
+    """Returns the service's limits and settings.
 
-    Errors: none beyond the service's.
+    Errors: only the common ones.
     """
 
 class RemoteStorageServiceServicer(metaclass=_abc_1.ABCMeta):
     """Stores, reads and deletes log segments.
 
-    Every RPC may be repeated: the second answer equals the first. Every RPC may return, besides what it names:
-    * `UNAVAILABLE` (OBJECT_STORE_UNAVAILABLE, NOT_READY): retry as `RetryInfo` says.
-    * `DEADLINE_EXCEEDED` (DEADLINE_EXCEEDED): the text says what was waited for.
+    Every RPC is safe to retry. Errors common to all RPCs:
+    * `UNAVAILABLE` (OBJECT_STORE_UNAVAILABLE, NOT_READY): retry after the delay in `RetryInfo`.
+    * `DEADLINE_EXCEEDED` (DEADLINE_EXCEEDED): the message names the operation.
     * `INVALID_ARGUMENT` (INVALID_REQUEST, INVALID_SEGMENT): a field is missing or malformed. Do not retry.
     * `FAILED_PRECONDITION` (ENCRYPTION_KEY_UNAVAILABLE): the key ring lacks the key; metadata names it.
     * `INTERNAL` (INTERNAL): report the request id.
@@ -259,21 +259,21 @@ class RemoteStorageServiceServicer(metaclass=_abc_1.ABCMeta):
         request_iterator: _MaybeAsyncIterator[_remote_storage_service_pb2.CopyLogSegmentDataRequest],
         context: _ServicerContext,
     ) -> _typing.Union[_remote_storage_service_pb2.CopyLogSegmentDataResponse, _abc.Awaitable[_remote_storage_service_pb2.CopyLogSegmentDataResponse]]:
-        """Copies a segment with its indexes. What was copied is readable when the answer arrives.
+        """Copies a segment with its indexes. What was copied is readable when the response arrives.
 
         The first message is `spec`. Then `chunk`s of the parts, in the order of `spec.parts`, each part from position 0 without
         gaps; the segment's part comes last. Then one `finish`. Anything else is refused. A stream that ends without `finish` is a
         cancelled copy: what was written is deleted.
 
-        Idempotent for one segment id: a repeat overwrites nothing and answers as the first did.
+        Idempotent for one segment id: a repeat overwrites nothing and returns the same response.
 
         Errors:
         * `INVALID_ARGUMENT` (INVALID_REQUEST): order or sizes of the parts do not match the spec.
         * `DATA_LOSS` (CHECKSUM_MISMATCH): a chunk does not match its CRC. Copy again with a new segment id.
         * `DATA_LOSS` (CORRUPT_RECORD): the log is not a sequence of whole record batches.
         * `DATA_LOSS` (CORRUPT_INDEX): an index is malformed.
-        * `ABORTED` (CONCURRENT_UPDATE): another copy of this id failed or is under way. Copy again with a new segment id.
-        * `RESOURCE_EXHAUSTED` (COPY_QUOTA): retry as `RetryInfo` says.
+        * `ABORTED` (CONCURRENT_UPDATE): another copy of this id failed or is in progress. Copy again with a new segment id.
+        * `RESOURCE_EXHAUSTED` (COPY_QUOTA): retry after the delay in `RetryInfo`.
         """
 
     @_abc_1.abstractmethod
@@ -327,7 +327,7 @@ class RemoteStorageServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_remote_storage_service_pb2.DeleteLogSegmentDataResponse, _abc.Awaitable[_remote_storage_service_pb2.DeleteLogSegmentDataResponse]]:
         """Deletes every object of a segment. Idempotent: already gone is success.
 
-        Errors: none beyond the service's. After `UNAVAILABLE` some objects may be gone already; retry.
+        Errors: only the common ones. After `UNAVAILABLE` some objects may be gone already; retry.
         """
 
     @_abc_1.abstractmethod
@@ -336,7 +336,7 @@ class RemoteStorageServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _remote_storage_service_pb2.DescribeSegmentRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_remote_storage_service_pb2.DescribeSegmentResponse, _abc.Awaitable[_remote_storage_service_pb2.DescribeSegmentResponse]]:
-        """Says what the store's manifest says of a segment.
+        """Returns a segment's manifest.
 
         Errors:
         * `NOT_FOUND` (SEGMENT_NOT_FOUND): the segment, or its log, is not in the store.
@@ -362,7 +362,7 @@ class RemoteStorageServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_abc.Iterator[_remote_storage_service_pb2.ListStoredSegmentsResponse], _abc.AsyncIterator[_remote_storage_service_pb2.ListStoredSegmentsResponse]]:
         """Lists the segments that the store holds, from manifests alone, in the order of their keys. For scrubbing and recovery.
 
-        Errors: none beyond the service's.
+        Errors: only the common ones.
         """
 
     @_abc_1.abstractmethod
@@ -386,8 +386,8 @@ class RemoteStorageServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _remote_storage_service_pb2.WarmSegmentRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_abc.Iterator[_remote_storage_service_pb2.WarmSegmentResponse], _abc.AsyncIterator[_remote_storage_service_pb2.WarmSegmentResponse]]:
-        """Loads the chunks of a range of positions into the caches of this service, from the front on, until there is no room for more.
-        What others are reading stays; what was warmed and is not read in time leaves again. Idempotent.
+        """Loads a range of a segment into this replica's caches until they are full. Chunks in use are not evicted, and unread warmed
+        chunks expire. Idempotent.
 
         Errors:
         * `NOT_FOUND` (SEGMENT_NOT_FOUND): the segment is not in the store.
@@ -401,10 +401,10 @@ class RemoteStorageServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _remote_storage_service_pb2.CheckStoreRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_abc.Iterator[_remote_storage_service_pb2.CheckStoreResponse], _abc.AsyncIterator[_remote_storage_service_pb2.CheckStoreResponse]]:
-        """Tries out what segments need of the object store, and says what it lacks. Writes a few objects under `.aquifer-check/` and
-        deletes them. A store that fails is a result, not an error; one that cannot be reached ends the stream with the first result.
+        """Tests the object store features that segments need. Writes a few objects under `.aquifer-check/` and deletes them. A store
+        that fails is a result, not an error; one that cannot be reached ends the stream with the first result.
 
-        Errors: none beyond the service's.
+        Errors: only the common ones.
         """
 
     @_abc_1.abstractmethod
@@ -413,9 +413,9 @@ class RemoteStorageServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _remote_storage_service_pb2.GetCapabilitiesRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_remote_storage_service_pb2.GetCapabilitiesResponse, _abc.Awaitable[_remote_storage_service_pb2.GetCapabilitiesResponse]]:
-        """Says what this service can do and how it is set.
+        """Returns the service's limits and settings.
 
-        Errors: none beyond the service's.
+        Errors: only the common ones.
         """
 
 def add_RemoteStorageServiceServicer_to_server(servicer: RemoteStorageServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...
