@@ -10,8 +10,8 @@ from pathlib import Path
 from typing import Annotated, Any, Literal, Union, get_args, get_origin
 
 from aquifer_broker.config.broker_keys import BROKER_DEFINITIONS
-from aquifer_broker.config.definitions import INT_MAX, LONG_MAX, Definition
-from aquifer_broker.config.topic_config import SERVER_SYNONYMS, TOPIC_DEFINITIONS
+from aquifer_core.config.definitions import INT_MAX, LONG_MAX, Definition
+from aquifer_core.config.topic import TOPIC_DEFINITIONS
 from aquifer_rpc.process.environment import NESTED_DELIMITER
 from aquifer_rpc.settings import ServiceSettings
 from pydantic import BaseModel, SecretBytes, SecretStr
@@ -197,6 +197,6 @@ def _broker_row(definition: Definition) -> tuple[str, ...]:
 
 
 def _topic_row(definition: Definition) -> tuple[str, ...]:
-    synonyms = ", ".join(f"`{key}`" for key in SERVER_SYNONYMS.get(definition.name, ()))
+    synonyms = ", ".join(f"`{key}`" for key in definition.synonyms)
     kind = definition.type.value.lower()
     return (f"`{definition.name}`", kind, _value(definition.default), synonyms, definition.doc)

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 from aquifer_broker.config.broker_keys import BROKER_DEFINITIONS
-from aquifer_broker.config.topic_config import TOPIC_DEFINITIONS
+from aquifer_core.config.topic import TOPIC_DEFINITIONS
 from aquifer_rpc.telemetry import semconv
 from aquifer_rpc.telemetry.semconv import Attribute, InstrumentKind, Metric, Span
 from fixtures.members import ROOT

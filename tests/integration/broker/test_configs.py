@@ -109,8 +109,10 @@ async def test_lists_are_added_to_and_taken_from(broker: BrokerNode) -> None:
     [
         ({"no.such.key": "1"}, "Unknown topic config name: no.such.key"),
         ({"retention.ms": "soon"}, "retention.ms='soon' is not valid"),
-        ({"local.retention.ms": "10", "retention.ms": "5"}, "must not exceed retention.ms (5)"),
-        ({"local.retention.bytes": "-1", "retention.bytes": "5"}, "only if retention.bytes (5) is"),
+        (
+            {"remote.storage.enable": "true", "local.retention.ms": "10", "retention.ms": "5"},
+            "must not exceed retention.ms (5)",
+        ),
         ({"remote.storage.enable": "true"}, "tiered storage is off on this cluster"),
         ({"min.cleanable.dirty.ratio": "2"}, "give a number from 0 to 1"),
     ],
@@ -219,15 +221,14 @@ async def test_settings_of_a_broker_that_does_not_exist_are_refused(broker: Brok
         assert f"there is no broker {name}" in (message or "")
 
 
-async def test_a_topic_that_a_changed_default_made_invalid_can_be_put_right(
+async def test_local_retention_of_an_untiered_topic_does_not_block_other_changes(
     broker: BrokerNode,
 ) -> None:
     address = bootstrap(broker)
     await in_thread(lambda: create_topic(address, "t", local_retention_ms="100000"))
     await alter_brokers(broker, "", log_retention_ms="50000")
     await eventually(lambda: broker.services.config.log_defaults.retention_ms == 50_000)
-    error = await refusal(address, "t", ("segment.ms", "1000", SET))
-    assert "local.retention.ms='100000' is not valid" in error.str()
+    await in_thread(alter, address, "t", ("segment.ms", "1000", SET))
     await in_thread(alter, address, "t", ("local.retention.ms", "20000", SET))
     assert (await in_thread(describe, address, "t"))["local.retention.ms"].value == "20000"
 

@@ -62,7 +62,7 @@ def test_settings_that_can_be_are_taken(configs: dict[str, str]) -> None:
 def test_settings_that_cannot_be_are_refused_by_name(configs: dict[str, str], key: str) -> None:
     with pytest.raises(InvalidConfigurationError) as refused:
         check_topic_configs(configs)
-    assert refused.value.metadata == {"key": key}
+    assert refused.value.metadata["key"] == key
     assert key in refused.value.message
 
 

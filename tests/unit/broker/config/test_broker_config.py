@@ -7,9 +7,9 @@ from aquifer_broker.config.broker_config import BrokerConfig
 from aquifer_broker.config.broker_keys import BROKER_DEFINITIONS
 from aquifer_broker.config.plugins import check_plugins
 from aquifer_broker.config.suite_tls import client_tls, role_tls
-from aquifer_broker.config.topic_config import TOPIC_DEFINITIONS
 from aquifer_broker.listening import endpoints_told
 from aquifer_client import RemoteRoleConfig
+from aquifer_core.config.topic import TOPIC_DEFINITIONS
 from aquifer_core.errors import InvalidConfigurationError
 
 MINIMAL = {"node.id": "1", "aquifer.metadata.endpoints": "127.0.0.1:9402"}

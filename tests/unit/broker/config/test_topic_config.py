@@ -1,20 +1,22 @@
 """Which topic configs are refused, and what is made of those that are stored nevertheless."""
 
 import pytest
+from aquifer_broker.config.config_text import config_text
 from aquifer_broker.config.topic_config import effective_log_config, validate_topic_configs
-from aquifer_broker.log.config import LogConfig
+from aquifer_broker.log.config import LogConfig, parse_log_config
+from aquifer_core.config.topic import TOPIC_DEFINITIONS
 from aquifer_core.errors import InvalidConfigurationError
 
 TIERED = {"remote.storage.enable": "true"}
 
 
-def validate(configs: dict[str, str | None], before: LogConfig | None = None) -> LogConfig:
+def validate(configs: dict[str, str | None], before: dict[str, str] | None = None) -> LogConfig:
     return validate_topic_configs(
         configs, defaults=LogConfig(), remote_storage_available=True, before=before
     )
 
 
-def refusal(configs: dict[str, str | None], before: LogConfig | None = None) -> str:
+def refusal(configs: dict[str, str | None], before: dict[str, str] | None = None) -> str:
     with pytest.raises(InvalidConfigurationError) as caught:
         validate(configs, before)
     return caught.value.message
@@ -49,7 +51,7 @@ def test_with_copying_paused_nothing_local_may_go_early() -> None:
 
 
 def test_tiering_is_turned_off_only_together_with_what_is_remote() -> None:
-    before = validate(dict(TIERED))
+    before = TIERED
     assert "remote.log.delete.on.disable=true" in refusal(
         {"remote.storage.enable": "false"}, before
     )
@@ -59,3 +61,33 @@ def test_tiering_is_turned_off_only_together_with_what_is_remote() -> None:
 
 def test_internal_and_throttling_keys_of_kafkas_tools_pass() -> None:
     validate({"leader.replication.throttled.replicas": "*", "internal.segment.bytes": "14"})
+
+
+def test_log_config_defaults_match_the_table():
+    defaults = {key: config_text(each.default) for key, each in TOPIC_DEFINITIONS.items()}
+    assert validate(defaults) == LogConfig()
+
+
+def test_internal_segment_bytes_overrides_segment_bytes():
+    assert (
+        parse_log_config({"internal.segment.bytes": "99", "segment.bytes": "500"}).segment_bytes
+        == 99
+    )
+
+
+def test_local_retention_is_compared_with_the_broker_default():
+    assert "must not exceed retention.ms (604800000)" in refusal(
+        {**TIERED, "local.retention.ms": "-1"}
+    )
+
+
+def test_tiering_requires_remote_storage_on_the_broker():
+    with pytest.raises(InvalidConfigurationError, match="tiered storage is off"):
+        validate_topic_configs(TIERED, defaults=LogConfig(), remote_storage_available=False)
+
+
+def test_remote_retention_beyond_32_bits_is_capped():
+    assert (
+        validate({"remote.log.retention.minutes": str(2**63 - 1)}).remote_log_retention_minutes
+        == 2**31 - 1
+    )

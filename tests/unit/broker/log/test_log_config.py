@@ -3,7 +3,6 @@ from aquifer_broker.log.config import (
     LogConfig,
     parse_log_config,
     parse_server_defaults,
-    validate_log_config,
 )
 from aquifer_core.errors import InvalidConfigurationError
 from aquifer_core.formats.record_batch import TimestampType
@@ -33,12 +32,12 @@ def test_topic_keys_override_defaults_and_other_keys_are_left_alone() -> None:
 @pytest.mark.parametrize(
     ("key", "value", "remedy"),
     [
-        ("segment.bytes", "13", "from 14 to 2147483647"),
+        ("segment.bytes", "13", "at least 14"),
         ("segment.ms", "soon", "whole number"),
-        ("retention.bytes", "-2", "from -1"),
-        ("local.retention.ms", "-3", "from -2"),
+        ("retention.bytes", "-2", "at least -1"),
+        ("local.retention.ms", "-3", "at least -2"),
         ("cleanup.policy", "shred", "delete, compact"),
-        ("message.timestamp.type", "Never", "CreateTime or LogAppendTime"),
+        ("message.timestamp.type", "Never", "CreateTime, LogAppendTime"),
         ("remote.storage.enable", "yes", "true or false"),
     ],
 )
@@ -79,34 +78,3 @@ def test_local_retention_does_not_count_while_nothing_is_copied() -> None:
     )
 
     assert config.effective_local_retention_ms == 700
-
-
-def test_compacted_topics_are_refused_with_remote_storage() -> None:
-    """SR-12"""
-    config = LogConfig(remote_storage_enable=True, cleanup_policy=frozenset({"compact"}))
-
-    with pytest.raises(
-        InvalidConfigurationError, match="compacted topics are not supported with remote storage"
-    ):
-        validate_log_config(config, remote_storage_available=True)
-
-    assert not config.tiered
-
-
-@pytest.mark.parametrize(
-    "config",
-    [
-        LogConfig(local_retention_ms=11, retention_ms=10),
-        LogConfig(local_retention_ms=-1, retention_ms=10),
-        LogConfig(local_retention_bytes=11, retention_bytes=10),
-        LogConfig(local_retention_bytes=-1, retention_bytes=10),
-    ],
-)
-def test_local_retention_may_not_exceed_the_total(config: LogConfig) -> None:
-    with pytest.raises(InvalidConfigurationError, match=r"local\.retention"):
-        validate_log_config(config, remote_storage_available=True)
-
-
-def test_remote_storage_needs_a_cluster_that_has_it() -> None:
-    with pytest.raises(InvalidConfigurationError, match="tiered storage is off"):
-        validate_log_config(LogConfig(remote_storage_enable=True), remote_storage_available=False)

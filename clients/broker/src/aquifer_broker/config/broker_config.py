@@ -5,11 +5,11 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Final, Self
 
+from aquifer_core.config.definitions import parse_all, refusal
 from aquifer_core.errors import InvalidConfigurationError, InvalidRequestError
 from aquifer_core.ids import KafkaUuid
 
 from aquifer_broker.config.broker_keys import BROKER_DEFINITIONS, DEFINITIONS_BY_NAME
-from aquifer_broker.config.definitions import parse_all, refusal
 from aquifer_broker.config.listeners import (
     Listener,
     parse_host_port,

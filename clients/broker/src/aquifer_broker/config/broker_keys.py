@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from aquifer_broker.config.definitions import (
+from aquifer_core.config.definitions import (
     INT_MAX,
     ConfigType,
     Definition,
@@ -12,6 +12,7 @@ from aquifer_broker.config.definitions import (
     not_empty,
     one_of,
 )
+
 from aquifer_broker.config.log_keys import LOG_DEFINITIONS
 from aquifer_broker.config.remote_keys import REMOTE_DEFINITIONS
 from aquifer_broker.config.suite_keys import SUITE_DEFINITIONS
@@ -32,25 +33,28 @@ _NODE: Final = (
         "node.id",
         _I,
         None,
-        "Id of this broker, unique in the cluster. Mandatory.",
+        "Id of this broker, unique in the cluster. Required.",
         aliases=("broker.id",),
         validator=at_least(0),
     ),
     define(
-        "broker.rack", _S, None, "Rack of this broker, told to clients and used to spread replicas."
+        "broker.rack",
+        _S,
+        None,
+        "Rack of this broker, reported to clients and used to spread replicas.",
     ),
     define(
         "listeners",
         _LIST,
         ("PLAINTEXT://:9092",),
-        "Listeners as NAME://host:port; an empty host means all interfaces, port 0 any free one.",
+        "Listeners as NAME://host:port. An empty host binds all interfaces; port 0 picks a free port.",
         validator=not_empty,
     ),
     define(
         "advertised.listeners",
         _LIST,
         (),
-        "Listeners as clients reach them; unset: as `listeners`. An empty host stands for this machine's name.",
+        "Addresses that clients connect to; defaults to `listeners`. An empty host means this machine's host name.",
     ),
     define(
         "listener.security.protocol.map",
@@ -69,34 +73,34 @@ _NODE: Final = (
         "ssl.truststore.location",
         _S,
         None,
-        "PEM file with the certificates that client certificates are checked against.",
+        "PEM file with the CA certificates used to verify clients.",
     ),
     define(
         "ssl.client.auth",
         _S,
         "none",
-        "Whether clients must show a certificate.",
+        "Whether clients must present a certificate: `none`, `requested` or `required`.",
         validator=one_of("none", "requested", "required"),
     ),
     define(
         "socket.request.max.bytes",
         _I,
         104_857_600,
-        "Largest request accepted; a larger one closes the connection.",
+        "Maximum request size; a larger request closes the connection.",
         validator=at_least(1),
     ),
     define(
         "queued.max.request.bytes",
         _L,
         268_435_456,
-        "Bytes of requests in memory at once; sockets are not read beyond.",
+        "Memory for requests in flight; the broker stops reading sockets at this limit.",
         validator=at_least(1),
     ),
     define(
         "max.connections",
         _I,
         INT_MAX,
-        "Connections accepted at once per listener.",
+        "Maximum open connections per listener.",
         validator=at_least(1),
     ),
     define(
@@ -110,14 +114,14 @@ _NODE: Final = (
         "fetch.max.bytes",
         _I,
         57_671_680,
-        "Most bytes of records in one fetch response.",
+        "Maximum bytes of records in a fetch response.",
         validator=at_least(1024),
     ),
     define(
         "request.timeout.ms",
         _I,
         30_000,
-        "Deadline of calls to other parts of the cluster.",
+        "Timeout of the broker's requests to other services.",
         validator=at_least(1),
     ),
 )
@@ -127,38 +131,23 @@ _TOPICS: Final = (
         "num.partitions",
         _I,
         1,
-        "Partitions of a topic created without a number.",
+        "Default number of partitions of a new topic.",
         validator=at_least(1),
     ),
     define(
         "default.replication.factor",
         _I,
         1,
-        "Replicas of a topic created without a number.",
+        "Default replication factor of a new topic.",
         validator=between(1, 32_767),
     ),
     define(
         "auto.create.topics.enable",
         _B,
         True,
-        "Whether asking for the metadata of an unknown topic creates it.",
+        "Whether a Metadata request for an unknown topic creates it.",
     ),
     define("delete.topic.enable", _B, True, "Whether topics can be deleted."),
-    define(
-        "min.insync.replicas",
-        _I,
-        1,
-        "Replicas that must have a record before a producer with acks=all is answered.",
-        validator=at_least(1),
-        dynamic=True,
-    ),
-    define(
-        "compression.type",
-        _S,
-        "producer",
-        "Codec of stored records; batches are stored as the producer made them.",
-        validator=one_of("producer"),
-    ),
 )
 
 _GROUPS: Final = (
@@ -166,43 +155,49 @@ _GROUPS: Final = (
         "group.min.session.timeout.ms",
         _I,
         6_000,
-        "Shortest session timeout a consumer may ask for.",
+        "Minimum session timeout that a consumer may request.",
         validator=at_least(0),
     ),
     define(
         "group.max.session.timeout.ms",
         _I,
         1_800_000,
-        "Longest session timeout a consumer may ask for.",
+        "Maximum session timeout that a consumer may request.",
         validator=at_least(0),
     ),
     define(
         "group.initial.rebalance.delay.ms",
         _I,
         3_000,
-        "Time a new group waits for more members before its first generation.",
+        "How long a new group waits for more members before its first rebalance.",
         validator=at_least(0),
     ),
-    define("group.max.size", _I, INT_MAX, "Members of a group.", validator=at_least(1)),
+    define(
+        "group.max.size",
+        _I,
+        INT_MAX,
+        "Maximum number of members in a group.",
+        validator=at_least(1),
+    ),
     define(
         "offset.metadata.max.bytes",
         _I,
         4_096,
-        "Longest text that may be committed with an offset.",
+        "Maximum size of the metadata committed with an offset.",
         validator=at_least(0),
     ),
     define(
         "offsets.retention.minutes",
         _I,
         10_080,
-        "Offsets of a group are deleted when it was empty and idle for this time, as far as its coordinator has seen; a restart begins anew.",
+        "How long the offsets of an empty, inactive group are kept. The timer resets when the coordinator restarts.",
         validator=at_least(1),
     ),
     define(
         "offsets.retention.check.interval.ms",
         _L,
         600_000,
-        "Time between two looks for expired offsets.",
+        "Interval between checks for expired offsets.",
         validator=at_least(1),
     ),
 )

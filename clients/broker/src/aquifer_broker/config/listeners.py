@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from aquifer_broker.config.definitions import refusal
+from aquifer_core.config.definitions import refusal
 
 __all__ = ["Listener", "parse_host_port", "parse_listeners", "parse_protocol_map"]
 

@@ -1,8 +1,8 @@
-"""Keys of tiered storage (SR-1 to SR-11, Kafka's RemoteLogManagerConfig)."""
+"""Keys of tiered storage (Kafka's RemoteLogManagerConfig)."""
 
 from typing import Final
 
-from aquifer_broker.config.definitions import (
+from aquifer_core.config.definitions import (
     INT_MAX,
     LONG_MAX,
     ConfigType,
@@ -24,9 +24,9 @@ STORAGE_PREFIX: Final = "remote.log.storage."
 METADATA_PREFIX: Final = "remote.log.metadata."
 
 GRPC_STORAGE_MANAGER: Final = "aquifer_client.GrpcRemoteStorageManager"
-"""The RemoteStorageManager that shipped configurations name (SR-2)."""
+"""The RemoteStorageManager that shipped configurations name."""
 GRPC_METADATA_MANAGER: Final = "aquifer_client.GrpcRemoteLogMetadataManager"
-"""The RemoteLogMetadataManager that shipped configurations name (SR-3)."""
+"""The RemoteLogMetadataManager that shipped configurations name."""
 
 _B, _S, _I, _L, _CLASS = (
     ConfigType.BOOLEAN,
@@ -42,28 +42,28 @@ REMOTE_DEFINITIONS: Final = (
         "remote.log.storage.enable",
         _B,
         False,
-        "Whether topics can be tiered (SR-1). False: no plugin, client or connection of tiering exists.",
+        "Enables tiered storage. If false, the broker loads no storage plugin and does not connect to the manager.",
         aliases=("remote.log.storage.system.enable",),
     ),
     define(
         "remote.log.storage.manager.class.name",
         _CLASS,
         None,
-        "Dotted path of the RemoteStorageManager; mandatory when remote storage is enabled (SR-2).",
+        "Dotted path of the RemoteStorageManager class. Required for tiered storage.",
         validator=not_empty,
     ),
     define(
         "remote.log.metadata.manager.class.name",
         _CLASS,
         None,
-        f"Dotted path of the RemoteLogMetadataManager (SR-3), for example {GRPC_METADATA_MANAGER}.",
+        f"Dotted path of the RemoteLogMetadataManager, for example {GRPC_METADATA_MANAGER}.",
         validator=not_empty,
     ),
     define(
         "remote.log.manager.thread.pool.size",
         _I,
         10,
-        "Concurrent runs of copy and expiration tasks (SR-6).",
+        "Maximum concurrent copy and expiration tasks.",
         validator=between(1, 1000),
         counts_elsewhere="AQUIFER_MANAGER_THREAD_POOL_SIZE of the manager",
     ),
@@ -71,7 +71,7 @@ REMOTE_DEFINITIONS: Final = (
         "remote.log.manager.task.interval.ms",
         _L,
         30_000,
-        "Time between two runs of a partition's tasks (SR-7).",
+        "Interval between runs of a partition's tasks.",
         validator=between(1, INT_MAX),
         counts_elsewhere="AQUIFER_MANAGER_TASK_INTERVAL_MS of the manager",
     ),
@@ -79,7 +79,7 @@ REMOTE_DEFINITIONS: Final = (
         "remote.log.manager.task.retry.backoff.ms",
         _L,
         500,
-        "First pause after a failed run.",
+        "Initial backoff after a task fails.",
         validator=at_least(1),
         counts_elsewhere="AQUIFER_MANAGER_TASK_RETRY_BACKOFF_MS of the manager",
     ),
@@ -87,7 +87,7 @@ REMOTE_DEFINITIONS: Final = (
         "remote.log.manager.task.retry.backoff.max.ms",
         _L,
         30_000,
-        "Longest pause after failed runs.",
+        "Maximum backoff after a task fails.",
         validator=at_least(1),
         counts_elsewhere="AQUIFER_MANAGER_TASK_RETRY_BACKOFF_MAX_MS of the manager",
     ),
@@ -95,7 +95,7 @@ REMOTE_DEFINITIONS: Final = (
         "remote.log.reader.threads",
         _I,
         10,
-        "Tiered reads at once (SR-8).",
+        "Maximum concurrent remote reads.",
         validator=between(1, 1000),
         counts_elsewhere="AQUIFER_MANAGER_READER_THREADS of the manager",
     ),
@@ -103,22 +103,8 @@ REMOTE_DEFINITIONS: Final = (
         "remote.log.reader.max.pending.tasks",
         _I,
         100,
-        "Tiered reads that may wait; beyond, fetches are answered empty and throttled (SR-9).",
+        "Maximum queued remote reads; further fetches get an empty, throttled response.",
         validator=between(1, 100_000),
-    ),
-    define(
-        "remote.log.retention.minutes",
-        _I,
-        None,
-        "Retention time of remote segments; unset: the topic's retention.ms (SR-10).",
-        validator=between(1, INT_MAX),
-    ),
-    define(
-        "remote.log.retention.bytes",
-        _L,
-        None,
-        "Retention size of remote segments; unset: the topic's retention.bytes (SR-11).",
-        validator=between(1, LONG_MAX),
     ),
     define(
         "remote.log.index.file.cache.total.size.bytes",
@@ -132,14 +118,14 @@ REMOTE_DEFINITIONS: Final = (
         "remote.log.metadata.custom.metadata.max.bytes",
         _I,
         128,
-        "Longest custom metadata of a segment. No effect: what a storage manager gives is kept.",
+        "No effect: the broker does not limit a segment's custom metadata.",
         validator=at_least(0),
     ),
     define(
         "remote.fetch.max.wait.ms",
         _I,
         500,
-        "Longest wait of a fetch for tiered records.",
+        "Maximum time that a fetch waits for remote records.",
         validator=at_least(1),
         dynamic=True,
     ),
@@ -147,7 +133,7 @@ REMOTE_DEFINITIONS: Final = (
         "remote.list.offsets.request.timeout.ms",
         _L,
         30_000,
-        "Longest wait of an offset look-up by time in tiered data.",
+        "Timeout of a search by timestamp in remote data.",
         validator=at_least(1),
         dynamic=True,
     ),
@@ -155,7 +141,7 @@ REMOTE_DEFINITIONS: Final = (
         "remote.log.manager.copy.max.bytes.per.second",
         _L,
         LONG_MAX,
-        "Quota of copying.",
+        "Rate limit for copying segments.",
         validator=at_least(1),
         counts_elsewhere="AQUIFER_MANAGER_COPY_MAX_BYTES_PER_SECOND of the manager",
     ),
@@ -163,25 +149,9 @@ REMOTE_DEFINITIONS: Final = (
         "remote.log.manager.fetch.max.bytes.per.second",
         _L,
         LONG_MAX,
-        "Quota of tiered reads.",
+        "Rate limit for remote reads.",
         validator=at_least(1),
         counts_elsewhere="AQUIFER_MANAGER_FETCH_MAX_BYTES_PER_SECOND of the manager",
     ),
-    define(
-        "log.local.retention.ms",
-        _L,
-        -2,
-        "Local retention time of tiered topics; -2: as the total one.",
-        validator=at_least(-2),
-        dynamic=True,
-    ),
-    define(
-        "log.local.retention.bytes",
-        _L,
-        -2,
-        "Local retention size of tiered topics; -2: as the total one.",
-        validator=at_least(-2),
-        dynamic=True,
-    ),
 )
-"""Other keys under `STORAGE_PREFIX` and `METADATA_PREFIX` are the plugins' and go to them untouched (SR-4, SR-5)."""
+"""Other keys under `STORAGE_PREFIX` and `METADATA_PREFIX` are the plugins' and go to them untouched."""

@@ -1,8 +1,8 @@
-"""Keys of a broker that Kafka does not have: where the suite's services are, and how they are spoken to."""
+"""Aquifer-specific broker properties: service endpoints, TLS, remote reads, telemetry."""
 
 from typing import Final
 
-from aquifer_broker.config.definitions import ConfigType, at_least, define, not_empty, one_of
+from aquifer_core.config.definitions import ConfigType, at_least, define, not_empty, one_of
 
 __all__ = ["SUITE_DEFINITIONS"]
 
@@ -13,14 +13,14 @@ SUITE_DEFINITIONS: Final = (
         "aquifer.metadata.endpoints",
         _LIST,
         (),
-        "host:port of the metadata service's replicas. Mandatory.",
+        "host:port of each metadata service replica. Required.",
         validator=not_empty,
     ),
     define(
         "aquifer.manager.endpoints",
         _LIST,
         (),
-        "host:port of the manager's replicas; mandatory when remote storage is enabled.",
+        "host:port of each manager replica. Required for tiered storage.",
     ),
     define(
         "aquifer.broker.log.service.listener",
@@ -32,60 +32,59 @@ SUITE_DEFINITIONS: Final = (
         "aquifer.broker.log.service.advertised",
         _S,
         None,
-        "host:port as the manager reaches BrokerLogService; unset: the listener.",
+        "host:port at which the manager connects to BrokerLogService; defaults to the listener.",
     ),
     define(
         "aquifer.tls.ca.file",
         _S,
         None,
-        "PEM authorities of the suite; set: TLS to metadata, manager and the gRPC roles, which must have certificates of these.",
+        "PEM file with the CA certificates of Aquifer's services. Enables TLS to metadata, manager and storage.",
     ),
     define(
         "aquifer.tls.certificate.file",
         _S,
         None,
-        "PEM chain of this broker, shown to services that ask; set: BrokerLogService has TLS and takes only callers with a certificate.",
+        "PEM certificate chain that this broker presents to services. Also enables mutual TLS on BrokerLogService.",
     ),
     define("aquifer.tls.key.file", _S, None, "PEM private key of that certificate."),
     define(
         "aquifer.tls.server.name",
         _S,
         None,
-        "Name expected in the services' certificates; unset: the host of the endpoint.",
+        "Name expected in the services' certificates; defaults to the endpoint's host.",
     ),
     define(
         "aquifer.lost.log.dirs",
         _LIST,
         (),
-        "Directory ids, as in `meta.properties`, of log dirs that are lost for good; what only they held goes on without it.",
+        "Ids (from `meta.properties`) of permanently lost log directories. Their partitions resume without the records stored only there.",
     ),
     define(
         "aquifer.remote.fetch.path",
         _S,
         "direct",
-        "Whether tiered reads, planned by the manager, go directly to storage or through the manager as well.",
+        "`direct` reads remote records from the storage service; `manager` reads them through the manager.",
         validator=one_of("manager", "direct"),
     ),
     define(
         "aquifer.remote.fetch.read.ahead.bytes",
         _I,
         8_388_608,
-        "Most bytes of a partition that are read at once, and ahead, for a consumer that reads on; 0: what it asks for.",
+        "Maximum bytes read ahead per partition for a sequential consumer; 0 disables read-ahead.",
         validator=at_least(0),
     ),
     define(
         "aquifer.remote.fetch.max.loop.delay.ms",
         _I,
         2,
-        "How late the event loop may wake up beside producers and readers of local records before fewer tiered reads are made at once,"
-        " one at least; 0: reads do not give way.",
+        "Event loop delay above which remote reads are throttled (down to one at a time) in favour of local traffic; 0 disables this.",
         validator=at_least(0),
     ),
     define(
         "aquifer.response.max.bytes",
         _L,
         536_870_912,
-        "Bytes of fetched records held for clients at once; beyond, fetches get less.",
+        "Memory for fetch responses in flight; at this limit fetches return fewer records.",
         validator=at_least(1_048_576),
     ),
     define(
@@ -98,14 +97,14 @@ SUITE_DEFINITIONS: Final = (
         "aquifer.log.format",
         _S,
         "console",
-        "Form of the process's log lines.",
+        "Format of log lines: `console` or `json`.",
         validator=one_of("console", "json"),
     ),
     define(
         "aquifer.log.level",
         _S,
         "info",
-        "Least level of the process's log lines.",
+        "Minimum log level: `debug`, `info`, `warning` or `error`.",
         validator=one_of("debug", "info", "warning", "error"),
     ),
 )

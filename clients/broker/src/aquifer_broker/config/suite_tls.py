@@ -4,9 +4,8 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
 
+from aquifer_core.config.definitions import refusal
 from aquifer_rpc.settings import TlsClientSettings, TlsServerSettings
-
-from aquifer_broker.config.definitions import refusal
 
 __all__ = ["check_tls", "client_tls", "role_tls", "server_tls"]
 

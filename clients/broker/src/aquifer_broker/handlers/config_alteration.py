@@ -4,17 +4,14 @@ import asyncio
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
+from aquifer_core.config.definitions import ConfigType
+from aquifer_core.config.topic import TOPIC_DEFINITIONS
 from aquifer_core.errors import InvalidConfigurationError, InvalidRequestError
 
 from aquifer_broker.cluster.ports import ConfigChange, ConfigOperation, ConfigResource
 from aquifer_broker.config.broker_keys import DEFINITIONS_BY_NAME
 from aquifer_broker.config.config_text import config_text
-from aquifer_broker.config.definitions import ConfigType
-from aquifer_broker.config.topic_config import (
-    TOPIC_DEFINITIONS,
-    effective_log_config,
-    validate_topic_configs,
-)
+from aquifer_broker.config.topic_config import validate_topic_configs
 from aquifer_broker.handlers.config_resources import ResourceType, no_topic, resource_type
 from aquifer_broker.handlers.services import BrokerServices
 
@@ -73,13 +70,11 @@ class ConfigAlteration:
 
     def _check_topic(self, before: Mapping[str, str], after: Mapping[str, str]) -> None:
         config = self._services.config
-        # What is in force may have become invalid by other defaults, and an alteration is what puts it right.
-        effective = effective_log_config(before, config.log_defaults)
         validate_topic_configs(
             after,
             defaults=config.log_defaults,
             remote_storage_available=config.remote_storage_enabled,
-            before=effective,
+            before=before,
         )
 
     def _check_broker(self, name: str, after: Mapping[str, str]) -> None:

@@ -5,11 +5,12 @@ from dataclasses import dataclass
 from enum import IntEnum
 from typing import Any, Final
 
+from aquifer_core.config.definitions import ConfigType, Definition
+from aquifer_core.config.topic import TOPIC_DEFINITIONS
+
 from aquifer_broker.config.broker_config import BrokerConfig
 from aquifer_broker.config.broker_keys import BROKER_DEFINITIONS
 from aquifer_broker.config.config_text import config_text
-from aquifer_broker.config.definitions import ConfigType, Definition
-from aquifer_broker.config.topic_config import SERVER_SYNONYMS, TOPIC_DEFINITIONS
 from aquifer_broker.log.config import parse_server_defaults
 
 __all__ = ["Dynamic", "broker_entries", "topic_entries"]
@@ -94,7 +95,7 @@ def _topic_layers(
     config: BrokerConfig, dynamic: Dynamic, configs: Mapping[str, str], definition: Definition
 ) -> list[_Layer]:
     name = definition.name
-    synonyms = SERVER_SYNONYMS.get(name, ())
+    synonyms = definition.synonyms
     layers: list[_Layer] = [(_Source.TOPIC, name, configs[name])] if name in configs else []
     layers.extend(dynamic.layers(synonyms))
     for synonym in synonyms:

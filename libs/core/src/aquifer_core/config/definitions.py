@@ -1,7 +1,7 @@
-"""How a configuration key is defined: type, default, range and documentation in one place."""
+"""Definitions of configuration keys: type, default, range and description (Kafka's ConfigDef)."""
 
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import KW_ONLY, dataclass
 from enum import StrEnum
 from typing import Any, Final
 
@@ -15,6 +15,7 @@ __all__ = [
     "at_least",
     "between",
     "define",
+    "each_of",
     "not_empty",
     "one_of",
     "parse_all",
@@ -25,7 +26,7 @@ INT_MAX: Final = 2**31 - 1
 LONG_MAX: Final = 2**63 - 1
 
 Validator = Callable[[Any], str | None]
-"""None: fine. Otherwise what to give instead."""
+"""Returns the remedy for an invalid value, or None."""
 
 
 class ConfigType(StrEnum):
@@ -40,30 +41,39 @@ class ConfigType(StrEnum):
     CLASS = "CLASS"
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(frozen=True, slots=True)
 class Definition:
-    """One key.
+    """One configuration key.
 
     Attributes:
-        default: parsed default; None: not set.
-        aliases: other accepted names; two names with different values are refused.
-        dynamic: may be changed with IncrementalAlterConfigs.
-        counts_elsewhere: what has to be set instead, because nothing here depends on the key; it is known so that Kafka's files are taken.
-        doc: a sentence or two, for the generated reference.
+        default: Parsed default; None if unset.
+        doc: Description for DescribeConfigs and the reference. It starts with "No effect" if the
+            key is accepted only for compatibility.
+        aliases: Other accepted names; conflicting values are rejected.
+        synonyms: Broker properties that supply a topic config's default, in order of precedence.
+        dynamic: Whether IncrementalAlterConfigs can change it.
+        counts_elsewhere: The setting of another service that replaces this Kafka key.
     """
 
     name: str
     type: ConfigType
-    default: Any = None
+    default: Any
+    doc: str
+    _: KW_ONLY
     validator: Validator | None = None
     aliases: tuple[str, ...] = ()
+    synonyms: tuple[str, ...] = ()
     dynamic: bool = False
     sensitive: bool = False
     counts_elsewhere: str | None = None
-    doc: str = ""
+
+    def __post_init__(self) -> None:
+        if self.counts_elsewhere:
+            doc = f"{self.doc} No effect on the broker: set {self.counts_elsewhere}."
+            object.__setattr__(self, "doc", doc)
 
     def parse(self, text: str, name: str | None = None) -> Any:
-        """Value of a text.
+        """Parses and validates a value.
 
         Raises:
             InvalidConfigurationError: names key, value and remedy.
@@ -79,34 +89,12 @@ class Definition:
         return value
 
 
-def define(
-    name: str,
-    kind: ConfigType,
-    default: object,
-    doc: str,
-    *,
-    validator: Validator | None = None,
-    aliases: tuple[str, ...] = (),
-    dynamic: bool = False,
-    sensitive: bool = False,
-    counts_elsewhere: str | None = None,
-) -> Definition:
-    """A definition in the short form that tables use."""
-    return Definition(
-        name=name,
-        type=kind,
-        default=default,
-        doc=f"{doc} No effect here: set {counts_elsewhere}." if counts_elsewhere else doc,
-        validator=validator,
-        aliases=aliases,
-        dynamic=dynamic,
-        sensitive=sensitive,
-        counts_elsewhere=counts_elsewhere,
-    )
+define: Final = Definition
+"""Short name for use in tables."""
 
 
 def refusal(key: str, value: str, remedy: str) -> InvalidConfigurationError:
-    """The one form in which a value is refused."""
+    """The error for an invalid value."""
     return InvalidConfigurationError(
         f"{key}={value!r} is not valid: {remedy}", metadata={"key": key, "value": value}
     )
@@ -127,8 +115,13 @@ def one_of(*allowed: str) -> Validator:
     return lambda value: None if value in allowed else f"give one of {', '.join(allowed)}"
 
 
+def each_of(*allowed: str) -> Validator:
+    """A list of allowed words."""
+    return lambda items: None if set(items) <= set(allowed) else f"give any of {', '.join(allowed)}"
+
+
 def not_empty(value: Any) -> str | None:
-    """Something other than nothing."""
+    """A non-empty value."""
     return None if value else "give a value that is not empty, or leave the key out"
 
 

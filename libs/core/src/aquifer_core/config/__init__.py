@@ -1,0 +1,1 @@
+"""Configuration shared by brokers and services: key definitions, topic configs, text files."""

@@ -1,0 +1,347 @@
+"""The table of topic configs and their validation (Kafka's LogConfig).
+
+Brokers and the metadata service both validate against this table. To add a config, add a row here
+and a field of the same name to the broker's `LogConfig`. The first synonym of a row becomes a
+broker property.
+"""
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+from aquifer_core.config.definitions import (
+    LONG_MAX,
+    ConfigType,
+    Definition,
+    at_least,
+    between,
+    define,
+    each_of,
+    one_of,
+    refusal,
+)
+from aquifer_core.errors import InvalidConfigurationError
+
+__all__ = [
+    "REMOTE_STORAGE_ENABLE",
+    "TOPIC_DEFINITIONS",
+    "UNCLEAN_ELECTION",
+    "check_topic_configs",
+    "is_true",
+]
+
+REMOTE_STORAGE_ENABLE: Final = "remote.storage.enable"
+UNCLEAN_ELECTION: Final = "unclean.leader.election.enable"
+
+_B, _S, _I, _L = ConfigType.BOOLEAN, ConfigType.STRING, ConfigType.INT, ConfigType.LONG
+_LIST = ConfigType.LIST
+_SAME_AS_TOTAL: Final = -2
+_FREE_FORM_PREFIX: Final = "aquifer."
+_NO_COMPACTION: Final = "No effect: logs are not compacted."
+_NO_COPY_LAG: Final = "No effect: a segment is copied as soon as it is eligible."
+_THROTTLED: Final = "Replicas subject to the replication rate limit: `*` or partition:broker pairs."
+_REMOVED: Final = "No effect: removed in Kafka 4.0."
+
+_TABLE: Final = (
+    define(
+        "aquifer.expiration.paused",
+        _B,
+        False,
+        "Suspends retention by time and size. Set by `aquifer metadata rebuild`, removed by `aquifer metadata confirm`.",
+    ),
+    define(
+        "cleanup.policy",
+        _LIST,
+        ("delete",),
+        "`delete` applies retention. `compact` requires record keys and excludes tiering, but logs are not compacted.",
+        validator=each_of("delete", "compact"),
+        synonyms=("log.cleanup.policy",),
+    ),
+    define(
+        "compression.gzip.level",
+        _I,
+        -1,
+        "Level used when the broker compresses with gzip; -1 is the codec's default.",
+        validator=between(-1, 9),
+        synonyms=("compression.gzip.level",),
+    ),
+    define(
+        "compression.lz4.level",
+        _I,
+        9,
+        "Level used when the broker compresses with lz4.",
+        validator=between(1, 17),
+        synonyms=("compression.lz4.level",),
+    ),
+    define(
+        "compression.type",
+        _S,
+        "producer",
+        "Codec of stored batches: `uncompressed`, `gzip`, `snappy`, `lz4`, `zstd`, or `producer` to keep the producer's codec.",
+        validator=one_of("uncompressed", "zstd", "lz4", "snappy", "gzip", "producer"),
+        synonyms=("compression.type",),
+    ),
+    define(
+        "compression.zstd.level",
+        _I,
+        3,
+        "Level used when the broker compresses with zstd.",
+        validator=between(-131_072, 22),
+        synonyms=("compression.zstd.level",),
+    ),
+    define("delete.retention.ms", _L, 86_400_000, _NO_COMPACTION, validator=at_least(0)),
+    define(
+        "file.delete.delay.ms",
+        _L,
+        60_000,
+        "Delay between removing a segment from the log and deleting its files.",
+        validator=at_least(0),
+        synonyms=("log.segment.delete.delay.ms",),
+    ),
+    define(
+        "flush.messages",
+        _L,
+        LONG_MAX,
+        "Number of records after which the log is flushed to disk.",
+        validator=at_least(1),
+        synonyms=("log.flush.interval.messages",),
+    ),
+    define(
+        "flush.ms",
+        _L,
+        LONG_MAX,
+        "Maximum time between flushes of the log to disk.",
+        validator=at_least(0),
+        synonyms=("log.flush.interval.ms", "log.flush.scheduler.interval.ms"),
+    ),
+    define("follower.replication.throttled.replicas", _LIST, (), _THROTTLED),
+    define(
+        "index.interval.bytes",
+        _I,
+        4096,
+        "Bytes of log between two index entries.",
+        validator=at_least(0),
+        synonyms=("log.index.interval.bytes",),
+    ),
+    define(
+        "internal.segment.bytes",
+        _I,
+        None,
+        "Overrides `segment.bytes`; used by Kafka's test tools.",
+        validator=at_least(1),
+    ),
+    define("leader.replication.throttled.replicas", _LIST, (), _THROTTLED),
+    define(
+        "local.retention.bytes",
+        _L,
+        _SAME_AS_TOTAL,
+        "Bytes of a tiered partition kept on the broker's disk; -2 uses `retention.bytes`.",
+        validator=at_least(-2),
+        synonyms=("log.local.retention.bytes",),
+    ),
+    define(
+        "local.retention.ms",
+        _L,
+        _SAME_AS_TOTAL,
+        "How long records of a tiered topic stay on the broker's disk; -2 uses `retention.ms`.",
+        validator=at_least(-2),
+        synonyms=("log.local.retention.ms",),
+    ),
+    define("max.compaction.lag.ms", _L, LONG_MAX, _NO_COMPACTION, validator=at_least(1)),
+    define(
+        "max.message.bytes",
+        _I,
+        1_048_588,
+        "Maximum size of a record batch, after compression.",
+        validator=at_least(0),
+        synonyms=("message.max.bytes",),
+    ),
+    define("message.downconversion.enable", _B, None, _REMOVED),
+    define("message.format.version", _S, None, _REMOVED),
+    define(
+        "message.timestamp.after.max.ms",
+        _L,
+        3_600_000,
+        "How far a record's timestamp may be ahead of the broker's clock.",
+        validator=at_least(0),
+        synonyms=("log.message.timestamp.after.max.ms",),
+    ),
+    define(
+        "message.timestamp.before.max.ms",
+        _L,
+        LONG_MAX,
+        "How far a record's timestamp may be behind the broker's clock.",
+        validator=at_least(0),
+        synonyms=("log.message.timestamp.before.max.ms",),
+    ),
+    define("message.timestamp.difference.max.ms", _L, None, _REMOVED, validator=at_least(0)),
+    define(
+        "message.timestamp.type",
+        _S,
+        "CreateTime",
+        "`CreateTime` keeps the producer's timestamps; `LogAppendTime` uses the broker's clock.",
+        validator=one_of("CreateTime", "LogAppendTime"),
+        synonyms=("log.message.timestamp.type",),
+    ),
+    define(
+        "min.cleanable.dirty.ratio", ConfigType.DOUBLE, 0.5, _NO_COMPACTION, validator=between(0, 1)
+    ),
+    define("min.compaction.lag.ms", _L, 0, _NO_COMPACTION, validator=at_least(0)),
+    define(
+        "min.insync.replicas",
+        _I,
+        1,
+        "In-sync replicas required to accept a write with acks=all; capped at the replication factor.",
+        validator=at_least(1),
+        synonyms=("min.insync.replicas",),
+    ),
+    define("preallocate", _B, False, "No effect: segment files grow as they are written."),
+    define("remote.copy.lag.bytes", _L, None, _NO_COPY_LAG, validator=at_least(-1)),
+    define("remote.copy.lag.ms", _L, None, _NO_COPY_LAG, validator=at_least(-1)),
+    define("remote.log.copy.disable", _B, False, "Stops copying; remote data stays readable."),
+    define(
+        "remote.log.delete.on.disable",
+        _B,
+        False,
+        "Allows tiering to be disabled, which deletes the topic's remote data.",
+    ),
+    define(
+        "remote.log.retention.bytes",
+        _L,
+        None,
+        "Size limit applied to remote segments instead of `retention.bytes`.",
+        validator=at_least(1),
+        synonyms=("remote.log.retention.bytes",),
+    ),
+    define(
+        "remote.log.retention.minutes",
+        _L,
+        None,
+        "Age limit applied to remote segments instead of `retention.ms`.",
+        validator=at_least(1),
+        synonyms=("remote.log.retention.minutes",),
+    ),
+    define(REMOTE_STORAGE_ENABLE, _B, False, "Copies closed segments to remote storage."),
+    define(
+        "retention.bytes",
+        _L,
+        -1,
+        "Maximum size of a partition, local and remote together; -1 is unlimited.",
+        validator=at_least(-1),
+        synonyms=("log.retention.bytes",),
+    ),
+    define(
+        "retention.ms",
+        _L,
+        604_800_000,
+        "How long records are kept, locally or remotely; -1 is unlimited.",
+        validator=at_least(-1),
+        synonyms=("log.retention.ms", "log.retention.minutes", "log.retention.hours"),
+    ),
+    # Kafka 4.1 raised the minimum to 1 MiB; the earlier minimum still applies here.
+    define(
+        "segment.bytes",
+        _I,
+        1 << 30,
+        "Size at which a segment is rolled.",
+        validator=at_least(14),
+        synonyms=("log.segment.bytes",),
+    ),
+    define(
+        "segment.index.bytes",
+        _I,
+        10 << 20,
+        "Maximum size of an index; a full index rolls its segment.",
+        validator=at_least(4),
+        synonyms=("log.index.size.max.bytes",),
+    ),
+    define(
+        "segment.jitter.ms",
+        _L,
+        0,
+        "Maximum random time subtracted from `segment.ms`.",
+        validator=at_least(0),
+        synonyms=("log.roll.jitter.ms", "log.roll.jitter.hours"),
+    ),
+    define(
+        "segment.ms",
+        _L,
+        604_800_000,
+        "Age at which a segment is rolled.",
+        validator=at_least(1),
+        synonyms=("log.roll.ms", "log.roll.hours"),
+    ),
+    define(
+        UNCLEAN_ELECTION,
+        _B,
+        False,
+        "Allows an out-of-sync replica to become leader, which can lose records.",
+    ),
+)
+
+TOPIC_DEFINITIONS: Final[Mapping[str, Definition]] = {each.name: each for each in _TABLE}
+
+
+def is_true(configs: Mapping[str, str], key: str) -> bool:
+    """Whether a boolean config is set to true."""
+    return configs.get(key, "").strip().lower() == "true"
+
+
+def check_topic_configs(
+    configs: Mapping[str, str],
+    *,
+    before: Mapping[str, str] | None = None,
+    defaults: Mapping[str, Any] | None = None,
+) -> None:
+    """Validates the configs that a topic would have after it is created or altered.
+
+    Args:
+        configs: Every config set on the topic after the change.
+        before: Configs set before the change; None for a new topic.
+        defaults: The broker's parsed defaults. Without them, a rule that depends on an unset
+            config is skipped.
+
+    Raises:
+        InvalidConfigurationError: Names the key, the value and the remedy.
+    """
+    values = dict(defaults or {})
+    for key, text in configs.items():
+        if "\0" in key + text:
+            raise refusal(key, text, "remove the NUL character")
+        if key in TOPIC_DEFINITIONS:
+            values[key] = TOPIC_DEFINITIONS[key].parse(text)
+        elif not key.startswith(_FREE_FORM_PREFIX):
+            raise InvalidConfigurationError(
+                f"Unknown topic config name: {key}; check its spelling or remove it",
+                metadata={"key": key, "value": text},
+            )
+    if values.get(REMOTE_STORAGE_ENABLE):
+        _check_tiered(values)
+    elif is_true(before or {}, REMOTE_STORAGE_ENABLE) and not values.get(
+        "remote.log.delete.on.disable"
+    ):
+        raise refusal(
+            REMOTE_STORAGE_ENABLE,
+            "false",
+            "disabling tiering requires remote.log.delete.on.disable=true, which deletes the topic's remote data",
+        )
+
+
+def _check_tiered(values: Mapping[str, Any]) -> None:
+    if "compact" in (policy := values.get("cleanup.policy", ())):
+        raise refusal(
+            "cleanup.policy",
+            ",".join(sorted(policy)),
+            "compacted topics are not supported with remote storage; set cleanup.policy=delete or leave remote.storage.enable off",
+        )
+    for key in ("retention.ms", "retention.bytes"):
+        local, total = values.get(f"local.{key}", _SAME_AS_TOTAL), values.get(key)
+        if total is None or local in (_SAME_AS_TOTAL, total):
+            continue
+        if total >= 0 and not 0 <= local <= total:
+            raise refusal(f"local.{key}", str(local), f"it must not exceed {key} ({total})")
+        if values.get("remote.log.copy.disable"):
+            raise refusal(
+                "remote.log.copy.disable",
+                "true",
+                f"local.{key} ({local}) must be -2 or equal to {key} ({total})",
+            )
