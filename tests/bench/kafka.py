@@ -104,7 +104,7 @@ def _broker(suite: Stack) -> Side:
 async def _peer(suite: Stack, kafka: KafkaSettings, root: Path) -> AsyncIterator[Sequence[Side]]:
     """The peer's side, or none where its jars cannot be had."""
     try:
-        jars = await peer_jars()
+        jars = peer_jars()
     except KafkaUnavailableError as error:
         Console(stderr=True).print(f"kafka's peer is left out: {error}", soft_wrap=True)
         yield ()

@@ -1,64 +1,39 @@
 """The peer of the plugin: Aiven's tiered storage for Apache Kafka with its S3 back end, on a cluster of its own.
 
-No registry has its jars under the names its build gives them, so they are made from a checkout of release 1.0.0, once:
+The benchmark needs a folder with the ready jars of release 1.0.0 (core, S3 and their dependencies):
 
-    AQUIFER_BENCH_PEER=CHECKOUT python -m bench kafka
-
-Nothing of it is shipped or copied; it is Apache-2.0, and only run for measuring.
+    AQUIFER_BENCH_PEER=FOLDER python -m bench kafka
 """
 
 import os
-import tempfile
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
 from aquifer_standalone.kafka.cluster import KafkaCluster, KafkaSettings
 from aquifer_standalone.kafka.installation import (
-    CHECKOUT,
     KafkaUnavailableError,
-    locked,
-    maven,
 )
 from aquifer_standalone.readiness import S3Target
 
-_CHECKOUT_VARIABLE: Final = "AQUIFER_BENCH_PEER"
-_POM: Final = Path(__file__).with_name("kafka_peer.pom.xml")
-_JARS: Final = CHECKOUT / "build" / "kafka" / "peer-1.0.0"
+_JARS_VARIABLE: Final = "AQUIFER_BENCH_PEER"
 _BUCKET: Final = "peer"
 _MIB: Final = 1024 * 1024
 
 
-async def peer_jars() -> Path:
-    """The folder with its jars, made with Maven the first time; safe when several processes ask at once.
+def peer_jars() -> Path:
+    """Return the folder of the peer's jars.
 
     Raises:
-        KafkaUnavailableError: there is no checkout to make them from, or Maven failed.
+        KafkaUnavailableError: the variable is unset or does not name a folder of jars.
     """
-    async with locked(_JARS.with_name(f"{_JARS.name}.lock")):
-        if not _JARS.is_dir():
-            await _build()
-    return _JARS
-
-
-async def _build() -> None:
-    source = _checkout()
-    with tempfile.TemporaryDirectory(dir=_JARS.parent, prefix="peer-") as folder:
-        work = Path(folder)
-        await maven(_POM, "package", f"-Dpeer.source={source}", f"-Dpeer.work={work}")
-        (work / "jars").rename(_JARS)
-
-
-def _checkout() -> Path:
-    named = os.environ.get(_CHECKOUT_VARIABLE)
-    if not named:
-        raise KafkaUnavailableError(
-            f"no {_JARS.relative_to(CHECKOUT)}, and {_CHECKOUT_VARIABLE} names no checkout of it"
-        )
-    source = Path(named).resolve()
-    if not (source / "storage" / "s3" / "src" / "main" / "java").is_dir():
-        raise KafkaUnavailableError(f"{_CHECKOUT_VARIABLE} names no checkout of it: {source}")
-    return source
+    named = os.environ.get(_JARS_VARIABLE)
+    if named and any(Path(named).glob("*.jar")):
+        return Path(named).resolve()
+    problem = f"={named} is not a folder of jars" if named else " is not set"
+    raise KafkaUnavailableError(
+        f"{_JARS_VARIABLE}{problem}; set it to a folder with the peer's ready-built jars"
+    )
 
 
 def peer_cluster(settings: KafkaSettings, target: S3Target, root: Path, jars: Path) -> KafkaCluster:
