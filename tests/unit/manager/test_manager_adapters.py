@@ -2,8 +2,8 @@
 
 import pytest
 from aquifer_core.errors import InvalidConfigurationError
+from aquifer_core.plugins import create_plugin
 from aquifer_core.ports import RemoteStorageManager
-from aquifer_manager.adapters.plugin import load_role
 from aquifer_manager.settings import ENV_PREFIX, ManagerSettings, RoleSettings
 from aquifer_rpc.process.environment import load_settings
 
@@ -13,28 +13,28 @@ KEY = "remote.log.storage.manager.class.name"
 def test_a_role_is_made_from_its_dotted_path() -> None:
     """SR-2."""
     path = "aquifer_core.fakes.remote_storage.InMemoryRemoteStorageManager"
-    assert isinstance(load_role(path, RemoteStorageManager, KEY), RemoteStorageManager)
+    assert isinstance(create_plugin(path, RemoteStorageManager, KEY), RemoteStorageManager)
 
 
 @pytest.mark.parametrize(
     ("class_name", "message"),
     [
         ("", f"{KEY} is missing"),
-        ("Nothing", "give a dotted path"),
-        ("no.such.module.Thing", "cannot be imported: No module named 'no'"),
+        ("Nothing", "expected a dotted path"),
+        ("no.such.module.Thing", "cannot be imported (ModuleNotFoundError: No module named 'no'"),
         ("aquifer_core.ports.Nothing", "cannot be imported"),
         ("aquifer_core.ports.Clock", "is not a RemoteStorageManager"),
         ("aquifer_core.ports.MappingProxyType", "cannot be imported"),
-        ("aquifer_core.ports.RemoteStorageManager", "cannot be made without arguments"),
+        ("aquifer_core.ports.RemoteStorageManager", "cannot be instantiated without arguments"),
     ],
 )
 def test_a_role_that_cannot_be_had_is_refused_in_one_line(class_name: str, message: str) -> None:
     """SR-2: key missing, cannot be imported (with the cause), or not of the role."""
     with pytest.raises(InvalidConfigurationError) as raised:
-        load_role(class_name, RemoteStorageManager, KEY)
+        create_plugin(class_name, RemoteStorageManager, KEY)
     assert message in raised.value.message
     assert "\n" not in raised.value.message
-    assert raised.value.metadata == {"key": KEY}
+    assert raised.value.metadata == {"key": KEY, "value": class_name}
 
 
 def test_defaults_are_kafkas() -> None:

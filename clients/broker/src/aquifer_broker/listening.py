@@ -6,11 +6,11 @@ from collections.abc import Mapping
 from contextlib import AsyncExitStack
 from typing import Final
 
+from aquifer_core.limits import WeightedSemaphore
 from aquifer_rpc.process.supervised import SupervisedLoop
 
 from aquifer_broker.cluster.view import Endpoint
 from aquifer_broker.config.broker_config import BrokerConfig
-from aquifer_broker.protocol.budget import RequestBudget
 from aquifer_broker.protocol.server import Dispatch, KafkaServer
 from aquifer_broker.protocol.tls import ListenerTls
 
@@ -27,7 +27,7 @@ async def listen(
         await starting.enter_async_context(
             SupervisedLoop("TLS files of listeners", tls.look, interval_s=tls.interval_s)
         )
-    budget = RequestBudget(config.queued_request_bytes)
+    budget = WeightedSemaphore(config.queued_request_bytes)
     max_idle_s = config.connections_max_idle_ms / 1000
     servers: dict[str, KafkaServer] = {}
     for listener in config.listeners:

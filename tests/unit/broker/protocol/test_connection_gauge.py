@@ -6,9 +6,9 @@ import sys
 from contextlib import AsyncExitStack
 from typing import Any
 
-from aquifer_broker.protocol.budget import RequestBudget
 from aquifer_broker.protocol.client import Client, Reply
 from aquifer_broker.protocol.server import KafkaServer
+from aquifer_core.limits import WeightedSemaphore
 from fixtures.polling import eventually
 from opentelemetry import metrics
 from opentelemetry.sdk.metrics import MeterProvider
@@ -26,7 +26,7 @@ def listener(name: str) -> KafkaServer:
         host="127.0.0.1",
         port=0,
         max_request_bytes=100,
-        request_budget=RequestBudget(100),
+        request_budget=WeightedSemaphore(100),
     )
 
 

@@ -3,14 +3,15 @@
 import struct
 import tracemalloc
 
-from aquifer_broker.protocol.budget import RequestBudget, ResponseBudget
+from aquifer_broker.protocol.budget import ResponseBudget
 from aquifer_broker.protocol.connection import ConnectionState
+from aquifer_core.limits import WeightedSemaphore
 
 
 class Connection:
     """A connection state and what it asked for."""
 
-    def __init__(self, budget: RequestBudget) -> None:
+    def __init__(self, budget: WeightedSemaphore) -> None:
         self.resumed = 0
         self.state = ConnectionState(
             max_request_bytes=10_000_000, budget=budget, resume=self._resume
@@ -41,14 +42,14 @@ def frame(size: int) -> bytes:
 
 
 def test_requests_come_out_in_the_order_they_came_in() -> None:
-    connection = Connection(RequestBudget(1000))
+    connection = Connection(WeightedSemaphore(1000))
     connection.receive(struct.pack(">i", 1) + b"a" + struct.pack(">i", 1) + b"b")
     frames = [connection.state.next_frame() for _ in range(3)]
     assert [bytes(each) if each is not None else None for each in frames] == [b"a", b"b", None]
 
 
 def test_reading_stops_when_too_many_requests_wait_and_goes_on_when_one_is_answered() -> None:
-    connection = Connection(RequestBudget(1_000_000))
+    connection = Connection(WeightedSemaphore(1_000_000))
     while connection.state.wants_bytes:
         connection.receive(frame(10))
     assert connection.resumed == 0
@@ -58,7 +59,7 @@ def test_reading_stops_when_too_many_requests_wait_and_goes_on_when_one_is_answe
 
 
 def test_a_request_over_the_budget_waits_until_others_are_answered() -> None:
-    budget = RequestBudget(300_000)
+    budget = WeightedSemaphore(300_000)
     first, second = Connection(budget), Connection(budget)
     first.receive(frame(200_000))
     second.announce(200_000)
@@ -66,12 +67,12 @@ def test_a_request_over_the_budget_waits_until_others_are_answered() -> None:
     first.answer_one()
     assert second.resumed == 1
     assert second.state.wants_bytes
-    assert budget.used_bytes == 200_000
+    assert budget.used == 200_000
 
 
 def test_a_request_that_waits_for_the_budget_takes_no_memory_yet() -> None:
     """Nine bytes each from some clients, or large requests of many at once, took as much as they announced."""
-    budget = RequestBudget(300_000)
+    budget = WeightedSemaphore(300_000)
     holder = Connection(budget)
     holder.receive(frame(200_000))
     waiting = [Connection(budget) for _ in range(5)]
@@ -93,14 +94,14 @@ def test_a_request_that_waits_for_the_budget_takes_no_memory_yet() -> None:
 
 
 def test_a_request_larger_than_the_budget_is_admitted_alone() -> None:
-    budget = RequestBudget(1000)
+    budget = WeightedSemaphore(1000)
     connection = Connection(budget)
     connection.receive(frame(200_000))
     assert connection.state.next_frame() is not None
 
 
 def test_waiters_are_served_in_order_and_a_small_one_does_not_overtake() -> None:
-    budget = RequestBudget(300_000)
+    budget = WeightedSemaphore(300_000)
     holder, large, small = Connection(budget), Connection(budget), Connection(budget)
     holder.receive(frame(250_000))
     large.announce(280_000)
@@ -112,7 +113,7 @@ def test_waiters_are_served_in_order_and_a_small_one_does_not_overtake() -> None
 
 
 def test_a_connection_that_goes_away_gives_back_what_it_held() -> None:
-    budget = RequestBudget(300_000)
+    budget = WeightedSemaphore(300_000)
     gone, waiting, next_one = Connection(budget), Connection(budget), Connection(budget)
     gone.receive(frame(200_000) + frame(10))
     waiting.announce(250_000)
@@ -121,12 +122,12 @@ def test_a_connection_that_goes_away_gives_back_what_it_held() -> None:
     gone.state.close()
     gone.state.close()
     assert next_one.state.wants_bytes
-    assert budget.used_bytes == 250_000
+    assert budget.used == 250_000
 
 
 def test_a_connection_that_goes_away_in_the_middle_of_a_request_gives_back_its_memory() -> None:
     """What is left of it refers to itself, and many such clients ended the broker before the collector came."""
-    budget = RequestBudget(100_000_000)
+    budget = WeightedSemaphore(100_000_000)
     gone = [Connection(budget) for _ in range(5)]
     tracemalloc.start()
     try:
@@ -138,7 +139,7 @@ def test_a_connection_that_goes_away_in_the_middle_of_a_request_gives_back_its_m
     finally:
         tracemalloc.stop()
     assert held_bytes < 1_000_000
-    assert budget.used_bytes == 0
+    assert budget.used == 0
 
 
 def test_fetches_get_less_when_much_is_on_its_way_but_never_nothing() -> None:

@@ -4,9 +4,9 @@ import asyncio
 import struct
 from contextlib import AsyncExitStack, suppress
 
-from aquifer_broker.protocol.budget import RequestBudget
 from aquifer_broker.protocol.client import Client, Reply
 from aquifer_broker.protocol.server import KafkaServer
+from aquifer_core.limits import WeightedSemaphore
 from fixtures.polling import eventually
 
 ANSWER = b"\0\0\0\2ok"
@@ -19,7 +19,7 @@ async def answer(frame: memoryview, client: Client) -> Reply | None:
 
 async def test_who_stops_in_the_middle_of_a_request_does_not_hold_up_the_others() -> None:
     """A few hundred producers that lost their network kept the whole budget, and all others waiting, for ten minutes."""
-    budget = RequestBudget(BUDGET_BYTES)
+    budget = WeightedSemaphore(BUDGET_BYTES)
     server = KafkaServer(
         answer,
         listener="PLAINTEXT",
@@ -38,17 +38,17 @@ async def test_who_stops_in_the_middle_of_a_request_does_not_hold_up_the_others(
 
         stalled, to_stalled = await connect()
         to_stalled.write(struct.pack(">i", 250_000) + bytes(1000))
-        await eventually(lambda: budget.used_bytes == 250_000)
+        await eventually(lambda: budget.used == 250_000)
         await server.close_idle()
         assert server.connection_count == 1
 
         reader, writer = await connect()
         writer.write(struct.pack(">i", 200_000) + bytes(200_000))
-        await eventually(lambda: budget.is_waited_for)
+        await eventually(lambda: budget.waiting > 0)
         await server.close_idle()
         async with asyncio.timeout(60):
             assert await reader.readexactly(len(ANSWER)) == ANSWER
             with suppress(ConnectionResetError):
                 assert await stalled.read() == b""
-        await eventually(lambda: budget.used_bytes == 0)
+        await eventually(lambda: budget.used == 0)
         assert server.connection_count == 1

@@ -105,7 +105,7 @@ async def test_who_gives_up_while_others_give_back_is_cancelled_and_takes_nothin
     budget = PartBudget(10)
     held = await budget.acquire(10)
     waiting = asyncio.create_task(budget.acquire(10))
-    await eventually(lambda: budget._waiting)
+    await eventually(lambda: budget._total.waiting)
     waiting.cancel()
     budget.release(held)
     with pytest.raises(asyncio.CancelledError):

@@ -1,17 +1,23 @@
 """Records of `__remote_log_metadata`, as `RemoteLogMetadataSerde` writes them (Kafka's RemoteLogMetadataSerde)."""
 
 from dataclasses import dataclass
-from typing import Final, TypeAlias
+from io import BytesIO
+from typing import Final, TypeAlias, TypeVar
+from uuid import UUID
 
 from aquifer.common.v1 import partition_pb2, segment_pb2
 from aquifer_core.errors import CorruptRecordError
-
-from aquifer_admin.metadata_topic.flexible import FlexibleReader, FlexibleWriter
+from aquifer_core.ids import KafkaUuid
+from kio.serial import readers, writers
+from kio.serial.errors import SerialError
+from kio.static.primitive import i8, i32, i64, uvarint
 
 Segment: TypeAlias = segment_pb2.RemoteLogSegmentMetadata
 Update: TypeAlias = segment_pb2.RemoteLogSegmentMetadataUpdate
 
 State: TypeAlias = "segment_pb2.RemoteLogSegmentState.ValueType"
+
+T = TypeVar("T")
 
 _FRAME_VERSION: Final = 1
 _MESSAGE_VERSION: Final = 0
@@ -39,14 +45,42 @@ class PartitionDelete:
 Record: TypeAlias = Segment | Update | PartitionDelete
 
 
+class _Reader:
+    """Cursor over a message for kio's readers."""
+
+    def __init__(self, data: bytes) -> None:
+        self._data = data
+        self._position = 0
+
+    def __call__(self, read: readers.Reader[T]) -> T:
+        try:
+            value, size = read(self._data, self._position)
+        except (SerialError, ValueError) as error:
+            raise CorruptRecordError(
+                f"truncated or malformed metadata record at byte {self._position}"
+            ) from error
+        self._position += size
+        return value
+
+    def uuid(self) -> str:
+        return str(KafkaUuid((self(readers.read_uuid) or UUID(int=0)).bytes))
+
+    def tagged_fields(self) -> dict[int, bytes]:
+        fields = {}
+        for _ in range(self(readers.read_unsigned_varint)):
+            tag, size = self(readers.read_unsigned_varint), self(readers.read_unsigned_varint)
+            fields[int(tag)] = bytes(self(readers.read_uint8) for _ in range(size))
+        return fields
+
+
 def decode(value: bytes) -> Record:
     """Read the value of a record.
 
     Raises:
         CorruptRecordError: it is of no known kind or version, or ends too early.
     """
-    reader = FlexibleReader(value)
-    frame, kind, version = reader.uvarint(), reader.uvarint(), reader.uvarint()
+    reader = _Reader(value)
+    frame, kind, version = (reader(readers.read_unsigned_varint) for _ in range(3))
     if frame != _FRAME_VERSION or version != _MESSAGE_VERSION:
         raise CorruptRecordError(f"metadata record of version {frame}.{version}; 1.0 is known")
     if kind == _SEGMENT:
@@ -60,10 +94,10 @@ def decode(value: bytes) -> Record:
 
 def encode(record: Segment | Update) -> bytes:
     """Write the value of a record."""
-    writer = FlexibleWriter()
+    writer = BytesIO()
     is_segment = isinstance(record, Segment)
     for head in (_FRAME_VERSION, _SEGMENT if is_segment else _UPDATE, _MESSAGE_VERSION):
-        writer.uvarint(head)
+        writers.write_unsigned_varint(writer, uvarint(head))
     if isinstance(record, Segment):
         _write_segment(writer, record)
     else:
@@ -71,107 +105,119 @@ def encode(record: Segment | Update) -> bytes:
     return writer.getvalue()
 
 
-def _read_partition(reader: FlexibleReader) -> partition_pb2.TopicIdPartition:
-    topic, topic_id, partition = reader.string(), reader.uuid(), reader.int32()
+def _read_partition(reader: _Reader) -> partition_pb2.TopicIdPartition:
+    topic, topic_id, partition = (
+        reader(readers.read_compact_string),
+        reader.uuid(),
+        reader(readers.read_int32),
+    )
     reader.tagged_fields()
     return partition_pb2.TopicIdPartition(topic=topic, topic_id=topic_id, partition=partition)
 
 
-def _read_id(reader: FlexibleReader) -> segment_pb2.RemoteLogSegmentId:
+def _read_id(reader: _Reader) -> segment_pb2.RemoteLogSegmentId:
     partition, segment_id = _read_partition(reader), reader.uuid()
     reader.tagged_fields()
     return segment_pb2.RemoteLogSegmentId(topic_id_partition=partition, id=segment_id)
 
 
-def _read_epoch(reader: FlexibleReader) -> tuple[int, int]:
-    found = reader.int32(), reader.int64()
+def _read_epoch(reader: _Reader) -> tuple[int, int]:
+    found = reader(readers.read_int32), reader(readers.read_int64)
     reader.tagged_fields()
     return found
 
 
-def _read_state(reader: FlexibleReader) -> State:
+def _read_state(reader: _Reader) -> State:
     """Values of the contracts are Kafka's plus one."""
-    number = reader.int8()
+    number = reader(readers.read_int8)
     if not 0 <= number < len(_STATES):
         raise CorruptRecordError(f"segment state {number}; 0 to 3 are known")
     return _STATES[number]
 
 
-def _read_segment(reader: FlexibleReader) -> Segment:
+def _read_segment(reader: _Reader) -> Segment:
     found = Segment(
         segment_id=_read_id(reader),
-        start_offset=reader.int64(),
-        end_offset=reader.int64(),
-        broker_id=reader.int32(),
-        max_timestamp_ms=reader.int64(),
-        event_timestamp_ms=reader.int64(),
-        segment_leader_epochs=dict(reader.array(lambda: _read_epoch(reader))),
-        segment_size_bytes=reader.int32(),
-        custom_metadata=reader.nullable_bytes(),
+        start_offset=reader(readers.read_int64),
+        end_offset=reader(readers.read_int64),
+        broker_id=reader(readers.read_int32),
+        max_timestamp_ms=reader(readers.read_int64),
+        event_timestamp_ms=reader(readers.read_int64),
+        segment_leader_epochs=dict(
+            _read_epoch(reader) for _ in range(reader(readers.read_unsigned_varint) - 1)
+        ),
+        segment_size_bytes=reader(readers.read_int32),
+        custom_metadata=reader(readers.read_compact_string_as_bytes_nullable),
         state=_read_state(reader),
     )
     found.txn_index_empty = reader.tagged_fields().get(_TXN_INDEX_EMPTY_TAG) == b"\x01"
     return found
 
 
-def _read_update(reader: FlexibleReader) -> Update:
+def _read_update(reader: _Reader) -> Update:
     found = Update(
         segment_id=_read_id(reader),
-        broker_id=reader.int32(),
-        event_timestamp_ms=reader.int64(),
-        custom_metadata=reader.nullable_bytes(),
+        broker_id=reader(readers.read_int32),
+        event_timestamp_ms=reader(readers.read_int64),
+        custom_metadata=reader(readers.read_compact_string_as_bytes_nullable),
         state=_read_state(reader),
     )
     reader.tagged_fields()
     return found
 
 
-def _read_partition_delete(reader: FlexibleReader) -> PartitionDelete:
+def _read_partition_delete(reader: _Reader) -> PartitionDelete:
     partition = _read_partition(reader)
-    reader.int32()  # broker
-    reader.int64()  # time
-    state = reader.int8()
+    reader(readers.read_int32)  # broker
+    reader(readers.read_int64)  # time
+    state = reader(readers.read_int8)
     reader.tagged_fields()
     return PartitionDelete(
         topic_id=partition.topic_id, partition=partition.partition, finished=state == 2
     )
 
 
-def _write_id(writer: FlexibleWriter, segment_id: segment_pb2.RemoteLogSegmentId) -> None:
+def _write_id(writer: BytesIO, segment_id: segment_pb2.RemoteLogSegmentId) -> None:
     where = segment_id.topic_id_partition
-    writer.string(where.topic)
-    writer.uuid(where.topic_id)
-    writer.int32(where.partition)
-    writer.tagged_fields()
-    writer.uuid(segment_id.id)
-    writer.tagged_fields()
+    writers.write_compact_string(writer, where.topic)
+    writer.write(KafkaUuid.parse(where.topic_id).raw)
+    writers.write_int32(writer, i32(where.partition))
+    writers.write_empty_tagged_fields(writer)
+    writer.write(KafkaUuid.parse(segment_id.id).raw)
+    writers.write_empty_tagged_fields(writer)
 
 
-def _write_segment(writer: FlexibleWriter, segment: Segment) -> None:
+def _write_segment(writer: BytesIO, segment: Segment) -> None:
     _write_id(writer, segment.segment_id)
-    writer.int64(segment.start_offset)
-    writer.int64(segment.end_offset)
-    writer.int32(segment.broker_id)
-    writer.int64(segment.max_timestamp_ms)
-    writer.int64(segment.event_timestamp_ms)
-    writer.array_length(len(segment.segment_leader_epochs))
+    writers.write_int64(writer, i64(segment.start_offset))
+    writers.write_int64(writer, i64(segment.end_offset))
+    writers.write_int32(writer, i32(segment.broker_id))
+    writers.write_int64(writer, i64(segment.max_timestamp_ms))
+    writers.write_int64(writer, i64(segment.event_timestamp_ms))
+    writers.write_compact_array_length(writer, len(segment.segment_leader_epochs))
     for epoch, offset in sorted(segment.segment_leader_epochs.items()):
-        writer.int32(epoch)
-        writer.int64(offset)
-        writer.tagged_fields()
-    writer.int32(segment.segment_size_bytes)
-    writer.nullable_bytes(_custom_metadata(segment))
-    writer.int8(segment.state - 1)
-    writer.tagged_fields({_TXN_INDEX_EMPTY_TAG: b"\x01"} if segment.txn_index_empty else None)
+        writers.write_int32(writer, i32(epoch))
+        writers.write_int64(writer, i64(offset))
+        writers.write_empty_tagged_fields(writer)
+    writers.write_int32(writer, i32(segment.segment_size_bytes))
+    writers.write_nullable_compact_string(writer, _custom_metadata(segment))
+    writers.write_int8(writer, i8(segment.state - 1))
+    writers.write_unsigned_varint(
+        writer, uvarint(int(segment.txn_index_empty))
+    )  # number of tagged fields
+    if segment.txn_index_empty:
+        writers.write_tagged_field(
+            writer, uvarint(_TXN_INDEX_EMPTY_TAG), writers.write_boolean, True
+        )
 
 
-def _write_update(writer: FlexibleWriter, update: Update) -> None:
+def _write_update(writer: BytesIO, update: Update) -> None:
     _write_id(writer, update.segment_id)
-    writer.int32(update.broker_id)
-    writer.int64(update.event_timestamp_ms)
-    writer.nullable_bytes(_custom_metadata(update))
-    writer.int8(update.state - 1)
-    writer.tagged_fields()
+    writers.write_int32(writer, i32(update.broker_id))
+    writers.write_int64(writer, i64(update.event_timestamp_ms))
+    writers.write_nullable_compact_string(writer, _custom_metadata(update))
+    writers.write_int8(writer, i8(update.state - 1))
+    writers.write_empty_tagged_fields(writer)
 
 
 def _custom_metadata(record: Segment | Update) -> bytes | None:

@@ -7,6 +7,7 @@ from dataclasses import replace
 from typing import Any, Final, Self, cast
 
 import structlog
+from aquifer_core.backoff import Backoff
 from aquifer_core.errors import (
     AquiferError,
     ErrorReason,
@@ -97,14 +98,15 @@ class BrokerLease:
 
     async def __aenter__(self) -> Self:
         """Registers, however long the metadata service takes to answer."""
-        pause_s = 0.1
+        backoff, failures = Backoff.between(0.1, 2.0), 0
         while self._lease is None:
             try:
                 self._lease = await self._register()
             except AquiferError as error:
+                failures += 1
+                pause_s = backoff.delay_s(failures)
                 logger.warning("not_registered", error=str(error), retry_in_s=pause_s)
                 await asyncio.sleep(pause_s)
-                pause_s = min(2.0, pause_s * 2)
         loop = SupervisedLoop(
             "broker lease",
             self._renew,

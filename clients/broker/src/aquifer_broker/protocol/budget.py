@@ -1,50 +1,6 @@
 """Byte budgets shared by all connections: over budget means wait or take less, never grow."""
 
-from collections import deque
-from collections.abc import Callable
-
-__all__ = ["RequestBudget", "ResponseBudget"]
-
-
-class RequestBudget:
-    """Bytes of requests that are being received or processed (Kafka's `queued.max.request.bytes`).
-
-    A grant always covers a whole request, so what was admitted can finish; a request larger than the
-    budget is admitted when nothing else is. Waiters are served in order of arrival.
-    """
-
-    def __init__(self, limit_bytes: int) -> None:
-        self._limit_bytes = limit_bytes
-        self._waiting: deque[tuple[int, Callable[[], None]]] = deque()
-        self.used_bytes = 0
-
-    @property
-    def is_waited_for(self) -> bool:
-        """Whether there are waiters."""
-        return bool(self._waiting)
-
-    def take(self, size_bytes: int, granted: Callable[[], None]) -> bool:
-        """Takes the bytes now and returns True, or returns False and calls `granted` once they were taken."""
-        if not self._waiting and self._fits(size_bytes):
-            self.used_bytes += size_bytes
-            return True
-        self._waiting.append((size_bytes, granted))
-        return False
-
-    def release(self, size_bytes: int) -> None:
-        """Gives bytes back and serves waiters."""
-        self.used_bytes -= size_bytes
-        while self._waiting and self._fits(self._waiting[0][0]):
-            waiting_bytes, granted = self._waiting.popleft()
-            self.used_bytes += waiting_bytes
-            granted()
-
-    def abandon(self, granted: Callable[[], None]) -> None:
-        """Forgets a waiter whose connection went away."""
-        self._waiting = deque(entry for entry in self._waiting if entry[1] != granted)
-
-    def _fits(self, size_bytes: int) -> bool:
-        return self.used_bytes == 0 or self.used_bytes + size_bytes <= self._limit_bytes
+__all__ = ["ResponseBudget"]
 
 
 class ResponseBudget:

@@ -4,7 +4,8 @@ from collections import deque
 from collections.abc import Callable
 from typing import Final
 
-from aquifer_broker.protocol.budget import RequestBudget
+from aquifer_core.limits import WeightedSemaphore
+
 from aquifer_broker.protocol.framing import FrameDecoder
 
 __all__ = ["ConnectionState"]
@@ -18,7 +19,7 @@ class ConnectionState:
 
     As in Kafka one request of a connection is worked on at a time, which keeps responses and appends in order; the
     next ones wait here, few enough to be bounded, many enough that the socket is read while a request is
-    processed. Every frame is accounted in the shared `RequestBudget` from the moment its size is known until it was
+    processed. Every frame is accounted in the shared `WeightedSemaphore` from the moment its size is known until it was
     answered.
     """
 
@@ -33,7 +34,7 @@ class ConnectionState:
     )
 
     def __init__(
-        self, *, max_request_bytes: int, budget: RequestBudget, resume: Callable[[], None]
+        self, *, max_request_bytes: int, budget: WeightedSemaphore, resume: Callable[[], None]
     ) -> None:
         """`resume` is called when reading may go on after `wants_bytes` was False."""
         self._decoder = FrameDecoder(max_request_bytes)
@@ -57,7 +58,7 @@ class ConnectionState:
     def holds_up_others(self) -> bool:
         """Whether others wait for the budget while a part of it is kept for a request of which the rest has not come."""
         waits_for_rest = not self._waiting and self._decoder.partial_frame_bytes > 0
-        return waits_for_rest and self._budget.is_waited_for
+        return waits_for_rest and self._budget.waiting > 0
 
     def buffer(self) -> memoryview:
         """Where the next received bytes go."""
@@ -102,7 +103,7 @@ class ConnectionState:
         """Gives everything back, memory too; idempotent."""
         # What is left of a connection refers to itself and may wait long for the collector.
         self._decoder.discard()
-        self._budget.abandon(self._granted)
+        self._budget.cancel(self._granted)
         self._budget.release(self._taken_bytes)
         self._taken_bytes = 0
         self._queue.clear()
@@ -111,10 +112,10 @@ class ConnectionState:
     def _account(self, size_bytes: int) -> None:
         """Small frames are in memory already: they are counted, and the budget is settled later."""
         self._taken_bytes += size_bytes
-        self._budget.used_bytes += size_bytes
+        self._budget.used += size_bytes
 
     def _account_or_wait(self, size_bytes: int) -> None:
-        if self._budget.take(size_bytes, self._granted):
+        if self._budget.request(size_bytes, self._granted):
             self._taken_bytes += size_bytes
         else:
             self._waiting = True

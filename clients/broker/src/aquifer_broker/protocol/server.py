@@ -8,8 +8,8 @@ from typing import Final, Protocol, Self, cast
 
 import structlog
 from aquifer_core.errors import AquiferError
+from aquifer_core.limits import WeightedSemaphore
 
-from aquifer_broker.protocol.budget import RequestBudget
 from aquifer_broker.protocol.client import Client, Reply
 from aquifer_broker.protocol.connection import ConnectionState
 from aquifer_broker.protocol.framing import FrameTooLargeError
@@ -197,7 +197,7 @@ class KafkaServer:
         host: str,
         port: int,
         max_request_bytes: int,
-        request_budget: RequestBudget,
+        request_budget: WeightedSemaphore,
         max_idle_s: float = 600.0,
         max_stall_s: float = _STALL_S,
         max_connections: int = 2**31 - 1,

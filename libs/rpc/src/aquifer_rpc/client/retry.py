@@ -3,6 +3,7 @@
 import random
 from dataclasses import dataclass
 
+from aquifer_core.backoff import Backoff
 from aquifer_core.errors import AquiferError, QuotaExceededError, UnavailableError
 
 from aquifer_rpc.settings import GrpcClientSettings
@@ -42,5 +43,5 @@ class RetryPolicy:
             return None if asked_s is None else asked_s * random.uniform(1.0, 1.1)
         if not isinstance(error, UnavailableError):
             return None
-        longest_s = min(self.backoff_max_s, self.backoff_min_s * 2.0 ** (attempt - 1))
-        return max(asked_s or 0.0, longest_s * random.uniform(0.5, 1.0))
+        backoff = Backoff.between(self.backoff_min_s, self.backoff_max_s)
+        return max(asked_s or 0.0, backoff.delay_s(attempt))

@@ -2,7 +2,6 @@
 
 import asyncio
 import contextvars
-import random
 import time
 import weakref
 from collections.abc import Awaitable, Callable, Iterable
@@ -10,6 +9,7 @@ from types import TracebackType
 from typing import Final, Self
 
 import structlog
+from aquifer_core.backoff import Backoff
 from aquifer_core.errors import AquiferError, DeadlineExceededError
 from opentelemetry import metrics
 from opentelemetry.metrics import CallbackOptions, Observation
@@ -75,8 +75,7 @@ class SupervisedLoop:
         self.failures_in_a_row = 0
         self._body = body
         self._interval_s = interval_s
-        self._backoff_min_s = backoff_min_s
-        self._backoff_max_s = backoff_max_s
+        self._backoff = Backoff.between(backoff_min_s, backoff_max_s)
         self._run_deadline_s = run_deadline_s
         self._wake = asyncio.Event()
         self._last_success_s = time.monotonic()
@@ -149,10 +148,8 @@ class SupervisedLoop:
         return DeadlineExceededError(f"a run took over {self._run_deadline_s:g} s while in {where}")
 
     def _failed(self, error: BaseException) -> float:
-        exponent = min(self.failures_in_a_row, 32)
         self.failures_in_a_row += 1
-        longest_s = min(self._backoff_max_s, self._backoff_min_s * 2.0**exponent)
-        pause_s = longest_s * random.uniform(0.5, 1.0)
+        pause_s = self._backoff.delay_s(self.failures_in_a_row)
         _FAILURES.add(1, {semconv.LOOP.key: self.name})
         logger.warning(
             "loop_failed",

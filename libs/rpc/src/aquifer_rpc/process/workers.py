@@ -12,14 +12,14 @@ from types import FrameType
 from typing import Final
 
 import structlog
+from aquifer_core.backoff import Backoff
 from aquifer_core.errors import InvalidConfigurationError
 
 logger = structlog.get_logger(__name__)
 
 _SIGNALS: Final = (signal.SIGTERM, signal.SIGINT, signal.SIGCHLD)
 _TICK_S: Final = 0.5
-_PAUSE_MIN_S: Final = 0.1
-_PAUSE_MAX_S: Final = 10.0
+_BACKOFF: Final = Backoff.between(0.1, 10.0, jitter=0)
 _PROVEN_AFTER_S: Final = 10.0
 _MAX_FIRST_FAILURES: Final = 3
 _EXIT_CONFIGURATION: Final = 2
@@ -275,9 +275,9 @@ def _forked() -> int | OSError:
 
 
 def _pause_after_failure(slot: _Slot) -> float:
-    """Seconds until the place may be filled again; doubles."""
-    pause_s = min(_PAUSE_MIN_S * 2.0**slot.failures, _PAUSE_MAX_S)
-    slot.failures = min(slot.failures + 1, 32)
+    """Schedule the restart of a failed worker and return the delay."""
+    slot.failures += 1
+    pause_s = _BACKOFF.delay_s(slot.failures)
     slot.start_at_s = time.monotonic() + pause_s
     return pause_s
 

@@ -11,6 +11,7 @@ from aquifer.manager.v1.remote_log_manager_service_pb2_grpc import (
 from aquifer_core.clock import SystemClock
 from aquifer_core.errors import ErrorReason
 from aquifer_core.ids import KafkaUuid
+from aquifer_core.plugins import create_plugin
 from aquifer_core.ports import Clock, RemoteLogMetadataManager, RemoteStorageManager
 from aquifer_rpc.process.supervised import SupervisedLoop
 from aquifer_rpc.server.lifecycle import GrpcServer
@@ -18,7 +19,6 @@ from aquifer_rpc.server.lifecycle import GrpcServer
 from aquifer_manager.adapters.broker_logs import GrpcBrokerConnections
 from aquifer_manager.adapters.failure_topic import KafkaFailureTopic
 from aquifer_manager.adapters.index_cache import DiskIndexCache
-from aquifer_manager.adapters.plugin import load_role
 from aquifer_manager.adapters.remote_index import IndexStore
 from aquifer_manager.adapters.telemetry import OtelTelemetry, observe
 from aquifer_manager.app.parts import manager_parts
@@ -241,7 +241,9 @@ class Manager:
 
 async def _storage(settings: ManagerSettings, stack: AsyncExitStack) -> RemoteStorageManager:
     key = "remote.log.storage.manager.class.name"
-    role: RemoteStorageManager = load_role(settings.storage.class_name, RemoteStorageManager, key)
+    role: RemoteStorageManager = create_plugin(
+        settings.storage.class_name, RemoteStorageManager, key
+    )
     await role.configure(settings.storage.configs())
     stack.push_async_callback(role.close)
     return role
@@ -249,7 +251,7 @@ async def _storage(settings: ManagerSettings, stack: AsyncExitStack) -> RemoteSt
 
 async def _metadata(settings: ManagerSettings, stack: AsyncExitStack) -> RemoteLogMetadataManager:
     key = "remote.log.metadata.manager.class.name"
-    role: RemoteLogMetadataManager = load_role(
+    role: RemoteLogMetadataManager = create_plugin(
         settings.metadata.class_name, RemoteLogMetadataManager, key
     )
     await role.configure(settings.metadata.configs())

@@ -1,10 +1,9 @@
-"""Exponential back-off with jitter."""
+"""Retries idempotent operations until a deadline."""
 
-import random
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
 from typing import Final, TypeVar
 
+from aquifer_core.backoff import Backoff
 from aquifer_core.errors import (
     AquiferError,
     ConcurrentUpdateError,
@@ -18,25 +17,8 @@ __all__ = ["RETRIABLE", "Backoff", "retry_until"]
 RETRIABLE: Final = (UnavailableError, DeadlineExceededError, ConcurrentUpdateError)
 """What may succeed when tried again; after the first two the operation may have happened."""
 
-_MAX_EXPONENT: Final = 32
 
 T = TypeVar("T")
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Backoff:
-    """Pauses that start at `initial_ms` and double up to `max_ms`, each off by at most the share `jitter`."""
-
-    initial_ms: int
-    max_ms: int
-    jitter: float = 0.2
-
-    def delay_s(self, failures: int) -> float:
-        """Seconds to wait after so many failures in a row, from 1."""
-        exponent = min(max(failures - 1, 0), _MAX_EXPONENT)
-        delay_ms = min(self.initial_ms << exponent, self.max_ms)
-        spread = random.uniform(1 - self.jitter, 1 + self.jitter)
-        return delay_ms * spread / 1000
 
 
 async def retry_until(

@@ -1,17 +1,14 @@
 """Byte quotas: token buckets with reserve and commit (KIP-956)."""
 
 from aquifer_core.errors import ErrorReason, QuotaExceededError
+from aquifer_core.limits import TokenBucket
 from aquifer_core.ports import Clock
 
 __all__ = ["ByteQuota", "Reservation"]
 
 
 class ByteQuota:
-    """Bytes per second over a window.
-
-    Whatever is asked passes while the bucket holds anything; the bucket may then be in debt, and the next one waits. So a segment
-    larger than a window's worth is not locked out, it delays what follows.
-    """
+    """Byte-rate quota. A segment above the burst size is admitted and delays later requests."""
 
     def __init__(
         self,
@@ -29,17 +26,14 @@ class ByteQuota:
             clock: measures and waits.
             window_s: the bucket holds the bytes of this long.
         """
-        self._rate = bytes_per_second
+        self._bucket = TokenBucket(bytes_per_second, burst_s=window_s, now_s=clock.monotonic_s)
         self._reason = reason
         self._clock = clock
-        self._capacity = float((bytes_per_second or 0) * window_s)
-        self._level = self._capacity
-        self._filled_s = clock.monotonic_s()
 
     @property
     def is_limited(self) -> bool:
         """Whether there is a limit at all."""
-        return self._rate is not None
+        return self._bucket.rate is not None
 
     def try_reserve(self, size_bytes: int) -> "Reservation":
         """Takes bytes out of the bucket.
@@ -47,20 +41,20 @@ class ByteQuota:
         Raises:
             QuotaExceededError: the bucket is empty; `retry_after_ms` says until when.
         """
-        wait_s = self._wait_s()
+        wait_s = self._bucket.delay_s()
         if wait_s > 0:
             raise QuotaExceededError(
-                f"{self._rate} bytes per second are spent",
+                f"{self._bucket.rate} bytes per second are spent",
                 reason=self._reason,
                 retry_after_ms=max(1, round(wait_s * 1000)),
             )
-        self._level -= size_bytes
+        self._bucket.take(size_bytes)
         return Reservation(self, size_bytes)
 
     def book(self, size_bytes: int) -> float:
         """Takes bytes out of the bucket at once; answers in how many seconds they may be used. Whoever comes later waits longer."""
-        wait_s = self._wait_s()
-        self._level -= size_bytes
+        wait_s = self._bucket.delay_s()
+        self._bucket.take(size_bytes)
         return wait_s
 
     async def reserve(self, size_bytes: int) -> "Reservation":
@@ -76,16 +70,7 @@ class ByteQuota:
 
     def give_back(self, size_bytes: int) -> None:
         """Puts bytes back that were reserved and not used; a negative number takes more."""
-        self._level = min(self._capacity, self._level + size_bytes)
-
-    def _wait_s(self) -> float:
-        """Seconds until the bucket holds something; 0 when it does."""
-        if self._rate is None:
-            return 0.0
-        now_s = self._clock.monotonic_s()
-        self._level = min(self._capacity, self._level + (now_s - self._filled_s) * self._rate)
-        self._filled_s = now_s
-        return 0.0 if self._level > 0 else (1.0 - self._level) / self._rate
+        self._bucket.take(-size_bytes)
 
 
 class Reservation:

@@ -72,17 +72,17 @@ async def test_a_raised_limit_lets_in_who_waits_and_a_lowered_one_takes_nothing_
         await places.place("a").take()
         asked = [(await _waiting(group, places, "b", order))[0] for _ in range(3)]
         limit.value = 3
-        places.let_in()
+        places.wake()
         await eventually(lambda: len(order) == 2)
         assert places.used == 3
         limit.value = 1
-        places.let_in()
+        places.wake()
         assert places.used == 3
         order[0].give_back()
         order[1].give_back()
         assert places.waiting == 1
         limit.value = float("inf")
-        places.let_in()
+        places.wake()
 
     assert order == asked
 

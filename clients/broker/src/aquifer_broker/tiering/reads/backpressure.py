@@ -119,7 +119,7 @@ class ReadYield:
             self._limit.quiet(took_s)
         self._say()
         self.places.reset_most_used()
-        self.places.let_in()
+        self.places.wake()
         self.loop.wake()
 
     async def _delays_s(self) -> list[float]:

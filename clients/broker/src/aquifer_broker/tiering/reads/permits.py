@@ -1,9 +1,11 @@
 """Places for remote reads that may be under way at once, given to readers in turn."""
 
 import asyncio
-from collections import OrderedDict, deque
+import math
 from collections.abc import Callable, Hashable
 from typing import Final
+
+from aquifer_core.limits import WeightedSemaphore
 
 __all__ = ["Place", "ReadPlaces"]
 
@@ -28,7 +30,8 @@ class Place:
 
     async def take(self) -> None:
         """Waits for the turn of the reader. Cancelled, it leaves nothing behind."""
-        await self._places.admit(self)
+        await self._places.acquire(key=self.reader)
+        self.held = True
 
     def taken_from(self) -> None:
         """Some of what was read was just handed out, or has just come: the place is held a little longer."""
@@ -45,8 +48,7 @@ class Place:
             self._expiry = None
         if self.held:
             self.held = False
-            self._places.used -= 1
-            self._places.let_in()
+            self._places.release()
 
     def _expire_at(self, at_s: float) -> None:
         self._expiry = asyncio.get_running_loop().call_at(at_s, self._expire)
@@ -60,7 +62,7 @@ class Place:
             self.give_back()
 
 
-class ReadPlaces:
+class ReadPlaces(WeightedSemaphore):
     """As many places as the limit says now; waiting readers take turns, reads of one reader come in order of asking.
 
     A limit that was lowered takes no place away.
@@ -84,19 +86,11 @@ class ReadPlaces:
             on_used: Called whenever a place is taken.
             linger_s: How long a place is held for a reader that does not come.
         """
+        super().__init__(math.inf)  # `_fits` applies the adaptive limit
         self.linger_s = linger_s
-        self.used = 0
         self.most_used = 0
         self._limit = limit
         self._on_used = on_used
-        self._waiting: OrderedDict[Hashable, deque[tuple[Place, asyncio.Future[None]]]] = (
-            OrderedDict()
-        )
-
-    @property
-    def waiting(self) -> int:
-        """Reads that wait for a place."""
-        return sum(map(len, self._waiting.values()))
 
     def place(self, reader: Hashable) -> Place:
         """A place to be taken, once."""
@@ -106,41 +100,10 @@ class ReadPlaces:
         """Begins to look anew for the most."""
         self.most_used = self.used
 
-    async def admit(self, place: Place) -> None:
-        """See `Place.take`."""
-        if not self._waiting and self.used < self._limit():
-            self._hold(place)
-            return
-        turn: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._waiting.setdefault(place.reader, deque()).append((place, turn))
-        try:
-            await turn
-        except BaseException:
-            # The turn may have been given just before the waiter was cancelled.
-            self._leave(place, turn)
-            place.give_back()
-            raise
+    def _fits(self, weight: int) -> bool:
+        return self.used < self._limit()
 
-    def let_in(self) -> None:
-        """A place was given back, or the limit may have been raised: whose turn it is goes on."""
-        while self._waiting and self.used < self._limit():
-            reader, turns = self._waiting.popitem(last=False)
-            place, turn = turns.popleft()
-            if turns:
-                self._waiting[reader] = turns
-            if not turn.done():
-                self._hold(place)
-                turn.set_result(None)
-
-    def _leave(self, place: Place, turn: asyncio.Future[None]) -> None:
-        turns = self._waiting.get(place.reader)
-        if turns is not None and (place, turn) in turns:
-            turns.remove((place, turn))
-            if not turns:
-                del self._waiting[place.reader]
-
-    def _hold(self, place: Place) -> None:
-        place.held = True
-        self.used += 1
+    def _take(self, weight: int) -> None:
+        super()._take(weight)
         self.most_used = max(self.most_used, self.used)
         self._on_used()

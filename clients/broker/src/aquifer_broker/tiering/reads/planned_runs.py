@@ -2,7 +2,6 @@
 
 import time
 from bisect import bisect_right
-from collections import OrderedDict
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from typing import Final, NamedTuple
@@ -10,6 +9,7 @@ from typing import Final, NamedTuple
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.segment import IsolationLevel, RemoteLogSegmentMetadata
 from aquifer_core.segment_run import MAX_RUN_SEGMENTS, bytes_left
+from cachetools import LRUCache
 
 from aquifer_broker.tiering.reads.remote_fetch import FetchPlan, RemoteFetch
 
@@ -79,7 +79,7 @@ class PlannedRuns:
     ) -> None:
         self._ttl_s = ttl_s
         self._now_s = now_s
-        self._runs: OrderedDict[TopicIdPartition, list[_Run]] = OrderedDict()
+        self._runs: LRUCache[TopicIdPartition, list[_Run]] = LRUCache(_MAX_PARTITIONS)
 
     @staticmethod
     def reach_bytes(request: RemoteFetch) -> int:
@@ -124,8 +124,6 @@ class PlannedRuns:
             if now_s < each.until_s and each.spans[0].first_offset != spans[0].first_offset
         ]
         self._runs[tip] = [run, *others][:_RUNS_PER_PARTITION]
-        if len(self._runs) > _MAX_PARTITIONS:
-            self._runs.popitem(last=False)
 
     def forget(self, topic_id_partition: TopicIdPartition) -> None:
         """Something that a plan named is gone."""

@@ -1,10 +1,10 @@
 """How much a sequential reader of the cold part is read at once."""
 
-from collections import OrderedDict
 from typing import Final, NamedTuple
 
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.segment import IsolationLevel
+from cachetools import LRUCache
 
 __all__ = ["ReaderPace", "ReaderPlace"]
 
@@ -31,7 +31,7 @@ class ReaderPace:
 
     def __init__(self, max_window_bytes: int) -> None:
         self._max_window_bytes = max_window_bytes
-        self._windows: OrderedDict[ReaderPlace, int] = OrderedDict()
+        self._windows: LRUCache[ReaderPlace, int] = LRUCache(_MAX_READERS)
 
     def window_bytes(self, place: ReaderPlace) -> int:
         """How many bytes are worth reading there at once; 0: as many as are asked for."""
@@ -50,13 +50,8 @@ class ReaderPace:
             window = min(_GROWTH * max(window, size_bytes), self._max_window_bytes)
         elif took_s > _SLOW_S:
             window = 0
-        self._note(place, window)
+        self._windows[place] = window
 
     def failed(self, place: ReaderPlace) -> None:
         """A read there failed: the next one is as small as it can be."""
-        self._note(place, 0)
-
-    def _note(self, place: ReaderPlace, window: int) -> None:
-        self._windows[place] = window
-        while len(self._windows) > _MAX_READERS:
-            self._windows.popitem(last=False)
+        self._windows[place] = 0

@@ -1,12 +1,12 @@
 """Finds the segment that holds an offset, without a metadata read for every fetch of a sequential reader."""
 
-from collections import OrderedDict
 from dataclasses import dataclass
 from typing import Final
 
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.ports import Clock
 from aquifer_core.segment import RemoteLogSegmentMetadata
+from cachetools import LRUCache
 
 from aquifer_manager.domain.fetch.segment_finder import SegmentFinder
 
@@ -40,9 +40,10 @@ class SegmentLookup:
         self._finder = finder
         self._clock = clock
         self._ttl_s = ttl_s
-        self._max_entries = max_entries
-        self._found: OrderedDict[tuple[TopicIdPartition, int], list[_Found]] = OrderedDict()
-        self._absent_until_s: dict[tuple[TopicIdPartition, int, int], float] = {}
+        self._found: LRUCache[tuple[TopicIdPartition, int], list[_Found]] = LRUCache(max_entries)
+        self._absent_until_s: LRUCache[tuple[TopicIdPartition, int, int], float] = LRUCache(
+            max_entries
+        )
 
     async def find(
         self,
@@ -86,8 +87,6 @@ class SegmentLookup:
             return None
         found = await self.find(tip, leader_epoch, offset)
         if found is None:
-            if len(self._absent_until_s) >= self._max_entries:
-                self._absent_until_s.clear()
             self._absent_until_s[key] = self._clock.monotonic_s() + self._ttl_s
         return found
 
@@ -126,6 +125,3 @@ class SegmentLookup:
             if found.last_offset < bounds[0] or found.first_offset > bounds[1]
         ]
         self._found[key] = [_Found(segment, *bounds, until_s), *others][:_KEPT_PER_EPOCH]
-        self._found.move_to_end(key)
-        if len(self._found) > self._max_entries:
-            self._found.popitem(last=False)

@@ -1,16 +1,15 @@
 """When a request to the store is tried again, and how many may be under way."""
 
-import random
 from typing import Final
 
+from aquifer_core.backoff import Backoff
 from aquifer_core.errors import RemoteStorageUnavailableError
 from aquifer_core.ports import Clock
 
 from aquifer_storage.adapters.s3.adaptive_limit import AdaptiveLimit
 from aquifer_storage.adapters.s3.errors import RefusedByStoreError
 
-_BACKOFF_MIN_S: Final = 0.1
-_BACKOFF_MAX_S: Final = 5.0
+_BACKOFF: Final = Backoff.between(0.2, 5.0, jitter=1.0)
 
 _KINDS: Final = {
     "get": ("get_object", "head_object", "head_bucket"),
@@ -52,8 +51,7 @@ class Retries:
         now_s = self._clock.monotonic_s()
         if self._end_s is None:
             self._end_s = now_s + self._timeout_s
-        longest_s = min(_BACKOFF_MIN_S * 2.0 ** min(self.attempt, 16), _BACKOFF_MAX_S)
-        pause_s = random.uniform(0.0, longest_s)
+        pause_s = _BACKOFF.delay_s(self.attempt)
         if isinstance(error, RefusedByStoreError) or now_s + pause_s > self._end_s:
             raise error
         self.attempt += 1

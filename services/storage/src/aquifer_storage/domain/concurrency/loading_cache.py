@@ -1,11 +1,11 @@
 """A bounded cache that loads what it does not have, each entry once however many ask."""
 
 import asyncio
-from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Hashable
 from typing import Generic, TypeVar
 
 from aquifer_core.errors import RemoteStorageUnavailableError
+from cachetools import LRUCache
 
 from aquifer_storage.domain.concurrency.task_owner import TaskOwner
 
@@ -24,10 +24,11 @@ class LoadingCache(Generic[_Key, _Value]):
     """
 
     def __init__(self, capacity: int, weigh: Callable[[_Value], int] = _one) -> None:
-        self._capacity = capacity
-        self._weigh = weigh
-        self._weight = 0
-        self._values: OrderedDict[_Key, tuple[_Value, int]] = OrderedDict()
+        capacity = max(capacity, 1)
+        # A value heavier than the capacity is kept alone.
+        self._values: LRUCache[_Key, _Value] = LRUCache(
+            capacity, lambda value: min(weigh(value), capacity)
+        )
         self._loads: dict[_Key, asyncio.Future[_Value]] = {}
         self._tasks = TaskOwner()
 
@@ -37,10 +38,8 @@ class LoadingCache(Generic[_Key, _Value]):
         Raises:
             Exception: what the load raised.
         """
-        found = self._values.get(key)
-        if found is not None:
-            self._values.move_to_end(key)
-            return found[0]
+        if key in self._values:
+            return self._values[key]
         future = self._loads.get(key)
         if future is None:
             future = asyncio.get_running_loop().create_future()
@@ -54,9 +53,7 @@ class LoadingCache(Generic[_Key, _Value]):
     def forget(self, key: _Key) -> None:
         """Drop a value; a load under way is not kept either."""
         self._loads.pop(key, None)
-        found = self._values.pop(key, None)
-        if found is not None:
-            self._weight -= found[1]
+        self._values.pop(key, None)
 
     async def close(self) -> None:
         """End the loads under way."""
@@ -75,7 +72,7 @@ class LoadingCache(Generic[_Key, _Value]):
         else:
             if self._loads.get(key) is future:
                 del self._loads[key]
-                self._keep(key, value)
+                self._values[key] = value
             future.set_result(value)
 
     def _fail(self, key: _Key, future: asyncio.Future[_Value], error: Exception) -> None:
@@ -85,11 +82,3 @@ class LoadingCache(Generic[_Key, _Value]):
             return
         future.set_exception(error)
         future.exception()  # retrieved, also when everybody has left
-
-    def _keep(self, key: _Key, value: _Value) -> None:
-        weight = self._weigh(value)
-        self._values[key] = (value, weight)
-        self._weight += weight
-        while self._weight > self._capacity and len(self._values) > 1:
-            _, (_, dropped) = self._values.popitem(last=False)
-            self._weight -= dropped

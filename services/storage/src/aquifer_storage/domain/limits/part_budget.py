@@ -1,12 +1,12 @@
 """One budget of bytes for all parts in upload, and the buffers that it pays for."""
 
 import asyncio
-from collections import deque
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 from typing import Final
 
 from aquifer_core.errors import InvalidConfigurationError
+from aquifer_core.limits import LOW_PRIORITY, WeightedSemaphore
 
 _SPARE_S: Final = 5.0
 
@@ -65,14 +65,18 @@ class PartBudget:
         spare_s: float = _SPARE_S,
     ) -> None:
         self.capacity_bytes = capacity_bytes
-        self.used_bytes = 0
+        self._total = WeightedSemaphore(capacity_bytes)
+        self._held = WeightedSemaphore(holdable_bytes)
+        self._holdable_bytes = holdable_bytes
         self._reservable_bytes = reservable_bytes
-        self._most_held_bytes = self._holdable_bytes = holdable_bytes
-        self._entering: deque[tuple[int, asyncio.Future[None]]] = deque()
-        self._waiting: deque[tuple[int, asyncio.Future[None]]] = deque()
         self._spare: list[bytearray] = []
         self._spare_s = spare_s
         self._spare_ends: asyncio.TimerHandle | None = None
+
+    @property
+    def used_bytes(self) -> int:
+        """Bytes in buffers, holds and reservations."""
+        return self._total.used
 
     async def acquire(self, size_bytes: int) -> PartBuffer:
         """Return an empty buffer, as soon as the budget has room and everybody before was served.
@@ -84,23 +88,18 @@ class PartBudget:
             raise InvalidConfigurationError(
                 f"a part of {size_bytes} bytes does not fit into the upload budget of {self.capacity_bytes}"
             )
-        if self._waiting or self.used_bytes + size_bytes > self.capacity_bytes:
-            await self._wait(size_bytes)
-        else:
-            self.used_bytes += size_bytes
+        await self._total.acquire(size_bytes)
         try:
             return PartBuffer(self._memory(size_bytes))
         except MemoryError:
-            self.used_bytes -= size_bytes
-            self._serve()
+            self._total.release(size_bytes)
             raise
 
     def release(self, buffer: PartBuffer) -> None:
         """Give a buffer back; it must not be used any more."""
-        self.used_bytes -= buffer.size_bytes
+        self._total.release(buffer.size_bytes)
         self._spare.append(buffer.take_memory())
         self._note_idle()
-        self._serve()
 
     @property
     def spare_bytes(self) -> int:
@@ -114,66 +113,29 @@ class PartBudget:
         No more than `holdable_bytes` in all, for the same reason as with `try_reserve`. Work that needs more than that is counted with
         so much, and so is alone.
         """
-        counted_bytes = min(size_bytes, self._most_held_bytes)
-        if self._entering or not self._may_hold(counted_bytes):
-            await self._wait_to_hold(counted_bytes)
-        else:
-            self._take_hold(counted_bytes)
+        weight = min(size_bytes, self._holdable_bytes)
         try:
-            yield
+            async with self._held.hold(weight), self._total.hold(weight, LOW_PRIORITY):
+                self._fit_spare()
+                yield
         finally:
-            self._end_hold(counted_bytes)
+            self._note_idle()
 
     def try_reserve(self, size_bytes: int) -> bool:
         """Take bytes out of the budget for work beside the buffers, if that is possible at once.
 
         No more than `reservable_bytes` in all: whoever holds them may wait for a buffer, so the rest must suffice for one.
         """
-        if self._waiting or size_bytes > self._reservable_bytes:
-            return False
-        if self.used_bytes + size_bytes > self.capacity_bytes:
+        if size_bytes > self._reservable_bytes or not self._total.try_acquire(size_bytes):
             return False
         self._reservable_bytes -= size_bytes
-        self.used_bytes += size_bytes
         self._fit_spare()
         return True
 
     def give_back(self, size_bytes: int) -> None:
         """End what `try_reserve` began."""
         self._reservable_bytes += size_bytes
-        self.used_bytes -= size_bytes
-        self._serve()
-
-    def _may_hold(self, size_bytes: int) -> bool:
-        if self._waiting or size_bytes > self._holdable_bytes:
-            return False
-        return self.used_bytes + size_bytes <= self.capacity_bytes
-
-    def _take_hold(self, size_bytes: int) -> None:
-        self._holdable_bytes -= size_bytes
-        self.used_bytes += size_bytes
-        self._fit_spare()
-
-    def _end_hold(self, size_bytes: int) -> None:
-        self._holdable_bytes += size_bytes
-        self.used_bytes -= size_bytes
-        self._note_idle()
-        self._serve()
-
-    async def _wait_to_hold(self, size_bytes: int) -> None:
-        turn = asyncio.get_running_loop().create_future()
-        entry = (size_bytes, turn)
-        self._entering.append(entry)
-        try:
-            await turn
-        except asyncio.CancelledError:
-            if turn.done() and not turn.cancelled():
-                self._end_hold(size_bytes)
-            else:
-                with suppress(ValueError):  # somebody who gave back was here before and left it out
-                    self._entering.remove(entry)
-                self._serve()
-            raise
+        self._total.release(size_bytes)
 
     def _note_idle(self) -> None:
         if not self.used_bytes and self._spare_ends is None:
@@ -197,30 +159,3 @@ class PartBudget:
         self._spare_ends = None
         if not self.used_bytes:
             self._spare.clear()
-
-    async def _wait(self, size_bytes: int) -> None:
-        turn = asyncio.get_running_loop().create_future()
-        entry = (size_bytes, turn)
-        self._waiting.append(entry)
-        try:
-            await turn
-        except asyncio.CancelledError:
-            if turn.done() and not turn.cancelled():
-                self.used_bytes -= size_bytes
-            else:
-                with suppress(ValueError):  # somebody who gave back was here before and left it out
-                    self._waiting.remove(entry)
-            self._serve()
-            raise
-
-    def _serve(self) -> None:
-        while self._waiting and self.used_bytes + self._waiting[0][0] <= self.capacity_bytes:
-            size_bytes, turn = self._waiting.popleft()
-            if not turn.cancelled():
-                self.used_bytes += size_bytes
-                turn.set_result(None)
-        while self._entering and self._may_hold(self._entering[0][0]):
-            size_bytes, turn = self._entering.popleft()
-            if not turn.cancelled():
-                self._take_hold(size_bytes)
-                turn.set_result(None)

@@ -1,14 +1,14 @@
 """Separate limits for the kinds of work, so that none starves another; they may change at any time."""
 
 import asyncio
-from collections import deque
-from collections.abc import AsyncIterator, Mapping
-from contextlib import asynccontextmanager
+import math
+from collections.abc import Mapping
+from contextlib import AbstractAsyncContextManager, suppress
 from dataclasses import dataclass
 from enum import StrEnum
 from typing import Final
 
-_BURST_S: Final = 1.0
+from aquifer_core.limits import TokenBucket, WeightedSemaphore
 
 
 class Work(StrEnum):
@@ -53,100 +53,39 @@ class WorkLimits:
 
 
 class WorkGate:
-    """Lets requests of one kind of work through."""
+    """Limits the concurrency and byte rate of one kind of work."""
 
     def __init__(self) -> None:
         self.limit = UNLIMITED
-        self._in_use = 0
-        self._waiting: deque[asyncio.Future[None]] = deque()
-        self._bytes = _ByteRate()
+        self._requests = WeightedSemaphore(math.inf)
+        self._bytes: TokenBucket | None = None
+        self._lock = asyncio.Lock()
+        self._changed = asyncio.Event()
 
     def change(self, limit: WorkLimit) -> None:
-        """Change the limit."""
+        """Apply a new limit, including to queued requests."""
         self.limit = limit
-        self._bytes.change(limit.bytes_per_s)
-        self._let_in()
-
-    @asynccontextmanager
-    async def request(self) -> AsyncIterator[None]:
-        """Hold one of the places for requests; waits for it, first come first served."""
-        await self._enter()
-        try:
-            yield
-        finally:
-            self._in_use -= 1
-            self._let_in()
-
-    async def pay(self, size_bytes: int) -> None:
-        """Wait until the rate allows bytes; before they are sent or received, or afterwards where nobody knows how many there are."""
-        await self._bytes.pay(size_bytes)
-
-    async def _enter(self) -> None:
-        if not self._waiting and self._is_free:
-            self._in_use += 1
-            return
-        place: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._waiting.append(place)
-        try:
-            await place
-        except asyncio.CancelledError:
-            if place in self._waiting:
-                self._waiting.remove(place)
-            elif not place.cancelled():
-                self._in_use -= 1
-                self._let_in()
-            raise
-
-    @property
-    def _is_free(self) -> bool:
-        most = self.limit.concurrency
-        return most is None or self._in_use < most
-
-    def _let_in(self) -> None:
-        while self._waiting and self._is_free:
-            place = self._waiting.popleft()
-            if not place.done():
-                self._in_use += 1
-                place.set_result(None)
-
-
-class _ByteRate:
-    """Credit that grows with time; whoever pays goes in turn, when what was paid before is covered by it.
-
-    Who gives up while it waits has paid nothing: else attempts that are not patient enough would put off all that follow, for ever.
-    """
-
-    def __init__(self) -> None:
-        self._rate: float | None = None
-        self._credit = 0.0
-        self._counted_s = 0.0
-        self._turn = asyncio.Lock()
-        self._changed = asyncio.Event()
-
-    def change(self, rate: int | None) -> None:
-        self._count()
-        self._rate = rate
+        self._requests.resize(limit.concurrency or math.inf)
+        self._bytes = self._bytes or TokenBucket(None, now_s=asyncio.get_running_loop().time)
+        self._bytes.set_rate(limit.bytes_per_s)
         self._changed.set()
-        self._changed = asyncio.Event()
+
+    def request(self) -> AbstractAsyncContextManager[None]:
+        """Hold a permit for one request."""
+        return self._requests.hold()
 
     async def pay(self, size_bytes: int) -> None:
-        async with self._turn:
-            self._count()
-            while self._rate is not None and self._credit < 0:
-                try:
-                    async with asyncio.timeout(-self._credit / self._rate):
-                        await self._changed.wait()
-                except TimeoutError:
-                    pass
-                self._count()
-            self._credit -= size_bytes
+        """Wait for the rate limit, then charge the bytes.
 
-    def _count(self) -> None:
-        """Bring the credit up to now; at most a second's worth is kept."""
-        now_s = asyncio.get_running_loop().time()
-        if self._rate is None:
-            self._credit = 0.0
-        else:
-            earned = self._credit + self._rate * (now_s - self._counted_s)
-            self._credit = min(earned, self._rate * _BURST_S)
-        self._counted_s = now_s
+        A cancelled caller is not charged: attempts that time out would otherwise delay all
+        later requests indefinitely.
+        """
+        if self._bytes is None:
+            return
+        async with self._lock:
+            while delay_s := self._bytes.delay_s():
+                self._changed.clear()
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(delay_s):
+                        await self._changed.wait()
+            self._bytes.take(size_bytes)

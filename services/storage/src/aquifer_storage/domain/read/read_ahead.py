@@ -1,9 +1,9 @@
 """Decides how far a reader of a segment is read ahead."""
 
-from collections import OrderedDict
 from typing import Final
 
 from aquifer_core.ids import KafkaUuid
+from cachetools import LRUCache
 
 _MAX_READERS: Final = 10_000
 _GROWTH: Final = 4
@@ -18,7 +18,7 @@ class ReadAhead:
 
     def __init__(self, max_window_bytes: int) -> None:
         self._max_window_bytes = max_window_bytes
-        self._windows: OrderedDict[tuple[KafkaUuid, int], int] = OrderedDict()
+        self._windows: LRUCache[tuple[KafkaUuid, int], int] = LRUCache(_MAX_READERS)
 
     def window_bytes(self, segment_id: KafkaUuid, number: int, chunk_bytes: int) -> int:
         """Return how many bytes after a chunk are worth reading, now that the chunk is asked for."""
@@ -30,8 +30,6 @@ class ReadAhead:
         if before is not None:
             window = min(max(chunk_bytes, _GROWTH * before), self._max_window_bytes)
         self._windows[segment_id, number + 1] = window
-        while len(self._windows) > _MAX_READERS:
-            self._windows.popitem(last=False)
         return window
 
     def pace_bytes(self, segment_id: KafkaUuid, number: int) -> int:

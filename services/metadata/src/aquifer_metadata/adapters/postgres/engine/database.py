@@ -1,13 +1,13 @@
 """The connection pool, transactions, and how a PostgreSQL outage is ridden out."""
 
 import asyncio
-import random
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass, field
 from typing import Any, Final, Self, TypeVar
 
 import structlog
+from aquifer_core.backoff import Backoff
 from aquifer_core.errors import (
     AquiferError,
     ConcurrentUpdateError,
@@ -39,6 +39,7 @@ _UNSTORABLE = frozenset({"22021", "22P05", "54000"})
 """character_not_in_repertoire, untranslatable_character: NUL in a text or in JSON. program_limit_exceeded: a key of kilobytes."""
 _SCHEMA = frozenset({"42P01", "42703"})
 """undefined_table, undefined_column."""
+_BACKOFF: Final = Backoff.between(0.04, 5.0, jitter=0.8)
 _WRITE: Final[Mapping[str, Any]] = {"isolation_level": "READ COMMITTED"}
 _SNAPSHOT: Final[Mapping[str, Any]] = {
     "isolation_level": "REPEATABLE READ",
@@ -160,7 +161,7 @@ class Database:
                 if attempt >= self.options.attempts:
                     raise error.final from error
                 logger.info("transaction_repeated", attempt=attempt, error=error.final.message)
-                await asyncio.sleep(random.uniform(0.2, 1.0) * 0.02 * 2**attempt)
+                await asyncio.sleep(_BACKOFF.delay_s(attempt))
 
     async def _attempt(
         self, work: Work[T], *, transaction: Mapping[str, Any] | None, commits: bool
