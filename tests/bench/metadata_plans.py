@@ -22,10 +22,14 @@ from aquifer_metadata.adapters.postgres.remote_log import fast_writes as plain
 from aquifer_metadata.adapters.postgres.remote_log import reads, references
 from aquifer_metadata.adapters.postgres.remote_log import write_statements as writes
 from aquifer_metadata.adapters.postgres.remote_log.deletions import FIRST_PAGE, UNFINISHED
-from aquifer_metadata.adapters.postgres.remote_log.lookups import LOOKUP, Question, lookup_values
+from aquifer_metadata.adapters.postgres.remote_log.lookups import (
+    LOOKUP,
+    LookupRequest,
+    lookup_values,
+)
 from aquifer_metadata.adapters.postgres.remote_log.pruning import PRUNE
 from aquifer_metadata.adapters.postgres.remote_log.rows import partition_key, segment_values
-from aquifer_metadata.adapters.postgres.remote_log.runs import RUNS, RunQuestion, run_values
+from aquifer_metadata.adapters.postgres.remote_log.runs import RUNS, RunRequest, run_values
 from aquifer_standalone.ports import hold_port
 from aquifer_standalone.postgres import EmbeddedPostgres
 from aquifer_standalone.supervisor import Supervisor
@@ -85,10 +89,10 @@ def _statements(facts: Facts) -> Iterator[Statement]:
 
 
 def _questions(tip: TopicIdPartition, end: int) -> Iterator[Statement]:
-    asked = [Question(tip, _EPOCH, end * part // 8 + 1) for part in range(8)]
+    asked = [LookupRequest(tip, _EPOCH, end * part // 8 + 1) for part in range(8)]
     yield "A look-up", LOOKUP.text, lookup_values(asked[4:5])
     yield "Eight look-ups that share a statement", LOOKUP.text, lookup_values(asked)
-    runs = [RunQuestion(tip, _EPOCH, end * part // 8 + 1, _RUN_BYTES) for part in range(8)]
+    runs = [RunRequest(tip, _EPOCH, end * part // 8 + 1, _RUN_BYTES) for part in range(8)]
     yield "A run of segments", RUNS.text, run_values(runs[4:5])
     yield "Eight runs that share a statement", RUNS.text, run_values(runs)
     named = partition_key(tip).values

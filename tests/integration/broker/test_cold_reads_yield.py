@@ -12,7 +12,7 @@ from aquifer_broker.cluster.hosted_partitions import HostedPartition
 from aquifer_broker.handlers.hot_traffic import HotTraffic
 from aquifer_broker.handlers.remote_log import RemoteReadRequest
 from aquifer_broker.log.values import FetchIsolation
-from aquifer_broker.tiering.reads.backpressure import ReadYield
+from aquifer_broker.tiering.reads.backpressure import ReadBackpressure
 from aquifer_core.fakes.remote_storage import InMemoryRemoteStorageManager
 from fixtures.polling import eventually
 from fixtures.tiered_broker import TieredBroker, fill
@@ -54,7 +54,9 @@ class _World:
         self.broker = TieredBroker(root)
         self.broker.storage = self.storage
         self.broker.hot = HotTraffic(lambda: self.now_s)
-        self.broker.make_yield = partial(ReadYield, delay_s=self._delay_s, cheap_bytes_per_s=0)
+        self.broker.make_yield = partial(
+            ReadBackpressure, delay_s=self._delay_s, cheap_bytes_per_s=0
+        )
         self.broker.properties["aquifer.remote.fetch.read.ahead.bytes"] = "0"
         self.hosted: HostedPartition
 
@@ -63,7 +65,7 @@ class _World:
         return self.late_s
 
     @property
-    def read_yield(self) -> ReadYield:
+    def read_yield(self) -> ReadBackpressure:
         read_yield = self.broker.tiering.read_yield
         assert read_yield is not None
         return read_yield

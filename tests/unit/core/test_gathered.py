@@ -5,7 +5,7 @@ from collections.abc import Sequence
 
 import pytest
 from aquifer_core.errors import PreconditionError, UnavailableError
-from aquifer_core.gathered import GatheredQuestions
+from aquifer_core.gathered import RequestBatcher
 from fixtures.polling import eventually
 
 WAIT_S = 60
@@ -27,7 +27,7 @@ class Oracle:
         self.refused: set[int] = set()
         self.failure: Exception | None = None
         self.stuck: list[int] | None = None
-        self.gathered: GatheredQuestions[int, int] = GatheredQuestions(
+        self.gathered: RequestBatcher[int, int] = RequestBatcher(
             self._ask,
             most_at_once=most_at_once,
             most_together=most_together,

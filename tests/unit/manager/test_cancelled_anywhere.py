@@ -117,7 +117,7 @@ def _world() -> TaskWorld:
 def _free_places(world: TaskWorld) -> int:
     with ExitStack() as taken:
         count = 0
-        while (place := world.uploads.further_place("leader")) is not None:
+        while (place := world.uploads.extra_slot("leader")) is not None:
             taken.callback(place.leave)
             count += 1
         return count

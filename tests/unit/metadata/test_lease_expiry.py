@@ -1,7 +1,7 @@
 """When leases may be ended."""
 
 import pytest
-from aquifer_metadata.domain.lease_expiry import LeaseWatchman
+from aquifer_metadata.domain.lease_expiry import LeaseExpiryGuard
 
 
 class HandClock:
@@ -21,7 +21,7 @@ class HandClock:
         self.seconds += seconds
 
 
-def rounds(watchman: LeaseWatchman, clock: HandClock, count: int) -> list[bool]:
+def rounds(watchman: LeaseExpiryGuard, clock: HandClock, count: int) -> list[bool]:
     """One round a second."""
     answers = []
     for _ in range(count):
@@ -32,13 +32,13 @@ def rounds(watchman: LeaseWatchman, clock: HandClock, count: int) -> list[bool]:
 
 def test_nobody_is_called_dead_before_everybody_had_a_lease_of_time_to_call() -> None:
     clock = HandClock()
-    watchman = LeaseWatchman(clock, lease_ms=4_000)
+    watchman = LeaseExpiryGuard(clock, lease_ms=4_000)
     assert rounds(watchman, clock, 6) == [False] * 4 + [True] * 2
 
 
 def test_a_round_that_failed_or_came_late_begins_the_wait_again() -> None:
     clock = HandClock()
-    watchman = LeaseWatchman(clock, lease_ms=4_000)
+    watchman = LeaseExpiryGuard(clock, lease_ms=4_000)
     rounds(watchman, clock, 6)
     watchman.interrupted()
     assert rounds(watchman, clock, 5) == [False] * 4 + [True]
@@ -50,7 +50,7 @@ def test_a_round_that_failed_or_came_late_begins_the_wait_again() -> None:
 def test_a_clock_of_leases_that_was_set_ends_no_leases_at_once(set_by_s: int) -> None:
     """All would be overdue, of brokers that live."""
     clock = HandClock()
-    watchman = LeaseWatchman(clock, lease_ms=4_000)
+    watchman = LeaseExpiryGuard(clock, lease_ms=4_000)
     rounds(watchman, clock, 6)
     clock.leases_ahead_s += set_by_s
     assert rounds(watchman, clock, 5) == [False] * 4 + [True]
@@ -58,7 +58,7 @@ def test_a_clock_of_leases_that_was_set_ends_no_leases_at_once(set_by_s: int) ->
 
 def test_a_clock_of_leases_that_runs_a_little_fast_is_of_no_importance() -> None:
     clock = HandClock()
-    watchman = LeaseWatchman(clock, lease_ms=4_000)
+    watchman = LeaseExpiryGuard(clock, lease_ms=4_000)
     rounds(watchman, clock, 6)
     for _ in range(10):
         clock.leases_ahead_s += 0.5

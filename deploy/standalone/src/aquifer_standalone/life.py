@@ -34,7 +34,7 @@ def launcher_argv(argv: Sequence[str], user: UnprivilegedUser | None) -> list[st
     return [*interpreter, str(os.getpid()), str(uid), str(gid), str(keep), "--", *argv]
 
 
-class ProcessLife:
+class ProcessRun:
     """A spawned process. Whoever spawned it calls `end`, whatever happens in between."""
 
     def __init__(self, spec: ProcessSpec, process: asyncio.subprocess.Process) -> None:
@@ -42,7 +42,7 @@ class ProcessLife:
         self._process = process
 
     @classmethod
-    async def spawn(cls, spec: ProcessSpec, log_file: Path) -> "ProcessLife":
+    async def spawn(cls, spec: ProcessSpec, log_file: Path) -> "ProcessRun":
         """Start the process in a session of its own, so that a terminal's Ctrl-C reaches the supervisor only."""
         log_file.parent.mkdir(parents=True, exist_ok=True)
         release_all(spec.ports)

@@ -10,7 +10,7 @@ from typing import Self
 
 import structlog
 
-from aquifer_standalone.life import ProcessFailedError, ProcessLife
+from aquifer_standalone.life import ProcessFailedError, ProcessRun
 from aquifer_standalone.spec import ProcessSpec
 
 logger = structlog.get_logger(__name__)
@@ -52,7 +52,7 @@ class ChildProcess:
         self.log_file = log_dir / f"{spec.name}.log"
         self.state = ProcessState.STOPPED
         self.restarts = 0
-        self._life: ProcessLife | None = None
+        self._life: ProcessRun | None = None
         self._lives: asyncio.Task[None] | None = None
         self._ready = asyncio.Event()
         self._was_ready = False
@@ -167,7 +167,7 @@ class ChildProcess:
         name = self.spec.name
         if self.spec.prepare is not None:
             await self.spec.prepare()
-        self._life = life = await ProcessLife.spawn(self.spec, self.log_file)
+        self._life = life = await ProcessRun.spawn(self.spec, self.log_file)
         try:
             took_s = await life.until_ready()
             self._was_ready = True

@@ -10,7 +10,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, Final, Generic, TypeAlias, TypeVar
 
-__all__ = ["GatheredQuestions"]
+__all__ = ["GatheredQuestions", "RequestBatcher"]
 
 Q = TypeVar("Q")
 A = TypeVar("A")
@@ -24,7 +24,7 @@ _MOST_TURNS: Final = 128
 _Turn: TypeAlias = "asyncio.Future[Any]"
 
 
-class GatheredQuestions(Generic[Q, A]):
+class RequestBatcher(Generic[Q, A]):
     """Asks in the tasks of those who want to know: one of each group leads, the others wait for it.
 
     There is no task of its own, so nothing to close. A leader that is cancelled takes nobody with it: those it led ask again.
@@ -144,3 +144,7 @@ class GatheredQuestions(Generic[Q, A]):
                 turn.set_result(_LEAD)
                 return
         self._leaders -= 1
+
+
+GatheredQuestions = RequestBatcher
+"""Alias kept for compatibility."""

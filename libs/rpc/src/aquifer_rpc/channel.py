@@ -14,7 +14,7 @@ from aquifer_rpc.client.retry import RetryPolicy
 from aquifer_rpc.flow_control import window_options
 from aquifer_rpc.settings import GrpcClientSettings
 from aquifer_rpc.tls.files import client_files
-from aquifer_rpc.tls.renewed_channel import RenewedChannel
+from aquifer_rpc.tls.renewed_channel import ReloadingChannel
 
 _ROUND_ROBIN: Final = '{"loadBalancingConfig": [{"round_robin": {}}]}'
 _CONNECTED_S: Final = 3.0
@@ -134,7 +134,7 @@ def _raw_channel(target: str, settings: GrpcClientSettings) -> grpc.aio.Channel:
     options = _options(settings)
     if settings.tls is None:
         return grpc.aio.insecure_channel(target, options=options)
-    return RenewedChannel(
+    return ReloadingChannel(
         lambda credentials: grpc.aio.secure_channel(target, credentials, options=options),
         client_files(settings.tls),
     )

@@ -32,7 +32,7 @@ from aquifer_metadata.adapters.postgres.remote_log.manager import (
     PostgresRemoteLogMetadataManager,
 )
 from aquifer_metadata.adapters.postgres.schema import check_schema, migrate
-from aquifer_metadata.domain.lease_expiry import LeaseWatchman
+from aquifer_metadata.domain.lease_expiry import LeaseExpiryGuard
 from aquifer_metadata.domain.ports import BrokerStore
 from aquifer_metadata.servicer.cluster_metadata_servicer import (
     ClusterMetadataServicer,
@@ -169,7 +169,7 @@ def _history_loops(
 
 
 def _lease_loop(settings: MetadataSettings, brokers: BrokerStore) -> SupervisedLoop:
-    watchman = LeaseWatchman(SystemClock(), lease_ms=settings.cluster.broker_lease_ms)
+    watchman = LeaseExpiryGuard(SystemClock(), lease_ms=settings.cluster.broker_lease_ms)
 
     async def round_() -> None:
         try:

@@ -11,7 +11,7 @@ from aquifer_core.clock import SystemClock
 from aquifer_core.errors import InvalidStateTransitionError, PreconditionError
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_metadata.adapters.postgres.engine.database import Database
-from aquifer_metadata.adapters.postgres.remote_log.purging import RemoteLogForgetting
+from aquifer_metadata.adapters.postgres.remote_log.purging import RemoteLogPurging
 from aquifer_rpc.client.calls import call_unary
 from aquifer_rpc.server.lifecycle import GrpcServer
 from contract.remote_log_metadata.steps import (
@@ -175,7 +175,7 @@ async def test_a_deletion_that_is_still_being_forgotten_is_waited_for(
         )
     )
     assert (await refused(cluster_stub)).metadata["from"] == FORGOTTEN.name
-    late = RemoteLogForgetting(metadata_database, SystemClock(), batch_size=1)
+    late = RemoteLogPurging(metadata_database, SystemClock(), batch_size=1)
     await late.forget(tip)
     await enable(cluster_stub)
     kept = await brought_to(rlmm, builders.remote_segment(tip, 50, 149))

@@ -18,7 +18,7 @@ from aquifer_metadata.adapters.postgres.engine.database import Database, Databas
 from aquifer_metadata.adapters.postgres.remote_log.deletions import FIRST_PAGE, UNFINISHED
 from aquifer_metadata.adapters.postgres.remote_log.lookups import (
     LOOKUP,
-    Question,
+    LookupRequest,
     lookup_values,
 )
 from aquifer_metadata.adapters.postgres.remote_log.manager import (
@@ -97,7 +97,7 @@ async def test_a_lookup_reads_one_row_of_one_index_range(
     partition = builders.topic_id_partition()
     await many_segments(metadata_database, partition, 20_000)
     assert await found(rlmm, partition, 0, 10_000 * 10 + 5) is not None
-    questions = [Question(partition, 0, 100_005 + 10 * number) for number in range(together)]
+    questions = [LookupRequest(partition, 0, 100_005 + 10 * number) for number in range(together)]
     with psycopg.connect(metadata_dsn) as connection:
         rows = connection.execute(
             f"EXPLAIN (ANALYZE, BUFFERS OFF, COSTS OFF, TIMING OFF, SUMMARY OFF) {LOOKUP.text}",

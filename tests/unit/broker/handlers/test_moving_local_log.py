@@ -14,7 +14,7 @@ from aquifer_broker.tiering.reads.fetch_paths import ManagerFetchPath
 from aquifer_broker.tiering.reads.purgatory import RemoteReads
 from aquifer_broker.tiering.reads.remote_fetch import FetchPlan, RemoteFetch
 from aquifer_broker.tiering.reads.remote_log import TieredRemoteLog
-from aquifer_broker.tiering.reads.stall_detection import ReadSilence
+from aquifer_broker.tiering.reads.stall_detection import StallDetector
 from aquifer_core.formats.record_batch import iter_batches
 from aquifer_core.ids import KafkaUuid
 from aquifer_rpc.channel import connect
@@ -55,7 +55,7 @@ async def test_the_record_behind_a_hole_is_not_skipped_when_it_leaves_the_local_
         reads = RemoteReads(
             ManagerFetchPath(client), max_reads=10, budget_bytes=1 << 20, deadline_s=60.0
         )
-        remote = TieredRemoteLog(client, reads, cast(Any, None), ReadSilence(60.0))
+        remote = TieredRemoteLog(client, reads, cast(Any, None), StallDetector(60.0))
         tip = log.topic_id_partition
 
         async def copied(segment: Segment) -> None:

@@ -8,7 +8,7 @@ from aquifer_broker.log.partition_log import PartitionLog
 from aquifer_broker.log.values import TimestampAndOffset
 from aquifer_broker.tiering.manager.client import ManagerClient
 from aquifer_broker.tiering.reads.remote_log import TieredRemoteLog
-from aquifer_broker.tiering.reads.stall_detection import ReadSilence
+from aquifer_broker.tiering.reads.stall_detection import StallDetector
 from aquifer_core.ids import KafkaUuid
 from aquifer_rpc.channel import connect
 from fixtures.broker_logs import NOW_MS, LogWorkshop, client_batch
@@ -51,7 +51,7 @@ async def test_a_record_that_leaves_the_local_log_during_the_question_is_found(
         log.update_highest_offset_in_remote_storage(1)
 
         client = OvertakenClient(log, channel, broker_id=1, incarnation=KafkaUuid.random())
-        remote = TieredRemoteLog(client, cast(Any, None), cast(Any, None), ReadSilence(5.0))
+        remote = TieredRemoteLog(client, cast(Any, None), cast(Any, None), StallDetector(5.0))
         found = await remote.offset_for_timestamp(log, NOW_MS + 1)
         if found is None:
             found = await log.offset_for_timestamp(NOW_MS + 1)

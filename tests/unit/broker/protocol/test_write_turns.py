@@ -2,7 +2,7 @@
 
 import asyncio
 
-from aquifer_broker.protocol.write_turns import WriteTurns, slices_of
+from aquifer_broker.protocol.write_turns import WriteScheduler, slices_of
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -22,7 +22,7 @@ def test_slices_are_the_buffers_in_order_and_none_is_too_large(
 
 
 async def test_one_turn_is_given_in_each_pass_of_the_loop_in_order_of_asking() -> None:
-    turns = WriteTurns()
+    turns = WriteScheduler()
     passes = 0
     taken: list[tuple[str, int]] = []
 
@@ -46,7 +46,7 @@ async def test_one_turn_is_given_in_each_pass_of_the_loop_in_order_of_asking() -
 
 
 async def test_who_gave_up_is_passed_over() -> None:
-    turns = WriteTurns()
+    turns = WriteScheduler()
     async with asyncio.timeout(60), asyncio.TaskGroup() as group:
         group.create_task(turns.next())
         gone = group.create_task(turns.next())

@@ -6,7 +6,7 @@ from aquifer_core.errors import (
     PreconditionError,
 )
 from aquifer_manager.domain.backoff import Backoff
-from aquifer_manager.domain.copy.throttle import CopyTurns
+from aquifer_manager.domain.copy.throttle import CopyThrottle
 from aquifer_manager.domain.explain.reasons import WhyQuestion, WhyReason
 from aquifer_manager.domain.partitions.topic_config import TopicConfig
 from aquifer_manager.domain.quota import ByteQuota
@@ -66,7 +66,7 @@ def tips(count: int) -> list[TaskKey]:
 
 async def test_turns_come_in_the_order_in_which_they_were_asked_for() -> None:
     clock = HastyClock()
-    turns = CopyTurns(
+    turns = CopyThrottle(
         ByteQuota(100, reason=ErrorReason.COPY_QUOTA, clock=clock, window_s=1.0), clock=clock
     )
     keys = tips(4)
@@ -81,7 +81,7 @@ async def test_turns_come_in_the_order_in_which_they_were_asked_for() -> None:
 
 async def test_a_turn_that_is_not_used_is_given_back() -> None:
     clock = HastyClock()
-    turns = CopyTurns(
+    turns = CopyThrottle(
         ByteQuota(100, reason=ErrorReason.COPY_QUOTA, clock=clock, window_s=1.0), clock=clock
     )
     first, gone, last = tips(3)

@@ -13,7 +13,7 @@ from aquifer_core.segment import CopyResult, RemoteLogSegmentMetadata
 from aquifer_manager.app.parts import manager_parts
 from aquifer_manager.domain.partitions.assignment import PartitionRole
 from aquifer_manager.domain.partitions.batched_describes import BatchedBrokers
-from aquifer_manager.domain.partitions.summaries import PartitionFacts
+from aquifer_manager.domain.partitions.summaries import SummaryLookup
 from aquifer_manager.domain.partitions.topic_config import TopicConfig
 from aquifer_manager.domain.ports import NoTelemetry
 from aquifer_manager.domain.retention.deletion_failures import DeletionFailures
@@ -51,7 +51,7 @@ class Rounds:
             self.metadata,
             brokers,
             DeletionFailures(storage, None, clock=self.clock),
-            facts=PartitionFacts(self.metadata),
+            facts=SummaryLookup(self.metadata),
             indexes=remote_indexes(self.metadata, storage, self.clock),
             clock=self.clock,
             telemetry=NoTelemetry(),

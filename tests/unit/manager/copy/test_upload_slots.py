@@ -170,27 +170,27 @@ async def test_a_further_place_is_given_only_while_nobody_waits_for_one() -> Non
     behind, second, third, late = keys("broker", 4)
     with slots.run_at("broker", behind) as may_run, slots.run_at("broker", second):
         assert may_run
-        further = slots.further_place("broker")
+        further = slots.extra_slot("broker")
         assert further is not None
-        assert slots.further_place("broker") is None, "three places, three taken"
+        assert slots.extra_slot("broker") is None, "three places, three taken"
         assert slots.lent() == -1
         with slots.run_at("broker", third) as third_may_run:
             assert not third_may_run
         further.leave()
         further.leave()
         assert (slots.lent(), called) == (0, [third])
-        assert slots.further_place("broker") is None, "the third is on its way to its place"
+        assert slots.extra_slot("broker") is None, "the third is on its way to its place"
         with slots.run_at("broker", third) as third_may_run:
             assert third_may_run
             with slots.run_at("broker", late) as late_may_run:
                 assert not late_may_run
         assert called == [third, late]
-        assert slots.further_place("broker") is None
+        assert slots.extra_slot("broker") is None
         await clock.advance(10)
         room[0] = False
-        assert slots.further_place("broker") is None, "a task waits for a slot of the lane"
+        assert slots.extra_slot("broker") is None, "a task waits for a slot of the lane"
         room[0] = True
-        place = slots.further_place("broker")
+        place = slots.extra_slot("broker")
         assert place is not None, "a task that did not come, paused or gone, holds nothing up"
         place.leave()
     assert slots.lent() == 0

@@ -11,7 +11,7 @@ from aquifer_core.segment import CopyResult, RemoteLogSegmentMetadata
 from aquifer_manager.app.parts import manager_parts
 from aquifer_manager.domain.partitions.assignment import PartitionRole
 from aquifer_manager.domain.partitions.batched_describes import BatchedBrokers
-from aquifer_manager.domain.partitions.summaries import PartitionFacts
+from aquifer_manager.domain.partitions.summaries import SummaryLookup
 from aquifer_manager.domain.partitions.topic_config import TopicConfig
 from aquifer_manager.domain.ports import LogQuery, NoTelemetry
 from aquifer_manager.domain.remote_log_manager import ManagerParts, RemoteLogManager
@@ -70,7 +70,7 @@ class Thousand:
             self.metadata,
             brokers,
             DeletionFailures(self.storage, None, clock=self.clock),
-            facts=PartitionFacts(self.metadata),
+            facts=SummaryLookup(self.metadata),
             indexes=remote_indexes(self.metadata, self.storage, self.clock),
             clock=self.clock,
             telemetry=NoTelemetry(),

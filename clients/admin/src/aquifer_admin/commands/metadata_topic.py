@@ -16,9 +16,9 @@ from aquifer_admin.metadata_topic.blocking import in_thread
 from aquifer_admin.metadata_topic.highest import peaks_of_gone
 from aquifer_admin.metadata_topic.moving import (
     Action,
-    Folded,
     Move,
     PartitionKey,
+    ReplayedMetadata,
     fold,
     partition_key,
     plan,
@@ -148,26 +148,26 @@ def _topic(session: Session, bootstrap: str, properties: Sequence[str] | None) -
     return MetadataTopic({**given, "bootstrap.servers": bootstrap}, session.options.timeout_s)
 
 
-async def _read(kafka: MetadataTopic, progress: Progress) -> Folded:
+async def _read(kafka: MetadataTopic, progress: Progress) -> ReplayedMetadata:
     bar = progress.add_task("reading the topic", total=None)
     records = await in_thread(kafka.read, lambda count: progress.update(bar, completed=count))
     return fold(records)
 
 
-async def _read_if_made(kafka: MetadataTopic, progress: Progress) -> Folded:
+async def _read_if_made(kafka: MetadataTopic, progress: Progress) -> ReplayedMetadata:
     try:
         return await _read(kafka, progress)
     except RemoteResourceNotFoundError:
-        return Folded(segments={}, finished=set())
+        return ReplayedMetadata(segments={}, finished=set())
 
 
-def _of_topic(read: Folded, topic: str | None) -> Folded:
+def _of_topic(read: ReplayedMetadata, topic: str | None) -> ReplayedMetadata:
     segments = {
         key: each
         for key, each in read.segments.items()
         if topic in (None, each.segment_id.topic_id_partition.topic)
     }
-    return Folded(segments=segments, finished=read.finished & segments.keys())
+    return ReplayedMetadata(segments=segments, finished=read.finished & segments.keys())
 
 
 def _count(planned: Mapping[PartitionKey, Sequence[Move]]) -> int:

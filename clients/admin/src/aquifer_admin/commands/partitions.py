@@ -19,13 +19,12 @@ from aquifer_admin.render import Column, Report, as_bytes, as_duration, details,
 app = typer.Typer(help="Tiering of partitions: offsets, lag, tasks.", no_args_is_help=True)
 
 _OFFSETS = (
-    Column(key="log_start_offset", header="Rx", justify="right"),
-    Column(key="local_log_start_offset", header="Lx", justify="right"),
-    Column(key="highest_remote_offset", header="Ry", justify="right"),
-    Column(key="last_stable_offset", header="Ly", justify="right"),
-    Column(key="log_end_offset", header="Lz", justify="right"),
+    Column(key="log_start_offset", header="LOG START", justify="right"),
+    Column(key="local_log_start_offset", header="LOCAL START", justify="right"),
+    Column(key="highest_remote_offset", header="HIGHEST REMOTE", justify="right"),
+    Column(key="last_stable_offset", header="LAST STABLE", justify="right"),
+    Column(key="log_end_offset", header="LOG END", justify="right"),
 )
-_OFFSETS_CAPTION = "log start Rx, local start Lx, highest remote Ry, last stable Ly, log end Lz"
 _LAG = (
     Column(key="copy_lag_bytes", header="LAG", show=as_bytes, justify="right"),
     Column(key="copy_lag_segments", header="SEGMENTS", justify="right"),
@@ -98,7 +97,7 @@ async def list_partitions(
     rows = await read_partitions(session, topic or "")
     return Report(
         document={"partitions": rows},
-        body=table("Partitions", _PARTITION, rows, caption=_OFFSETS_CAPTION),
+        body=table("Partitions", _PARTITION, rows),
     )
 
 

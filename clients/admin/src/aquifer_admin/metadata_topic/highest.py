@@ -8,7 +8,7 @@ from aquifer_admin.metadata_topic.records import Segment
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Peak:
+class EpochHighestOffset:
     """How far copies of a partition reached in a leader epoch: the segment that holds the highest offset, and that offset."""
 
     key: SegmentKey
@@ -19,14 +19,14 @@ class Peak:
 
 def peaks_of_gone(
     segments: Mapping[SegmentKey, Segment], finished: Collection[SegmentKey]
-) -> list[Peak]:
+) -> list[EpochHighestOffset]:
     """The peaks of epochs that nothing shows any more but a segment that is, or is being, deleted.
 
     Args:
         segments: last states, deleted ones included.
         finished: those whose copy was finished once.
     """
-    highest: dict[tuple[str, int, int], Peak] = {}
+    highest: dict[tuple[str, int, int], EpochHighestOffset] = {}
     for key in finished:
         for peak in _peaks(key, segments[key]):
             where = (*key[:2], peak.leader_epoch)
@@ -35,16 +35,16 @@ def peaks_of_gone(
     return [each for each in highest.values() if each.segment.state >= DELETING]
 
 
-def _rank(peak: Peak) -> tuple[int, bool]:
+def _rank(peak: EpochHighestOffset) -> tuple[int, bool]:
     """Of two that reach as far, the one that stays is enough."""
     return peak.highest_offset, peak.segment.state < DELETING
 
 
-def _peaks(key: SegmentKey, segment: Segment) -> list[Peak]:
+def _peaks(key: SegmentKey, segment: Segment) -> list[EpochHighestOffset]:
     """One for each epoch of a segment; an epoch ends where the next one begins."""
     epochs = sorted(segment.segment_leader_epochs.items())
     ends = [*(offset - 1 for _, offset in epochs[1:]), segment.end_offset]
     return [
-        Peak(key=key, segment=segment, leader_epoch=epoch, highest_offset=end)
+        EpochHighestOffset(key=key, segment=segment, leader_epoch=epoch, highest_offset=end)
         for (epoch, _), end in zip(epochs, ends, strict=True)
     ]

@@ -35,7 +35,7 @@ class Action(StrEnum):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Folded:
+class ReplayedMetadata:
     """What records come to: the last state of each segment, deleted ones included, and whose copy was finished once."""
 
     segments: dict[SegmentKey, Segment]
@@ -68,12 +68,12 @@ def segment_key(segment_id: segment_pb2.RemoteLogSegmentId) -> SegmentKey:
     return where.topic_id, where.partition, segment_id.id
 
 
-def fold(records: Iterable[Record]) -> Folded:
+def fold(records: Iterable[Record]) -> ReplayedMetadata:
     """What records come to; those of a partition must be in their order.
 
     As in Kafka, a change of an unknown segment is dropped, and so is a step back; nothing is remembered of a deleted partition.
     """
-    found = Folded(segments={}, finished=set())
+    found = ReplayedMetadata(segments={}, finished=set())
     for record in records:
         if isinstance(record, PartitionDelete):
             if record.finished:
@@ -142,7 +142,7 @@ def _apply(segment: Segment | None, update: Update) -> None:
         segment.custom_metadata = update.custom_metadata
 
 
-def _delete_partition(found: Folded, deleted: PartitionDelete) -> None:
+def _delete_partition(found: ReplayedMetadata, deleted: PartitionDelete) -> None:
     for key, segment in found.segments.items():
         if key[:2] == (deleted.topic_id, deleted.partition):
             segment.state = DELETED

@@ -9,7 +9,7 @@ from aquifer_core.errors import InvalidRequestError, PreconditionError
 
 from aquifer_admin.cluster import in_parallel, read_segments_of_all
 from aquifer_admin.connection import Peer
-from aquifer_admin.metadata_topic.highest import Peak
+from aquifer_admin.metadata_topic.highest import EpochHighestOffset
 from aquifer_admin.metadata_topic.moving import (
     DELETED,
     Action,
@@ -53,11 +53,11 @@ async def deleted_segments(peer: Peer, segments: Sequence[Segment]) -> dict[Segm
     return {segment_key(each.segment_id): each for each in answers if each is not None}
 
 
-async def higher_peaks(peer: Peer, peaks: Sequence[Peak]) -> set[SegmentKey]:
+async def higher_peaks(peer: Peer, peaks: Sequence[EpochHighestOffset]) -> set[SegmentKey]:
     """Segments that reached further in a leader epoch than metadata knows."""
     stub = RemoteLogMetadataServiceStub(peer.channel)
 
-    async def is_higher(peak: Peak) -> bool:
+    async def is_higher(peak: EpochHighestOffset) -> bool:
         request = facts_pb2.GetHighestOffsetForEpochRequest(
             topic_id_partition=peak.segment.segment_id.topic_id_partition,
             leader_epoch=peak.leader_epoch,

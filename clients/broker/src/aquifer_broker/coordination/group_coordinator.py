@@ -23,7 +23,7 @@ from aquifer_broker.coordination.group_values import (
     SyncRequest,
     SyncResult,
 )
-from aquifer_broker.coordination.offset_turns import OffsetTurns
+from aquifer_broker.coordination.offset_turns import OffsetWriteLocks
 
 __all__ = ["GroupCoordinator"]
 
@@ -47,7 +47,7 @@ class GroupCoordinator:
         self._settings = settings
         self._groups: dict[str, Group] = {}
         self._timers: dict[str, asyncio.TimerHandle] = {}
-        self._turns = OffsetTurns()
+        self._turns = OffsetWriteLocks()
         self._placement.on_moved(self._drop_moved)
 
     def registered_as(self, broker_epoch: int) -> None:

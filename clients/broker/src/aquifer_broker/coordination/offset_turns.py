@@ -6,7 +6,7 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from typing import Final
 
-__all__ = ["OffsetTurns"]
+__all__ = ["OffsetWriteLocks"]
 
 _WAIT_S: Final = 5.0
 
@@ -22,7 +22,7 @@ class _Turn:
         return not self.partitions.isdisjoint(other.partitions)
 
 
-class OffsetTurns:
+class OffsetWriteLocks:
     """One writer of an offset at a time, in order of asking.
 
     A write that hangs, or is repeated below, would otherwise land on one that was admitted after it, and take a group back.

@@ -14,7 +14,7 @@ def write_atomically(path: Path, data: Buffer) -> None:
     """Replaces a file: temporary file, fsync, rename, fsync of the directory. Blocks.
 
     Raises:
-        NoFreeFileError: There is no file to write to, or no way to make the new one durable; it may be in place.
+        TooManyOpenFilesError: There is no file to write to, or no way to make the new one durable; it may be in place.
         OSError: The disk failed.
     """
     temporary = path.with_name(path.name + ".tmp")

@@ -71,7 +71,7 @@ class LogStorageError(UnavailableError):
     default_reason = ErrorReason.NOT_READY
 
 
-class NoFreeFileError(UnavailableError):
+class TooManyOpenFilesError(UnavailableError):
     """The process may open no more files now (KAFKA_STORAGE_ERROR); nothing was changed, and the disk is not to blame."""
 
     kafka_error_code: ClassVar[int] = 56

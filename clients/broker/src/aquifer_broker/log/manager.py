@@ -18,7 +18,7 @@ from aquifer_broker.log.dirs.log_dir import DELETE_SUFFIX, STRAY_SUFFIX, LogDir
 from aquifer_broker.log.dirs.log_dir_set import LogDirSet
 from aquifer_broker.log.dirs.moves import FutureLog, LogMoves
 from aquifer_broker.log.disk_work import on_disk
-from aquifer_broker.log.errors import LogStorageError, NoFreeFileError
+from aquifer_broker.log.errors import LogStorageError, TooManyOpenFilesError
 from aquifer_broker.log.maintenance import LogMaintenance, LogManagerSettings
 from aquifer_broker.log.partition_log import PartitionLog
 from aquifer_broker.log.resources import LogResources
@@ -317,7 +317,7 @@ class LogManager:
             await log.retire()
         try:
             path = await on_disk(self._dirs.put_aside, key, suffix)
-        except (LogStorageError, NoFreeFileError):
+        except (LogStorageError, TooManyOpenFilesError):
             # If the dir is gone and comes back, the log in it is a stray; a renamed one goes at the next start.
             return
         if path is not None and suffix == DELETE_SUFFIX:

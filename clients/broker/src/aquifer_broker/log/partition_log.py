@@ -85,7 +85,7 @@ class PartitionLog:
         It counts as replicated until `set_replicated` says otherwise.
 
         Raises:
-            NoFreeFileError: It may be loaded again when there is one.
+            TooManyOpenFilesError: It may be loaded again when there is one.
             LogStorageError: The log dir failed.
         """
         with resources.guard, needs_free_file(directory):

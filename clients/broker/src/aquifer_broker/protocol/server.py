@@ -14,7 +14,7 @@ from aquifer_broker.protocol.client import Client, Reply
 from aquifer_broker.protocol.connection import ConnectionState
 from aquifer_broker.protocol.framing import FrameTooLargeError
 from aquifer_broker.protocol.traffic_metrics import connections_changed
-from aquifer_broker.protocol.write_turns import WriteTurns, slices_of
+from aquifer_broker.protocol.write_turns import WriteScheduler, slices_of
 
 __all__ = ["Dispatch", "KafkaServer"]
 
@@ -205,7 +205,7 @@ class KafkaServer:
         ssl_context: ssl.SSLContext | None = None,
     ) -> None:
         self.dispatch = dispatch
-        self.turns = WriteTurns()
+        self.turns = WriteScheduler()
         self.listener = listener
         self.max_request_bytes = max_request_bytes
         self.request_budget = request_budget

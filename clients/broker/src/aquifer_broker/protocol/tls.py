@@ -61,7 +61,7 @@ class ListenerTls:
                 metadata={"key": _KEYSTORE, "value": str(self._keystore)},
             ) from error
         self._refused = False
-        self.context: ssl.SSLContext = _ContextOfTheMoment(lambda: self._newest)
+        self.context: ssl.SSLContext = _ReloadingContext(lambda: self._newest)
 
     async def look(self) -> None:
         """Looks at the files; those that changed count from the next connection on. Never fails."""
@@ -90,13 +90,13 @@ class ListenerTls:
         return context
 
 
-class _ContextOfTheMoment(ssl.SSLContext):
+class _ReloadingContext(ssl.SSLContext):
     """Begins every connection with the newest context: event loops keep the one that a server was made with.
 
     Asyncio and uvloop ask the context of a server for nothing but this.
     """
 
-    def __new__(cls, newest: Callable[[], ssl.SSLContext]) -> "_ContextOfTheMoment":
+    def __new__(cls, newest: Callable[[], ssl.SSLContext]) -> "_ReloadingContext":
         made = super().__new__(cls, ssl.PROTOCOL_TLS_SERVER)
         made._newest_context = newest
         return made

@@ -4,12 +4,12 @@ import asyncio
 from collections import deque
 from collections.abc import Iterator, Sequence
 
-__all__ = ["WriteTurns", "slices_of"]
+__all__ = ["WriteScheduler", "slices_of"]
 
 Buffer = bytes | bytearray | memoryview
 
 
-class WriteTurns:
+class WriteScheduler:
     """Who takes a turn may write once; the next turn is given in the next pass of the event loop, in order of asking.
 
     Between two turns the loop looks at its sockets, so a small request waits for one slice and not for the answers of all readers.

@@ -35,11 +35,11 @@ from aquifer_broker.tiering.manager.announcer import Announcer
 from aquifer_broker.tiering.manager.client import ManagerClient
 from aquifer_broker.tiering.manager.hosted_roles import HostedRoles
 from aquifer_broker.tiering.plugin_properties import plugin_properties
-from aquifer_broker.tiering.reads.backpressure import ReadYield
+from aquifer_broker.tiering.reads.backpressure import ReadBackpressure
 from aquifer_broker.tiering.reads.fetch_paths import DirectFetchPath, FetchPath, ManagerFetchPath
 from aquifer_broker.tiering.reads.purgatory import RemoteReads
 from aquifer_broker.tiering.reads.remote_log import TieredRemoteLog
-from aquifer_broker.tiering.reads.stall_detection import ReadSilence, WatchedFetchPath
+from aquifer_broker.tiering.reads.stall_detection import StallDetector, WatchedFetchPath
 from aquifer_broker.tiering.restore.lost_logs import LostLogs
 
 __all__ = ["TieringComponents"]
@@ -76,7 +76,7 @@ class TieringComponents:
         storage_class: type[RemoteStorageManager],
         metadata_class: type[RemoteLogMetadataManager],
         hot: HotTraffic,
-        make_yield: Callable[..., ReadYield] = ReadYield,
+        make_yield: Callable[..., ReadBackpressure] = ReadBackpressure,
     ) -> None:
         """Prepares; nothing is made yet.
 
@@ -98,7 +98,7 @@ class TieringComponents:
         self._metadata_class = metadata_class
         self._hot = hot
         self._make_yield = make_yield
-        self.read_yield: ReadYield | None = None
+        self.read_yield: ReadBackpressure | None = None
         self._running = AsyncExitStack()
         self._server: GrpcServer | None = None
         self._announcer: Announcer | None = None
@@ -152,7 +152,7 @@ class TieringComponents:
             connect(config.manager_endpoints, settings=settings)
         )
         manager = ManagerClient(channel, broker_id=config.node_id, incarnation=KafkaUuid.random())
-        silence = ReadSilence(_STALLED_AFTER_S)
+        silence = StallDetector(_STALLED_AFTER_S)
         read_yield = await self._read_yield(starting)
         reads = RemoteReads(
             WatchedFetchPath(self._fetch_path(manager, storage), silence),
@@ -180,7 +180,7 @@ class TieringComponents:
             LostLogs(self._partitions, metadata, storage, completed=announcer.changed)
         )
 
-    async def _read_yield(self, starting: AsyncExitStack) -> ReadYield | None:
+    async def _read_yield(self, starting: AsyncExitStack) -> ReadBackpressure | None:
         target_ms = self._config.values[_YIELD_KEY]
         if not target_ms:
             return None

@@ -40,7 +40,7 @@ class _Connection:
             self.unused.set()
 
 
-class RenewedChannel(grpc.aio.Channel):
+class ReloadingChannel(grpc.aio.Channel):
     """Calls begin with the newest certificates; those under way end on the connection on which they began.
 
     Files are looked at when a call begins, not more often than the settings say. A connection that no call uses any more
@@ -70,7 +70,7 @@ class RenewedChannel(grpc.aio.Channel):
             self._retire(former)
         return self._connection
 
-    async def __aenter__(self) -> "RenewedChannel":
+    async def __aenter__(self) -> "ReloadingChannel":
         return self
 
     async def __aexit__(self, exc_type: Any, exc_val: Any, exc_tb: Any) -> None:
@@ -151,7 +151,7 @@ class _Callable:
     """A method on the connection that is the newest when it is called."""
 
     def __init__(
-        self, owner: RenewedChannel, shape: str, args: tuple[Any, ...], kwargs: dict[str, Any]
+        self, owner: ReloadingChannel, shape: str, args: tuple[Any, ...], kwargs: dict[str, Any]
     ) -> None:
         self._owner: Final = owner
         self._shape: Final = shape

@@ -30,7 +30,7 @@ from aquifer_manager.domain.fetch.segment_finder import SegmentFinder
 from aquifer_manager.domain.fetch.segment_lookup import SegmentLookup
 from aquifer_manager.domain.fetch.segment_runs import RunLookup
 from aquifer_manager.domain.partitions.batched_describes import BatchedBrokers
-from aquifer_manager.domain.partitions.summaries import PartitionFacts
+from aquifer_manager.domain.partitions.summaries import SummaryLookup
 from aquifer_manager.domain.partitions.view import CopyLag
 from aquifer_manager.domain.ports import IndexSource
 from aquifer_manager.domain.quota import ByteQuota
@@ -134,7 +134,7 @@ class Manager:
         stack.push_async_callback(brokers.close)
         batched = BatchedBrokers(brokers, clock=clock)
         stack.push_async_callback(batched.close)
-        facts = PartitionFacts(metadata)
+        facts = SummaryLookup(metadata)
         indexes = await stack.enter_async_context(
             DiskIndexCache(
                 storage,

@@ -6,7 +6,7 @@ from aquifer_core.ports import Clock, RemoteLogMetadataManager, RemoteStorageMan
 from aquifer_manager.domain.backoff import Backoff
 from aquifer_manager.domain.copy.segment_copy import SegmentCopy
 from aquifer_manager.domain.copy.task import CopyTask
-from aquifer_manager.domain.copy.throttle import CopyTurns
+from aquifer_manager.domain.copy.throttle import CopyThrottle
 from aquifer_manager.domain.copy.upload_slots import UploadSlots
 from aquifer_manager.domain.explain.explainer import Explainer
 from aquifer_manager.domain.explain.reading import ReadExplainer
@@ -16,7 +16,7 @@ from aquifer_manager.domain.partitions.expected_describes import ExpectedDescrib
 from aquifer_manager.domain.partitions.leader_log import LeaderLogs
 from aquifer_manager.domain.partitions.log_observer import LogObserver
 from aquifer_manager.domain.partitions.registry import Registry
-from aquifer_manager.domain.partitions.summaries import PartitionFacts
+from aquifer_manager.domain.partitions.summaries import SummaryLookup
 from aquifer_manager.domain.partitions.topic_config import RetentionOverrides
 from aquifer_manager.domain.ports import Telemetry
 from aquifer_manager.domain.quota import ByteQuota
@@ -25,7 +25,7 @@ from aquifer_manager.domain.remote_index.indexes import RemoteIndexes
 from aquifer_manager.domain.remote_log_manager import ManagerParts
 from aquifer_manager.domain.retention.deletion_failures import DeletionFailures
 from aquifer_manager.domain.retention.expiration_task import ExpirationTask
-from aquifer_manager.domain.retention.idle_partitions import QuietRetention
+from aquifer_manager.domain.retention.idle_partitions import IdlePartitions
 from aquifer_manager.domain.retention.partition_deletion_task import PartitionDeletionTask
 from aquifer_manager.domain.retention.partition_deletions import PartitionDeletions
 from aquifer_manager.domain.retention.segment_deletion import SegmentDeletion
@@ -33,7 +33,7 @@ from aquifer_manager.domain.scheduling.lane import LaneSettings
 from aquifer_manager.domain.scheduling.pauses import PausedTasks
 from aquifer_manager.domain.scheduling.scheduler import Scheduler
 from aquifer_manager.domain.scheduling.tasks import TaskType
-from aquifer_manager.domain.scrub.repair import ScrubHealing
+from aquifer_manager.domain.scrub.repair import ScrubRepair
 from aquifer_manager.domain.scrub.task import ScrubTask
 from aquifer_manager.settings import ManagerSettings
 
@@ -52,7 +52,7 @@ def manager_parts(
     brokers: BatchedBrokers,
     failures: DeletionFailures,
     *,
-    facts: PartitionFacts,
+    facts: SummaryLookup,
     indexes: RemoteIndexes,
     clock: Clock,
     telemetry: Telemetry,
@@ -119,7 +119,7 @@ class _Workshop:
         brokers: BatchedBrokers,
         failures: DeletionFailures,
         *,
-        facts: PartitionFacts,
+        facts: SummaryLookup,
         indexes: RemoteIndexes,
         clock: Clock,
         telemetry: Telemetry,
@@ -134,7 +134,7 @@ class _Workshop:
         self._telemetry = telemetry
         self.registry = Registry(lease_ms=settings.lease_ms, clock=clock)
         self.logs = LeaderLogs(self.registry, brokers, metadata, facts, indexes)
-        self.quiet = QuietRetention(
+        self.quiet = IdlePartitions(
             self.registry,
             facts,
             clock=clock,
@@ -224,7 +224,7 @@ class _Workshop:
 
     def scrub(self) -> ScrubTask:
         """What compares metadata, listing and content, and heals."""
-        healing = ScrubHealing(
+        healing = ScrubRepair(
             self.registry,
             self.logs,
             self._storage,
@@ -248,7 +248,7 @@ class _Workshop:
             self.registry,
             self.logs,
             self._copies,
-            CopyTurns(self._copy_quota, clock=self._clock),
+            CopyThrottle(self._copy_quota, clock=self._clock),
             uploads=self._uploads,
             clock=self._clock,
             telemetry=self._telemetry,

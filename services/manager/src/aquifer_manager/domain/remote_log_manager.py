@@ -20,7 +20,7 @@ from aquifer_manager.domain.partitions.topic_config import TopicConfig
 from aquifer_manager.domain.partitions.view import CopyLag, PartitionView, lag_of, view_of
 from aquifer_manager.domain.ports import BrokerConnections
 from aquifer_manager.domain.retention.expiration_task import ExpirationTask
-from aquifer_manager.domain.retention.idle_partitions import QuietRetention
+from aquifer_manager.domain.retention.idle_partitions import IdlePartitions
 from aquifer_manager.domain.retention.partition_deletions import PartitionDeletions
 from aquifer_manager.domain.scheduling.pauses import PausedTasks
 from aquifer_manager.domain.scheduling.scheduler import Scheduler
@@ -44,7 +44,7 @@ class ManagerParts:
     brokers: BrokerConnections
     deletions: PartitionDeletions
     expiration: ExpirationTask
-    quiet: QuietRetention
+    quiet: IdlePartitions
     scrub: ScrubTask
     observer: LogObserver
     explainer: Explainer

@@ -3,7 +3,7 @@
 from aquifer_core.ports import Clock
 
 
-class LeaseWatchman:
+class LeaseExpiryGuard:
     """Says whether overdue leases may be ended.
 
     Brokers cannot renew leases while this service or its database is away. So after its start, after any gap in its own rounds,

@@ -11,7 +11,7 @@ import asyncio, os, resource, sys
 from dataclasses import replace
 from pathlib import Path
 from aquifer_broker.log.config import LogConfig
-from aquifer_broker.log.errors import NoFreeFileError
+from aquifer_broker.log.errors import TooManyOpenFilesError
 from aquifer_broker.log.manager import LogManager
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from fixtures.broker_logs import client_batch, read_values
@@ -48,7 +48,7 @@ class AllFilesOpen:
 async def refused(work):
     try:
         await work
-    except NoFreeFileError as error:
+    except TooManyOpenFilesError as error:
         assert "LimitNOFILE" in error.message, error
         return True
     return False

@@ -6,22 +6,22 @@ from aquifer_broker.log.partition_log import PartitionLog
 from aquifer_broker.log.retention.policy import (
     LocalRetentionPolicy,
     RetentionReason,
-    SegmentFacts,
+    SegmentSummary,
     decide_local_retention,
 )
 from aquifer_core.formats.record_batch import iter_batches
 from fixtures.broker_logs import NOW_MS, LogWorkshop, client_batch
 
 _SEGMENTS = [
-    SegmentFacts(0, 100, 1000, NOW_MS - 500),
-    SegmentFacts(100, 200, 1000, NOW_MS - 400),
-    SegmentFacts(200, 300, 1000, NOW_MS - 300),
-    SegmentFacts(300, None, 400, NOW_MS - 200),
+    SegmentSummary(0, 100, 1000, NOW_MS - 500),
+    SegmentSummary(100, 200, 1000, NOW_MS - 400),
+    SegmentSummary(200, 300, 1000, NOW_MS - 300),
+    SegmentSummary(300, None, 400, NOW_MS - 200),
 ]
 
 
 def _decide(
-    reason: RetentionReason, segments: Iterable[SegmentFacts] = _SEGMENTS, **changes: object
+    reason: RetentionReason, segments: Iterable[SegmentSummary] = _SEGMENTS, **changes: object
 ) -> tuple[int, bool]:
     values: dict[str, object] = {
         "retention_ms": -1,
@@ -105,7 +105,7 @@ def test_nothing_behind_the_first_segment_that_stays_is_looked_at(
 ) -> None:
     """Else a log of ten thousand segments would cost each pass so much more, and a pass follows copies."""
 
-    def until_one_stays() -> Iterator[SegmentFacts]:
+    def until_one_stays() -> Iterator[SegmentSummary]:
         yield from _SEGMENTS[:2]
         raise AssertionError("the second one stays")
 
@@ -113,7 +113,7 @@ def test_nothing_behind_the_first_segment_that_stays_is_looked_at(
 
 
 def test_an_empty_active_segment_is_neither_rolled_nor_deleted() -> None:
-    segments = [SegmentFacts(0, 100, 1000, 0), SegmentFacts(100, None, 0, 0)]
+    segments = [SegmentSummary(0, 100, 1000, 0), SegmentSummary(100, None, 0, 0)]
     policy = LocalRetentionPolicy(
         retention_ms=0,
         retention_bytes=-1,

@@ -3,7 +3,7 @@ from collections.abc import Hashable
 from functools import partial
 
 import pytest
-from aquifer_broker.tiering.reads.permits import Place, ReadPlaces
+from aquifer_broker.tiering.reads.permits import Permit, ReadPermits
 from fixtures.polling import eventually
 
 _LONG_S = 600.0
@@ -18,8 +18,8 @@ class _Limit:
 
 
 async def _waiting(
-    group: asyncio.TaskGroup, places: ReadPlaces, reader: Hashable, order: list[Place]
-) -> tuple[Place, asyncio.Task[None]]:
+    group: asyncio.TaskGroup, places: ReadPermits, reader: Hashable, order: list[Permit]
+) -> tuple[Permit, asyncio.Task[None]]:
     """A place that is asked for and not there yet; once it is, it is noted in `order`."""
     place = places.place(reader)
 
@@ -33,12 +33,12 @@ async def _waiting(
     return place, task
 
 
-def _is_longer(order: list[Place], before: int) -> bool:
+def _is_longer(order: list[Permit], before: int) -> bool:
     return len(order) > before
 
 
 async def test_without_a_limit_nobody_waits() -> None:
-    places = ReadPlaces()
+    places = ReadPermits()
     for _ in range(1000):
         await places.place("reader").take()
 
@@ -46,8 +46,8 @@ async def test_without_a_limit_nobody_waits() -> None:
 
 
 async def test_readers_take_turns_and_reads_of_one_come_in_order() -> None:
-    places = ReadPlaces(_Limit(1), linger_s=_LONG_S)
-    order: list[Place] = []
+    places = ReadPermits(_Limit(1), linger_s=_LONG_S)
+    order: list[Permit] = []
     async with asyncio.TaskGroup() as group:
         held = places.place("greedy")
         await held.take()
@@ -66,8 +66,8 @@ async def test_readers_take_turns_and_reads_of_one_come_in_order() -> None:
 
 async def test_a_raised_limit_lets_in_who_waits_and_a_lowered_one_takes_nothing_away() -> None:
     limit = _Limit(1)
-    places = ReadPlaces(limit, linger_s=_LONG_S)
-    order: list[Place] = []
+    places = ReadPermits(limit, linger_s=_LONG_S)
+    order: list[Permit] = []
     async with asyncio.TaskGroup() as group:
         await places.place("a").take()
         asked = [(await _waiting(group, places, "b", order))[0] for _ in range(3)]
@@ -88,7 +88,7 @@ async def test_a_raised_limit_lets_in_who_waits_and_a_lowered_one_takes_nothing_
 
 
 async def test_a_place_is_given_back_once() -> None:
-    places = ReadPlaces(_Limit(2), linger_s=_LONG_S)
+    places = ReadPermits(_Limit(2), linger_s=_LONG_S)
     first, second = places.place("a"), places.place("b")
     await first.take()
     await second.take()
@@ -102,8 +102,8 @@ async def test_a_place_is_given_back_once() -> None:
 
 
 async def test_who_stops_waiting_leaves_nothing_behind() -> None:
-    places = ReadPlaces(_Limit(1), linger_s=_LONG_S)
-    order: list[Place] = []
+    places = ReadPermits(_Limit(1), linger_s=_LONG_S)
+    order: list[Permit] = []
     async with asyncio.TaskGroup() as group:
         held = places.place("a")
         await held.take()
@@ -121,8 +121,8 @@ async def test_who_stops_waiting_leaves_nothing_behind() -> None:
 
 
 async def test_a_place_given_to_who_is_cancelled_in_the_same_pass_goes_on_to_the_next() -> None:
-    places = ReadPlaces(_Limit(1), linger_s=_LONG_S)
-    order: list[Place] = []
+    places = ReadPermits(_Limit(1), linger_s=_LONG_S)
+    order: list[Permit] = []
     async with asyncio.TaskGroup() as group:
         held = places.place("a")
         await held.take()
@@ -136,7 +136,7 @@ async def test_a_place_given_to_who_is_cancelled_in_the_same_pass_goes_on_to_the
 
 
 async def test_a_reader_that_does_not_come_loses_its_place_to_another() -> None:
-    places = ReadPlaces(_Limit(1), linger_s=0.01)
+    places = ReadPermits(_Limit(1), linger_s=0.01)
     idle = places.place("a")
     await idle.take()
     idle.taken_from()
@@ -150,7 +150,7 @@ async def test_a_reader_that_does_not_come_loses_its_place_to_another() -> None:
 
 
 async def test_a_place_is_held_while_nothing_has_come() -> None:
-    places = ReadPlaces(_Limit(1), linger_s=0.0)
+    places = ReadPermits(_Limit(1), linger_s=0.0)
     reading = places.place("a")
     await reading.take()
     with pytest.raises(TimeoutError):
@@ -163,7 +163,7 @@ async def test_a_place_is_held_while_nothing_has_come() -> None:
 
 async def test_the_most_in_use_is_that_since_the_last_look() -> None:
     taken: list[int] = []
-    places = ReadPlaces(on_used=lambda: taken.append(1))
+    places = ReadPermits(on_used=lambda: taken.append(1))
     held = [places.place("a") for _ in range(3)]
     for place in held:
         await place.take()

@@ -1,7 +1,7 @@
 import asyncio
 
 import pytest
-from aquifer_broker.tiering.reads.stall_detection import ReadSilence
+from aquifer_broker.tiering.reads.stall_detection import StallDetector
 from aquifer_core.errors import (
     DeadlineExceededError,
     OffsetOutOfRangeError,
@@ -18,7 +18,7 @@ class Watch:
 
     def __init__(self) -> None:
         self.now = 1000.0
-        self.silence = ReadSilence(5.0, now_s=lambda: self.now)
+        self.silence = StallDetector(5.0, now_s=lambda: self.now)
 
 
 @pytest.fixture

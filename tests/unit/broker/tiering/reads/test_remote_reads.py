@@ -5,7 +5,7 @@ from dataclasses import replace
 import builders
 import pytest
 from aquifer_broker.handlers.hot_traffic import HotTraffic
-from aquifer_broker.tiering.reads.backpressure import ReadYield
+from aquifer_broker.tiering.reads.backpressure import ReadBackpressure
 from aquifer_broker.tiering.reads.fetch_paths import FetchedRecords
 from aquifer_broker.tiering.reads.purgatory import ReadRecords, RemoteReads
 from aquifer_broker.tiering.reads.remote_fetch import FetchPlan, RemoteFetch
@@ -360,11 +360,11 @@ async def test_room_is_made_of_what_is_kept_for_the_same_reader_first(
     assert path.started == [10, 20, 30, 40, 50]
 
 
-def _one_at_a_time() -> ReadYield:
+def _one_at_a_time() -> ReadBackpressure:
     """There is hot traffic, and place for a single read."""
     hot = HotTraffic(lambda: 0.0)
     hot.seen()
-    one = ReadYield(target_s=1.0, most_reads=1, hot=hot)
+    one = ReadBackpressure(target_s=1.0, most_reads=1, hot=hot)
     one.places.linger_s = 600.0
     return one
 

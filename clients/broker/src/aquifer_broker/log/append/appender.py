@@ -46,7 +46,7 @@ def append_records(
     plan = _plan(state, analyzed, leader_epoch, origin, now_ms)
     segment = _segment_for(state, resources, plan, now_ms)
     segment.append(plan.pieces, plan.batches, plan.size_bytes)
-    _take_into_account(state, segment, plan, analyzed.batches, markers)
+    _update_state(state, segment, plan, analyzed.batches, markers)
     return AppendInfo(
         first_offset=plan.first_offset,
         last_offset=plan.last_offset,
@@ -92,7 +92,7 @@ def _segment_for(
     return active
 
 
-def _take_into_account(
+def _update_state(
     state: LogState,
     segment: LogSegment,
     plan: AppendPlan,

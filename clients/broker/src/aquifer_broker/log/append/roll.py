@@ -22,7 +22,7 @@ def roll_log(state: LogState, resources: LogResources, base_offset: int) -> LogS
     stays.
 
     Raises:
-        NoFreeFileError: The active segment goes on, and may be appended to.
+        TooManyOpenFilesError: The active segment goes on, and may be appended to.
         OSError: The disk failed.
     """
     active = state.segments.active

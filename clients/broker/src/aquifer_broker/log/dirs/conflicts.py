@@ -11,14 +11,14 @@ from aquifer_broker.log.dirs.log_dir import STRAY_SUFFIX, LogDir
 from aquifer_broker.log.dirs.move_markers import MOVING_TO_NAME, remove_note
 from aquifer_broker.log.errors import LogStorageError
 
-__all__ = ["RivalLogs"]
+__all__ = ["ConflictingLogs"]
 
 logger = structlog.get_logger(__name__)
 
 _Key = tuple[str, int]
 
 
-class RivalLogs:
+class ConflictingLogs:
     """Directories that may be a partition's log, until the partition's topic id, or the operator, tells."""
 
     def __init__(self, may_be_behind: Callable[[FoundLog], bool]) -> None:

@@ -12,11 +12,11 @@ from aquifer_core.ids import KafkaUuid, TopicIdPartition
 
 from aquifer_broker.log.dirs.admission import admit_log_dirs
 from aquifer_broker.log.dirs.checkpoints import CheckpointedLog
-from aquifer_broker.log.dirs.conflicts import RivalLogs
+from aquifer_broker.log.dirs.conflicts import ConflictingLogs
 from aquifer_broker.log.dirs.discovery import FoundLog
 from aquifer_broker.log.dirs.log_dir import LogDir, read_topic_id
 from aquifer_broker.log.dirs.move_markers import MOVING_TO_NAME, has_note
-from aquifer_broker.log.errors import LogStorageError, NoFreeFileError
+from aquifer_broker.log.errors import LogStorageError, TooManyOpenFilesError
 
 __all__ = ["LogDirSet"]
 
@@ -60,7 +60,7 @@ class LogDirSet:
         self._given_up: frozenset[KafkaUuid] = frozenset()
         self._homes: dict[_Key, LogDir] = {}
         self._topic_ids: dict[_Key, KafkaUuid | None] = {}
-        self._rivals = RivalLogs(self._may_be_behind)
+        self._rivals = ConflictingLogs(self._may_be_behind)
         self._refused: dict[_Key, str] = {}
         self._moving: set[_Key] = set()
         self.leftovers: list[Path] = []
@@ -206,7 +206,7 @@ class LogDirSet:
 
         Raises:
             LogStorageError: The dir is offline; the partition is forgotten all the same.
-            NoFreeFileError: It is renamed, which a power cut may undo.
+            TooManyOpenFilesError: It is renamed, which a power cut may undo.
         """
         home = self._homes.pop(key, None)
         self._topic_ids.pop(key, None)
@@ -248,7 +248,7 @@ class LogDirSet:
             try:
                 if log_dir.guard.online:
                     self._finish(log_dir, logs, failed)
-            except (LogStorageError, NoFreeFileError) as error:
+            except (LogStorageError, TooManyOpenFilesError) as error:
                 logger.error("log_dir_not_closed", log_dir=str(log_dir.path), error=str(error))
             finally:
                 log_dir.close()

@@ -15,7 +15,7 @@ from aquifer_core.formats.segment_files import (
 )
 
 from aquifer_broker.log.producers.state import ProducerState
-from aquifer_broker.log.segments.batch_scan import BatchPlace, find_batch, next_batch, read_batch
+from aquifer_broker.log.segments.batch_scan import BatchLocation, find_batch, next_batch, read_batch
 from aquifer_broker.log.segments.segment import LogSegment
 from aquifer_broker.log.values import AppendedBatch
 
@@ -135,7 +135,7 @@ def _replay(segment: LogSegment, producers: ProducerState, end_offset: int) -> N
         place = next_batch(segment.log_file, place.end_position)
 
 
-def _apply(segment: LogSegment, producers: ProducerState, place: BatchPlace) -> None:
+def _apply(segment: LogSegment, producers: ProducerState, place: BatchLocation) -> None:
     batch = read_batch(segment.log_file, place)
     marker = decode_end_txn_batch(batch) if batch.is_control else None
     producers.apply(batch, AppendedBatch.of(batch), marker)

@@ -8,7 +8,7 @@ from aquifer_broker.log.resources import LogResources
 from aquifer_broker.log.retention.policy import (
     LocalRetentionPolicy,
     RetentionReason,
-    SegmentFacts,
+    SegmentSummary,
     decide_local_retention,
 )
 from aquifer_broker.log.segments.collection import LogSegments
@@ -38,11 +38,11 @@ def delete_expired_segments(
     return len(doomed)
 
 
-def _facts(segments: LogSegments) -> Iterator[SegmentFacts]:
+def _facts(segments: LogSegments) -> Iterator[SegmentSummary]:
     """Made as they are looked at: nearly always the oldest segment stays, and a log may have ten thousand."""
     for segment, following in pairwise(chain(segments.oldest_first(), [None])):
         assert segment is not None
-        yield SegmentFacts(
+        yield SegmentSummary(
             segment.base_offset,
             None if following is None else following.base_offset,
             segment.size_bytes,

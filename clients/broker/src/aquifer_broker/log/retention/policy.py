@@ -9,7 +9,7 @@ __all__ = [
     "LocalRetentionPolicy",
     "RetentionDecision",
     "RetentionReason",
-    "SegmentFacts",
+    "SegmentSummary",
     "decide_local_retention",
 ]
 
@@ -22,7 +22,7 @@ class RetentionReason(StrEnum):
     TIME = "retention time"
 
 
-class SegmentFacts(NamedTuple):
+class SegmentSummary(NamedTuple):
     """A segment as retention sees it. `next_base_offset` is None for the active segment."""
 
     base_offset: int
@@ -70,7 +70,7 @@ class RetentionDecision:
 
 
 def decide_local_retention(
-    segments: Iterable[SegmentFacts],
+    segments: Iterable[SegmentSummary],
     policy: LocalRetentionPolicy,
     reason: RetentionReason,
     now_ms: int,
@@ -98,7 +98,7 @@ def decide_local_retention(
     return RetentionDecision(reason=reason, segments=count, roll=roll)
 
 
-def _eligible(segment: SegmentFacts, upper_bound: int, policy: LocalRetentionPolicy) -> bool:
+def _eligible(segment: SegmentSummary, upper_bound: int, policy: LocalRetentionPolicy) -> bool:
     if not policy.copied_to_remote:
         return True
     if 0 < upper_bound <= policy.highest_offset_in_remote_storage + 1:
@@ -109,7 +109,7 @@ def _eligible(segment: SegmentFacts, upper_bound: int, policy: LocalRetentionPol
 
 def _rule(
     policy: LocalRetentionPolicy, reason: RetentionReason, now_ms: int
-) -> Callable[[SegmentFacts], bool]:
+) -> Callable[[SegmentSummary], bool]:
     if reason is RetentionReason.LOG_START_OFFSET:
         return lambda segment: (
             segment.next_base_offset is not None and segment.next_base_offset <= policy.start_offset
@@ -123,12 +123,12 @@ def _rule(
     return lambda segment: now_ms - segment.largest_timestamp_ms > policy.retention_ms
 
 
-def _size_rule(policy: LocalRetentionPolicy) -> Callable[[SegmentFacts], bool]:
+def _size_rule(policy: LocalRetentionPolicy) -> Callable[[SegmentSummary], bool]:
     surplus = policy.size_bytes - policy.retention_bytes
     if policy.retention_bytes < 0 or surplus < 0:
         return lambda _: False
 
-    def breaches(segment: SegmentFacts) -> bool:
+    def breaches(segment: SegmentSummary) -> bool:
         nonlocal surplus
         if surplus < segment.size_bytes:
             return False

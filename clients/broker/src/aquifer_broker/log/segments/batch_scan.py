@@ -9,14 +9,14 @@ from aquifer_core.formats.record_batch import RecordBatch
 
 from aquifer_broker.log.segments.log_file import LogFile
 
-__all__ = ["BatchPlace", "find_batch", "next_batch", "read_batch"]
+__all__ = ["BatchLocation", "find_batch", "next_batch", "read_batch"]
 
 _HEADER: Final = struct.Struct(">qiibIhiqqq")
 # One read serves the headers of small batches; index entries lie about 4 KiB apart.
 _WINDOW_BYTES: Final = 8192
 
 
-class BatchPlace(NamedTuple):
+class BatchLocation(NamedTuple):
     """Where a batch lies in its file."""
 
     position: int
@@ -28,7 +28,7 @@ class BatchPlace(NamedTuple):
     leader_epoch: int
 
 
-def find_batch(file: LogFile, position: int, offset: int) -> BatchPlace | None:
+def find_batch(file: LogFile, position: int, offset: int) -> BatchLocation | None:
     """The first batch from a batch border on whose last offset is at or after an offset; None: there is none.
 
     Raises:
@@ -45,7 +45,7 @@ def find_batch(file: LogFile, position: int, offset: int) -> BatchPlace | None:
     return None
 
 
-def next_batch(file: LogFile, position: int) -> BatchPlace | None:
+def next_batch(file: LogFile, position: int) -> BatchLocation | None:
     """The batch at a batch border; None at the end of the file and for a batch that is cut short.
 
     Raises:
@@ -57,7 +57,7 @@ def next_batch(file: LogFile, position: int) -> BatchPlace | None:
     return _place(file, header, 0, position)
 
 
-def read_batch(file: LogFile, place: BatchPlace) -> RecordBatch:
+def read_batch(file: LogFile, place: BatchLocation) -> RecordBatch:
     """The whole batch at a place.
 
     Raises:
@@ -66,7 +66,7 @@ def read_batch(file: LogFile, place: BatchPlace) -> RecordBatch:
     return RecordBatch(file.read_now(place.position, place.end_position - place.position))
 
 
-def _place(file: LogFile, window: bytes, index: int, position: int) -> BatchPlace | None:
+def _place(file: LogFile, window: bytes, index: int, position: int) -> BatchLocation | None:
     if len(window) - index < BATCH_HEADER_BYTES:
         return None
     fields = _HEADER.unpack_from(window, index)
@@ -76,6 +76,6 @@ def _place(file: LogFile, window: bytes, index: int, position: int) -> BatchPlac
     end = position + LOG_OVERHEAD_BYTES + length
     if end > file.size_bytes:
         return None
-    return BatchPlace(
+    return BatchLocation(
         position, end, base, base + last_delta, max_timestamp_ms, producer_id, leader_epoch
     )

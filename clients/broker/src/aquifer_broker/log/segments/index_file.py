@@ -7,7 +7,7 @@ from pathlib import Path
 
 from aquifer_core.formats.checksum import Buffer
 
-from aquifer_broker.log.errors import NoFreeFileError
+from aquifer_broker.log.errors import TooManyOpenFilesError
 from aquifer_broker.log.segments.open_files import needs_free_file
 
 __all__ = ["IndexFile"]
@@ -71,14 +71,14 @@ class IndexFile:
         self._grown += entry
         if len(self._grown) - self._saved_bytes >= _FLUSH_BYTES:
             # What is not saved now is with the next entry.
-            with suppress(NoFreeFileError):
+            with suppress(TooManyOpenFilesError):
                 self.save()
 
     def save(self) -> bool:
         """Writes entries that are only in memory, without fsync; answers whether there were any.
 
         Raises:
-            NoFreeFileError: They stay in memory.
+            TooManyOpenFilesError: They stay in memory.
         """
         if self._grown is None or len(self._grown) == self._saved_bytes:
             return False

@@ -48,7 +48,7 @@ class LogFile:
         """The open descriptor; only valid until control returns to the event loop unless pinned.
 
         Raises:
-            NoFreeFileError: There is none to be had now.
+            TooManyOpenFilesError: There is none to be had now.
         """
         if self._descriptor < 0:
             with needs_free_file(self.path):

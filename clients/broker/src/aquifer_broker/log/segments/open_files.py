@@ -9,7 +9,7 @@ from typing import Final
 
 import structlog
 
-from aquifer_broker.log.errors import NoFreeFileError
+from aquifer_broker.log.errors import TooManyOpenFilesError
 
 __all__ = ["NO_FREE_FILE", "needs_free_file", "raise_open_files_limit"]
 
@@ -38,7 +38,7 @@ def needs_free_file(path: Path) -> Iterator[None]:
     """For work that opens files before it changes anything, or that may be repeated.
 
     Raises:
-        NoFreeFileError: There is no free descriptor, in the process or in the system.
+        TooManyOpenFilesError: There is no free descriptor, in the process or in the system.
     """
     try:
         yield
@@ -46,7 +46,7 @@ def needs_free_file(path: Path) -> Iterator[None]:
         if error.errno not in NO_FREE_FILE:
             raise
         soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-        raise NoFreeFileError(
+        raise TooManyOpenFilesError(
             f"no file can be opened for {path}: {error.strerror}; this process may have {soft} open files and connections: "
             "raise its limit (ulimit -n, LimitNOFILE)"
         ) from error

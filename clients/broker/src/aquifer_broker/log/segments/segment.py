@@ -22,7 +22,7 @@ from aquifer_core.formats.time_index import TIME_INDEX_ENTRY_BYTES, TimeIndex
 
 from aquifer_broker.log.atomic_file import fsync_path
 from aquifer_broker.log.config import LogConfig
-from aquifer_broker.log.segments.batch_scan import BatchPlace, find_batch, next_batch
+from aquifer_broker.log.segments.batch_scan import BatchLocation, find_batch, next_batch
 from aquifer_broker.log.segments.index_file import IndexFile
 from aquifer_broker.log.segments.log_file import LogFile
 from aquifer_broker.log.segments.transaction_index_file import TransactionIndexFile
@@ -194,7 +194,7 @@ class LogSegment:
         self.offset_index_file.start_growing()
         self.time_index_file.start_growing()
 
-    def find(self, offset: int) -> BatchPlace | None:
+    def find(self, offset: int) -> BatchLocation | None:
         """The first batch whose last offset is at or after an offset; None: behind the last batch."""
         return find_batch(self.log_file, self.offset_index.lookup(offset).position, offset)
 

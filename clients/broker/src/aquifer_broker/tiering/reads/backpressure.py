@@ -13,9 +13,9 @@ from opentelemetry import metrics
 
 from aquifer_broker.handlers.hot_traffic import HotTraffic
 from aquifer_broker.tiering.reads.limit import CHEAP_BYTES_PER_S, ReadLimit, Window
-from aquifer_broker.tiering.reads.permits import ReadPlaces
+from aquifer_broker.tiering.reads.permits import ReadPermits
 
-__all__ = ["ReadYield"]
+__all__ = ["ReadBackpressure"]
 
 logger = structlog.get_logger(__name__)
 
@@ -45,7 +45,7 @@ async def _loop_delay_s() -> float:
     return max(0.0, time.perf_counter() - due_s)
 
 
-class ReadYield:
+class ReadBackpressure:
     """Watches the event loop while remote reads are under way, and says how many of them there may be.
 
     Lateness is looked at only beside hot traffic; without it, or without remote reads, next to nothing is done.
@@ -80,7 +80,7 @@ class ReadYield:
         )
         self._brought_bytes = 0
         self._said_lowered = False
-        self.places = ReadPlaces(lambda: self.limit, on_used=self._woken)
+        self.places = ReadPermits(lambda: self.limit, on_used=self._woken)
         self.loop = SupervisedLoop("remote read yield", self._watch, interval_s=_IDLE_S)
 
     @property

@@ -7,12 +7,12 @@ from typing import Final
 
 from aquifer_core.limits import WeightedSemaphore
 
-__all__ = ["Place", "ReadPlaces"]
+__all__ = ["Permit", "ReadPermits"]
 
 _LINGER_S: Final = 0.02
 
 
-class Place:
+class Permit:
     """What a read has while it is under way and while its reader takes what it brought.
 
     Who reads a large piece and hands it out in parts keeps readers from working all at once only if the place is held until the last part
@@ -21,7 +21,7 @@ class Place:
 
     __slots__ = ("_expiry", "_last_taken_s", "_places", "held", "reader")
 
-    def __init__(self, places: "ReadPlaces", reader: Hashable) -> None:
+    def __init__(self, places: "ReadPermits", reader: Hashable) -> None:
         self.reader = reader
         self.held = False
         self._places = places
@@ -62,7 +62,7 @@ class Place:
             self.give_back()
 
 
-class ReadPlaces(WeightedSemaphore):
+class ReadPermits(WeightedSemaphore):
     """As many places as the limit says now; waiting readers take turns, reads of one reader come in order of asking.
 
     A limit that was lowered takes no place away.
@@ -92,9 +92,9 @@ class ReadPlaces(WeightedSemaphore):
         self._limit = limit
         self._on_used = on_used
 
-    def place(self, reader: Hashable) -> Place:
+    def place(self, reader: Hashable) -> Permit:
         """A place to be taken, once."""
-        return Place(self, reader)
+        return Permit(self, reader)
 
     def reset_most_used(self) -> None:
         """Begins to look anew for the most."""

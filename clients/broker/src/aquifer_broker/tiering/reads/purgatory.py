@@ -10,10 +10,10 @@ from aquifer_core.errors import DeadlineExceededError, ErrorReason, QuotaExceede
 from aquifer_rpc.telemetry import semconv
 from opentelemetry import trace
 
-from aquifer_broker.tiering.reads.backpressure import ReadYield
+from aquifer_broker.tiering.reads.backpressure import ReadBackpressure
 from aquifer_broker.tiering.reads.fetch_paths import FetchPath
-from aquifer_broker.tiering.reads.permits import Place, ReadPlaces
-from aquifer_broker.tiering.reads.read_size import ReaderPace, ReaderPlace
+from aquifer_broker.tiering.reads.permits import Permit, ReadPermits
+from aquifer_broker.tiering.reads.read_size import ReaderPosition, ReadSizer
 from aquifer_broker.tiering.reads.record_run import RecordRun, RunPart
 from aquifer_broker.tiering.reads.remote_fetch import FetchPlan, RemoteFetch, following
 from aquifer_broker.tiering.reads.shares import ReadShares
@@ -48,7 +48,7 @@ class _Read:
     reader: object | None
     task: asyncio.Task[_Brought]
     reserved_bytes: int
-    place: Place
+    place: Permit
     waiting: int = field(default=0)
 
     def serves(self, request: RemoteFetch) -> bool:
@@ -93,15 +93,15 @@ class RemoteReads:
         budget_bytes: int,
         deadline_s: float,
         read_ahead_bytes: int = 0,
-        read_yield: ReadYield | None = None,
+        read_yield: ReadBackpressure | None = None,
     ) -> None:
         self._path = path
         self._yield = read_yield
-        self._places = ReadPlaces() if read_yield is None else read_yield.places
+        self._places = ReadPermits() if read_yield is None else read_yield.places
         self._shares = ReadShares(max_reads=max_reads, budget_bytes=budget_bytes)
         self._deadline_s = deadline_s
         self._read_ahead_bytes = read_ahead_bytes
-        self._pace = ReaderPace(read_ahead_bytes)
+        self._pace = ReadSizer(read_ahead_bytes)
         # In the order of being begun or done; a partition has few.
         self._reads: OrderedDict[_Read, None] = OrderedDict()
         self._closed = False
@@ -188,7 +188,7 @@ class RemoteReads:
             if read.reader is wanted.reader and read.task.done():
                 read.place.give_back()
 
-    async def _fetch_in_turn(self, request: RemoteFetch, place: Place) -> _Brought:
+    async def _fetch_in_turn(self, request: RemoteFetch, place: Permit) -> _Brought:
         await place.take()
         try:
             brought = await self._fetch(request)
@@ -295,5 +295,5 @@ def _attributes(request: RemoteFetch) -> dict[str, str | int]:
     }
 
 
-def _place(request: RemoteFetch, offset: int) -> ReaderPlace:
-    return ReaderPlace(request.topic_id_partition, request.isolation, offset)
+def _place(request: RemoteFetch, offset: int) -> ReaderPosition:
+    return ReaderPosition(request.topic_id_partition, request.isolation, offset)

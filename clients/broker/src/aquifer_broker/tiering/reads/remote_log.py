@@ -14,7 +14,7 @@ from aquifer_broker.tiering.manager.announcer import Announcer
 from aquifer_broker.tiering.manager.client import ManagerClient
 from aquifer_broker.tiering.reads.purgatory import ReadRecords, RemoteReads
 from aquifer_broker.tiering.reads.remote_fetch import AbortedRange, RemoteFetch
-from aquifer_broker.tiering.reads.stall_detection import ReadSilence
+from aquifer_broker.tiering.reads.stall_detection import StallDetector
 
 __all__ = ["TieredRemoteLog"]
 
@@ -29,7 +29,7 @@ class TieredRemoteLog:
         manager: ManagerClient,
         reads: RemoteReads,
         announcer: Announcer,
-        silence: ReadSilence,
+        silence: StallDetector,
     ) -> None:
         self._manager = manager
         self._reads = reads

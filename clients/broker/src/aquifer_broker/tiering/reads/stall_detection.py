@@ -13,7 +13,7 @@ from aquifer_core.ids import TopicIdPartition
 from aquifer_broker.tiering.reads.fetch_paths import FetchedRecords, FetchPath
 from aquifer_broker.tiering.reads.remote_fetch import RemoteFetch
 
-__all__ = ["ReadSilence", "WatchedFetchPath"]
+__all__ = ["StallDetector", "WatchedFetchPath"]
 
 logger = structlog.get_logger(__name__)
 
@@ -28,7 +28,7 @@ _NO_ANSWER: Final = (
 _Key = TopicIdPartition | None
 
 
-class ReadSilence:
+class StallDetector:
     """Since when reads have brought nothing: those of each partition, and all together (key None).
 
     Silence begins with a read and ends only with an answer, be it that there are no records: a read that fails because nobody answered
@@ -76,7 +76,7 @@ class ReadSilence:
 class WatchedFetchPath:
     """A path whose reads are watched for silence."""
 
-    def __init__(self, path: FetchPath, silence: ReadSilence) -> None:
+    def __init__(self, path: FetchPath, silence: StallDetector) -> None:
         self._path = path
         self._silence = silence
 

@@ -12,11 +12,11 @@ from aquifer_core.segment import RemoteLogSegmentMetadata
 
 from aquifer_manager.domain.copy.candidates import copy_metadata
 from aquifer_manager.domain.copy.segment_copy import SegmentCopy
-from aquifer_manager.domain.copy.throttle import CopyTurns
-from aquifer_manager.domain.copy.upload_slots import Place, UploadSlots
+from aquifer_manager.domain.copy.throttle import CopyThrottle
+from aquifer_manager.domain.copy.upload_slots import UploadSlot, UploadSlots
 from aquifer_manager.domain.partitions.assignment import Assignment
 from aquifer_manager.domain.partitions.leader_log import LeaderLogs
-from aquifer_manager.domain.partitions.offset_constraints import FiveOffsets, check_offsets
+from aquifer_manager.domain.partitions.offset_constraints import TierOffsets, check_offsets
 from aquifer_manager.domain.partitions.registry import Registry
 from aquifer_manager.domain.ports import LogDescription, RolledSegment, Telemetry
 from aquifer_manager.domain.scheduling.tasks import (
@@ -54,7 +54,7 @@ class CopyParts:
     registry: Registry
     logs: LeaderLogs
     copies: SegmentCopy
-    turns: CopyTurns
+    turns: CopyThrottle
     uploads: UploadSlots
     clock: Clock
     telemetry: Telemetry
@@ -65,7 +65,7 @@ class _Flight:
     """A segment on its way: uploaded, then committed when the one before it is."""
 
     def __init__(
-        self, segment: RemoteLogSegmentMetadata, before: "_Flight | None", place: Place
+        self, segment: RemoteLogSegmentMetadata, before: "_Flight | None", place: UploadSlot
     ) -> None:
         self.segment = segment
         self.before = before
@@ -137,7 +137,7 @@ class CopyRun:
         wait_s = max(self._turn_at_s - self._parts.clock.monotonic_s(), 0.0)
         return TaskOutcome(actions=actions, deferred=Deferral.COPY_QUOTA, retry_in_s=wait_s)
 
-    async def _place_for(self, candidate: RolledSegment) -> Place | None:
+    async def _place_for(self, candidate: RolledSegment) -> UploadSlot | None:
         """Waits until the next copy may begin; None: none is to begin any more."""
         while True:
             self._changed.clear()
@@ -157,17 +157,17 @@ class CopyRun:
         at_once = self._parts.at_once
         return uploading < at_once and open_flights < 2 * at_once
 
-    def _place(self) -> Place | None:
+    def _place(self) -> UploadSlot | None:
         """The run's own place, or a further one if there is one to spare."""
         if self._is_own_place_taken:
-            return self._parts.uploads.further_place(self._assignment.address)
+            return self._parts.uploads.extra_slot(self._assignment.address)
         self._is_own_place_taken = True
-        return Place(self._leave_own_place)
+        return UploadSlot(self._leave_own_place)
 
     def _leave_own_place(self) -> None:
         self._is_own_place_taken = False
 
-    async def _is_turn(self, candidate: RolledSegment, place: Place) -> bool:
+    async def _is_turn(self, candidate: RolledSegment, place: UploadSlot) -> bool:
         """Whether the quota lets the copy begin. A long wait is not waited for here: others may use this run's places."""
         key = TaskKey(self._assignment.topic_id_partition, TaskType.COPY)
         turns, clock = self._parts.turns, self._parts.clock
@@ -183,7 +183,9 @@ class CopyRun:
         self._turn_at_s = clock.monotonic_s() + wait_s
         return False
 
-    def _has_begun(self, group: asyncio.TaskGroup, candidate: RolledSegment, place: Place) -> bool:
+    def _has_begun(
+        self, group: asyncio.TaskGroup, candidate: RolledSegment, place: UploadSlot
+    ) -> bool:
         """Begins a copy; False when the offsets contradict each other."""
         try:
             segment = self._checked(candidate)
@@ -201,7 +203,7 @@ class CopyRun:
 
     def _checked(self, candidate: RolledSegment) -> RemoteLogSegmentMetadata:
         work = self._work
-        offsets = FiveOffsets.of(
+        offsets = TierOffsets.of(
             self._log, -1 if work.copied_offset is None else work.copied_offset
         )
         check_offsets(offsets, work, "before_copy")

@@ -8,7 +8,7 @@ from aquifer_core.ports import Clock
 from aquifer_manager.domain.copy.candidates import first_offset_to_copy, select_candidates
 from aquifer_manager.domain.copy.run import CopyParts, CopyRun
 from aquifer_manager.domain.copy.segment_copy import SegmentCopy
-from aquifer_manager.domain.copy.throttle import CopyTurns
+from aquifer_manager.domain.copy.throttle import CopyThrottle
 from aquifer_manager.domain.copy.upload_slots import UploadSlots
 from aquifer_manager.domain.partitions.assignment import Assignment
 from aquifer_manager.domain.partitions.leader_log import LeaderLogs
@@ -30,7 +30,7 @@ class CopyTask:
         registry: Registry,
         logs: LeaderLogs,
         copies: SegmentCopy,
-        turns: CopyTurns,
+        turns: CopyThrottle,
         *,
         uploads: UploadSlots,
         clock: Clock,

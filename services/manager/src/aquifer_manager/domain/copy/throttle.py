@@ -8,7 +8,7 @@ from aquifer_core.ports import Clock
 from aquifer_manager.domain.quota import ByteQuota
 from aquifer_manager.domain.scheduling.tasks import TaskKey
 
-__all__ = ["CopyTurns"]
+__all__ = ["CopyThrottle"]
 
 _KEPT_S: Final = 60.0
 
@@ -21,7 +21,7 @@ class _Turn:
     size_bytes: int
 
 
-class CopyTurns:
+class CopyThrottle:
     """Gives tasks their turns in the order in which they asked.
 
     A turn takes its bytes out of the quota at once, so whoever asks later waits longer. One that is not used for a minute after its

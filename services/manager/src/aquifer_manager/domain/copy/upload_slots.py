@@ -15,7 +15,7 @@ from aquifer_core.ports import Clock
 
 from aquifer_manager.domain.scheduling.tasks import TaskKey
 
-__all__ = ["Place", "Upload", "UploadSlots"]
+__all__ = ["Upload", "UploadSlot", "UploadSlots"]
 
 _CALLED_FOR_S: Final = 5.0
 
@@ -40,7 +40,7 @@ class Upload:
         return self._clock.monotonic_s() - self._moved_s
 
 
-class Place:
+class UploadSlot:
     """A place beside that of a run; `leave` may be called again."""
 
     def __init__(self, leave: Callable[[], None]) -> None:
@@ -116,7 +116,7 @@ class UploadSlots:
         finally:
             self._leave(address)
 
-    def further_place(self, address: str) -> Place | None:
+    def extra_slot(self, address: str) -> UploadSlot | None:
         """A place for one more upload of a run, as long as nobody waits for one; None: there is none to spare."""
         if self._active[address] >= self._per_broker or self._is_wanted(address):
             return None
@@ -124,7 +124,7 @@ class UploadSlots:
             return None
         self._active[address] += 1
         self._further += 1
-        return Place(lambda: self._leave_further(address))
+        return UploadSlot(lambda: self._leave_further(address))
 
     @asynccontextmanager
     async def upload(self) -> AsyncIterator[Upload]:

@@ -19,7 +19,7 @@ from aquifer_manager.domain.ports import LogDescription
 from aquifer_manager.domain.retention.deletion_failures import FailedDeletion
 from aquifer_manager.domain.scheduling.tasks import TaskState, TaskType
 
-__all__ = ["Unknown", "WhyFacts", "next_run", "paused_text", "reason_of_error"]
+__all__ = ["Evidence", "Unknown", "next_run", "paused_text", "reason_of_error"]
 
 _REASONS: Final = {
     ErrorReason.OBJECT_STORE_UNAVAILABLE: WhyReason.STORE_UNREACHABLE,
@@ -65,7 +65,7 @@ class Unknown:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class WhyFacts:
+class Evidence:
     """State of a partition at one moment.
 
     Attributes:

@@ -13,7 +13,7 @@ from aquifer_core.ports import Clock, RemoteLogMetadataManager, RetentionPlan
 from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_core.state import RemoteLogSegmentState
 
-from aquifer_manager.domain.explain.evidence import Unknown, WhyFacts, reason_of_error
+from aquifer_manager.domain.explain.evidence import Evidence, Unknown, reason_of_error
 from aquifer_manager.domain.explain.listing import (
     Choice,
     Holding,
@@ -136,7 +136,7 @@ class Explainer:
 
     async def _facts(
         self, tip: TopicIdPartition, choice: Choice, *, to_offset: int | None = None
-    ) -> WhyFacts:
+    ) -> Evidence:
         """Everything that answers are derived from, as it is now."""
         partition = self._registry.get(tip)
         keys = [TaskKey(tip, kind) for kind in TaskType]
@@ -152,7 +152,7 @@ class Explainer:
             kept_from_ms=_kept_from_ms(retention, now_ms),
             to_offset=to_offset,
         )
-        return WhyFacts(
+        return Evidence(
             now_ms=now_ms,
             config=None if partition is None else partition.config,
             work=None if partition is None else partition.work,
@@ -227,7 +227,7 @@ def _kept_from_ms(retention: EffectiveRetention | None, now_ms: int) -> int | No
     )
 
 
-def _oldest_local(facts: WhyFacts) -> list[LocalSegment]:
+def _oldest_local(facts: Evidence) -> list[LocalSegment]:
     """The oldest local segment and the oldest one that is not remote; the same when nothing is."""
     if isinstance(facts.log, Unknown):
         return []
@@ -237,7 +237,7 @@ def _oldest_local(facts: WhyFacts) -> list[LocalSegment]:
     return [segments[0], alone[0]]
 
 
-def _local_answers(facts: WhyFacts, wanted: Callable[[LocalSegment], bool]) -> list[Explanation]:
+def _local_answers(facts: Evidence, wanted: Callable[[LocalSegment], bool]) -> list[Explanation]:
     log = facts.log
     if isinstance(log, Unknown):
         return [_unknown(WhyQuestion.STILL_LOCAL, log)]
@@ -246,7 +246,7 @@ def _local_answers(facts: WhyFacts, wanted: Callable[[LocalSegment], bool]) -> l
     ]
 
 
-def _remote_answers(facts: WhyFacts, segments: list[RemoteLogSegmentMetadata]) -> list[Explanation]:
+def _remote_answers(facts: Evidence, segments: list[RemoteLogSegmentMetadata]) -> list[Explanation]:
     if isinstance(facts.listing, Unknown):
         return [_unknown(WhyQuestion.NOT_DELETED, facts.listing)]
     return [explain_not_deleted(facts, segment) for segment in segments]

@@ -5,8 +5,8 @@ from dataclasses import dataclass
 from typing import Final
 
 from aquifer_manager.domain.explain.evidence import (
+    Evidence,
     Unknown,
-    WhyFacts,
     next_run,
     paused_text,
     reason_of_error,
@@ -59,7 +59,7 @@ def local_segments(log: LogDescription) -> Iterator[LocalSegment]:
     )
 
 
-def explain_local(facts: WhyFacts, log: LogDescription, segment: LocalSegment) -> Explanation:
+def explain_local(facts: Evidence, log: LogDescription, segment: LocalSegment) -> Explanation:
     """Why a local segment is local: not remote yet, or kept on disk although it is."""
     for answer in _ANSWERS:
         found = answer(facts, log, segment)
@@ -78,7 +78,7 @@ def _said(segment: LocalSegment, reason: WhyReason, text: str) -> Explanation:
     )
 
 
-def _not_tiered(facts: WhyFacts, log: LogDescription, segment: LocalSegment) -> Explanation | None:
+def _not_tiered(facts: Evidence, log: LogDescription, segment: LocalSegment) -> Explanation | None:
     del log
     config = facts.config
     if config is None or config.remote_storage_enable:
@@ -86,7 +86,7 @@ def _not_tiered(facts: WhyFacts, log: LogDescription, segment: LocalSegment) -> 
     return _said(segment, WhyReason.TIERING_DISABLED, "remote.storage.enable is false")
 
 
-def _remote(facts: WhyFacts, log: LogDescription, segment: LocalSegment) -> Explanation | None:
+def _remote(facts: Evidence, log: LogDescription, segment: LocalSegment) -> Explanation | None:
     if segment.active or segment.end_offset > facts.highest_remote_offset():
         return None
     if segment.end_offset > log.highest_remote_offset:
@@ -123,7 +123,7 @@ def _local(local: int, total: int) -> int:
 
 
 def _not_to_be_copied(
-    facts: WhyFacts, log: LogDescription, segment: LocalSegment
+    facts: Evidence, log: LogDescription, segment: LocalSegment
 ) -> Explanation | None:
     config = facts.config
     if segment.active:
@@ -140,7 +140,7 @@ def _not_to_be_copied(
     return None
 
 
-def _fenced(facts: WhyFacts, log: LogDescription, segment: LocalSegment) -> Explanation | None:
+def _fenced(facts: Evidence, log: LogDescription, segment: LocalSegment) -> Explanation | None:
     del log
     work = facts.work
     if work is not None and work.fenced:
@@ -149,14 +149,14 @@ def _fenced(facts: WhyFacts, log: LogDescription, segment: LocalSegment) -> Expl
     return None
 
 
-def _paused(facts: WhyFacts, log: LogDescription, segment: LocalSegment) -> Explanation | None:
+def _paused(facts: Evidence, log: LogDescription, segment: LocalSegment) -> Explanation | None:
     del log
     if facts.pauses:
         return _said(segment, WhyReason.PAUSED, paused_text(facts.pauses))
     return None
 
 
-def _on_its_way(facts: WhyFacts, log: LogDescription, segment: LocalSegment) -> Explanation | None:
+def _on_its_way(facts: Evidence, log: LogDescription, segment: LocalSegment) -> Explanation | None:
     del log
     work = facts.work
     if work is None:
@@ -175,7 +175,7 @@ def _on_its_way(facts: WhyFacts, log: LogDescription, segment: LocalSegment) -> 
     return None
 
 
-def _failing(facts: WhyFacts, log: LogDescription, segment: LocalSegment) -> Explanation | None:
+def _failing(facts: Evidence, log: LogDescription, segment: LocalSegment) -> Explanation | None:
     del log
     task = facts.tasks.get(TaskType.COPY)
     if task is None or not task.last_error_reason:
@@ -192,7 +192,7 @@ def _failing(facts: WhyFacts, log: LogDescription, segment: LocalSegment) -> Exp
     )
 
 
-_Answer = Callable[[WhyFacts, LogDescription, LocalSegment], Explanation | None]
+_Answer = Callable[[Evidence, LogDescription, LocalSegment], Explanation | None]
 _ANSWERS: Final[tuple[_Answer, ...]] = (
     _not_tiered,
     _remote,
@@ -204,7 +204,7 @@ _ANSWERS: Final[tuple[_Answer, ...]] = (
 )
 
 
-def _waiting(facts: WhyFacts, segment: LocalSegment) -> Explanation:
+def _waiting(facts: Evidence, segment: LocalSegment) -> Explanation:
     task = facts.tasks.get(TaskType.COPY)
     if task is None:
         text = "this manager has no copy task for it; it comes with the leader's announcement"

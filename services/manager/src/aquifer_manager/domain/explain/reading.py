@@ -14,7 +14,7 @@ from aquifer_core.ports import RemoteLogMetadataManager, RemoteStorageManager
 from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_core.state import RemoteLogSegmentState
 
-from aquifer_manager.domain.explain.evidence import Unknown, WhyFacts, reason_of_error
+from aquifer_manager.domain.explain.evidence import Evidence, Unknown, reason_of_error
 from aquifer_manager.domain.explain.listing import Holding, read_listing
 from aquifer_manager.domain.explain.reasons import Explanation, WhyQuestion, WhyReason
 from aquifer_manager.domain.streams import closing
@@ -37,7 +37,7 @@ class ReadExplainer:
         self._storage = storage
         self._metadata = metadata
 
-    async def explain(self, tip: TopicIdPartition, facts: WhyFacts, offset: int) -> Explanation:
+    async def explain(self, tip: TopicIdPartition, facts: Evidence, offset: int) -> Explanation:
         """Why an offset can or cannot be read."""
         log = facts.log
         if isinstance(log, Unknown):

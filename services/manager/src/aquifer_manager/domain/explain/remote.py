@@ -5,8 +5,8 @@ from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_core.state import RemoteLogSegmentState
 
 from aquifer_manager.domain.explain.evidence import (
+    Evidence,
     Unknown,
-    WhyFacts,
     next_run,
     paused_text,
     reason_of_error,
@@ -20,7 +20,7 @@ __all__ = ["explain_not_deleted"]
 _State = RemoteLogSegmentState
 
 
-def explain_not_deleted(facts: WhyFacts, segment: RemoteLogSegmentMetadata) -> Explanation:
+def explain_not_deleted(facts: Evidence, segment: RemoteLogSegmentMetadata) -> Explanation:
     """Why metadata still lists a segment."""
     deletion = facts.tasks.get(TaskType.PARTITION_DELETION)
     failed = _failing(facts, segment)
@@ -62,7 +62,7 @@ def _said(
     )
 
 
-def _failing(facts: WhyFacts, segment: RemoteLogSegmentMetadata) -> Explanation | None:
+def _failing(facts: Evidence, segment: RemoteLogSegmentMetadata) -> Explanation | None:
     known = facts.failing.get(segment.segment_id.id)
     if known is None:
         return None
@@ -79,7 +79,7 @@ def _failing(facts: WhyFacts, segment: RemoteLogSegmentMetadata) -> Explanation 
     )
 
 
-def _unfinished_copy(facts: WhyFacts, segment: RemoteLogSegmentMetadata) -> Explanation:
+def _unfinished_copy(facts: Evidence, segment: RemoteLogSegmentMetadata) -> Explanation:
     work, segment_id = facts.work, segment.segment_id.id
     age_ms = max(0, facts.now_ms - segment.event_timestamp_ms)
     if work is not None and segment_id in work.in_progress - work.failed.keys():
@@ -94,7 +94,7 @@ def _unfinished_copy(facts: WhyFacts, segment: RemoteLogSegmentMetadata) -> Expl
     return _held_up(facts, segment) or _due(facts, segment, "COPY_ABANDONED")
 
 
-def _finished(facts: WhyFacts, segment: RemoteLogSegmentMetadata) -> Explanation:
+def _finished(facts: Evidence, segment: RemoteLogSegmentMetadata) -> Explanation:
     held_up = _held_up(facts, segment)
     if facts.plan is None:
         unknown = facts.log if isinstance(facts.log, Unknown) else facts.listing
@@ -110,7 +110,7 @@ def _finished(facts: WhyFacts, segment: RemoteLogSegmentMetadata) -> Explanation
     return _kept(facts, segment)
 
 
-def _held_up(facts: WhyFacts, segment: RemoteLogSegmentMetadata) -> Explanation | None:
+def _held_up(facts: Evidence, segment: RemoteLogSegmentMetadata) -> Explanation | None:
     """What keeps expirations from running or from getting through."""
     if isinstance(facts.log, Unknown) and facts.log.reason is WhyReason.LEADER_UNKNOWN:
         return _said(segment, facts.log.reason, facts.log.text)
@@ -127,13 +127,13 @@ def _held_up(facts: WhyFacts, segment: RemoteLogSegmentMetadata) -> Explanation 
     return None
 
 
-def _due(facts: WhyFacts, segment: RemoteLogSegmentMetadata, why: str) -> Explanation:
+def _due(facts: Evidence, segment: RemoteLogSegmentMetadata, why: str) -> Explanation:
     task = _expiration(facts)
     when = "has no task here" if task is None else f"is {next_run(task)}"
     return _said(segment, WhyReason.DELETION_DUE, f"{why}; the expiration {when}", task)
 
 
-def _kept(facts: WhyFacts, segment: RemoteLogSegmentMetadata) -> Explanation:
+def _kept(facts: Evidence, segment: RemoteLogSegmentMetadata) -> Explanation:
     """Why retention does not choose a finished segment."""
     log, retention = facts.log, facts.retention
     copying = None if isinstance(facts.listing, Unknown) else facts.listing.copying
@@ -157,7 +157,7 @@ def _kept(facts: WhyFacts, segment: RemoteLogSegmentMetadata) -> Explanation:
 
 
 def _stays_first(
-    facts: WhyFacts, segment: RemoteLogSegmentMetadata, retention_ms: int
+    facts: Evidence, segment: RemoteLogSegmentMetadata, retention_ms: int
 ) -> RemoteLogSegmentMetadata | None:
     """The segment at which time retention stops before it comes to one that is old enough; None: it is not old enough itself."""
     listing = facts.listing
@@ -168,7 +168,7 @@ def _stays_first(
     return listing.staying if listing.staying.start_offset < segment.start_offset else None
 
 
-def _age(facts: WhyFacts, segment: RemoteLogSegmentMetadata) -> str:
+def _age(facts: Evidence, segment: RemoteLogSegmentMetadata) -> str:
     age_ms = facts.now_ms - age_mark_ms(segment)
     if segment.max_timestamp_ms < 0:
         return f"the time of its newest record is unknown, it was copied {age_ms} ms ago"
@@ -177,5 +177,5 @@ def _age(facts: WhyFacts, segment: RemoteLogSegmentMetadata) -> str:
     return f"its newest record is {age_ms} ms old"
 
 
-def _expiration(facts: WhyFacts) -> TaskState | None:
+def _expiration(facts: Evidence) -> TaskState | None:
     return facts.tasks.get(TaskType.EXPIRATION)

@@ -20,7 +20,7 @@ from aquifer_manager.domain.backoff import RETRIABLE, Backoff, retry_until
 from aquifer_manager.domain.concurrency import together
 from aquifer_manager.domain.fetch.aborted_transactions import AbortedTransactions
 from aquifer_manager.domain.fetch.plan import FetchPlan, FetchRequest
-from aquifer_manager.domain.fetch.progress import Piece, Reading
+from aquifer_manager.domain.fetch.progress import FetchProgress, Piece
 from aquifer_manager.domain.fetch.reader_pool import ReaderPool
 from aquifer_manager.domain.fetch.segment_lookup import SegmentLookup
 from aquifer_manager.domain.fetch.segment_runs import RunLookup
@@ -112,7 +112,7 @@ class FetchService:
             CorruptSegmentError: stored bytes are damaged.
         """
         deadline_s = self._begin(request, timeout_s)
-        reading = Reading(request)
+        reading = FetchProgress(request)
         async with self._counted(request), self._pool.slot():
             reservation = self._quota.try_reserve(request.max_bytes)
             try:
@@ -148,7 +148,7 @@ class FetchService:
             raise
 
     async def _read(
-        self, reading: Reading, deadline_s: float
+        self, reading: FetchProgress, deadline_s: float
     ) -> AsyncGenerator[FetchPlan | Piece, None]:
         """Reads; after a failure of storage or metadata again, skipping what was handed on."""
         failures = 0
@@ -169,7 +169,7 @@ class FetchService:
                 await self._pause(error, failures, deadline_s)
 
     async def _attempt(
-        self, reading: Reading, *, fresh: bool
+        self, reading: FetchProgress, *, fresh: bool
     ) -> AsyncGenerator[FetchPlan | Piece, None]:
         request = reading.request
         plan = reading.plan or await self._located(

@@ -4,12 +4,12 @@ from collections.abc import AsyncGenerator, AsyncIterator
 
 from aquifer_manager.domain.fetch.plan import FetchPlan, FetchRequest
 
-__all__ = ["Piece", "Reading"]
+__all__ = ["FetchProgress", "Piece"]
 
 Piece = bytes | memoryview
 
 
-class Reading:
+class FetchProgress:
     """How far one fetch has come: the plan once it was handed on, and the bytes after it."""
 
     def __init__(self, request: FetchRequest) -> None:

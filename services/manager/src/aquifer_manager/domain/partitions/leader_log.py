@@ -12,7 +12,7 @@ from aquifer_core.state import RemoteLogSegmentState
 
 from aquifer_manager.domain.partitions.assignment import Assignment
 from aquifer_manager.domain.partitions.registry import Registry
-from aquifer_manager.domain.partitions.summaries import PartitionFacts
+from aquifer_manager.domain.partitions.summaries import SummaryLookup
 from aquifer_manager.domain.ports import BrokerConnections, BrokerLogs, LogDescription, LogQuery
 from aquifer_manager.domain.remote_index.indexes import RemoteIndexes
 from aquifer_manager.domain.streams import closing
@@ -32,7 +32,7 @@ class LeaderLogs:
         registry: Registry,
         brokers: BrokerConnections,
         metadata: RemoteLogMetadataManager,
-        facts: PartitionFacts,
+        facts: SummaryLookup,
         indexes: RemoteIndexes,
     ) -> None:
         self._registry = registry

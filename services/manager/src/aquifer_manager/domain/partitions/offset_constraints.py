@@ -9,13 +9,13 @@ from aquifer_core.errors import ErrorReason, PreconditionError
 from aquifer_manager.domain.partitions.state import PartitionWork
 from aquifer_manager.domain.ports import LogDescription
 
-__all__ = ["FiveOffsets", "check_offsets"]
+__all__ = ["TierOffsets", "check_offsets"]
 
 logger = structlog.get_logger(__name__)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class FiveOffsets:
+class TierOffsets:
     """Rx, Lx, Ry, Ly and Lz of the requirement.
 
     Attributes:
@@ -71,7 +71,7 @@ class FiveOffsets:
         return [rule for rule, holds in rules.items() if not holds]
 
 
-def check_offsets(offsets: FiveOffsets, work: PartitionWork, moment: str) -> None:
+def check_offsets(offsets: TierOffsets, work: PartitionWork, moment: str) -> None:
     """Refuses an operation whose offsets break a constraint; counts and logs it.
 
     Args:

@@ -9,7 +9,7 @@ from aquifer_core.segment import RemoteLogSegmentMetadata, RemoteLogSegmentMetad
 
 from aquifer_manager.domain.ports import LogDescription
 
-__all__ = ["PartitionWork", "QuietPlan", "Uncommitted"]
+__all__ = ["IdlePlan", "PartitionWork", "Uncommitted"]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -23,7 +23,7 @@ class Uncommitted:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class QuietPlan:
+class IdlePlan:
     """Retention had nothing to delete, and will not have while all of this holds.
 
     Attributes:
@@ -86,7 +86,7 @@ class PartitionWork:
     failed: dict[KafkaUuid, RemoteLogSegmentMetadata] = field(default_factory=dict)
     probing: bool = False
     told_s: float = float("-inf")
-    quiet: QuietPlan | None = None
+    quiet: IdlePlan | None = None
     observed: LogDescription | None = None
     observed_at_ms: int = 0
     lagging: tuple[int, int] | None = None

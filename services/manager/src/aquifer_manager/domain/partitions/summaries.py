@@ -4,7 +4,7 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 
 from aquifer_core.errors import AquiferError
-from aquifer_core.gathered import GatheredQuestions
+from aquifer_core.gathered import RequestBatcher
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.partition_summary import (
     PartitionSummaries,
@@ -15,12 +15,12 @@ from aquifer_core.ports import RemoteLogMetadataManager
 
 from aquifer_manager.domain.backoff import RETRIABLE
 
-__all__ = ["PartitionFacts"]
+__all__ = ["SummaryLookup"]
 
 _PER_CALL: Final = 500
 
 
-class PartitionFacts:
+class SummaryLookup:
     """Announces leaders and reads summaries; runs that ask at the same time share a call."""
 
     def __init__(self, metadata: RemoteLogMetadataManager) -> None:
@@ -28,13 +28,11 @@ class PartitionFacts:
         self._summaries: PartitionSummaries | None = (
             metadata if isinstance(metadata, PartitionSummaries) else None
         )
-        self._leaders: GatheredQuestions[tuple[TopicIdPartition, int], None] = GatheredQuestions(
+        self._leaders: RequestBatcher[tuple[TopicIdPartition, int], None] = RequestBatcher(
             self._announce, most_at_once=1, most_together=_PER_CALL, is_of_one=_is_of_one
         )
-        self._gathered: GatheredQuestions[TopicIdPartition, PartitionSummary | None] = (
-            GatheredQuestions(
-                self._summarize, most_at_once=1, most_together=_PER_CALL, is_of_one=_is_of_one
-            )
+        self._gathered: RequestBatcher[TopicIdPartition, PartitionSummary | None] = RequestBatcher(
+            self._summarize, most_at_once=1, most_together=_PER_CALL, is_of_one=_is_of_one
         )
 
     async def announce(self, tip: TopicIdPartition, leader_epoch: int) -> None:

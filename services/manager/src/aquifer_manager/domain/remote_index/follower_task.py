@@ -5,7 +5,7 @@ from aquifer_core.ports import RemoteLogMetadataManager
 
 from aquifer_manager.domain.partitions.leader_log import find_highest_remote_offset
 from aquifer_manager.domain.partitions.registry import Registry
-from aquifer_manager.domain.partitions.summaries import PartitionFacts
+from aquifer_manager.domain.partitions.summaries import SummaryLookup
 from aquifer_manager.domain.ports import BrokerConnections, LogQuery
 from aquifer_manager.domain.remote_index.indexes import RemoteIndexes
 from aquifer_manager.domain.scheduling.tasks import TaskKey, TaskOutcome
@@ -24,7 +24,7 @@ class FollowerTask:
         registry: Registry,
         brokers: BrokerConnections,
         metadata: RemoteLogMetadataManager,
-        facts: PartitionFacts,
+        facts: SummaryLookup,
         indexes: RemoteIndexes,
     ) -> None:
         self._registry = registry

@@ -16,7 +16,7 @@ from aquifer_core.ports import (
 from aquifer_manager.domain.copy.segment_copy import SegmentCopy
 from aquifer_manager.domain.partitions.assignment import Assignment
 from aquifer_manager.domain.partitions.leader_log import LeaderLogs
-from aquifer_manager.domain.partitions.offset_constraints import FiveOffsets, check_offsets
+from aquifer_manager.domain.partitions.offset_constraints import TierOffsets, check_offsets
 from aquifer_manager.domain.partitions.registry import Registry
 from aquifer_manager.domain.partitions.topic_config import (
     EffectiveRetention,
@@ -25,7 +25,7 @@ from aquifer_manager.domain.partitions.topic_config import (
     effective_retention,
 )
 from aquifer_manager.domain.ports import LogDescription, Telemetry
-from aquifer_manager.domain.retention.idle_partitions import QuietRetention
+from aquifer_manager.domain.retention.idle_partitions import IdlePartitions
 from aquifer_manager.domain.retention.segment_deletion import SegmentDeletion
 from aquifer_manager.domain.scheduling.tasks import ActionKind, TaskAction, TaskKey, TaskOutcome
 
@@ -50,7 +50,7 @@ class ExpirationTask:
         deletion: SegmentDeletion,
         copies: SegmentCopy,
         *,
-        quiet: QuietRetention,
+        quiet: IdlePartitions,
         clock: Clock,
         telemetry: Telemetry,
         overrides: RetentionOverrides,
@@ -192,7 +192,7 @@ class ExpirationTask:
         """Before anything is deleted: no reader is sent to a segment that is about to go."""
         work = assignment.work
         highest = -1 if work.copied_offset is None else work.copied_offset
-        offsets = FiveOffsets.of(log, highest)
+        offsets = TierOffsets.of(log, highest)
         check_offsets(offsets, work, "before_delete")
         new_start = plan.new_log_start_offset
         if new_start is None or new_start <= log.log_start_offset:

@@ -12,18 +12,18 @@ from aquifer_core.partition_summary import PartitionSummary
 from aquifer_core.ports import Clock, RetentionPlan, RetentionPolicy
 
 from aquifer_manager.domain.partitions.registry import Registry
-from aquifer_manager.domain.partitions.state import PartitionWork, QuietPlan
-from aquifer_manager.domain.partitions.summaries import PartitionFacts
+from aquifer_manager.domain.partitions.state import IdlePlan, PartitionWork
+from aquifer_manager.domain.partitions.summaries import SummaryLookup
 from aquifer_manager.domain.ports import LogDescription
 
-__all__ = ["QuietRetention"]
+__all__ = ["IdlePartitions"]
 
 
-class QuietRetention:
+class IdlePartitions:
     """Remembers empty plans with the partition's work, and confirms them."""
 
     def __init__(
-        self, registry: Registry, facts: PartitionFacts, *, clock: Clock, confirmed_for_s: float
+        self, registry: Registry, facts: SummaryLookup, *, clock: Clock, confirmed_for_s: float
     ) -> None:
         """Prepares.
 
@@ -80,7 +80,7 @@ class QuietRetention:
         ):
             return
         expires = summary.segments > 0 and policy.retention_ms >= 0
-        work.quiet = QuietPlan(
+        work.quiet = IdlePlan(
             version=summary.version,
             confirmed_s=self._clock.monotonic_s(),
             lineage=log.leader_epochs,

@@ -7,7 +7,7 @@ from typing import Final
 
 import structlog
 from aquifer_core.errors import AquiferError, RemoteStorageUnavailableError
-from aquifer_core.gathered import GatheredQuestions
+from aquifer_core.gathered import RequestBatcher
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.ports import Clock, RemoteLogMetadataManager
 from aquifer_core.task_pauses import (
@@ -55,7 +55,7 @@ class PausedTasks:
         self._on_resumed: Callable[[Collection[PauseTarget]], None] = lambda _: None
         # A listing that began before a change would undo it here.
         self._in_turn = asyncio.Lock()
-        self._looks: GatheredQuestions[None, None] = GatheredQuestions(
+        self._looks: RequestBatcher[None, None] = RequestBatcher(
             self._look, most_at_once=1, most_together=_MOST_TOGETHER, is_of_one=lambda _: False
         )
 

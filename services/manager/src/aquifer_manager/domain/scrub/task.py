@@ -22,7 +22,7 @@ from aquifer_manager.domain.scheduling.tasks import (
 from aquifer_manager.domain.scrub.coverage import Coverage, Coverages
 from aquifer_manager.domain.scrub.listings import is_stored, unlisted_segments
 from aquifer_manager.domain.scrub.orphans import judge_extra
-from aquifer_manager.domain.scrub.repair import ScrubHealing
+from aquifer_manager.domain.scrub.repair import ScrubRepair
 from aquifer_manager.domain.streams import closing
 
 __all__ = ["ScrubTask"]
@@ -60,7 +60,7 @@ class ScrubTask:
         self,
         storage: RemoteStorageManager,
         metadata: RemoteLogMetadataManager,
-        healing: ScrubHealing,
+        healing: ScrubRepair,
         *,
         clock: Clock,
         telemetry: Telemetry,

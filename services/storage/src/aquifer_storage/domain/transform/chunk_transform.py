@@ -9,7 +9,12 @@ from aquifer_core.ids import KafkaUuid
 
 from aquifer_storage.domain.manifest.model import BundlePart
 from aquifer_storage.domain.ports import StoredChunk
-from aquifer_storage.domain.transform.cipher import TAG_BYTES, Place, PlaceKind, SegmentCipher
+from aquifer_storage.domain.transform.cipher import (
+    TAG_BYTES,
+    ContentKind,
+    ContentPosition,
+    SegmentCipher,
+)
 from aquifer_storage.domain.transform.envelope import Envelope
 from aquifer_storage.domain.transform.zstd_codec import (
     DEFAULT_LEVEL,
@@ -63,7 +68,7 @@ class SegmentTransform:
                 pieces, is_compressed = list(compressed), True
         if self.cipher is None:
             return StoredChunk(pieces=pieces, is_compressed=is_compressed)
-        place = Place(kind=PlaceKind.CHUNK, number=number, is_compressed=is_compressed)
+        place = ContentPosition(kind=ContentKind.CHUNK, number=number, is_compressed=is_compressed)
         sealed = self.cipher.seal(place, pieces)
         return StoredChunk(pieces=[sealed], is_compressed=is_compressed, is_encrypted=True)
 
@@ -78,7 +83,9 @@ class SegmentTransform:
             raise self._damaged(number, entry, "it contradicts the manifest about encryption")
         opened: bytes | None = data
         if self.cipher is not None:
-            place = Place(kind=PlaceKind.CHUNK, number=number, is_compressed=data_id.is_compressed)
+            place = ContentPosition(
+                kind=ContentKind.CHUNK, number=number, is_compressed=data_id.is_compressed
+            )
             opened = self.cipher.open(place, data)
         if opened is not None and data_id.is_compressed:
             opened = decompress(opened, entry.data_length_bytes)
@@ -116,5 +123,5 @@ class SegmentTransform:
         )
 
 
-def _place_of(part: BundlePart) -> Place:
-    return Place(kind=PlaceKind.INDEX_PART, number=_PART_NUMBERS[part])
+def _place_of(part: BundlePart) -> ContentPosition:
+    return ContentPosition(kind=ContentKind.INDEX_PART, number=_PART_NUMBERS[part])

@@ -26,7 +26,7 @@ _MAGIC: Final = b"aquifer"
 _VERSION: Final = 1
 
 
-class PlaceKind(IntEnum):
+class ContentKind(IntEnum):
     """What is sealed."""
 
     CHUNK = 0
@@ -34,7 +34,7 @@ class PlaceKind(IntEnum):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Place:
+class ContentPosition:
     """Where sealed bytes belong in their segment.
 
     Attributes:
@@ -43,7 +43,7 @@ class Place:
         is_compressed: whether it was compressed before.
     """
 
-    kind: PlaceKind
+    kind: ContentKind
     number: int
     is_compressed: bool = False
 
@@ -56,7 +56,7 @@ class SegmentCipher:
         self._key = AES(data_key)
         self._segment_id = segment_id
 
-    def seal(self, place: Place, pieces: Sequence[Buffer]) -> bytearray:
+    def seal(self, place: ContentPosition, pieces: Sequence[Buffer]) -> bytearray:
         """Encrypt pieces as one; the tag comes after them. Call it once for a place."""
         size_bytes = sum(len(piece) for piece in pieces)
         sealed = bytearray(size_bytes + TAG_BYTES)
@@ -70,7 +70,7 @@ class SegmentCipher:
             view[size_bytes:] = encryptor.tag
         return sealed
 
-    def open(self, place: Place, sealed: Buffer) -> bytes | None:
+    def open(self, place: ContentPosition, sealed: Buffer) -> bytes | None:
         """Decrypt; none when the bytes were not sealed so, for this place of this segment."""
         view = memoryview(sealed)
         if len(view) < TAG_BYTES:
@@ -85,11 +85,11 @@ class SegmentCipher:
             return None
         return opened
 
-    def _associated(self, place: Place) -> bytes:
+    def _associated(self, place: ContentPosition) -> bytes:
         return _ASSOCIATED.pack(
             _MAGIC, _VERSION, self._segment_id.raw, place.kind, place.number, place.is_compressed
         )
 
 
-def _nonce(place: Place) -> bytes:
+def _nonce(place: ContentPosition) -> bytes:
     return _NONCE.pack(place.kind, place.number)

@@ -28,7 +28,7 @@ class TopicDefaults:
     max_replication_factor: int = placement.MAX_REPLICATION_FACTOR
 
 
-class PartitionMaker:
+class PartitionFactory:
     """Makes the partitions of new and growing topics; writes nothing."""
 
     def __init__(self, defaults: TopicDefaults) -> None:

@@ -19,7 +19,10 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 from aquifer_metadata.adapters.postgres.cluster import change_log as cluster_log
 from aquifer_metadata.adapters.postgres.cluster import known_topics
 from aquifer_metadata.adapters.postgres.cluster.change_log import ClusterTransaction
-from aquifer_metadata.adapters.postgres.cluster.new_partitions import PartitionMaker, TopicDefaults
+from aquifer_metadata.adapters.postgres.cluster.new_partitions import (
+    PartitionFactory,
+    TopicDefaults,
+)
 from aquifer_metadata.adapters.postgres.cluster.rows import (
     insert_partitions,
     load_topics,
@@ -48,7 +51,7 @@ class SqlTopicStore:
     ) -> None:
         self._database = database
         self._signal = signal
-        self._maker = PartitionMaker(defaults)
+        self._maker = PartitionFactory(defaults)
         self._clock = clock
         self._trace_id = trace_id
 

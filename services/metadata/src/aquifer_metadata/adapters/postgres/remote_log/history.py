@@ -41,7 +41,7 @@ SELECT * FROM known WHERE segment IS NOT NULL ORDER BY (segment ->> 'start_offse
 """)
 
 
-class RemoteLogPast:
+class RemoteLogHistoryReader:
     """Reads the history; for people, not for the paths of data."""
 
     def __init__(self, database: Database) -> None:

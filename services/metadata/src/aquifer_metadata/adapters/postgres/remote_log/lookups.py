@@ -4,7 +4,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 from aquifer_core.errors import AquiferError
-from aquifer_core.gathered import GatheredQuestions
+from aquifer_core.gathered import RequestBatcher
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_core.segment_lifecycle import partition_gone
@@ -52,7 +52,7 @@ _MOST_AT_ONCE: Final = 1
 _MOST_TOGETHER: Final = 64
 
 
-class Question(NamedTuple):
+class LookupRequest(NamedTuple):
     """A partition, a leader epoch and an offset."""
 
     tip: TopicIdPartition
@@ -65,7 +65,7 @@ class RemoteLogLookups:
 
     def __init__(self, database: Database) -> None:
         self._database = database
-        self._gathered: GatheredQuestions[Question, Sequence[Any]] = GatheredQuestions(
+        self._gathered: RequestBatcher[LookupRequest, Sequence[Any]] = RequestBatcher(
             self._ask,
             most_at_once=_MOST_AT_ONCE,
             most_together=_MOST_TOGETHER,
@@ -77,14 +77,14 @@ class RemoteLogLookups:
         self, tip: TopicIdPartition, leader_epoch: int, offset: int
     ) -> RemoteLogSegmentMetadata | None:
         """See `RemoteLogMetadataManager.remote_log_segment_metadata`."""
-        row = await self._gathered.answer(Question(tip, leader_epoch, offset))
+        row = await self._gathered.answer(LookupRequest(tip, leader_epoch, offset))
         if row[0] == _FORGOTTEN:
             raise partition_gone(tip)
         if row[1] is None:
             return None
         return segment_from_row(tip, dict(zip(FACT_COLUMN_NAMES, row[1:], strict=True)))
 
-    async def _ask(self, questions: Sequence[Question]) -> Sequence[Sequence[Any]]:
+    async def _ask(self, questions: Sequence[LookupRequest]) -> Sequence[Sequence[Any]]:
         values = lookup_values(questions)
 
         async def work(connection: AsyncConnection) -> list[Sequence[Any]]:
@@ -93,7 +93,7 @@ class RemoteLogLookups:
         return await self._database.read(work)
 
 
-def lookup_values(questions: Sequence[Question]) -> Mapping[str, Any]:
+def lookup_values(questions: Sequence[LookupRequest]) -> Mapping[str, Any]:
     """Parameters of `LOOKUP`."""
     return {
         "topic_ids": [partition_key(question.tip).topic_id for question in questions],

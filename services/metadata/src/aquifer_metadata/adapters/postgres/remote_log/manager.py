@@ -25,10 +25,10 @@ from aquifer_core.task_pauses import PauseTarget, TaskPause
 from aquifer_metadata.adapters.postgres.engine.change_signal import ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.remote_log.deletions import RemoteLogDeletions
-from aquifer_metadata.adapters.postgres.remote_log.history import RemoteLogPast
+from aquifer_metadata.adapters.postgres.remote_log.history import RemoteLogHistoryReader
 from aquifer_metadata.adapters.postgres.remote_log.lookups import RemoteLogLookups
 from aquifer_metadata.adapters.postgres.remote_log.pruning import RemoteLogPruning
-from aquifer_metadata.adapters.postgres.remote_log.purging import RemoteLogForgetting
+from aquifer_metadata.adapters.postgres.remote_log.purging import RemoteLogPurging
 from aquifer_metadata.adapters.postgres.remote_log.reads import RemoteLogReads
 from aquifer_metadata.adapters.postgres.remote_log.retention import RemoteLogRetention
 from aquifer_metadata.adapters.postgres.remote_log.runs import RemoteLogRuns
@@ -85,9 +85,9 @@ class PostgresRemoteLogMetadataManager(RemoteLogMetadataManager):
             database, clock, page_size=page_size, undelete_grace_ms=undelete_grace_ms
         )
         self._watch = RemoteLogWatch(database, signal, poll_s=watch_poll_s, page_size=page_size)
-        self.forgetting = RemoteLogForgetting(database, clock, batch_size=forget_batch)
+        self.forgetting = RemoteLogPurging(database, clock, batch_size=forget_batch)
         self.pruning = RemoteLogPruning(database, clock, kept_ms=history_ms, batch_size=prune_batch)
-        self.past = RemoteLogPast(database)
+        self.past = RemoteLogHistoryReader(database)
         self._pauses = SqlTaskPauses(database, clock, page_size=page_size)
 
     async def configure(self, configs: Mapping[str, str]) -> None:

@@ -54,7 +54,7 @@ LIMIT 100
 """)
 
 
-class RemoteLogForgetting:
+class RemoteLogPurging:
     """Removes the rows of partitions that look-ups refuse already. Their events have version 0: no watch shows them."""
 
     def __init__(self, database: Database, clock: Clock, *, batch_size: int) -> None:

@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 
 from aquifer_core.errors import AquiferError
-from aquifer_core.gathered import GatheredQuestions
+from aquifer_core.gathered import RequestBatcher
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.segment_lifecycle import partition_gone
 from aquifer_core.segment_run import MAX_RUN_SEGMENTS, SegmentRun, trimmed_run
@@ -21,7 +21,7 @@ from aquifer_metadata.adapters.postgres.remote_log.rows import (
     segment_from_row,
 )
 
-__all__ = ["RUNS", "RemoteLogRuns", "RunQuestion", "run_values"]
+__all__ = ["RUNS", "RemoteLogRuns", "RunRequest", "run_values"]
 
 _FORGOTTEN = int(RemotePartitionDeleteState.DELETE_PARTITION_FINISHED)
 
@@ -70,7 +70,7 @@ _MOST_TOGETHER: Final = 64
 _NO_SEGMENT: Final = SegmentRun(segments=(), may_have_transactions=False)
 
 
-class RunQuestion(NamedTuple):
+class RunRequest(NamedTuple):
     """A partition, a leader epoch, an offset and how far to look."""
 
     tip: TopicIdPartition
@@ -84,7 +84,7 @@ class RemoteLogRuns:
 
     def __init__(self, database: Database) -> None:
         self._database = database
-        self._gathered: GatheredQuestions[RunQuestion, list[Sequence[Any]]] = GatheredQuestions(
+        self._gathered: RequestBatcher[RunRequest, list[Sequence[Any]]] = RequestBatcher(
             self._ask,
             most_at_once=_MOST_AT_ONCE,
             most_together=_MOST_TOGETHER,
@@ -96,7 +96,7 @@ class RemoteLogRuns:
         self, tip: TopicIdPartition, leader_epoch: int, offset: int, max_bytes: int
     ) -> SegmentRun:
         """See `SegmentRuns.segment_run`."""
-        rows = await self._gathered.answer(RunQuestion(tip, leader_epoch, offset, max_bytes))
+        rows = await self._gathered.answer(RunRequest(tip, leader_epoch, offset, max_bytes))
         delete_state, has_transactions, first_offset = rows[0][1:4]
         if delete_state == _FORGOTTEN:
             raise partition_gone(tip)
@@ -115,7 +115,7 @@ class RemoteLogRuns:
             may_have_transactions=has_transactions,
         )
 
-    async def _ask(self, questions: Sequence[RunQuestion]) -> list[list[Sequence[Any]]]:
+    async def _ask(self, questions: Sequence[RunRequest]) -> list[list[Sequence[Any]]]:
         values = run_values(questions)
 
         async def work(connection: AsyncConnection) -> list[Sequence[Any]]:
@@ -127,7 +127,7 @@ class RemoteLogRuns:
         return answers
 
 
-def run_values(questions: Sequence[RunQuestion]) -> dict[str, Any]:
+def run_values(questions: Sequence[RunRequest]) -> dict[str, Any]:
     """Parameters of `RUNS`."""
     return {
         "topic_ids": [partition_key(question.tip).topic_id for question in questions],
