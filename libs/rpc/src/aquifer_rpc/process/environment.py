@@ -2,6 +2,7 @@
 
 import difflib
 import os
+import re
 from collections.abc import Iterator, Mapping
 from typing import Annotated, Any, TypeVar, get_args
 
@@ -11,6 +12,9 @@ from pydantic_settings import BaseSettings
 from pydantic_settings.exceptions import SettingsError
 
 NESTED_DELIMITER = "__"
+_SERVICE_LINK = re.compile(
+    r"SERVICE_HOST|SERVICE_PORT(_\w+)?|PORT(_\d+_(TCP|UDP|SCTP)(_PROTO|_PORT|_ADDR)?)?"
+)
 
 S = TypeVar("S", bound=BaseSettings)
 
@@ -53,9 +57,24 @@ def refuse_unknown_variables(
         upper = name.upper()
         if not upper.startswith(prefix.upper()) or upper in known or upper.startswith(open_ended):
             continue
+        if _is_service_link(name, environ):
+            continue
         close = difflib.get_close_matches(upper, known, n=1, cutoff=0.5)
         remedy = f"did you mean {close[0]}?" if close else "remove it"
         raise _refused(name, f"{name} is not a setting; {remedy}")
+
+
+def _is_service_link(name: str, environ: Mapping[str, str]) -> bool:
+    """Whether Kubernetes set the variable for a Service such as `aquifer-storage` or `aquifer-storage-lb`.
+
+    Every Service gets `NAME_SERVICE_HOST`, so a lone `AQUIFER_STORAGE_PORT=7100` is still a mistake.
+    """
+    services = (
+        key.removesuffix("SERVICE_HOST") for key in environ if key.endswith("_SERVICE_HOST")
+    )
+    return any(
+        name.startswith(each) and _SERVICE_LINK.fullmatch(name, len(each)) for each in services
+    )
 
 
 def _refused(key: str, message: str) -> InvalidConfigurationError:
