@@ -2,10 +2,10 @@
 
 import os
 import sys
-from importlib.metadata import version
 from typing import Annotated
 
 import typer
+from aquifer_core import __version__
 from aquifer_core.errors import AquiferError
 
 from aquifer_admin.commands import metadata, partitions, scrub, segments, status, store, topics, why
@@ -30,7 +30,7 @@ why.add_to(app)
 
 def _print_version(wanted: bool) -> None:
     if wanted:
-        print(f"aquifer {version('aquifer-admin')}")
+        print(f"aquifer {__version__}")
         raise typer.Exit
 
 

@@ -6,12 +6,12 @@ import gc
 import signal
 import sys
 from collections.abc import Sequence
-from importlib.metadata import version
 from pathlib import Path
 from typing import Final, NoReturn
 
 import structlog
 import uvloop
+from aquifer_core import __version__
 from aquifer_core.errors import InvalidConfigurationError, PreconditionError
 from aquifer_rpc.process.allocator import keep_freed_memory
 from aquifer_rpc.settings import LogFormat, LogLevel, LogSettings, TelemetrySettings
@@ -73,7 +73,7 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument(
         "--override", action="append", default=[], metavar="KEY=VALUE", help="replaces a property"
     )
-    parser.add_argument("--version", action="version", version=f"{_NAME} {version(_NAME)}")
+    parser.add_argument("--version", action="version", version=f"{_NAME} {__version__}")
     return parser
 
 

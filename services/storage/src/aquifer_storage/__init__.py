@@ -1,5 +1,5 @@
 """The RemoteStorageManager service: segment bytes in an object store."""
 
-from importlib.metadata import version
+from aquifer_core import __version__
 
-__version__ = version("aquifer-storage")
+__all__ = ["__version__"]

@@ -5,10 +5,10 @@ import importlib
 import sys
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import AsyncExitStack, contextmanager
-from importlib.metadata import PackageNotFoundError, version
 from typing import Any, Final, NoReturn, TypeVar
 
 import structlog
+from aquifer_core import __version__
 from aquifer_core.errors import InvalidConfigurationError
 
 from aquifer_rpc.process.allocator import keep_freed_memory
@@ -123,10 +123,7 @@ def _loop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
 
 def _answer(name: str, prefix: str, arguments: list[str]) -> int:
     if arguments == ["--version"]:
-        try:
-            print(f"{name} {version(name)}")  # noqa: T201 - the answer to a command line
-        except PackageNotFoundError:
-            print(name)  # noqa: T201 - the answer to a command line
+        print(f"{name} {__version__}")  # noqa: T201 - command output
         return 0
     help_text = f"usage: {name} [--help | --version]\n\nSettings come from variables {prefix}*."
     asked = arguments in (["--help"], ["-h"])

@@ -9,10 +9,10 @@ import socket
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from importlib.metadata import PackageNotFoundError, version
 from urllib.parse import urlsplit
 
 import structlog
+from aquifer_core import __version__
 from aquifer_core.errors import InvalidConfigurationError
 from opentelemetry import metrics, propagate, trace
 from opentelemetry.sdk.metrics import MeterProvider
@@ -82,17 +82,10 @@ def _resource(settings: TelemetrySettings, service_name: str) -> Resource:
         {
             "service.name": service_name,
             "service.namespace": "aquifer",
-            "service.version": _version(service_name),
+            "service.version": __version__,
             "service.instance.id": settings.instance_id or f"{socket.gethostname()}-{os.getpid()}",
         }
     )
-
-
-def _version(service_name: str) -> str:
-    try:
-        return version(service_name)
-    except PackageNotFoundError:
-        return "unknown"
 
 
 def _tracer_provider(
