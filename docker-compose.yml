@@ -23,9 +23,8 @@ x-broker-properties: &broker-properties ./deploy/docker/server.properties:/etc/a
 x-broker: &broker
   <<: *process
   image: aquifer/broker:${AQUIFER_VERSION:-dev}
-  build:
-    context: .
-    dockerfile: clients/broker/Dockerfile
+  # Only broker-1 builds the image: concurrent exports of one tag can fail.
+  pull_policy: never
   healthcheck:
     <<: *health
     test: [CMD, python, -m, aquifer_rpc.health_check, "127.0.0.1:7400"]
@@ -52,7 +51,8 @@ services:
 
   minio:
     <<: *process
-    image: minio/minio:RELEASE.2025-09-07T16-13-09Z
+    # Silo is a maintained fork of MinIO, which no longer publishes images.
+    image: ${AQUIFER_MINIO_IMAGE:-pgsty/silo:RELEASE.2026-11-12T00-00-00Z}
     command: [server, /data, --console-address, ":9001"]
     environment:
       MINIO_ROOT_USER: ${AQUIFER_S3_ACCESS_KEY:-aquifer}
@@ -140,6 +140,9 @@ services:
 
   broker-1:
     <<: *broker
+    build:
+      context: .
+      dockerfile: clients/broker/Dockerfile
     command:
       - /etc/aquifer/server.properties
       - --override=node.id=1
