@@ -6,10 +6,13 @@ BIN := .venv/bin
 RUN := PATH="$(CURDIR)/$(BIN):$$PATH"
 MEMBERS := protos libs/core libs/rpc services/storage services/metadata services/manager clients/python clients/broker clients/admin deploy/standalone
 SOURCES := libs services clients deploy tests protos/generate.py
-TYPED := $(addsuffix /src,$(filter-out protos,$(MEMBERS))) protos/generate.py
+TYPED := $(addsuffix /src,$(filter-out protos,$(MEMBERS))) protos/generate.py deploy/suite_metadata.py
 DATA ?= data
 BROKERS ?= 3
 INPUT ?=
+# Set on the command line only: environments often define these names for other purposes.
+STORE :=
+DATABASE :=
 JOBS ?= 2
 # CI gives no second attempt, so a flaky test fails it.
 RERUNS := $(if $(filter true,$(CI)),0,1)
@@ -69,6 +72,8 @@ test-e2e: setup ## The suite as processes, with Kafka clients
 	$(RUN) $(BIN)/pytest tests/e2e $(ARGS)
 test-chaos: setup ## Kills, outages and damage
 	$(RUN) $(BIN)/pytest tests/chaos $(ARGS)
+test-images: setup ## Build the Python images with docker or buildah and run the main job through them
+	$(RUN) $(BIN)/pytest tests/images --timeout 3600 -rfEs $(ARGS)
 soak: setup ## Long runs under load and faults, and the rolling upgrade
 	$(RUN) $(BIN)/pytest tests/soak --timeout 3600 -rfEs $(ARGS)
 bench: setup ## Measure; writes build/bench.json and prints it as a table
@@ -76,14 +81,14 @@ bench: setup ## Measure; writes build/bench.json and prints it as a table
 
 ##@ Run
 demo: setup ## The main job: tier a real Kafka log out and read it back (INPUT=FILE for your own lines)
-	$(RUN) $(BIN)/python -m aquifer_standalone demo $(if $(INPUT),--input $(INPUT))
+	$(RUN) $(BIN)/python -m aquifer_standalone demo $(if $(INPUT),--input "$(INPUT:~/%=$(HOME)/%)") $(if $(STORE),--store $(STORE))
 demo-kafka: setup ## The same with a real Apache Kafka broker and the plugin (needs Java 17 and Maven)
 	$(RUN) $(BIN)/python -m aquifer_standalone demo-kafka
-up: setup ## Start everything on loopback, keep it running (DATA=folder, BROKERS=3)
-	$(RUN) $(BIN)/aquifer-standalone up --data $(DATA) --brokers $(BROKERS)
+up: setup ## Start everything on loopback, keep it running (DATA=folder, BROKERS=3, STORE=minio|existing, DATABASE=existing)
+	$(RUN) $(BIN)/aquifer-standalone up --data $(DATA) --brokers $(BROKERS) $(if $(STORE),--store $(STORE)) $(if $(DATABASE),--database $(DATABASE))
 down: setup ## Stop what `make up` started
 	$(RUN) $(BIN)/aquifer-standalone down --data $(DATA)
 status: setup ## Say what `make up` runs and where clients connect
 	$(RUN) $(BIN)/aquifer-standalone status --data $(DATA)
 
-.PHONY: help setup lock clean java fmt lint types imports protos protos-check docs docs-check check test test-unit test-e2e test-chaos soak bench demo demo-kafka up down status
+.PHONY: help setup lock clean java fmt lint types imports protos protos-check docs docs-check check test test-unit test-e2e test-chaos test-images soak bench demo demo-kafka up down status

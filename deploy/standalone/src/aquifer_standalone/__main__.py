@@ -5,10 +5,13 @@ import asyncio
 import sys
 from pathlib import Path
 
+from aquifer_core import __version__
 from aquifer_core.errors import AquiferError
 from aquifer_rpc.settings import LogLevel, LogSettings
 from aquifer_rpc.telemetry.log_setup import configure_logging
+from confluent_kafka import KafkaException
 
+from aquifer_standalone.backends import Backends, Database, Store, select_backends
 from aquifer_standalone.background import down, status, up
 from aquifer_standalone.demo.kafka_story import run_kafka_demo
 from aquifer_standalone.demo.story import run_demo
@@ -22,7 +25,7 @@ def main() -> None:
     configure_logging(LogSettings(level=LogLevel(arguments.log_level)), "aquifer-standalone")
     try:
         code = arguments.run(arguments)
-    except (AquiferError, OSError, TimeoutError, ValueError) as error:
+    except (AquiferError, KafkaException, OSError, TimeoutError, ValueError) as error:
         sys.exit(f"aquifer-standalone: {error}")
     except KeyboardInterrupt:
         sys.exit(130)
@@ -34,15 +37,18 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument(
         "--log-level", default="warning", choices=[level.value for level in LogLevel]
     )
+    parser.add_argument("--version", action="version", version=f"%(prog)s {__version__}")
     commands = parser.add_subparsers(required=True, metavar="COMMAND")
 
     run = commands.add_parser("run", help="run everything until a signal")
     _add_stack_options(run)
-    run.set_defaults(run=lambda a: asyncio.run(run_until_signal(a.data, a.brokers, a.otlp)))
+    run.set_defaults(
+        run=lambda a: asyncio.run(run_until_signal(a.data, a.brokers, a.otlp, _backends(a)))
+    )
 
     start = commands.add_parser("up", help="start everything in the background")
     _add_stack_options(start)
-    start.set_defaults(run=lambda a: up(a.data, a.brokers, a.otlp))
+    start.set_defaults(run=lambda a: up(a.data, a.brokers, a.otlp, _backends(a)))
 
     for name, action, text in (
         ("down", down, "stop what `up` started"),
@@ -57,14 +63,26 @@ def _parser() -> argparse.ArgumentParser:
         "--input", type=Path, metavar="FILE", help="lines to tier instead of Python's sources"
     )
     demo.add_argument("--data", type=Path, metavar="FOLDER", help="keep the data here afterwards")
-    demo.add_argument("--megabytes", type=int, default=256, help="tier at least this much")
-    demo.set_defaults(run=lambda a: asyncio.run(run_demo(a.input, a.data, a.megabytes)))
+    demo.add_argument(
+        "--megabytes",
+        type=_count,
+        help="tier at least this much (default: 256, less for short lines)",
+    )
+    demo.add_argument(
+        "--store",
+        choices=[Store.EMBEDDED.value, Store.MINIO.value],
+        default=Store.EMBEDDED.value,
+        help="object store to start; minio must be on PATH",
+    )
+    demo.set_defaults(
+        run=lambda a: asyncio.run(run_demo(a.input, a.data, a.megabytes, Store(a.store)))
+    )
 
     kafka = commands.add_parser(
         "demo-kafka", help="the same with Apache Kafka and the plugin; needs Java 17 and Maven"
     )
     kafka.add_argument("--data", type=Path, metavar="FOLDER", help="keep the data here afterwards")
-    kafka.add_argument("--megabytes", type=int, default=96, help="tier at least this much")
+    kafka.add_argument("--megabytes", type=_count, default=96, help="tier at least this much")
     kafka.add_argument("--version", default=NEWEST, help="release of Apache Kafka")
     kafka.set_defaults(run=lambda a: asyncio.run(run_kafka_demo(a.data, a.megabytes, a.version)))
     return parser
@@ -72,10 +90,30 @@ def _parser() -> argparse.ArgumentParser:
 
 def _add_stack_options(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--data", type=Path, default=Path("data"), metavar="FOLDER")
-    parser.add_argument("--brokers", type=int, default=3, metavar="N")
+    parser.add_argument("--brokers", type=_count, default=3, metavar="N")
     parser.add_argument(
         "--otlp", metavar="URL", help="send traces and metrics there (http://host:port)"
     )
+    parser.add_argument(
+        "--store",
+        choices=[each.value for each in Store],
+        help="minio must be on PATH; existing is set by AQUIFER_STORAGE_S3__* (default: the folder's, or embedded)",
+    )
+    parser.add_argument(
+        "--database",
+        choices=[each.value for each in Database],
+        help="existing is set by AQUIFER_METADATA_DATABASE__DSN (default: the folder's, or embedded)",
+    )
+
+
+def _backends(arguments: argparse.Namespace) -> Backends:
+    return select_backends(arguments.data, arguments.store, arguments.database)
+
+
+def _count(text: str) -> int:
+    if not text.isdecimal():
+        raise argparse.ArgumentTypeError(f"expected a whole number of 0 or more, got {text!r}")
+    return int(text)
 
 
 if __name__ == "__main__":

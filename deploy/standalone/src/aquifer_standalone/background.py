@@ -13,6 +13,7 @@ from aquifer_core.errors import UnavailableError
 from rich.console import Console
 from rich.table import Table
 
+from aquifer_standalone.backends import Backends
 from aquifer_standalone.run import STATE_FILE
 from aquifer_standalone.supervisor import supervisor_pid
 
@@ -25,7 +26,7 @@ _TAIL_LINES = 15
 _console = Console()
 
 
-def up(data_dir: Path, brokers: int, otlp_endpoint: str | None) -> int:
+def up(data_dir: Path, brokers: int, otlp_endpoint: str | None, backends: Backends) -> int:
     """Starts everything unless it runs already, and prints where clients connect.
 
     Raises:
@@ -37,6 +38,7 @@ def up(data_dir: Path, brokers: int, otlp_endpoint: str | None) -> int:
         log_file = data_dir / "standalone.log"
         command = [sys.executable, "-m", "aquifer_standalone", "--log-level", "info", "run"]
         command += ["--data", str(data_dir), "--brokers", str(brokers)]
+        command += ["--store", backends.store, "--database", backends.database]
         command += ["--otlp", otlp_endpoint] if otlp_endpoint else []
         with log_file.open("ab") as log:
             process = subprocess.Popen(

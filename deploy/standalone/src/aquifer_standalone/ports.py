@@ -38,9 +38,10 @@ class LoopbackPort:
         return f"LoopbackPort({self.number}, held={self._holder is not None})"
 
 
-def _bind(port: int) -> socket.socket | None:
+def _bind(port: int, *, reuse_address: bool = False) -> socket.socket | None:
     holder = socket.socket(socket.AF_INET, socket.SOCK_STREAM)
     try:
+        holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, reuse_address)
         holder.bind((LOOPBACK, port))
     except OSError:
         holder.close()
@@ -86,11 +87,12 @@ def fixed_ports(first: int, count: int) -> list[LoopbackPort]:
     """
     ports: list[LoopbackPort] = []
     for number in range(first, first + count):
-        holder = _bind(number)
+        # A stopped server leaves its connections in TIME_WAIT for a minute.
+        holder = _bind(number, reuse_address=True)
         if holder is None:
             release_all(ports)
             raise InvalidConfigurationError(
-                f"port {number} on {LOOPBACK} is in use; end what listens there"
+                f"port {number} on {LOOPBACK} is in use; stop the process that listens on it"
             )
         ports.append(LoopbackPort(holder))
     return ports

@@ -9,25 +9,37 @@ from contextlib import AbstractAsyncContextManager
 from pathlib import Path
 from typing import Any
 
+from aquifer_standalone.backends import Backends
 from aquifer_standalone.stack import Stack, StackSettings
 
 STATE_FILE = "standalone.json"
 
 
-async def run_until_signal(data_dir: Path, brokers: int, otlp_endpoint: str | None) -> int:
+async def run_until_signal(
+    data_dir: Path, brokers: int, otlp_endpoint: str | None, backends: Backends
+) -> int:
     """Starts everything on the ports of the README, serves until SIGTERM or SIGINT, stops everything."""
     stack = Stack(
         StackSettings(
-            data_dir=data_dir, brokers=brokers, stable_ports=True, otlp_endpoint=otlp_endpoint
+            data_dir=data_dir,
+            brokers=brokers,
+            stable_ports=True,
+            otlp_endpoint=otlp_endpoint,
+            backends=backends,
         )
     )
-    return await serve_until_signal(stack, data_dir / STATE_FILE, lambda: describe(stack))
+
+    def on_ready() -> dict[str, Any]:
+        backends.record(data_dir)
+        return describe(stack)
+
+    return await serve_until_signal(stack, data_dir / STATE_FILE, on_ready)
 
 
 async def serve_until_signal(
     suite: AbstractAsyncContextManager[Any],
     state_file: Path,
-    describe_it: Callable[[], dict[str, Any]],
+    on_ready: Callable[[], dict[str, Any]],
 ) -> int:
     """Opens the suite until SIGTERM or SIGINT; one that comes while it starts ends the start.
 
@@ -49,7 +61,7 @@ async def serve_until_signal(
     try:
         async with suite:
             serving = True
-            _write(state_file, describe_it())
+            _write(state_file, on_ready())
             try:
                 await stopping.wait()
             finally:
@@ -63,14 +75,11 @@ async def serve_until_signal(
 
 def describe(stack: Stack) -> dict[str, Any]:
     """What runs where, as plain data."""
+    parts = ("storage", "metadata", "manager", "s3", "postgres")
     return {
         "pid": os.getpid(),
         "bootstrap_servers": stack.bootstrap,
-        "storage": stack.address("storage"),
-        "metadata": stack.address("metadata"),
-        "manager": stack.address("manager"),
-        "s3": stack.address("s3"),
-        "postgres": stack.address("postgres"),
+        **{name: stack.address(name) for name in parts if stack.runs(name)},
         "logs": str(stack.supervisor.data_dir / "logs"),
     }
 

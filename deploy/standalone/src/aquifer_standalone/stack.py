@@ -8,8 +8,10 @@ from pathlib import Path
 from types import TracebackType
 from typing import Final, Self
 
+from aquifer_standalone.backends import Backends, Database, Store
 from aquifer_standalone.kafka.cluster import KafkaCluster, KafkaSettings
 from aquifer_standalone.kept_text import kept_text
+from aquifer_standalone.minio_server import MinioServer
 from aquifer_standalone.ports import LOOPBACK, LoopbackPort, fixed_ports, hold_ports
 from aquifer_standalone.postgres import EmbeddedPostgres
 from aquifer_standalone.readiness import grpc_serving, kafka_serving
@@ -22,6 +24,7 @@ BUCKET: Final = "aquifer"
 _ACCESS_KEY: Final = "aquifer"
 # Longer than draining and sending the last telemetry takes.
 _STOP_GRACE_S: Final = 45.0
+_S3_PORT_COUNTS: Final = {Store.EMBEDDED: S3_PORT_COUNT, Store.MINIO: 1, Store.EXISTING: 0}
 _FIRST_PORTS: Final = {
     "storage": 7100,
     "metadata": 7200,
@@ -42,6 +45,7 @@ class StackSettings:
         data_dir: everything that is kept, logs included.
         brokers: number of broker nodes; their ids count from 1. With none the manager, which serves them, is left out.
         kafka: an Apache Kafka cluster that uses the storage and the metadata service through the plugin.
+        backends: the object store and the database. Existing ones are not started: the environment, `storage` or `metadata` names them.
         stable_ports: the ports of the README instead of free ones.
         otlp_endpoint: where traces and metrics go, as http://host:port; None: nowhere.
         fsync: False trades safety against power loss for speed.
@@ -52,6 +56,7 @@ class StackSettings:
     data_dir: Path
     brokers: int = 3
     kafka: KafkaSettings | None = None
+    backends: Backends = field(default_factory=Backends)
     stable_ports: bool = False
     otlp_endpoint: str | None = None
     fsync: bool = True
@@ -69,16 +74,8 @@ class Stack:
         self.settings = settings
         self._root = settings.data_dir.resolve()
         self._ports = _ports(settings)
-        self.postgres = EmbeddedPostgres(
-            self._root, self._ports["postgres"][0], fsync=settings.fsync
-        )
-        self.s3 = EmbeddedS3(
-            self._root,
-            access_key=_ACCESS_KEY,
-            secret_key=kept_text(self._root / "s3.secret", lambda: secrets.token_urlsafe(32)),
-            bucket=BUCKET,
-            ports=self._ports["s3"],
-        )
+        self._postgres = self._postgres_server()
+        self._s3 = self._s3_server()
         self.kafka = self._kafka_cluster()
         self.supervisor = Supervisor(self._specs(), data_dir=self._root)
 
@@ -93,6 +90,22 @@ class Stack:
         traceback: TracebackType | None,
     ) -> None:
         await self.supervisor.stop()
+
+    @property
+    def postgres(self) -> EmbeddedPostgres:
+        """The database server that this stack runs."""
+        assert self._postgres is not None, "the stack uses an existing database"
+        return self._postgres
+
+    @property
+    def s3(self) -> EmbeddedS3 | MinioServer:
+        """The S3 server that this stack runs."""
+        assert self._s3 is not None, "the stack uses an existing store"
+        return self._s3
+
+    def runs(self, name: str) -> bool:
+        """Whether this stack starts the part; `address` lists the names."""
+        return bool(self._ports[name])
 
     def address(self, name: str, number: int = 0) -> str:
         """`host:port` of a part: storage, metadata, manager, s3, postgres, broker or broker-log (with its number from 0)."""
@@ -118,10 +131,27 @@ class Stack:
             otlp_endpoint=self.settings.otlp_endpoint,
         )
 
+    def _postgres_server(self) -> EmbeddedPostgres | None:
+        if not self.runs("postgres"):
+            return None
+        return EmbeddedPostgres(self._root, self._ports["postgres"][0], fsync=self.settings.fsync)
+
+    def _s3_server(self) -> EmbeddedS3 | MinioServer | None:
+        if not self.runs("s3"):
+            return None
+        ports = self._ports["s3"]
+        secret = kept_text(self._root / "s3.secret", lambda: secrets.token_urlsafe(32))
+        if self.settings.backends.store is Store.MINIO:
+            return MinioServer(
+                self._root, access_key=_ACCESS_KEY, secret_key=secret, bucket=BUCKET, port=ports[0]
+            )
+        return EmbeddedS3(
+            self._root, access_key=_ACCESS_KEY, secret_key=secret, bucket=BUCKET, ports=ports
+        )
+
     def _specs(self) -> list[ProcessSpec]:
         specs = [
-            self.postgres.spec(),
-            self.s3.spec(),
+            *(server.spec() for server in (self._postgres, self._s3) if server is not None),
             self._service_spec("metadata", ("postgres",), self._metadata_environment()),
             self._service_spec("storage", ("s3",), self._storage_environment()),
         ]
@@ -152,23 +182,31 @@ class Stack:
             env={**own, **environment},
             cwd=self._root,
             readiness=lambda: grpc_serving(address),
-            depends_on=depends_on,
+            depends_on=tuple(filter(self.runs, depends_on)),
             ports=tuple(self._ports[name]),
             stop_grace_s=_STOP_GRACE_S,
         )
 
     def _metadata_environment(self) -> dict[str, str]:
-        return {"AQUIFER_METADATA_DATABASE__DSN": self.postgres.dsn, **self.settings.metadata}
+        own = {"AQUIFER_METADATA_DATABASE__DSN": self._postgres.dsn} if self._postgres else {}
+        return {**own, **self.settings.metadata}
 
     def _storage_environment(self) -> dict[str, str]:
-        target = self.s3.target
+        return {
+            **self._s3_environment(),
+            **self.settings.storage,
+        }
+
+    def _s3_environment(self) -> dict[str, str]:
+        if self._s3 is None:
+            return {}
+        target = self._s3.target
         return {
             "AQUIFER_STORAGE_S3__ENDPOINT": target.endpoint,
             "AQUIFER_STORAGE_S3__ACCESS_KEY": target.access_key,
             "AQUIFER_STORAGE_S3__SECRET_KEY": target.secret_key,
             "AQUIFER_STORAGE_S3__BUCKET": BUCKET,
             "AQUIFER_STORAGE_S3__SECURE": "false",
-            **self.settings.storage,
         }
 
     def _manager_environment(self) -> dict[str, str]:
@@ -225,8 +263,8 @@ def _ports(settings: StackSettings) -> dict[str, list[LoopbackPort]]:
         "metadata": 1,
         "manager": min(1, settings.brokers),
         "broker-log": settings.brokers,
-        "s3": S3_PORT_COUNT,
-        "postgres": 1,
+        "s3": _S3_PORT_COUNTS[settings.backends.store],
+        "postgres": int(settings.backends.database is Database.EMBEDDED),
         "broker": settings.brokers,
     }
     if settings.stable_ports:

@@ -1,44 +1,51 @@
-"""Real text to tier: lines of the Python standard library's sources, or of a file of the user's."""
+"""The demo's records: excerpts of the Python standard library's sources, or the lines of a user's file."""
 
+import json
 import sysconfig
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
-MIN_BYTES = 256 * 1024 * 1024
+MIB = 1024 * 1024
+_DEFAULT_BYTES = 256 * MIB
+_DEFAULT_MAX_RECORDS = 500_000
+"""With more records, the Python client's loop dominates the run time."""
+_EXCERPT_CHARACTERS = 4096
+_MAX_LINE_BYTES = 990_000
+"""librdkafka's `message.max.bytes`, less room for the key and the batch header."""
 _TIMESTAMP_STEP_RECORDS = 16
-"""Neighbouring records share a timestamp, as they do in life; look-ups by time must still find the first."""
+"""Neighbouring records share a timestamp, so a lookup by time has to find the first of several."""
 
 
 @dataclass(frozen=True, slots=True)
 class Line:
-    """One record to produce."""
+    """One record to produce; its value has no line break."""
 
     key: bytes
     value: bytes
 
 
 def load_lines(source: Path | None = None) -> list[Line]:
-    """Every text line of the data set, each keyed by where it stands.
-
-    Args:
-        source: a file of the user's; None for the standard library's sources.
+    """Load the lines of a file, or JSON lines with excerpts of the standard library if it is None.
 
     Raises:
         OSError: the file cannot be read.
-        ValueError: it has no line.
+        ValueError: it is empty, or a line is too long for a record.
     """
-    files = [source] if source else _standard_library()
-    lines = [line for file in files for line in _lines_of(file)]
+    lines = list(_lines_of(source) if source else _standard_library())
     if not lines:
-        raise ValueError(f"{source}: no lines to tier")
+        raise ValueError(f"{source}: no lines to tier; give a text file with one record per line")
     return lines
 
 
+def default_bytes(lines: list[Line]) -> int:
+    """How much to produce when the user gives no amount."""
+    return min(_DEFAULT_BYTES, _size_bytes(lines) * _DEFAULT_MAX_RECORDS // len(lines))
+
+
 def repeated(lines: list[Line], min_bytes: int) -> Iterator[Line]:
-    """The lines again and again, whole rounds, until at least `min_bytes` of keys and values."""
-    round_bytes = sum(len(line.key) + len(line.value) for line in lines)
-    for _ in range(max(1, -(-min_bytes // round_bytes))):
+    """Repeat all lines until their keys and values total at least `min_bytes`."""
+    for _ in range(max(1, -(-min_bytes // _size_bytes(lines)))):
         yield from lines
 
 
@@ -47,12 +54,27 @@ def timestamp_ms(base_ms: int, sequence: int) -> int:
     return base_ms + sequence // _TIMESTAMP_STEP_RECORDS
 
 
-def _standard_library() -> list[Path]:
+def _size_bytes(lines: list[Line]) -> int:
+    return sum(len(line.key) + len(line.value) for line in lines)
+
+
+def _standard_library() -> Iterator[Line]:
     root = Path(sysconfig.get_paths()["stdlib"])
-    return sorted(path for path in root.rglob("*.py") if "site-packages" not in path.parts)
+    packages = (path for path in root.iterdir() if path.name != "site-packages")
+    files = [*root.glob("*.py"), *(file for path in packages for file in path.rglob("*.py"))]
+    for file in sorted(files):
+        text = file.read_text("utf-8", errors="replace")
+        key = bytes(file.relative_to(root))
+        for start in range(0, len(text), _EXCERPT_CHARACTERS):
+            excerpt = {"position": start, "text": text[start : start + _EXCERPT_CHARACTERS]}
+            yield Line(key, json.dumps(excerpt).encode())
 
 
 def _lines_of(file: Path) -> Iterator[Line]:
-    name = "/".join(file.parts[-2:]).encode()
+    name = bytes(Path(*file.parts[-2:]))
     for number, value in enumerate(file.read_bytes().splitlines(), start=1):
+        if len(value) > _MAX_LINE_BYTES:
+            raise ValueError(
+                f"{file}:{number}: the line has {len(value):,} bytes; split it into lines of at most {_MAX_LINE_BYTES:,}"
+            )
         yield Line(b"%b:%d" % (name, number), value)

@@ -1,9 +1,7 @@
 """`aquifer-standalone demo-kafka`: a real Apache Kafka broker tiers a log out through the plugin and reads it back."""
 
 import asyncio
-import contextlib
 import sys
-import tempfile
 import time
 from pathlib import Path
 from typing import Final
@@ -12,7 +10,7 @@ from aquifer_core.ids import KafkaUuid
 from confluent_kafka import TopicCollection
 from confluent_kafka.admin import AdminClient
 
-from aquifer_standalone.demo.dataset import Line, load_lines
+from aquifer_standalone.demo.dataset import MIB, Line, load_lines
 from aquifer_standalone.demo.java_consumer import consume_with_java
 from aquifer_standalone.demo.kafka_tiers import KafkaTierWatch
 from aquifer_standalone.demo.steps import (
@@ -21,15 +19,14 @@ from aquifer_standalone.demo.steps import (
     console,
     consume_all,
     create_topic,
+    data_folder,
     figures,
+    plan_sizes,
     produce_lines,
     say_where_bytes_came_from,
-    set_topic_config,
-    short_config,
     show_copying,
     show_local_retention,
 )
-from aquifer_standalone.demo.tiers import TierWatch, tiers_table
 from aquifer_standalone.demo.trace_view import plugin_fetch_trace, trace_tree
 from aquifer_standalone.demo.traffic import Outcome
 from aquifer_standalone.kafka.cluster import KafkaCluster, KafkaSettings
@@ -42,13 +39,6 @@ from aquifer_standalone.trace_collector import TraceCollector
 
 TOPIC: Final = "python-sources"
 PARTITIONS: Final = 3
-SEGMENT_BYTES: Final = 4 * 1024 * 1024
-_TOPIC_CONFIG: Final = {
-    "remote.storage.enable": "true",
-    "segment.bytes": str(SEGMENT_BYTES),
-    "retention.ms": "-1",
-}
-_LOCAL_RETENTION: Final = {"local.retention.bytes": str(SEGMENT_BYTES)}
 _QUICK: Final = {
     "remote.log.manager.task.interval.ms": "1000",
     "log.retention.check.interval.ms": "1000",
@@ -59,7 +49,7 @@ _COMMAND_S: Final = 60.0
 
 
 async def run_kafka_demo(data_dir: Path | None, megabytes: int, version: str) -> int:
-    """Runs the whole story on fresh servers.
+    """Runs the demo on fresh servers.
 
     Args:
         data_dir: where to keep the data afterwards; None for a temporary folder.
@@ -75,10 +65,7 @@ async def run_kafka_demo(data_dir: Path | None, megabytes: int, version: str) ->
     with console.status(f"Apache Kafka {version} and the plugin, by Maven"):
         installation, plugin = await install(version), await plugin_jar()
     lines = await asyncio.to_thread(load_lines, None)
-    with contextlib.ExitStack() as stack:
-        folder = data_dir or Path(
-            stack.enter_context(tempfile.TemporaryDirectory(prefix="aquifer-"))
-        )
+    with data_folder(data_dir) as folder:
         async with TraceCollector() as collector:
             started = time.monotonic()
             settings = StackSettings(
@@ -92,16 +79,19 @@ async def run_kafka_demo(data_dir: Path | None, megabytes: int, version: str) ->
                 count = len(suite.supervisor.status())
                 console.rule(f"[bold]Apache Kafka {version} on Aquifer")
                 console.print(f"{count} processes ready in {time.monotonic() - started:.1f} s")
-                ok = await _story(suite, suite.kafka, lines, megabytes * 1024 * 1024)
+                ok = await _story(suite, suite.kafka, lines, megabytes * MIB)
                 trace = await plugin_fetch_trace(collector)
                 console.print(trace_tree(trace))
     console.rule("[bold green]everything came back as it was" if ok else "[bold red]FAILED")
     return 0 if ok else 1
 
 
-async def _story(suite: Stack, cluster: KafkaCluster, lines: list[Line], min_bytes: int) -> bool:
+async def _story(suite: Stack, cluster: KafkaCluster, lines: list[Line], wanted_bytes: int) -> bool:
     base_ms = time.time_ns() // 1_000_000
-    await asyncio.to_thread(create_topic, suite.bootstrap, TOPIC, PARTITIONS, _TOPIC_CONFIG)
+    min_bytes, segment_bytes = plan_sizes(wanted_bytes, PARTITIONS)
+    await asyncio.to_thread(
+        create_topic, suite.bootstrap, TOPIC, PARTITIONS, replicas=1, segment_bytes=segment_bytes
+    )
     produced = await produce_lines(
         suite.bootstrap,
         TOPIC,
@@ -113,25 +103,13 @@ async def _story(suite: Stack, cluster: KafkaCluster, lines: list[Line], min_byt
     ends = {number: digest.records for number, digest in produced.digests.items()}
     topic_id = await asyncio.to_thread(_topic_id, suite.bootstrap)
     async with KafkaTierWatch.open(suite, TOPIC, topic_id, ends) as tiers:
-        cold_start = await _tier_out(suite, tiers, produced)
+        await show_copying(tiers, produced)
+        cold_start = await show_local_retention(suite.bootstrap, TOPIC, tiers)
     consumed = await consume_all(suite.bootstrap, TOPIC, produced, cold_start)
     same = compare(produced, consumed)
     say_where_bytes_came_from(consumed)
     same &= await _consume_with_java(suite, cluster, produced, ends)
     return same and await _show_segments(suite)
-
-
-async def _tier_out(suite: Stack, tiers: TierWatch, produced: Outcome) -> dict[int, int]:
-    """Shows how the log goes out; partition -> first offset left on disk."""
-    await show_copying(tiers, produced)
-    console.print(
-        tiers_table("All rolled segments are remote, and still local", await tiers.read())
-    )
-    await asyncio.to_thread(set_topic_config, suite.bootstrap, TOPIC, _LOCAL_RETENTION)
-    await show_local_retention(tiers, 2 * SEGMENT_BYTES)
-    after = await tiers.read()
-    console.print(tiers_table(f"After {short_config(_LOCAL_RETENTION)}", after))
-    return {state.partition: state.local_log_start_offset for state in after}
 
 
 async def _consume_with_java(

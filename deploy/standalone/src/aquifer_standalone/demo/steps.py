@@ -1,7 +1,11 @@
-"""Steps that the stories of the demo share, each with what a person sees of it."""
+"""The steps that both demos share, with their output."""
 
 import asyncio
 import os
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
 from typing import Final
 
 from confluent_kafka.admin import (
@@ -21,28 +25,64 @@ from rich.progress import (
     TransferSpeedColumn,
 )
 
-from aquifer_standalone.demo.dataset import Line, repeated
-from aquifer_standalone.demo.tiers import TierWatch
+from aquifer_standalone.demo.dataset import MIB, Line, repeated
+from aquifer_standalone.demo.tiers import TierWatch, tiers_table
 from aquifer_standalone.demo.traffic import Outcome, consume, produce
 
 CLIENT_S: Final = 30.0
 _ERRORS: Final = 3
-"""Level of librdkafka's own log: what passes by itself is not shown."""
+"""librdkafka's log level; hides warnings about transient errors."""
 _DEADLINE_S: Final = 180.0
 _MIN_WIDTH: Final = 120
+_MIN_SEGMENTS: Final = 3
+_MAX_SEGMENT_MIB: Final = 8
+_LOCAL_RETENTION: Final = {"local.retention.bytes": "1"}
 
 console = Console()
 if not console.is_terminal:
     console = Console(width=_MIN_WIDTH)
 
 
-def create_topic(bootstrap: str, topic: str, partitions: int, config: dict[str, str]) -> None:
-    """Creates a topic with one replica and says so."""
+@contextmanager
+def data_folder(given: Path | None) -> Iterator[Path]:
+    """The user's folder, or a temporary one.
+
+    Raises:
+        ValueError: the user's folder already holds a cluster.
+    """
+    if given is None:
+        with tempfile.TemporaryDirectory(prefix="aquifer-") as name:
+            yield Path(name)
+    elif any((given / name).exists() for name in ("postgres", "backends.json")):
+        raise ValueError(f"{given} already holds a cluster; give the demo a new --data folder")
+    else:
+        yield given
+
+
+def plan_sizes(wanted_bytes: int, partitions: int) -> tuple[int, int]:
+    """The bytes to produce and a `segment.bytes` with which every partition rolls several times."""
+    segments = partitions * _MIN_SEGMENTS
+    total_bytes = max(wanted_bytes, segments * MIB)
+    return total_bytes, min(total_bytes // segments // MIB, _MAX_SEGMENT_MIB) * MIB
+
+
+def create_topic(
+    bootstrap: str, topic: str, partitions: int, *, replicas: int, segment_bytes: int
+) -> None:
+    """Creates a tiered topic and prints its configuration."""
+    config = {
+        "remote.storage.enable": "true",
+        "segment.bytes": str(segment_bytes),
+        "retention.ms": "-1",
+        "min.insync.replicas": str(min(2, replicas)),
+    }
     admin = AdminClient({"bootstrap.servers": bootstrap, "log_level": _ERRORS})
-    new = NewTopic(topic, partitions, 1, config=config)
+    new = NewTopic(topic, partitions, replicas, config=config)
     for future in admin.create_topics([new], request_timeout=CLIENT_S).values():
         future.result(CLIENT_S)
-    console.print(f"topic [bold]{topic}[/]: {partitions} partitions, {short_config(config)}")
+    console.print(
+        f"topic [bold]{topic}[/]: {partitions} partitions, replication factor {replicas}\n  {short_config(config)}"
+    )
 
 
 def set_topic_config(bootstrap: str, topic: str, config: dict[str, str]) -> None:
@@ -130,15 +170,23 @@ async def show_copying(tiers: TierWatch, produced: Outcome) -> None:
             remote = sum(s.remote_bytes for s in states)
             lag = sum(s.copy_lag_bytes for s in states)
             bar.update(task, completed=remote, total=remote + lag)
+    console.print(
+        tiers_table("All rolled segments are remote, and still local", await tiers.read())
+    )
 
 
-async def show_local_retention(tiers: TierWatch, limit: int) -> None:
-    """Waits until no partition has more than that on disk."""
-    with console.status("local retention drops what is remote"):
+async def show_local_retention(bootstrap: str, topic: str, tiers: TierWatch) -> dict[int, int]:
+    """Has the brokers delete their copies of remote segments; returns each partition's first local offset."""
+    await asyncio.to_thread(set_topic_config, bootstrap, topic, _LOCAL_RETENTION)
+    with console.status("local retention deletes the copied segments"):
         async for _ in tiers.until(
-            lambda states: all(s.local_bytes <= limit for s in states), timeout_s=_DEADLINE_S
+            lambda states: all(s.local_log_start_offset > s.highest_remote_offset for s in states),
+            timeout_s=_DEADLINE_S,
         ):
             pass
+    after = await tiers.read()
+    console.print(tiers_table(f"After {short_config(_LOCAL_RETENTION)}", after))
+    return {state.partition: state.local_log_start_offset for state in after}
 
 
 def compare(produced: Outcome, consumed: Outcome) -> bool:
@@ -157,7 +205,7 @@ def compare(produced: Outcome, consumed: Outcome) -> bool:
 
 
 def say_where_bytes_came_from(consumed: Outcome) -> None:
-    """Prints how much of it no disk had."""
+    """Prints how many of the consumed bytes came from each tier."""
     cold, total = consumed.cold_bytes, consumed.size_bytes
     console.print(
         f"read from the object store: {cold / 1e6:,.0f} MB ({cold / total:.0%}),"

@@ -1,82 +1,80 @@
 """`aquifer-standalone demo`: a real data set out to the store and back, with figures."""
 
 import asyncio
-import contextlib
-import tempfile
 import time
 from pathlib import Path
 from typing import Final
 
 from confluent_kafka import Consumer, TopicPartition
 
-from aquifer_standalone.demo.dataset import Line, load_lines, timestamp_ms
+from aquifer_standalone.backends import Backends, Store
+from aquifer_standalone.demo.dataset import MIB, Line, default_bytes, load_lines, timestamp_ms
 from aquifer_standalone.demo.steps import (
     CLIENT_S,
     compare,
     console,
     consume_all,
     create_topic,
+    data_folder,
+    plan_sizes,
     produce_lines,
     say_where_bytes_came_from,
-    set_topic_config,
-    short_config,
     show_copying,
     show_local_retention,
 )
-from aquifer_standalone.demo.tiers import ManagerTierWatch, TierWatch, tiers_table
+from aquifer_standalone.demo.tiers import ManagerTierWatch, TierWatch
 from aquifer_standalone.demo.trace_view import cold_fetch_trace, trace_tree
 from aquifer_standalone.stack import Stack, StackSettings
 from aquifer_standalone.trace_collector import TraceCollector
 
 TOPIC: Final = "python-sources"
 PARTITIONS: Final = 6
-SEGMENT_BYTES: Final = 8 * 1024 * 1024
 _BROKERS: Final = 3
-_TOPIC_CONFIG: Final = {
-    "remote.storage.enable": "true",
-    "segment.bytes": str(SEGMENT_BYTES),
-    "retention.ms": "-1",
-}
-_LOCAL_RETENTION: Final = {"local.retention.bytes": str(SEGMENT_BYTES)}
 
 
-async def run_demo(source: Path | None, data_dir: Path | None, megabytes: int) -> int:
-    """Runs the whole story on fresh servers.
+async def run_demo(
+    source: Path | None, data_dir: Path | None, megabytes: int | None, store: Store = Store.EMBEDDED
+) -> int:
+    """Runs the demo on fresh servers.
 
     Args:
         source: lines to tier; None for the Python standard library's sources.
         data_dir: where to keep the data afterwards; None for a temporary folder.
-        megabytes: least amount to tier, in MiB.
+        megabytes: least amount to tier, in MiB; None chooses by the size of the records.
+        store: the object store to start.
 
     Returns:
         0 when every record came back as it was produced, else 1.
     """
     lines = await asyncio.to_thread(load_lines, source)
-    with contextlib.ExitStack() as stack:
-        folder = data_dir or Path(
-            stack.enter_context(tempfile.TemporaryDirectory(prefix="aquifer-"))
-        )
+    wanted_bytes = default_bytes(lines) if megabytes is None else megabytes * MIB
+    with data_folder(data_dir) as folder:
         async with TraceCollector() as collector:
             started = time.monotonic()
             settings = StackSettings(
                 data_dir=folder,
                 brokers=_BROKERS,
+                backends=Backends(store=store),
                 otlp_endpoint=collector.endpoint,
                 manager={"AQUIFER_MANAGER_TASK_INTERVAL_MS": "1000"},
             )
             async with Stack(settings) as suite:
+                settings.backends.record(folder)
                 count = len(suite.supervisor.status())
                 console.rule("[bold]Aquifer: a Kafka log out to object storage and back")
                 console.print(f"{count} processes ready in {time.monotonic() - started:.1f} s")
                 async with ManagerTierWatch.open(suite, TOPIC, PARTITIONS) as tiers:
-                    return await _story(suite, tiers, collector, lines, megabytes * 1024 * 1024)
+                    return await _story(suite, tiers, collector, lines, wanted_bytes)
 
 
 async def _story(
-    suite: Stack, tiers: TierWatch, collector: TraceCollector, lines: list[Line], min_bytes: int
+    suite: Stack, tiers: TierWatch, collector: TraceCollector, lines: list[Line], wanted_bytes: int
 ) -> int:
     base_ms = time.time_ns() // 1_000_000
-    await asyncio.to_thread(create_topic, suite.bootstrap, TOPIC, PARTITIONS, _TOPIC_CONFIG)
+    min_bytes, segment_bytes = plan_sizes(wanted_bytes, PARTITIONS)
+    await asyncio.to_thread(
+        create_topic, suite.bootstrap, TOPIC, PARTITIONS, replicas=1, segment_bytes=segment_bytes
+    )
     produced = await produce_lines(
         suite.bootstrap,
         TOPIC,
@@ -86,14 +84,7 @@ async def _story(
         min_bytes=min_bytes,
     )
     await show_copying(tiers, produced)
-    console.print(
-        tiers_table("All rolled segments are remote, and still local", await tiers.read())
-    )
-    await asyncio.to_thread(set_topic_config, suite.bootstrap, TOPIC, _LOCAL_RETENTION)
-    await show_local_retention(tiers, 2 * SEGMENT_BYTES)
-    after = await tiers.read()
-    console.print(tiers_table(f"After {short_config(_LOCAL_RETENTION)}", after))
-    cold_start = {state.partition: state.local_log_start_offset for state in after}
+    cold_start = await show_local_retention(suite.bootstrap, TOPIC, tiers)
     consumed = await consume_all(suite.bootstrap, TOPIC, produced, cold_start)
     same = compare(produced, consumed)
     say_where_bytes_came_from(consumed)

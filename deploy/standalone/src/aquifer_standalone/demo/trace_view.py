@@ -9,7 +9,7 @@ _MAX_STATEMENT = 60
 
 
 async def cold_fetch_trace(collector: TraceCollector) -> Trace:
-    """A cold fetch that went all the way: through metadata to SQL and through storage to the object store.
+    """A consumer's fetch that the manager planned and storage read from the object store.
 
     Raises:
         TimeoutError: none was received in time.
@@ -34,17 +34,15 @@ def _is_plugin_fetch(trace: Trace) -> bool:
 
 
 def _is_whole_cold_fetch(trace: Trace) -> bool:
-    roots = trace.roots()
-    if len(roots) != 1 or roots[0].service != "aquifer-broker":
+    if [root.name for root in trace.roots()] != ["remote read"]:
         return False
-    names = {span.name for span in trace.spans.values()}
-    has_sql = any("db.system" in key for s in trace.spans.values() for key in s.attributes)
-    return has_sql and any(name.startswith("s3.") for name in names)
+    reaches_store = any(span.name.startswith("s3.") for span in trace.spans.values())
+    return reaches_store and "aquifer-manager" in trace.services()
 
 
 def trace_tree(trace: Trace) -> Tree:
     """The spans of a trace with their services and durations, indented as they called each other."""
-    top = Tree("[bold]one cold fetch, as its trace tells it")
+    top = Tree("[bold]trace of one cold fetch")
     nodes: dict[int, Tree] = {-1: top}
     for depth, span in trace.walk():
         nodes[depth] = nodes[depth - 1].add(_label(span))

@@ -23,7 +23,7 @@ NEWEST: Final = "4.4.0"
 VERSIONS: Final = (NEWEST, "4.0.2", "3.9.2")
 """What the project is tried with: the newest release, the first line of Kafka 4, the last line of Kafka 3."""
 
-CHECKOUT: Final = Path(__file__).resolve().parents[5]
+CHECKOUT: Final = (Path(__file__).parent / "../../../../..").resolve()
 FILES: Final = CHECKOUT / "deploy" / "kafka"
 """Where the pom, the properties and the logging configurations are."""
 
@@ -74,6 +74,10 @@ async def install(version: str = NEWEST) -> KafkaInstallation:
     Raises:
         KafkaUnavailableError: there is no Java 17, no Maven, or the jars cannot be had.
     """
+    if not (FILES / "pom.xml").is_file():
+        raise KafkaUnavailableError(
+            "the Kafka plugin is built from source; run `make demo-kafka` in a checkout"
+        )
     java = await _checked_java()
     jars = _JARS / version
     if not jars.is_dir():
@@ -103,8 +107,6 @@ def _found_java() -> str | None:
 
 async def _fetch(version: str, jars: Path) -> None:
     pom = FILES / "pom.xml"
-    if not pom.is_file():
-        raise KafkaUnavailableError(f"no {pom}: this needs a checkout of the repository")
     with tempfile.TemporaryDirectory(dir=jars.parent, prefix=f"{version}-") as folder:
         fresh = Path(folder) / "jars"
         await maven(

@@ -1,0 +1,88 @@
+"""Which object store and database a standalone data folder uses."""
+
+import json
+import os
+from dataclasses import asdict, dataclass
+from enum import StrEnum
+from pathlib import Path
+from typing import Final
+
+import structlog
+from aquifer_core.errors import InvalidConfigurationError
+
+from aquifer_standalone.kept_text import kept_text
+
+logger = structlog.get_logger(__name__)
+
+_FILE: Final = "backends.json"
+_VARIABLES: Final = {
+    "store": "AQUIFER_STORAGE_S3__ENDPOINT",
+    "database": "AQUIFER_METADATA_DATABASE__DSN",
+}
+
+
+class Store(StrEnum):
+    """SeaweedFS from its wheel, `minio` from PATH, or the store that `AQUIFER_STORAGE_*` names."""
+
+    EMBEDDED = "embedded"
+    MINIO = "minio"
+    EXISTING = "existing"
+
+
+class Database(StrEnum):
+    """PostgreSQL from its wheel, or the one that `AQUIFER_METADATA_DATABASE__DSN` names."""
+
+    EMBEDDED = "embedded"
+    EXISTING = "existing"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Backends:
+    """The object store and the database of a stack."""
+
+    store: Store = Store.EMBEDDED
+    database: Database = Database.EMBEDDED
+
+    def record(self, data_dir: Path) -> None:
+        """Bind a data folder to these backends after its first successful start."""
+        kept_text(data_dir / _FILE, lambda: json.dumps(asdict(self)))
+
+
+def select_backends(data_dir: Path, store: str | None, database: str | None) -> Backends:
+    """Resolve the command line's options; None means what the folder used before, or embedded.
+
+    Raises:
+        InvalidConfigurationError: the folder's data is in another backend, or an existing backend has no address.
+    """
+    recorded = _recorded(data_dir)
+    default = recorded or Backends()
+    selected = Backends(
+        store=Store(store or default.store), database=Database(database or default.database)
+    )
+    for option, variable in _VARIABLES.items():
+        value = getattr(selected, option)
+        if recorded and value != getattr(recorded, option):
+            raise InvalidConfigurationError(
+                f"{data_dir} was created with --{option} {getattr(recorded, option)};"
+                f" use another --data folder for --{option} {value}"
+            )
+        if value == "existing" and not os.environ.get(variable):
+            raise InvalidConfigurationError(f"--{option} existing needs an address; set {variable}")
+        if value != "existing" and os.environ.get(variable):
+            logger.warning("variable_not_used", variable=variable, needs=f"--{option} existing")
+    return selected
+
+
+def _recorded(data_dir: Path) -> Backends | None:
+    file = data_dir / _FILE
+    try:
+        values = json.loads(file.read_bytes())
+        return Backends(store=Store(values["store"]), database=Database(values["database"]))
+    except FileNotFoundError:
+        # The first release had only the embedded backends and wrote no record.
+        used = (data_dir / "s3").is_dir() and (data_dir / "postgres").is_dir()
+        return Backends() if used else None
+    except (ValueError, KeyError, TypeError) as error:
+        raise InvalidConfigurationError(
+            f"{file} is invalid; delete it and pass the folder's --store and --database again"
+        ) from error
