@@ -49,7 +49,7 @@ async def test_a_store_that_lacks_something_is_told_with_an_exit_code(
     async with running_server(settings) as server:
         faulty_s3.fail("list_uploads", fault=Fault(status=501, code="NotImplemented"))
         document = await admin(server).json("store", "check")
-        assert document["degraded"] == ["upload-listing"]
+        assert document["degraded"] == ["upload-listing", "upload-ownership"]
         faulty_s3.fail("create_upload", fault=Fault(status=501, code="NotImplemented"))
         outcome = await admin(server).run("store", "check")
         assert outcome.code == 1

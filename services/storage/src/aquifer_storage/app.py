@@ -1,7 +1,8 @@
 """Puts the service together; the only place that names concrete adapters."""
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
+from functools import partial
 from typing import Final
 
 from aquifer.storage.v1.remote_storage_service_pb2_grpc import (
@@ -24,11 +25,12 @@ from aquifer_storage.domain.limits.work_limits import Work, WorkLimits
 from aquifer_storage.domain.maintenance.leftover_sweeper import LeftoverSweeper
 from aquifer_storage.domain.maintenance.store_check import StoreCheck
 from aquifer_storage.domain.maintenance.store_checks import STORE_CHECKS
-from aquifer_storage.domain.maintenance.upload_sweeper import StaleUploads, UploadSweeper
+from aquifer_storage.domain.maintenance.upload_sweeper import UploadSweeper
 from aquifer_storage.domain.object_key import ObjectKeys
 from aquifer_storage.domain.options import StorageOptions, TopicOptions
 from aquifer_storage.domain.ports import KeyRing
 from aquifer_storage.domain.remote_storage import RemoteStorage
+from aquifer_storage.domain.write.upload_claims import UploadClaims
 from aquifer_storage.servicer import RemoteStorageServicer
 from aquifer_storage.servicer.copy_stream import decode_copy_message
 from aquifer_storage.settings import Backend, S3Settings, StorageSettings
@@ -62,6 +64,7 @@ async def running_server(settings: StorageSettings) -> AsyncIterator[GrpcServer]
             key_ring=ring,
             held_chunks=disk_cache(settings),
             limits=limits,
+            claim_uploads=isinstance(objects, S3ObjectStore),
         )
         stack.push_async_callback(storage.close)
         server = GrpcServer(
@@ -96,14 +99,20 @@ def object_store(settings: StorageSettings) -> S3ObjectStore | FilesystemObjectS
     return S3ObjectStore(s3_options(settings.s3))
 
 
-def upload_sweeping(settings: StorageSettings, uploads: StaleUploads) -> SupervisedLoop:
-    """What forgets uploads of crashed processes."""
+def upload_sweeping(
+    settings: StorageSettings, objects: S3ObjectStore | FilesystemObjectStore
+) -> SupervisedLoop:
+    """The loop that aborts the uploads of crashed processes."""
     copying = settings.copying
-    keys = ObjectKeys(settings.key_prefix)
-    sweeper = UploadSweeper(uploads, keys, older_than_s=copying.sweep_uploads_after_s)
+    sweep: Callable[[], Awaitable[int]]
+    if isinstance(objects, S3ObjectStore):
+        claims = UploadClaims(objects, settings.key_prefix)
+        sweep = UploadSweeper(claims, objects, older_than_s=copying.sweep_uploads_after_s).sweep
+    else:
+        sweep = partial(objects.abort_stale_uploads, copying.sweep_uploads_after_s)
     return SupervisedLoop(
         "upload sweeper",
-        sweeper.sweep,
+        sweep,
         interval_s=copying.sweep_interval_s,
         run_deadline_s=max(copying.sweep_interval_s, _SWEEP_DEADLINE_S),
     )

@@ -92,7 +92,9 @@ async def test_what_an_earlier_check_left_behind_goes_and_a_check_at_the_same_ti
     store: S3ObjectStore | FilesystemObjectStore, clock: SkewedClock
 ) -> None:
     now_ms = clock.now_ms()
-    crashed, running = (f"p/{FOLDER}{now_ms - ago_ms}-x/o" for ago_ms in (2 * HOUR_MS, 1_000))
+    crashed, running = (
+        f"p/{FOLDER}{now_ms - ago_ms}-{'0' * 32}/o" for ago_ms in (2 * HOUR_MS, 1_000)
+    )
     await store.put(crashed, b"1")
     await store.put(running, b"1")
     await checked(store, clock)
@@ -152,7 +154,7 @@ async def test_a_store_without_upload_listing_will_do(
 ) -> None:
     faulty_s3.fail("list_uploads", fault=Fault(status=501, code="NotImplemented"))
     results = await checked(s3, clock)
-    assert outcomes(results, Outcome.DEGRADED) == ["upload-listing"]
+    assert outcomes(results, Outcome.DEGRADED) == ["upload-listing", "upload-ownership"]
     assert outcomes(results, Outcome.FAILED) == []
 
 

@@ -15,6 +15,7 @@ from aquifer_storage.app import running_server
 from aquifer_storage.domain.maintenance.upload_sweeper import UploadSweeper
 from aquifer_storage.domain.object_key import ObjectKeys
 from aquifer_storage.domain.options import MIB
+from aquifer_storage.domain.write.upload_claims import UploadClaims
 from aquifer_storage.settings import CopySettings, S3Settings, StorageSettings
 from fixtures.object_store import S3Endpoint
 from fixtures.polling import eventually
@@ -24,7 +25,13 @@ HOUR_S = 3600.0
 PART = bytes(5 * MIB)
 KEYS = ObjectKeys("p/")
 LOG_KEY = KEYS.of(builders.segment().metadata).log
-FOREIGN_KEYS = ["p/backup/2024.log", "q/" + LOG_KEY.removeprefix("p/"), LOG_KEY + "x", "p/notes"]
+FOREIGN_KEYS = [
+    LOG_KEY,
+    "p/backup/2024.log",
+    "q/" + LOG_KEY.removeprefix("p/"),
+    LOG_KEY + "x",
+    "p/notes",
+]
 
 
 class LaterStore(S3ObjectStore):
@@ -63,7 +70,9 @@ async def s3(s3_server: S3Endpoint, bucket: str) -> AsyncIterator[LaterStore]:
 async def test_an_upload_goes_when_it_is_older_than_any_copy(
     s3: LaterStore,
 ) -> None:
-    sweeper = UploadSweeper(s3, KEYS, older_than_s=HOUR_S)
+    claims = UploadClaims(s3, KEYS.prefix)
+    await claims.claim(LOG_KEY)
+    sweeper = UploadSweeper(claims, s3, older_than_s=HOUR_S)
     upload = await s3.start_upload(LOG_KEY, len(PART))
     await upload.put_part(1, PART)
     s3.ahead_s = HOUR_S - 60
@@ -71,6 +80,7 @@ async def test_an_upload_goes_when_it_is_older_than_any_copy(
     s3.ahead_s = HOUR_S + 60
     assert await sweeper.sweep() == 1
     assert await s3.abort_uploads(LOG_KEY) == 0
+    assert not await claims.is_claimed(LOG_KEY)
     assert await sweeper.sweep() == 0
 
 
@@ -78,7 +88,7 @@ async def test_uploads_of_others_in_the_bucket_stay(s3: LaterStore) -> None:
     for key in FOREIGN_KEYS:
         await s3.start_upload(key, len(PART))
     s3.ahead_s = 100 * HOUR_S
-    assert await UploadSweeper(s3, KEYS, older_than_s=HOUR_S).sweep() == 0
+    assert await UploadSweeper(UploadClaims(s3, KEYS.prefix), s3, older_than_s=HOUR_S).sweep() == 0
     assert [await s3.abort_uploads(key) for key in FOREIGN_KEYS] == [1] * len(FOREIGN_KEYS)
 
 
@@ -86,11 +96,13 @@ async def test_files_that_nobody_writes_to_go(tmp_path: Path) -> None:
     store = FilesystemObjectStore(tmp_path)
     stale = await store.start_upload("a/old.log", len(PART))
     await stale.put_part(1, PART)
+    (tmp_path / ".uploads" / "foreign.tmp").touch()
     for path in (tmp_path / ".uploads").iterdir():
         past = time.time() - 2 * HOUR_S
         os.utime(path, (past, past))
     live = await store.start_upload("a/new.log", len(PART))
-    assert await UploadSweeper(store, KEYS, older_than_s=HOUR_S).sweep() == 1
+    assert await store.abort_stale_uploads(HOUR_S) == 1
+    assert (tmp_path / ".uploads" / "foreign.tmp").exists()
     await live.put_part(1, PART)
     await live.complete()
     assert await store.get("a/new.log") == PART
@@ -114,9 +126,11 @@ async def test_the_service_sweeps_by_itself(
 
     async def none_is_left() -> bool:
         page = await s3.request("list_uploads", "", lambda client: client.uploads_page("", ""))
-        return not page.uploads
+        return not page.keys
 
     async with running_server(settings):
         for _ in range(2):
-            await s3.start_upload(LOG_KEY, len(PART))
+            key = KEYS.of(builders.segment().metadata).log
+            await s3.start_upload(key, len(PART))
+            await UploadClaims(s3, KEYS.prefix).claim(key)
             await eventually(none_is_left)

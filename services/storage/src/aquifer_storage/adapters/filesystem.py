@@ -1,7 +1,10 @@
 """Objects as files under a directory."""
 
+import errno
 import hashlib
 import os
+import re
+import sys
 import threading
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
@@ -25,6 +28,14 @@ from aquifer_storage.domain.ports import ObjectInfo, ObjectUpload, Written
 _T = TypeVar("_T")
 
 _TEMPORARY: Final = ".uploads"
+_TEMPORARY_NAME: Final = re.compile(r"(?:[0-9a-f]{32}|probe)-[0-9a-f]{32}")
+_STAMP_ATTRIBUTE: Final = "user.writer"
+_STAMP: Final = b"aquifer"
+_NAME_MAX: Final = 255
+_CONTINUED: Final = "+/"
+"""Splits a part of a key that is too long for a file name. Topic names cannot contain `+`."""
+_OVERLONG_NAME: Final = re.compile(rf"[^/]{{{_NAME_MAX - 1}}}(?=[^/]{{2}})")
+_SPLIT_NAME: Final = re.compile(rf"([^/]{{{_NAME_MAX - 1}}}){re.escape(_CONTINUED)}")
 _RETRY_AFTER_MS: Final = 1_000
 _ATTEMPTS: Final = 1_000
 """To write into a directory that deletions take away each time."""
@@ -78,16 +89,17 @@ class FilesystemObjectStore:
             await self.request("abort_upload", key, lambda: path.unlink(missing_ok=True))  # noqa: B023
         return len(found)
 
-    async def abort_stale_uploads(
-        self, prefix: str, older_than_s: float, is_ours: Callable[[str], bool]
-    ) -> int:
-        """Forget unfinished files that nobody has written to for so long, by the file system's clock; returns how many.
+    async def upload_keys(self, prefix: str) -> AsyncIterator[str]:
+        """Yield nothing: uploads are private temporary files, never another program's."""
+        keys: tuple[str, ...] = ()
+        for key in keys:
+            yield key
 
-        All of them are ours, whatever their keys.
-        """
+    async def abort_stale_uploads(self, older_than_s: float) -> int:
+        """Delete our temporary files that were last written longer ago, by the file system's clock; returns how many."""
         touched_before_s = await self.store_time_ms() / 1000 - older_than_s
         found = await self.request(
-            "list_uploads", prefix, lambda: self._stale_uploads(touched_before_s)
+            "list_uploads", "", lambda: self._stale_uploads(touched_before_s)
         )
         for path in found:
             await self.request("abort_upload", path.name, lambda: path.unlink(missing_ok=True))  # noqa: B023
@@ -111,6 +123,14 @@ class FilesystemObjectStore:
         path = self._path(key)
         try:
             return await self.request("head_object", key, lambda: path.stat().st_size)
+        except RemoteResourceNotFoundError:
+            return None
+
+    async def is_stamped(self, key: str) -> bool | None:
+        """Whether Aquifer wrote an object; None if it does not exist. False without extended attributes."""
+        path = self._path(key)
+        try:
+            return await self.request("head_object", key, lambda: _is_stamped(path))
         except RemoteResourceNotFoundError:
             return None
 
@@ -179,7 +199,7 @@ class FilesystemObjectStore:
         )
 
     def _path(self, key: str) -> Path:
-        path = self._root / key
+        path = self._root / _relative_path(key)
         if ".." in path.parts or not path.is_relative_to(self._root):
             raise InternalError(f"object key {key!r} leads out of the store")
         return path
@@ -194,7 +214,7 @@ class FilesystemObjectStore:
         stale = []
         for path in self._temporary.glob("*"):
             with suppress(FileNotFoundError):
-                if path.stat().st_mtime < touched_before_s:
+                if _TEMPORARY_NAME.fullmatch(path.name) and path.stat().st_mtime < touched_before_s:
                     stale.append(path)
         return stale
 
@@ -221,14 +241,14 @@ class FilesystemObjectStore:
                 return
 
     def _find(self, prefix: str) -> list[ObjectInfo]:
-        folder = (self._root / prefix).parent if "/" in prefix else self._root
+        folder = (self._root / _relative_path(prefix)).parent if "/" in prefix else self._root
         found = []
         for directory, names, files in os.walk(folder):
             if Path(directory) == self._root:
                 names[:] = [name for name in names if name != _TEMPORARY]
             for name in files:
                 path = Path(directory) / name
-                key = path.relative_to(self._root).as_posix()
+                key = _SPLIT_NAME.sub(r"\1", path.relative_to(self._root).as_posix())
                 if key.startswith(prefix):
                     with suppress(FileNotFoundError):
                         found.append(_listed(key, path.stat()))
@@ -332,6 +352,31 @@ def _sync(path: Path) -> None:
 def _make_file(path: Path) -> None:
     path.parent.mkdir(parents=True, exist_ok=True)
     path.touch()
+    if sys.platform == "linux":
+        with _optional_attribute():
+            os.setxattr(path, _STAMP_ATTRIBUTE, _STAMP)
+
+
+def _is_stamped(path: Path) -> bool:
+    path.stat()
+    if sys.platform == "linux":
+        with _optional_attribute():
+            return os.getxattr(path, _STAMP_ATTRIBUTE) == _STAMP
+    return False
+
+
+@contextmanager
+def _optional_attribute() -> Iterator[None]:
+    """Ignore that an extended attribute is missing, unsupported or forbidden."""
+    try:
+        yield
+    except OSError as error:
+        if error.errno not in (errno.ENODATA, errno.ENOTSUP, errno.EPERM, errno.EACCES):
+            raise
+
+
+def _relative_path(key: str) -> str:
+    return _OVERLONG_NAME.sub(rf"\g<0>{_CONTINUED}", key)
 
 
 def _write_at(path: Path, position: int, data: Buffer) -> None:

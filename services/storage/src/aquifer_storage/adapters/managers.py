@@ -62,6 +62,7 @@ class PluggedRemoteStorageManager(RemoteStorageManager):
             key_prefix=key_prefix,
             writer_version=__version__,
             key_ring=ring,
+            claim_uploads=isinstance(objects, S3ObjectStore),
         )
         await objects.check()
 

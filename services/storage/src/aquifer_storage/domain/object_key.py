@@ -10,6 +10,8 @@ from aquifer_core.segment import RemoteLogSegmentMetadata
 LOG_SUFFIX: Final = ".log"
 INDEXES_SUFFIX: Final = ".indexes"
 MANIFEST_SUFFIX: Final = ".manifest"
+INTERNAL_FOLDER: Final = "_aquifer/"
+"""Holds Aquifer's objects that belong to no segment, below the key prefix."""
 
 # Kafka's rule for topic names; it also keeps every key one level deep where it says so.
 _TOPIC: Final = re.compile(r"[a-zA-Z0-9._-]{1,249}")
@@ -57,7 +59,7 @@ class ObjectKeys:
         return keys_of_base(base)
 
     def is_log(self, key: str) -> bool:
-        """Whether a key is one that this class makes for a log; a bucket may be shared with others."""
+        """Whether a key has the form of a log's key. Other plugins use the same form."""
         return key.startswith(self.prefix) and bool(_LOG.fullmatch(key, len(self.prefix)))
 
     def base_of(self, key: str) -> str | None:

@@ -146,6 +146,10 @@ class ObjectStore(Protocol):
         """Size of an object; none when there is none."""
         ...
 
+    async def is_stamped(self, key: str) -> bool | None:
+        """Whether an object has the stamp that every write through this port adds; None if it does not exist."""
+        ...
+
     async def delete(self, keys: Sequence[str]) -> None:
         """Delete objects, in this order. Idempotent: what is not there is deleted."""
         ...
@@ -173,6 +177,10 @@ class StoreClock(Protocol):
 
 class TestedStore(StoreClock, Protocol):
     """What only a check asks of a store."""
+
+    def upload_keys(self, prefix: str) -> AsyncIterator[str]:
+        """Keys under a prefix that have an incomplete multipart upload, as far as the store lists them."""
+        ...
 
     async def refuses_damage(self, key: str) -> bool:
         """Whether an object that came other than it was sent is refused; writes one if not."""

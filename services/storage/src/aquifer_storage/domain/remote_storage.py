@@ -33,12 +33,13 @@ from aquifer_storage.domain.read.stored_chunks import StoredChunks
 from aquifer_storage.domain.read.warming import SegmentWarmer, WarmProgress
 from aquifer_storage.domain.transform.data_keys import SegmentTransforms
 from aquifer_storage.domain.write.segment_writer import SegmentWriter
+from aquifer_storage.domain.write.upload_claims import UploadClaims
 
 
 class RemoteStorage(RemoteStorageManager):
     """Copies, reads, verifies, lists and deletes segments; see the role for the contracts.
 
-    It owns the object store and closes it.
+    It owns the object store and closes it. Set `claim_uploads` for a store where other programs can start multipart uploads.
     """
 
     def __init__(
@@ -51,6 +52,7 @@ class RemoteStorage(RemoteStorageManager):
         key_ring: KeyRing | None = None,
         held_chunks: HeldChunks | None = None,
         limits: WorkLimits | None = None,
+        claim_uploads: bool = False,
     ) -> None:
         keys = ObjectKeys(key_prefix)
         copying, fetching, verifying = (
@@ -77,6 +79,7 @@ class RemoteStorage(RemoteStorageManager):
             options,
             threads=self._threads,
             writer_version=writer_version,
+            claims=UploadClaims(copying, key_prefix) if claim_uploads else None,
         )
         self._reader = SegmentReader(
             parts, opened, self._tables, self.chunks, threads=self._threads

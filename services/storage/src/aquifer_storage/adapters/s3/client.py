@@ -4,7 +4,7 @@ minio keeps single requests of a multipart upload and conditional headers to its
 from 7.2.0 on, and the contract tests of the object store cover every one.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from dataclasses import dataclass
 from email.utils import parsedate_to_datetime
 from itertools import islice
@@ -23,7 +23,7 @@ from aquifer_storage.adapters.s3.connections import connection_pools
 from aquifer_storage.adapters.s3.errors import RETRY_AFTER_MS
 from aquifer_storage.adapters.s3.file_credentials import FileCredentials
 from aquifer_storage.adapters.s3.trusted_cas import RELOAD_INTERVAL_S, TrustedAuthorities
-from aquifer_storage.adapters.s3.writes import CheckedWrites
+from aquifer_storage.adapters.s3.writes import STAMP, CheckedWrites
 
 PAGE_OBJECTS: Final = 1000
 _NEVER_MS: Final = 1 << 62
@@ -69,19 +69,10 @@ class S3Options:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class UnfinishedUpload:
-    """An upload that was neither completed nor aborted."""
-
-    key: str
-    upload_id: str
-    began_ms: int
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
 class UploadsPage:
     """Some unfinished uploads in the order of their keys, and whether there are more."""
 
-    uploads: Sequence[UnfinishedUpload]
+    keys: list[str]
     is_truncated: bool
 
 
@@ -133,18 +124,8 @@ class S3Client(CheckedWrites):
         found = self._list_multipart_uploads(
             self.bucket, prefix=prefix, key_marker=after_key or None, max_uploads=PAGE_OBJECTS
         )
-        # An upload without a date is taken for a new one.
-        uploads = [
-            UnfinishedUpload(
-                key=str(upload.object_name),
-                upload_id=str(upload.upload_id),
-                began_ms=_NEVER_MS
-                if upload.initiated_time is None
-                else int(upload.initiated_time.timestamp() * 1000),
-            )
-            for upload in found.uploads
-        ]
-        return UploadsPage(uploads=uploads, is_truncated=found.is_truncated)
+        keys = [str(upload.object_name) for upload in found.uploads]
+        return UploadsPage(keys=keys, is_truncated=found.is_truncated)
 
     def get(self, key: str, position: int, length_bytes: int | None) -> bytes:
         """Read a range; nothing when it begins past the end."""
@@ -188,6 +169,11 @@ class S3Client(CheckedWrites):
     def size_bytes(self, key: str) -> int:
         """Size of an object."""
         return self.stat_object(self.bucket, key).size or 0
+
+    def is_stamped(self, key: str) -> bool:
+        """Whether Aquifer wrote an object."""
+        headers = self._execute("HEAD", self.bucket, key).headers
+        return all(headers.get(name) == value for name, value in STAMP.items())
 
     def remove(self, key: str) -> None:
         """Delete an object."""

@@ -30,7 +30,7 @@ from aquifer_storage.adapters.s3.errors import (
     translated,
 )
 from aquifer_storage.adapters.s3.retries import RequestLimits, Retries
-from aquifer_storage.adapters.s3.uploads import S3Upload, abort_stale_uploads
+from aquifer_storage.adapters.s3.uploads import S3Upload, upload_keys
 from aquifer_storage.adapters.worker_threads import WorkerThreads
 from aquifer_storage.domain.ports import ObjectInfo, ObjectUpload, Written
 
@@ -130,23 +130,9 @@ class S3ObjectStore:
             await S3Upload(self, key, upload_id).abort()
         return len(upload_ids)
 
-    async def abort_stale_uploads(
-        self, prefix: str, older_than_s: float, is_ours: Callable[[str], bool]
-    ) -> int:
-        """Forget uploads that were begun longer ago, of keys under a prefix that are ours; returns how many.
-
-        Their age is by the store's clock; nothing is swept while it does not tell its time.
-        """
-        now_ms = await self.store_time_ms()
-        if now_ms is None:
-            logger.warning("uploads_not_swept", reason="the store does not tell its time")
-            return 0
-        began_before_ms = now_ms - int(older_than_s * 1000)
-        try:
-            return await abort_stale_uploads(self, prefix, began_before_ms, is_ours)
-        except UnsupportedByStoreError as error:
-            logger.warning("object_store_cannot_list_uploads", key=prefix, error=error.message)
-            return 0
+    def upload_keys(self, prefix: str) -> AsyncIterator[str]:
+        """Keys under a prefix that have an incomplete multipart upload."""
+        return upload_keys(self, prefix)
 
     async def get(self, key: str, position: int = 0, length_bytes: int | None = None) -> bytes:
         """Read a range of an object."""
@@ -180,14 +166,21 @@ class S3ObjectStore:
                 await retries.pause(error, is_resigned=is_resigned)
 
     async def size_bytes(self, key: str) -> int | None:
-        """Size of an object; none when there is none.
+        """Size of an object; None if it does not exist."""
+        return await self._head(key, lambda client: client.size_bytes(key))
 
-        A 404 to HEAD has no text that tells who sent it, a proxy for example. What is deleted for an object that is not there needs
-        the store itself to say so.
+    async def is_stamped(self, key: str) -> bool | None:
+        """Whether Aquifer wrote an object; None if it does not exist."""
+        return await self._head(key, lambda client: client.is_stamped(key))
+
+    async def _head(self, key: str, call: Callable[[S3Client], _T]) -> _T | None:
+        """Make a HEAD request; None if the object does not exist.
+
+        A 404 to HEAD has no body and may come from a proxy. Deletions depend on the result, so a GET confirms it.
         """
         for _ in range(2):
             try:
-                return await self.request("head_object", key, lambda client: client.size_bytes(key))
+                return await self.request("head_object", key, call)
             except RemoteResourceNotFoundError:
                 pass
             try:

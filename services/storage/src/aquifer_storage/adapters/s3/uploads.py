@@ -1,6 +1,7 @@
 """Uploads in parts to an S3 store, those that somebody else began included."""
 
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
+from contextlib import suppress
 from typing import Protocol, TypeVar
 
 from aquifer_core.errors import RemoteResourceNotFoundError
@@ -9,6 +10,7 @@ from aquifer_core.formats.checksum import Buffer
 from aquifer_storage.adapters.s3.client import S3Client
 from aquifer_storage.adapters.s3.errors import (
     PreconditionFailedByStoreError,
+    RefusedByStoreError,
     UnsupportedByStoreError,
     UploadGoneError,
 )
@@ -87,22 +89,30 @@ class S3Upload:
             return
 
 
-async def abort_stale_uploads(
-    store: S3Requests, prefix: str, began_before_ms: int, is_ours: Callable[[str], bool]
-) -> int:
-    """Forget unfinished uploads under a prefix that are ours and began before; returns how many."""
-    aborted, after, is_more = 0, "", True
-    while is_more:
+async def upload_keys(store: S3Requests, prefix: str) -> AsyncIterator[str]:
+    """Yield the keys under a prefix that have an incomplete upload."""
+    is_empty = True
+    async for key in _listed_keys(store, prefix):
+        is_empty = False
+        yield key
+    if is_empty and prefix:
+        # MinIO treats the prefix as a whole key. A policy may forbid listing without one.
+        with suppress(RefusedByStoreError):
+            async for key in _listed_keys(store, ""):
+                if key.startswith(prefix):
+                    yield key
+
+
+async def _listed_keys(store: S3Requests, prefix: str) -> AsyncIterator[str]:
+    after = ""
+    while True:
         page = await store.request(
             "list_uploads",
             prefix,
             lambda client: client.uploads_page(prefix, after),  # noqa: B023
         )
-        for upload in page.uploads:
-            if upload.began_ms < began_before_ms and is_ours(upload.key):
-                await S3Upload(store, upload.key, upload.upload_id).abort()
-                aborted += 1
-        last = page.uploads[-1].key if page.uploads else after
-        is_more = page.is_truncated and last > after
-        after = last
-    return aborted
+        for key in page.keys:
+            yield key
+        if not page.is_truncated or not page.keys or page.keys[-1] <= after:
+            return
+        after = page.keys[-1]

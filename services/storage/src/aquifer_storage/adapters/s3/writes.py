@@ -27,6 +27,8 @@ from aquifer_storage.adapters.s3.errors import DAMAGED, RETRY_AFTER_MS
 logger = structlog.get_logger(__name__)
 
 CRC32C_HEADER: Final = "x-amz-checksum-crc32c"
+STAMP: Final = {"x-amz-meta-writer": "aquifer"}
+"""User metadata that proves Aquifer wrote an object."""
 _ALGORITHM_HEADER: Final = "x-amz-checksum-algorithm"
 _MD5_HEADER: Final = "Content-MD5"
 # Never sent: takes a digest past the library to where its requests are signed.
@@ -69,7 +71,7 @@ class CheckedWrites(Minio):
             data: its bytes.
             instead_of: ETag of the object to replace; if another or none is there, the store answers 412, or 404.
         """
-        headers: DictType = {"Content-Type": _CONTENT_TYPE}
+        headers: DictType = {**STAMP, "Content-Type": _CONTENT_TYPE}
         if instead_of is not None:
             headers["If-Match"] = instead_of
         answer = self._write(key, data, headers)
@@ -81,7 +83,7 @@ class CheckedWrites(Minio):
         What was written cannot be written again with another checksum. So until the store has confirmed one, it gets the one that
         every store knows as well.
         """
-        headers: DictType = {"Content-Type": _CONTENT_TYPE, "If-None-Match": "*"}
+        headers: DictType = {**STAMP, "Content-Type": _CONTENT_TYPE, "If-None-Match": "*"}
         if not self._knows_crc32c:
             self._send("PUT", key, data, {**headers, _MD5_HEADER: _md5(data)}, sha256=sha256)
             return False
@@ -113,12 +115,12 @@ class CheckedWrites(Minio):
         if self._knows_crc32c:
             try:
                 return self._create_multipart_upload(
-                    self.bucket, key, {_ALGORITHM_HEADER: "CRC32C"}
+                    self.bucket, key, {**STAMP, _ALGORITHM_HEADER: "CRC32C"}
                 )
             except S3Error as error:
                 if error.code not in _UNKNOWN_HEADER:
                     raise
-        return self._create_multipart_upload(self.bucket, key, {})
+        return self._create_multipart_upload(self.bucket, key, {**STAMP})
 
     def put_part(self, key: str, upload_id: str, number: int, data: Buffer) -> WrittenPart:
         """Write a part."""

@@ -76,6 +76,11 @@ class LimitedObjectStore:
         async with self._gate.request():
             return await self._objects.size_bytes(key)
 
+    async def is_stamped(self, key: str) -> bool | None:
+        """Whether Aquifer wrote an object; None if it does not exist."""
+        async with self._gate.request():
+            return await self._objects.is_stamped(key)
+
     async def delete(self, keys: Sequence[str]) -> None:
         """Delete objects, in this order."""
         async with self._deletions.request():

@@ -1,15 +1,15 @@
-"""Deletes objects of copies that failed: those that a crash left, and those that the store wrote after their deletion.
+"""Deletes the objects of failed copies: those left by a crash, and those the store wrote after their deletion.
 
-A store may carry a request out that its sender has given up, also after the deletion that followed. Nobody asks for such an object
-again, and metadata has forgotten its segment. What tells is that it has no manifest, and its age: no copy takes that long.
+An object is ours if it has our stamp, or our mark beside it; its key proves nothing. It is unwanted if it has no manifest and is older than
+any copy may take. Unproven objects are logged and left alone.
 
-It takes two sweeps, so that no copy can come in between and no listing needs to be up to date. The first takes the manifest's place,
-which the store refuses when there is one and which makes a copy fail that would still write it, and deletes the rest. The mark
-itself goes, with whatever came meanwhile, when it is old as well.
+Deletion takes two sweeps, so it needs neither a lock nor a current listing. The first creates a mark under the manifest's key, which fails if
+a manifest exists and makes any late copy fail, then deletes the other objects. The second deletes the mark once that is old too.
 """
 
 from collections.abc import AsyncIterator, Awaitable
 from dataclasses import dataclass, field
+from typing import Final
 
 import structlog
 from aquifer_core.errors import (
@@ -22,8 +22,11 @@ from aquifer_storage.domain.manifest.codec import LARGEST_MARK_BYTES
 from aquifer_storage.domain.manifest.store import ManifestStore
 from aquifer_storage.domain.object_key import MANIFEST_SUFFIX, ObjectKeys, SegmentKeys, keys_of_base
 from aquifer_storage.domain.ports import ObjectInfo, ObjectStore, StoreClock
+from aquifer_storage.domain.write.segment_deleter import SWEEP_REASON, has_our_manifest
 
 logger = structlog.get_logger(__name__)
+
+_LOGGED_EXAMPLES: Final = 10
 
 
 @dataclass(slots=True)
@@ -82,11 +85,27 @@ class LeftoverSweeper:
             logger.warning("leftovers_not_swept", reason="the store does not tell its time")
             return 0
         newest_ms = now_ms - int(self._older_than_s * 1000)
-        swept = 0
+        swept = unproven = 0
+        examples: list[str] = []
         async for group in self._groups():
-            if group.newest_ms < newest_ms:
+            if group.newest_ms >= newest_ms or (group.manifest_bytes or 0) > LARGEST_MARK_BYTES:
+                continue
+            if await self._is_ours(group):
                 swept += await self._sweep(group)
+            else:
+                unproven += len(group.found)
+                examples = (examples + group.found)[:_LOGGED_EXAMPLES]
+        if unproven:
+            logger.warning("unproven_objects_kept", objects=unproven, examples=examples)
         return swept
+
+    async def _is_ours(self, group: _Group) -> bool:
+        for key in group.found:
+            if key != group.keys.manifest and not await self._objects.is_stamped(key):
+                return group.manifest_bytes is not None and await self._is_sure(
+                    group, has_our_manifest(self._objects, group.keys)
+                )
+        return True
 
     async def _groups(self) -> AsyncIterator[_Group]:
         """Objects by segment; those of one segment follow each other in the order of keys."""
@@ -107,12 +126,10 @@ class LeftoverSweeper:
     async def _sweep(self, group: _Group) -> int:
         keys = group.keys
         if group.manifest_bytes is None:
-            if not await self._is_sure(group, self._manifests.abandon(keys, "left over")):
+            if not await self._is_sure(group, self._manifests.abandon(keys, SWEEP_REASON)):
                 return 0
             await self._objects.delete((keys.log, keys.indexes))
-        elif group.manifest_bytes <= LARGEST_MARK_BYTES and await self._is_sure(
-            group, self._manifests.is_abandoned(keys)
-        ):
+        elif await self._is_sure(group, self._manifests.is_abandoned(keys)):
             await self._objects.delete((keys.log, keys.indexes, keys.manifest))
         else:
             return 0

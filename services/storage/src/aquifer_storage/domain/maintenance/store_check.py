@@ -1,6 +1,7 @@
 """Checks of a store: does it do what segments need, and is what it lacks something that the service can do without?"""
 
 import asyncio
+import re
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
@@ -16,6 +17,7 @@ FOLDER: Final = ".aquifer-check/"
 """Objects of checks lie here, after the store's prefix."""
 
 _DEADLINE_S: Final = 60.0
+_RUN_FOLDER: Final = re.compile(r"([0-9]{1,19})-[0-9a-f]{32}/")
 _LEFTOVER_MS: Final = 3_600_000
 
 
@@ -61,6 +63,11 @@ class Bench:
     clock: Clock
     all_checks: str
     folder: str
+
+    @property
+    def key_prefix(self) -> str:
+        """The store's key prefix."""
+        return self.all_checks.removesuffix(FOLDER)
 
     def key(self, name: str) -> str:
         """A key of this check."""
@@ -170,8 +177,8 @@ async def _clean_up(bench: Bench) -> str:
 
 
 def _begun_ms(run: str) -> int:
-    number = run.partition("-")[0]
-    return int(number) if number.isdecimal() else 1 << 62
+    match = _RUN_FOLDER.match(run)
+    return int(match[1]) if match else 1 << 62
 
 
 _CLEAN_UP: Final = Check(name="clean-up", run=_clean_up)

@@ -8,6 +8,8 @@ from typing import Final
 from aquifer_core.errors import RemoteResourceNotFoundError
 
 from aquifer_storage.domain.maintenance.store_check import Bench, Check, UnmetError
+from aquifer_storage.domain.object_key import ObjectKeys
+from aquifer_storage.domain.write.upload_claims import UploadClaims
 
 _MIB: Final = 1 << 20
 _PART_BYTES: Final = 5 * _MIB
@@ -132,6 +134,26 @@ async def _upload_listing(bench: Bench) -> str:
     return "unfinished uploads are listed"
 
 
+async def _unclaimed_uploads(bench: Bench) -> str:
+    keys, claims = ObjectKeys(bench.key_prefix), UploadClaims(bench.objects, bench.key_prefix)
+    async for key in bench.tested.upload_keys(keys.prefix):
+        _expect(
+            not keys.is_log(key) or await claims.is_claimed(key),
+            f"there is no proof that Aquifer started the incomplete upload of {key}",
+        )
+    return "no incomplete segment upload of unknown origin is listed"
+
+
+async def _stamps(bench: Bench) -> str:
+    key = bench.key("o")
+    await bench.objects.put(key, b"stamped")
+    _expect(
+        bool(await bench.objects.is_stamped(key)),
+        "the store drops user metadata or extended attributes",
+    )
+    return "objects keep the stamp that identifies them as Aquifer's"
+
+
 async def _conditional_put(bench: Bench) -> str:
     key = bench.key("o")
     async with asyncio.TaskGroup() as group:
@@ -232,6 +254,16 @@ STORE_CHECKS: Final = (
         name="upload-listing",
         run=_upload_listing,
         without="uploads of crashed processes are not swept: give the bucket a life-cycle rule for them",
+    ),
+    Check(
+        name="upload-ownership",
+        run=_unclaimed_uploads,
+        without="such uploads are not swept: abort them yourself, or give the bucket a life-cycle rule",
+    ),
+    Check(
+        name="stamps",
+        run=_stamps,
+        without="objects left by a crash during a copy are logged, but not deleted",
     ),
     Check(
         name="conditional-put",

@@ -203,16 +203,18 @@ class ManifestStore:
 
     async def _keys_of_manifests(self, prefix: str) -> AsyncIterator[str]:
         async for listed in self._objects.list_objects(self._keys.prefix + prefix):
-            if listed.key.endswith(MANIFEST_SUFFIX):
+            if listed.key.endswith(MANIFEST_SUFFIX) and self._keys.base_of(listed.key):
                 yield listed.key
 
     async def _read_listed(self, key: str) -> StoredManifest | CorruptSegmentError | None:
         try:
-            return await self.read(keys_of_manifest(key))
+            stored = await self.read(keys_of_manifest(key))
         except RemoteResourceNotFoundError:
             return None  # deleted since it was listed
         except CorruptSegmentError as error:
             return error
+        # An installation whose prefix extends ours has keys of our form.
+        return stored if self._keys.of(stored.manifest.metadata) == stored.keys else None
 
     async def close(self) -> None:
         """End the reads under way."""

@@ -37,7 +37,9 @@ from aquifer_storage.domain.transform.data_keys import SegmentTransforms
 from aquifer_storage.domain.write.copy_deadline import copy_deadline
 from aquifer_storage.domain.write.log_pipeline import CopiedLog, LogPipeline
 from aquifer_storage.domain.write.log_upload import LogUpload, OvertakenError
+from aquifer_storage.domain.write.segment_deleter import SegmentDeleter
 from aquifer_storage.domain.write.stored_bytes import is_stored
+from aquifer_storage.domain.write.upload_claims import UploadClaims
 
 logger = structlog.get_logger(__name__)
 
@@ -65,7 +67,10 @@ class SegmentWriter:
         *,
         threads: CpuThreads,
         writer_version: str,
+        claims: UploadClaims | None,
     ) -> None:
+        self._claims = claims
+        self._deleter = SegmentDeleter(objects, claims)
         self._objects = objects
         self._keys = keys
         self._manifests = manifests
@@ -114,16 +119,14 @@ class SegmentWriter:
         async with self._locks.hold(metadata.segment_id):
             return await self._rewrapper.rewrap(metadata)
 
-    async def delete(self, metadata: RemoteLogSegmentMetadata) -> None:
-        """Delete every object of a segment and every unfinished upload of its log. Idempotent."""
+    async def delete(self, metadata: RemoteLogSegmentMetadata) -> bool:
+        """Delete a segment; see `SegmentDeleter.delete`."""
         keys = self._keys.of(metadata)
         async with self._locks.hold(metadata.segment_id):
             self._manifests.forget(metadata)
-            await self._objects.delete(keys.all)
-            # Another process may have copied or rewrapped, and so written the manifest, after its deletion.
-            await self._objects.delete([keys.manifest])
-            await self._objects.abort_uploads(keys.log)
-        logger.info("segment_deleted", segment_id=str(metadata.segment_id))
+            found = await self._deleter.delete(keys)
+        logger.info("segment_deleted", segment_id=str(metadata.segment_id), found=found)
+        return found
 
     async def close(self) -> None:
         """Let clean-ups of failed copies end; each has a deadline."""
@@ -160,6 +163,8 @@ class SegmentWriter:
         )
         try:
             async with copy_deadline(self._options.copy_timeout_s):
+                if self._claims is not None and not upload.is_single:
+                    await self._claims.claim(keys.log)
                 async with upload:
                     log = await pipeline.run(data.log_segment, upload)
                 if not upload.is_confirmed:
