@@ -13,7 +13,6 @@ from aquifer_broker.config.properties import load_properties, parse_override
 from aquifer_manager.settings import ManagerSettings
 from aquifer_metadata.settings import MetadataSettings
 from aquifer_rpc.process.environment import load_settings
-from aquifer_standalone.kafka.properties import read_properties
 from aquifer_storage.settings import StorageSettings
 from fixtures.compose import COMPOSE, COMPOSE_FILE, SERVICES, VARIABLE, resolved
 from fixtures.members import ROOT
@@ -240,7 +239,7 @@ def test_apache_kafka_overrides_only_what_its_properties_have() -> None:
     assert service["profiles"] == ["kafka"]
     command = service["command"][-1]
     [mount] = [each for each in service["volumes"] if each.startswith("./")]
-    properties = read_properties(ROOT / mount.split(":")[0])
+    properties = load_properties(ROOT / mount.split(":")[0])
     overridden = dict(re.findall(r"--override ([\w.]+)=(\S+)", command))
     assert overridden
     assert overridden.keys() <= properties.keys()

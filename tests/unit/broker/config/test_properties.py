@@ -3,8 +3,9 @@
 from pathlib import Path
 
 import pytest
-from aquifer_broker.config.properties import load_properties, parse_override, parse_properties
+from aquifer_broker.config.properties import load_properties, parse_override
 from aquifer_core.errors import InvalidConfigurationError
+from aquifer_core.formats.properties import iter_properties
 
 
 @pytest.mark.parametrize(
@@ -29,12 +30,12 @@ from aquifer_core.errors import InvalidConfigurationError
     ],
 )
 def test_a_text_means_what_java_reads(text: str, expected: dict[str, str]) -> None:
-    assert parse_properties(text) == expected
+    assert {entry.key: entry.value for _, entry in iter_properties(text)} == expected
 
 
 def test_a_malformed_escape_is_refused() -> None:
-    with pytest.raises(InvalidConfigurationError, match="uXXXX"):
-        parse_properties("a=\\u12")
+    with pytest.raises(ValueError, match=r"line 1: .*uXXXX"):
+        list(iter_properties("a=\\u12"))
 
 
 def test_a_missing_file_is_named(tmp_path: Path) -> None:

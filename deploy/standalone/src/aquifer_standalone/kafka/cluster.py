@@ -6,10 +6,10 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
+from aquifer_core.formats.properties import format_properties, parse_properties
 from aquifer_core.ids import KafkaUuid
 
 from aquifer_standalone.kafka.installation import FILES, KafkaInstallation, KafkaUnavailableError
-from aquifer_standalone.kafka.properties import read_properties, write_properties
 from aquifer_standalone.kafka.ready import broker_serving
 from aquifer_standalone.kept_text import kept_text
 from aquifer_standalone.ports import LOOPBACK, LoopbackPort, hold_ports
@@ -101,7 +101,8 @@ class KafkaCluster:
 
     def properties(self, broker_id: int) -> dict[str, str]:
         """Everything that a broker is configured with."""
-        values: dict[str, str | None] = {**read_properties(FILES / "server.properties"), **_SMALL}
+        file = FILES / "server.properties"
+        values: dict[str, str | None] = {**parse_properties(file.read_bytes(), file.name), **_SMALL}
         if self.settings.plugin is None:
             values = {k: v for k, v in values.items() if not k.startswith(_PLUGIN_PREFIXES)}
         values |= self._addresses(broker_id) | self._plugin() | dict(self.settings.properties)
@@ -142,7 +143,7 @@ class KafkaCluster:
 
     def _spec(self, broker_id: int, depends_on: Sequence[str]) -> ProcessSpec:
         file = self._root / f"{name_of(broker_id)}.properties"
-        write_properties(file, self.properties(broker_id))
+        file.write_bytes(format_properties(self.properties(broker_id)))
         first = broker_id == 1
         ports = [self._port(broker_id), *([self._controller] if first else [])]
         address = self.address(broker_id)

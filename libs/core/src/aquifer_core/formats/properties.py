@@ -1,49 +1,51 @@
-"""The subset of Java's property files that brokers write."""
+"""Java properties files (`java.util.Properties`)."""
 
-import re
-from collections.abc import Mapping
-from typing import Final
+from collections.abc import Iterator, Mapping
+
+import javaproperties
+from javaproperties import KeyValue
 
 from aquifer_core.errors import CorruptIndexError
 from aquifer_core.formats.checkpoint import decode_text
 from aquifer_core.formats.checksum import Buffer
 
-__all__ = ["format_properties", "parse_properties"]
+__all__ = ["format_properties", "iter_properties", "parse_properties"]
 
-# An unescaped separator, with the spaces around it, ends the key. Line continuations and \u escapes
-# do not occur in the files that brokers write.
-_LINE: Final = re.compile(r"((?:[^\\=:\s]|\\.)+)(?:\s*[=:]\s*|\s+)(.*)")
-_ESCAPED: Final = re.compile(r"\\(.)")
-_SPECIAL: Final = re.compile(r"([\\=:#!])")
+
+def iter_properties(text: str) -> Iterator[tuple[int, KeyValue]]:
+    """Yields each property with the number of its first line.
+
+    Raises:
+        ValueError: An escape is malformed; the message names the line.
+    """
+    line = 1
+    try:
+        for element in javaproperties.parse(text):
+            if isinstance(element, KeyValue):
+                yield line, element
+            line += element.source.count("\n")
+    except javaproperties.InvalidUEscapeError:
+        raise ValueError(
+            rf"line {line}: malformed \uXXXX escape; write a backslash as \\"
+        ) from None
 
 
 def parse_properties(data: Buffer, name: str) -> dict[str, str]:
-    """Parse lines of `key=value`; comments and empty lines are skipped, later keys win.
+    """Parses a file in which every entry has a key and a separator; later keys win.
 
     Raises:
-        CorruptIndexError: A line is malformed; the message starts with the name and tells it.
+        CorruptIndexError: A line is malformed; the message starts with `name`.
     """
-    properties: dict[str, str] = {}
-    for number, raw in enumerate(decode_text(data, name).split("\n"), start=1):
-        line = raw.strip()
-        if not line or line[0] in "#!":
-            continue
-        match = _LINE.fullmatch(line)
-        if match is None:
-            raise CorruptIndexError(f"{name}: line {number}: malformed property {line!r}")
-        key, value = (_ESCAPED.sub(r"\1", part) for part in match.groups())
-        properties[key] = value
-    return properties
+    try:
+        entries = list(iter_properties(decode_text(data, name)))
+    except ValueError as error:
+        raise CorruptIndexError(f"{name}: {error}") from error
+    for line, entry in entries:
+        if entry.key in ("", source := entry.source.strip()):
+            raise CorruptIndexError(f"{name}: line {line}: malformed property {source!r}")
+    return {entry.key: entry.value.rstrip() for _, entry in entries}
 
 
 def format_properties(properties: Mapping[str, str]) -> bytes:
-    """Encode properties, one a line; neither keys nor values may hold white space at their ends."""
-    lines = (
-        f"{_SPECIAL.sub(_escape, key)}={_SPECIAL.sub(_escape, value)}\n"
-        for key, value in properties.items()
-    )
-    return "".join(lines).encode()
-
-
-def _escape(match: re.Match[str]) -> str:
-    return "\\" + match[1]
+    """Encodes properties, one per line."""
+    return javaproperties.dumps(properties, timestamp=False).encode()
