@@ -28,10 +28,14 @@ class RoleSettings(Group):
     properties: dict[str, str] = Field(default_factory=dict)
     """Further properties as JSON, given to `configure` untouched (SR-4, SR-5)."""
 
+    @property
+    def is_grpc(self) -> bool:
+        """Whether the role is one of Aquifer's services."""
+        return self.class_name in (_GRPC_STORAGE, _GRPC_METADATA)
+
     def configs(self) -> dict[str, str]:
         """What `configure` gets."""
-        ours = self.class_name in (_GRPC_STORAGE, _GRPC_METADATA)
-        given = dict(_FEW_ATTEMPTS) if ours else {}
+        given = dict(_FEW_ATTEMPTS) if self.is_grpc else {}
         if self.endpoints:
             given["endpoints"] = self.endpoints
         return given | self.properties
@@ -115,6 +119,9 @@ class ManagerSettings(ServiceSettings):
     """`remote.log.deletion.failure.topic.name`: segments that could not be deleted, until they are."""
     deletion_failure_bootstrap_servers: str | None = None
     """Kafka brokers of that topic, host:port; unset: failures are logged and retried, and not published."""
+
+    manifest_interval_ms: int = Field(default=30_000, ge=1)
+    """How often group offsets are saved in the cluster manifest. Changes to topics and brokers are saved within two seconds."""
 
     lease_ms: int = Field(default=30_000, ge=100)
     """A broker without heartbeat for this long is forgotten."""

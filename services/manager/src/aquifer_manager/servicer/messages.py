@@ -65,6 +65,7 @@ def topic_config_from_pb(config: common.TopicConfig) -> TopicConfig:
         remote_log_copy_disable=config.remote_log_copy_disable,
         remote_log_retention_minutes=config.remote_log_retention_minutes if minutes else None,
         remote_log_retention_bytes=config.remote_log_retention_bytes if size_bytes else None,
+        expiration_paused=config.expiration_paused,
     )
 
 
@@ -79,6 +80,7 @@ def topic_config_to_pb(config: TopicConfig) -> common.TopicConfig:
         remote_log_copy_disable=config.remote_log_copy_disable,
         remote_log_retention_minutes=config.remote_log_retention_minutes,
         remote_log_retention_bytes=config.remote_log_retention_bytes,
+        expiration_paused=config.expiration_paused,
     )
 
 

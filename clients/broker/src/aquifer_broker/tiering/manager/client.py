@@ -46,6 +46,7 @@ class TieringConfig:
     remote_log_copy_disable: bool
     remote_log_retention_minutes: int | None = None
     remote_log_retention_bytes: int | None = None
+    expiration_paused: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -308,6 +309,7 @@ def _config_to_pb(config: TieringConfig) -> partition_pb2.TopicConfig:
         local_retention_ms=config.local_retention_ms,
         local_retention_bytes=config.local_retention_bytes,
         remote_log_copy_disable=config.remote_log_copy_disable,
+        expiration_paused=config.expiration_paused,
         remote_log_retention_minutes=config.remote_log_retention_minutes,
         remote_log_retention_bytes=config.remote_log_retention_bytes,
     )

@@ -55,6 +55,7 @@ class HostedRoles:
             local_retention_ms=config.local_retention_ms,
             local_retention_bytes=config.local_retention_bytes,
             remote_log_copy_disable=config.remote_log_copy_disable,
+            expiration_paused=config.aquifer_expiration_paused,
             remote_log_retention_minutes=config.remote_log_retention_minutes,
             remote_log_retention_bytes=config.remote_log_retention_bytes,
         )

@@ -29,10 +29,13 @@ class DescribeLog(_message.Message):
     TOPIC_ID_PARTITION_FIELD_NUMBER: _builtins.int
     SEGMENTS_FROM_OFFSET_FIELD_NUMBER: _builtins.int
     MAX_SEGMENTS_FIELD_NUMBER: _builtins.int
+    PREVIEW_RETENTION_FIELD_NUMBER: _builtins.int
     segments_from_offset: _builtins.int
     """Rolled segments that end at or after this offset are listed."""
     max_segments: _builtins.int
     """Maximum rolled segments to list; 0: none."""
+    preview_retention: _builtins.bool
+    """Fill in `retention_preview`."""
     @_builtins.property
     def topic_id_partition(self) -> _partition_pb2.TopicIdPartition:
         """Partition."""
@@ -43,10 +46,11 @@ class DescribeLog(_message.Message):
         topic_id_partition: _partition_pb2.TopicIdPartition | None = ...,
         segments_from_offset: _builtins.int = ...,
         max_segments: _builtins.int = ...,
+        preview_retention: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["topic_id_partition", b"topic_id_partition"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["max_segments", b"max_segments", "segments_from_offset", b"segments_from_offset", "topic_id_partition", b"topic_id_partition"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["max_segments", b"max_segments", "preview_retention", b"preview_retention", "segments_from_offset", b"segments_from_offset", "topic_id_partition", b"topic_id_partition"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -135,6 +139,7 @@ class LogDescription(_message.Message):
     LOCAL_ONLY_BYTES_FIELD_NUMBER: _builtins.int
     LOCAL_BYTES_FIELD_NUMBER: _builtins.int
     LOCAL_SEGMENTS_FIELD_NUMBER: _builtins.int
+    RETENTION_PREVIEW_FIELD_NUMBER: _builtins.int
     missing: _builtins.bool
     """True when the broker does not host it; nothing else is set then."""
     leader: _builtins.bool
@@ -171,6 +176,10 @@ class LogDescription(_message.Message):
     def segments(self) -> _containers.RepeatedCompositeFieldContainer[Global___RolledSegment]:
         """Rolled segments, oldest first."""
 
+    @_builtins.property
+    def retention_preview(self) -> Global___RetentionPreview:
+        """Present if requested."""
+
     def __init__(
         self,
         *,
@@ -189,14 +198,55 @@ class LogDescription(_message.Message):
         local_only_bytes: _builtins.int = ...,
         local_bytes: _builtins.int = ...,
         local_segments: _builtins.int = ...,
+        retention_preview: Global___RetentionPreview | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["topic_id_partition", b"topic_id_partition"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_retention_preview", b"_retention_preview", "retention_preview", b"retention_preview", "topic_id_partition", b"topic_id_partition"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["high_watermark", b"high_watermark", "highest_remote_offset", b"highest_remote_offset", "last_stable_offset", b"last_stable_offset", "leader", b"leader", "leader_epoch", b"leader_epoch", "leader_epochs", b"leader_epochs", "local_bytes", b"local_bytes", "local_log_start_offset", b"local_log_start_offset", "local_only_bytes", b"local_only_bytes", "local_segments", b"local_segments", "log_end_offset", b"log_end_offset", "log_start_offset", b"log_start_offset", "missing", b"missing", "segments", b"segments", "topic_id_partition", b"topic_id_partition"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_retention_preview", b"_retention_preview", "high_watermark", b"high_watermark", "highest_remote_offset", b"highest_remote_offset", "last_stable_offset", b"last_stable_offset", "leader", b"leader", "leader_epoch", b"leader_epoch", "leader_epochs", b"leader_epochs", "local_bytes", b"local_bytes", "local_log_start_offset", b"local_log_start_offset", "local_only_bytes", b"local_only_bytes", "local_segments", b"local_segments", "log_end_offset", b"log_end_offset", "log_start_offset", b"log_start_offset", "missing", b"missing", "retention_preview", b"retention_preview", "segments", b"segments", "topic_id_partition", b"topic_id_partition"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__retention_preview: _TypeAlias = _typing.Literal["retention_preview"]  # noqa: Y015
+    _WhichOneofArgType__retention_preview: _TypeAlias = _typing.Literal["_retention_preview", b"_retention_preview"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__retention_preview) -> _WhichOneofReturnType__retention_preview | None: ...
+
+Global___LogDescription: _TypeAlias = LogDescription  # noqa: Y015
+
+@_typing.final
+class RetentionPreview(_message.Message):
+    """The records that the broker would delete now if expiration were not paused. Segments that are copied first do not count."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    RETENTION_MS_FIELD_NUMBER: _builtins.int
+    RETENTION_BYTES_FIELD_NUMBER: _builtins.int
+    SEGMENTS_FIELD_NUMBER: _builtins.int
+    SIZE_BYTES_FIELD_NUMBER: _builtins.int
+    END_OFFSET_FIELD_NUMBER: _builtins.int
+    retention_ms: _builtins.int
+    """Effective `retention.ms`."""
+    retention_bytes: _builtins.int
+    """Effective `retention.bytes`."""
+    segments: _builtins.int
+    """Number of segments."""
+    size_bytes: _builtins.int
+    """Their total size."""
+    end_offset: _builtins.int
+    """Their last offset; -1 for none."""
+    def __init__(
+        self,
+        *,
+        retention_ms: _builtins.int = ...,
+        retention_bytes: _builtins.int = ...,
+        segments: _builtins.int = ...,
+        size_bytes: _builtins.int = ...,
+        end_offset: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["end_offset", b"end_offset", "retention_bytes", b"retention_bytes", "retention_ms", b"retention_ms", "segments", b"segments", "size_bytes", b"size_bytes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-Global___LogDescription: _TypeAlias = LogDescription  # noqa: Y015
+Global___RetentionPreview: _TypeAlias = RetentionPreview  # noqa: Y015
 
 @_typing.final
 class DescribeLogsResponse(_message.Message):

@@ -119,6 +119,9 @@ def _held_up(facts: Evidence, segment: RemoteLogSegmentMetadata) -> Explanation 
         return _said(segment, WhyReason.LEADER_FENCED, text)
     if facts.pauses:
         return _said(segment, WhyReason.PAUSED, paused_text(facts.pauses))
+    if facts.config is not None and facts.config.expiration_paused:
+        text = "expiration is paused after a recovery; see `aquifer metadata confirm`"
+        return _said(segment, WhyReason.PAUSED, text)
     task = _expiration(facts)
     if task is not None and task.last_error_reason:
         reason = reason_of_error(task.last_error_reason, WhyReason.EXPIRATION_FAILING)

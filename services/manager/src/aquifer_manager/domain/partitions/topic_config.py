@@ -20,6 +20,7 @@ class TopicConfig:
     remote_log_copy_disable: bool = False
     remote_log_retention_minutes: int | None = None
     remote_log_retention_bytes: int | None = None
+    expiration_paused: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

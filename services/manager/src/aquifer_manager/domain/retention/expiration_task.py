@@ -121,6 +121,8 @@ class ExpirationTask:
             await self._copies.settle(assignment.work, assignment.broker_id)
         log = await self._logs.prepare(assignment)
         await self._logs.record_log_start(assignment, log.log_start_offset)
+        if assignment.config.expiration_paused:
+            return TaskOutcome()
         plan = await self._due_plan(assignment, log)
         if plan is None or not plan.candidates:
             return TaskOutcome()

@@ -4,7 +4,7 @@ from typing import Any
 
 from aquifer_core.cluster import TopicPartition, TransactionState
 from aquifer_core.errors import ConcurrentUpdateError, ErrorReason, RemoteStorageUnavailableError
-from sqlalchemy import select, update
+from sqlalchemy import BigInteger, cast, func, select, update
 from sqlalchemy.dialects.postgresql import insert
 from sqlalchemy.ext.asyncio import AsyncConnection
 
@@ -21,9 +21,11 @@ class SqlTransactionStore:
     async def allocate_producer_ids(self, count: int) -> int:
         """See `TransactionStore.allocate_producer_ids`."""
         block = producer_id_block.c
+        # Logs remember producer ids. With the clock as a floor, a new or rolled back database does not issue them again.
+        micros = cast(func.extract("epoch", func.now()) * 1_000_000, BigInteger)
         statement = (
             update(producer_id_block)
-            .values(next_producer_id=block.next_producer_id + count)
+            .values(next_producer_id=func.greatest(block.next_producer_id, micros) + count)
             .returning(block.next_producer_id)
         )
 

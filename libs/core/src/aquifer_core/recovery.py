@@ -1,0 +1,64 @@
+"""Values shared by the components that take part in recovery from a lost database."""
+
+from collections.abc import AsyncIterable, Iterator
+from dataclasses import dataclass
+from typing import Final, Protocol, TypeVar
+
+from aquifer_core.errors import InvalidRequestError
+
+EXPIRATION_PAUSED: Final = "aquifer.expiration.paused"
+"""Topic config that suspends retention by time and size."""
+
+RESTORE_VERSION_GAP: Final = 2**32
+"""A restore raises the cluster metadata version by at least this much, which is how running brokers detect it."""
+
+MAX_MANIFEST_BYTES: Final = 64 * 1024**2
+_PART_BYTES: Final = 256 * 1024
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LocalLog:
+    """A partition directory on a broker.
+
+    Attributes:
+        topic_id: Empty if `partition.metadata` is unreadable.
+        leader_epoch: Highest epoch in the log's checkpoint, or -1.
+        start_offset: First local offset.
+    """
+
+    topic: str
+    topic_id: str
+    partition: int
+    leader_epoch: int = -1
+    start_offset: int = 0
+
+
+class _Part(Protocol):
+    @property
+    def data(self) -> bytes: ...
+
+
+_P = TypeVar("_P", bound=_Part)
+
+
+def split_manifest(data: bytes) -> Iterator[bytes]:
+    """Splits a cluster manifest into parts that fit a message."""
+    return (data[start : start + _PART_BYTES] for start in range(0, len(data), _PART_BYTES))
+
+
+async def join_manifest(parts: AsyncIterable[_P]) -> tuple[_P | None, bytes]:
+    """Returns the first message of a stream, if any, and the data of all its messages.
+
+    Raises:
+        InvalidRequestError: The manifest exceeds `MAX_MANIFEST_BYTES`.
+    """
+    first: _P | None = None
+    data = bytearray()
+    async for part in parts:
+        first = part if first is None else first
+        data += part.data
+        if len(data) > MAX_MANIFEST_BYTES:
+            raise InvalidRequestError(
+                f"the cluster manifest exceeds {MAX_MANIFEST_BYTES} bytes; delete unused consumer groups"
+            )
+    return first, bytes(data)
