@@ -1,4 +1,4 @@
-"""The largest numbers that a request can carry, or that make sense on a command line."""
+"""Upper bounds of numeric command-line options."""
 
 from typing import Final
 

@@ -1,4 +1,4 @@
-"""What every command shares: where the services are, the deadline, the form of the answer, and running to an exit code."""
+"""Options, output format and exit codes shared by all commands."""
 
 import asyncio
 import functools

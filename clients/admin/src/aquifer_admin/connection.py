@@ -1,4 +1,4 @@
-"""Connections to the three services: one deadline per call, and failures that say where they happened."""
+"""Connections to the services, with per-call deadlines and errors that name the service."""
 
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import AsyncExitStack, aclosing

@@ -1,4 +1,4 @@
-"""What the commands say, as plain documents; field names are stable, units are in them, null means none or unknown."""
+"""JSON output of the commands. Field names are stable and include units; null means none or unknown."""
 
 from collections.abc import Iterable
 from typing import Any

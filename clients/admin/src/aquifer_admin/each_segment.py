@@ -1,4 +1,4 @@
-"""The same thing for many segments, one after the other: what fails with one, and what is deleted meanwhile."""
+"""Applies an operation to each segment, collecting failures and concurrent deletions."""
 
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass

@@ -1,4 +1,4 @@
-"""The same thing for many, one after the other."""
+"""Sequential processing of many items."""
 
 from collections.abc import Awaitable, Callable, Sequence
 from typing import TypeVar

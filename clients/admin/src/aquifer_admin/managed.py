@@ -1,4 +1,4 @@
-"""Partitions as their managers see them."""
+"""Queries the managers for partition state."""
 
 from collections.abc import Sequence
 from contextlib import aclosing

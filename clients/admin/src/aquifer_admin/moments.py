@@ -1,4 +1,4 @@
-"""Times that people give on the command line."""
+"""Parses timestamps given on the command line."""
 
 from datetime import UTC, datetime
 

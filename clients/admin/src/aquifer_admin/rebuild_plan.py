@@ -1,4 +1,4 @@
-"""What has to be written so that metadata knows every segment that the store holds."""
+"""Plans the metadata writes of a rebuild from the object store."""
 
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence

@@ -1,4 +1,4 @@
-"""Topics by name, also those of Apache Kafka clusters, which the cluster metadata does not know."""
+"""Resolves topic names, including Apache Kafka topics that are not in the cluster metadata."""
 
 from contextlib import aclosing
 

@@ -1,4 +1,4 @@
-"""Typed async client of the Aquifer services; this list is the public surface.
+"""Typed async clients of the Aquifer services.
 
 The two roles, for whoever moves segments: `GrpcRemoteStorageManager`, `GrpcRemoteLogMetadataManager`. The two services around
 them, for programs that look and administer: `RemoteLogManagerClient`, `ClusterMetadataClient`. Errors are those of

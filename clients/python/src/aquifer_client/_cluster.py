@@ -1,4 +1,4 @@
-"""The cluster metadata, for programs that look at a cluster or administer it."""
+"""Client for inspecting and administering the cluster metadata."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the cluster metadata says: brokers, topics, results."""
+"""Value types of the cluster metadata client."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field

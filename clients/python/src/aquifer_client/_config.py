@@ -1,4 +1,4 @@
-"""Configuration of the gRPC role implementations: string properties, as Kafka hands them to plugins (SR-4, SR-5)."""
+"""Parses the string properties of the gRPC plugins."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass

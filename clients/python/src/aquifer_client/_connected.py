@@ -1,4 +1,4 @@
-"""What the clients of a role have in common: configured once, connected, closed."""
+"""Connection lifecycle shared by the gRPC plugins."""
 
 from collections.abc import Mapping
 

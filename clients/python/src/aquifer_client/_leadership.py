@@ -1,4 +1,4 @@
-"""Which partitions a node leads, follows and no longer has, in messages of a size that gRPC takes."""
+"""Splits leadership changes into messages within gRPC's size limit."""
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Final, TypeVar

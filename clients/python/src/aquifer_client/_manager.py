@@ -1,4 +1,4 @@
-"""The manager, for programs that look at tiering, steer it, or read the cold part of a log."""
+"""Client for inspecting and controlling tiering and for reading remote records."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the manager says about partitions and their tasks."""
+"""Value types of the manager client."""
 
 from dataclasses import dataclass
 from enum import IntEnum

@@ -1,4 +1,4 @@
-"""A segment as the messages of a copy, and pieces of a stream back as bytes."""
+"""Converts segments to and from streamed messages."""
 
 from collections.abc import AsyncGenerator
 from contextlib import AsyncExitStack, aclosing

@@ -1,4 +1,4 @@
-"""Pauses of tasks at the metadata service."""
+"""Task pause calls to the metadata service."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The `aquifer-standalone` command: run the suite on one machine, or show the main job."""
+"""The `aquifer-standalone` command: run Aquifer on one machine, or run the demo."""
 
 import argparse
 import asyncio

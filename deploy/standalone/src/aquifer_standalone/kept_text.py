@@ -1,4 +1,4 @@
-"""Texts that are made once and kept beside the data: passwords, ids."""
+"""Generated passwords and ids, persisted in the data directory."""
 
 import os
 from collections.abc import Callable

@@ -1,4 +1,4 @@
-"""One life of a child process: from its spawning through its being ready to its end, with nothing left behind."""
+"""One run of a child process: spawn, readiness, exit and cleanup."""
 
 import asyncio
 import contextlib

@@ -1,4 +1,4 @@
-"""One supervised child process: started until it is ready, restarted when it dies, stopped without leftovers."""
+"""Starts, restarts and stops one supervised child process."""
 
 import asyncio
 import signal

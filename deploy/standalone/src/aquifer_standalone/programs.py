@@ -1,4 +1,4 @@
-"""Programs that run to their end, within a time."""
+"""Runs a program to completion with a timeout."""
 
 import asyncio
 from collections.abc import Sequence

@@ -1,4 +1,4 @@
-"""Questions to a server that only a working one can answer; each asks once, under a short deadline."""
+"""Single-attempt readiness probes with short deadlines."""
 
 import asyncio
 import io

@@ -1,4 +1,4 @@
-"""Runs the suite in the foreground until a signal, and says on disk where it is."""
+"""Runs the stack in the foreground and records its addresses on disk."""
 
 import asyncio
 import json

@@ -1,4 +1,4 @@
-"""What a supervised process is: its command, its environment and when it counts as ready."""
+"""Specification of a supervised process: command, environment and readiness probe."""
 
 import signal
 from collections.abc import Awaitable, Callable, Mapping

@@ -1,4 +1,4 @@
-"""The whole suite on loopback: PostgreSQL, the S3 server, the services, the broker nodes, or Apache Kafka in their place."""
+"""The full stack on loopback: PostgreSQL, S3, the services, and broker nodes or Apache Kafka."""
 
 import secrets
 import sys

@@ -1,4 +1,4 @@
-"""Who a server runs as that refuses to run as root, without creating a user on the machine."""
+"""Selects an existing unprivileged user for servers that refuse to run as root."""
 
 import os
 import pwd

@@ -1,3 +1,3 @@
-"""Vocabulary, log formats and abstract roles of tiered storage; no I/O."""
+"""Value types, log formats and interfaces of tiered storage; no I/O."""
 
 __version__ = "0.1.0"

@@ -1,4 +1,4 @@
-"""The error tree of the suite.
+"""Aquifer's exception hierarchy.
 
 Domain code raises these; `aquifer_rpc` carries them over the wire as `google.rpc.Status` and back without loss.
 `reason` is for programs and stays stable, the text is for people and may change::

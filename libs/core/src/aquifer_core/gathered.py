@@ -1,4 +1,4 @@
-"""Questions that arrive while others are being answered wait for a moment and are then asked together.
+"""Batches concurrent requests into fewer calls.
 
 A question that meets no others is asked at once, so nobody waits for the sake of others. Under load one request answers many, and
 what a request costs beside its content, much of it in the kernel, is shared. For that a leader lets the event loop take in what has

@@ -1,4 +1,4 @@
-"""Java's and Kafka's hashes, bit for bit, and the partitioners built on them (Kafka's RemoteLogMetadataTopicPartitioner, Kafka's RemoteLogMetadataTopicPartitioner)."""
+"""Java and Kafka hash functions, and the partitioners built on them (Kafka's RemoteLogMetadataTopicPartitioner)."""
 
 import struct
 from typing import Final

@@ -1,4 +1,4 @@
-"""Leader epochs of a partition: the cache, and questions asked of its lineage (Kafka's RLMCopyTask, Kafka's RLMExpirationTask, Kafka's LeaderEpochFileCache)."""
+"""Leader epoch cache and lineage queries (Kafka's LeaderEpochFileCache)."""
 
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Mapping

@@ -1,4 +1,4 @@
-"""The role that keeps the facts about remote segments (SR-14), and what it tells of their changes."""
+"""The RemoteLogMetadataManager interface and its change events."""
 
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Collection, Mapping

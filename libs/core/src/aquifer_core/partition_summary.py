@@ -1,4 +1,4 @@
-"""What metadata knows of many partitions in a few numbers: an ability that a RemoteLogMetadataManager may have."""
+"""Optional RemoteLogMetadataManager capability: summaries of many partitions in one call."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field

@@ -1,4 +1,4 @@
-"""The abstract roles of tiered storage: RemoteStorageManager and RemoteLogMetadataManager (SR-13, SR-14).
+"""Plugin interfaces of tiered storage: RemoteStorageManager and RemoteLogMetadataManager.
 
 Every implementation can stand on either side of the wire: `services/` has the real ones, `clients/python` the gRPC ones,
 `aquifer_core.fakes` the in-memory ones. One contract suite per role runs over all of them.

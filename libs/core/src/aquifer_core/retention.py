@@ -1,4 +1,4 @@
-"""What retention deletes: a pure decision over a listing of segments (Kafka's RLMExpirationTask, SR-10, SR-11, SR-17)."""
+"""Plans remote retention from a segment listing, following Kafka's RLMExpirationTask."""
 
 from bisect import bisect_right
 from collections.abc import Iterable, Mapping

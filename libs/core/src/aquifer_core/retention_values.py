@@ -1,4 +1,4 @@
-"""What retention decides by, and what it decides."""
+"""Retention policies and plans."""
 
 from dataclasses import dataclass
 from enum import StrEnum

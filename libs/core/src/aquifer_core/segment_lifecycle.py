@@ -1,4 +1,4 @@
-"""Refusals that every RemoteLogMetadataManager shares: invalid transitions and writes of leaders that were replaced (Kafka's RemoteLogSegmentMetadata)."""
+"""State transition and leader epoch checks shared by all RemoteLogMetadataManagers."""
 
 from typing import Final
 

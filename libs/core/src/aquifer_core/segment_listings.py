@@ -1,4 +1,4 @@
-"""Listings of a partition's segments that begin in its middle: an ability that a RemoteLogMetadataManager may have."""
+"""Optional RemoteLogMetadataManager capability: segment listings that start mid-partition."""
 
 from collections.abc import AsyncIterator
 from contextlib import aclosing

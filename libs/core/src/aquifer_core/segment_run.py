@@ -1,4 +1,4 @@
-"""Segments that follow each other, found with one question: an ability that a RemoteLogMetadataManager may have."""
+"""Optional RemoteLogMetadataManager capability: consecutive segments in one lookup."""
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass

@@ -1,4 +1,4 @@
-"""State machines of a remote log segment and of a remote partition's deletion (Kafka's RemoteLogSegmentMetadata)."""
+"""State machines of remote segments and partition deletions (KIP-405)."""
 
 from enum import IntEnum
 

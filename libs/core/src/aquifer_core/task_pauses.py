@@ -1,4 +1,4 @@
-"""Pauses of tasks as durable facts: an ability that a RemoteLogMetadataManager may have."""
+"""Optional RemoteLogMetadataManager capability: durable task pauses."""
 
 from collections.abc import AsyncIterator, Collection
 from dataclasses import dataclass

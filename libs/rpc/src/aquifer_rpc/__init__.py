@@ -1,1 +1,1 @@
-"""gRPC plumbing of both sides: servers, channels, deadlines, errors, telemetry."""
+"""Shared gRPC infrastructure: servers, channels, deadlines, errors and telemetry."""

@@ -1,4 +1,4 @@
-"""Puts changes of the cluster together that come in parts, since gRPC takes messages of a bounded size only."""
+"""Reassembles cluster changes that were split to fit gRPC's message size limit."""
 
 from collections.abc import AsyncGenerator, Iterable
 from contextlib import aclosing

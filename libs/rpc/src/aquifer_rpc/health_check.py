@@ -1,4 +1,4 @@
-"""Asks a gRPC server for its health once; the exit code is for containers and scripts.
+"""Checks the health of a gRPC server once and reports it in the exit code.
 
 python -m aquifer_rpc.health_check 127.0.0.1:7100
 """

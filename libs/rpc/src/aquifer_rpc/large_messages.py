@@ -1,4 +1,4 @@
-"""Messages that carry up to 1 MiB of bytes, without the copies that protobuf makes of them.
+"""Serializes messages with up to 1 MiB of payload, avoiding protobuf's copies.
 
 Protobuf copies the bytes into a message, out of it, and again each time they are looked at. Here they are written once, straight into the
 encoded message, which `GrpcServer` sends as it is, and read where they lie. What is on the wire is what protobuf would have made.

@@ -1,1 +1,1 @@
-"""RemoteLogManager service: copies, expires and answers tiered fetches."""
+"""RemoteLogManager service: copies and expires segments and serves remote fetches."""

@@ -1,1 +1,1 @@
-"""RemoteLogMetadataManager service: which segments exist, in PostgreSQL."""
+"""RemoteLogMetadataManager service: segment and cluster metadata in PostgreSQL."""

@@ -1,4 +1,4 @@
-"""`aquifer-metadata` serves; `aquifer-metadata migrate [REVISION]` brings the database schema up to date, or to a revision, and ends."""
+"""Entry point of `aquifer-metadata` and `aquifer-metadata migrate [REVISION]`."""
 
 import sys
 from functools import partial

@@ -1,4 +1,4 @@
-"""`aquifer-storage` serves."""
+"""Entry point of `aquifer-storage`."""
 
 from typing import NoReturn
 

@@ -1,4 +1,4 @@
-"""`aquifer metadata`: what the metadata service knows, made anew from the store or moved to and from Kafka's own topic."""
+"""`aquifer metadata`: rebuild, import and export remote segment metadata."""
 
 from collections import Counter
 from typing import Annotated

@@ -1,4 +1,4 @@
-"""`aquifer partitions`: what the managers do for each partition, and its five offsets."""
+"""`aquifer partitions`: offsets, lag and tiering tasks of partitions."""
 
 from enum import StrEnum
 from typing import Annotated

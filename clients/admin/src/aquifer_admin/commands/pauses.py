@@ -1,4 +1,4 @@
-"""`aquifer partitions pause`, `resume` and `pauses`: what no copies and expirations are begun of."""
+"""`aquifer partitions pause`, `resume` and `pauses`: pause copying and expiration."""
 
 import getpass
 import socket

@@ -1,4 +1,4 @@
-"""`aquifer scrub`: what metadata, the bucket and its bytes say of the same segments, and healing what can be healed."""
+"""`aquifer scrub`: compare metadata with the object store and repair differences."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass

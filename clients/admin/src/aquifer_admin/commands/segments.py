@@ -1,4 +1,4 @@
-"""`aquifer segments`: the copies of segments, what the store holds of them, and whether it is intact."""
+"""`aquifer segments`: list, inspect and verify remote segments."""
 
 from typing import Annotated
 

@@ -1,4 +1,4 @@
-"""`aquifer status`: is everything there, does it serve, does tiering keep up."""
+"""`aquifer status`: service health and tiering lag."""
 
 import asyncio
 from contextlib import closing

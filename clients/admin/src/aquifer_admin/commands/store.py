@@ -1,4 +1,4 @@
-"""`aquifer store`: does the object store do what segments need?"""
+"""`aquifer store`: object store compatibility checks."""
 
 from contextlib import aclosing
 

@@ -1,4 +1,4 @@
-"""`aquifer why`: the reason that something is still local, not yet deleted, or unreadable."""
+"""`aquifer why`: explain why a segment is still local, not yet deleted, or unreadable."""
 
 from typing import Annotated
 

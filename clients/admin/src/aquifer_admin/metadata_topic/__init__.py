@@ -1,1 +1,1 @@
-"""Kafka's own `__remote_log_metadata` topic: its records, and moving between it and the metadata service."""
+"""Import from and export to Kafka's `__remote_log_metadata` topic."""

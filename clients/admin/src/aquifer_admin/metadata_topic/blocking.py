@@ -1,4 +1,4 @@
-"""Blocking calls of a client library, which somebody who interrupts the command does not wait for."""
+"""Runs blocking client calls without delaying an interrupt."""
 
 import asyncio
 import threading

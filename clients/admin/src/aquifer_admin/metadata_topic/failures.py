@@ -1,4 +1,4 @@
-"""What a Kafka cluster fails with, as errors that say what, where and the remedy."""
+"""Translates Kafka client errors into errors with a cause and a remedy."""
 
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager

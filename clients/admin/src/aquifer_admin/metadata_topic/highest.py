@@ -1,4 +1,4 @@
-"""Segments that are gone and were the last of their leader epochs: the highest offset of an epoch outlives them (Kafka's RemoteLogMetadataCache)."""
+"""Preserves the highest offset of leader epochs whose segments were deleted, as Kafka's RemoteLogMetadataCache does."""
 
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass

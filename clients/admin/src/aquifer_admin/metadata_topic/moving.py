@@ -1,4 +1,4 @@
-"""What one keeper of metadata has to be told so that it knows what the other knows."""
+"""Plans the writes that synchronize one metadata store with another."""
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass

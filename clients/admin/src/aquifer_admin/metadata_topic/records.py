@@ -1,4 +1,4 @@
-"""Records of `__remote_log_metadata`, as `RemoteLogMetadataSerde` writes them (Kafka's RemoteLogMetadataSerde)."""
+"""Encodes and decodes `__remote_log_metadata` records in the format of Kafka's RemoteLogMetadataSerde."""
 
 from dataclasses import dataclass
 from io import BytesIO

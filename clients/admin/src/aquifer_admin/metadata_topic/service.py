@@ -1,4 +1,4 @@
-"""The metadata service as a keeper of segments: what it knows of partitions, and writing what it is to know."""
+"""Reads and writes segments in the metadata service during import and export."""
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 

@@ -1,4 +1,4 @@
-"""The metadata topic of a Kafka cluster: read to its end, written to, made when it is missing."""
+"""Reads, writes and creates the metadata topic of a Kafka cluster."""
 
 import time
 from collections.abc import Callable, Iterable, Mapping

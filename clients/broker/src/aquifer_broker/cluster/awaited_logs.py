@@ -1,4 +1,4 @@
-"""Logs that are not served yet: what their disk lost, remote storage may have."""
+"""Logs held offline until they are restored from remote storage."""
 
 import asyncio
 from collections.abc import Callable, Sequence

@@ -1,1 +1,1 @@
-"""The only configuration of a broker node: `server.properties`, with Kafka's names where Kafka has one."""
+"""Broker configuration (`server.properties`), using Kafka's key names where they exist."""

@@ -1,4 +1,4 @@
-"""Values of settings as text."""
+"""Formats configuration values as strings."""
 
 from typing import Any, Final
 

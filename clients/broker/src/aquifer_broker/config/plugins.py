@@ -1,4 +1,4 @@
-"""Loads the implementations of roles that are named by dotted paths (SR-2, SR-3)."""
+"""Validates the configured storage and metadata plugin classes."""
 
 from aquifer_core.errors import InvalidConfigurationError
 from aquifer_core.plugins import load_plugin_class

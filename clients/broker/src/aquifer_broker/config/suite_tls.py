@@ -1,4 +1,4 @@
-"""TLS between a broker and the services: made of the `aquifer.tls.*` keys."""
+"""TLS between the broker and the services, from the `aquifer.tls.*` keys."""
 
 from collections.abc import Mapping
 from pathlib import Path

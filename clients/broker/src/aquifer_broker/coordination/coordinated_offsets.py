@@ -1,4 +1,4 @@
-"""Offsets are written as long as this broker coordinates their group, and no longer."""
+"""Offset writes fenced by group coordinator ownership."""
 
 from collections.abc import Awaitable, Sequence
 from typing import Final

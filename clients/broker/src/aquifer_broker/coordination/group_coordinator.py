@@ -1,4 +1,4 @@
-"""Runs the groups that this broker coordinates: futures, timers and the offset store around the state machines."""
+"""Group coordinator: drives group state machines with timers and the offset store."""
 
 import asyncio
 from collections.abc import Callable, Collection, Sequence

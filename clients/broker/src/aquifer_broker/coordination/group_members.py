@@ -1,4 +1,4 @@
-"""Who is in a group: members, static identities, ids given out, leader and protocol."""
+"""Group membership: members, static identities, pending ids, leader and protocol."""
 
 from collections import Counter
 from collections.abc import Iterable, Iterator

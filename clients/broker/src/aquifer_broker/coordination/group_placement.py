@@ -1,4 +1,4 @@
-"""Which groups this broker coordinates, and since when without a gap."""
+"""Tracks which groups this broker coordinates, and since when."""
 
 from collections.abc import Callable, Collection
 from typing import Final

@@ -1,4 +1,4 @@
-"""Deletes offsets that nobody needs: of idle groups after `offsets.retention.minutes`, and of deleted topics."""
+"""Expires offsets of idle groups (`offsets.retention.minutes`) and deleted topics."""
 
 from collections.abc import Callable, Sequence
 from contextlib import suppress

@@ -1,4 +1,4 @@
-"""Writes of a group's offsets wait for each other where they meet."""
+"""Serializes conflicting offset writes of a group."""
 
 import asyncio
 from collections.abc import AsyncIterator, Collection

@@ -1,4 +1,4 @@
-"""Which broker coordinates a group: rendezvous hashing over the live brokers."""
+"""Assigns group coordinators by rendezvous hashing over the live brokers."""
 
 import hashlib
 from collections.abc import Iterable

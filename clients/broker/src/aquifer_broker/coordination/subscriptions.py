@@ -1,4 +1,4 @@
-"""Reads what consumers subscribe to from the metadata they join with."""
+"""Parses consumer subscriptions from JoinGroup metadata."""
 
 import struct
 

@@ -1,1 +1,1 @@
-"""One module per API family: parse, call, answer."""
+"""Request handlers, one module per API family."""

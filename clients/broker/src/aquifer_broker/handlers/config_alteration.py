@@ -1,4 +1,4 @@
-"""Changes of settings: what they would make, whether that may be, and writing it."""
+"""Validates and applies configuration changes."""
 
 import asyncio
 from collections.abc import Mapping, Sequence

@@ -1,4 +1,4 @@
-"""Settings as CreateTopics and DescribeConfigs show them: value, source, synonyms."""
+"""Configuration entries in CreateTopics and DescribeConfigs responses."""
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass

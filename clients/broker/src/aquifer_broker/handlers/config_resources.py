@@ -1,4 +1,4 @@
-"""What settings can be asked for and altered."""
+"""Resource types of configuration requests."""
 
 from enum import IntEnum
 from typing import Any

@@ -1,4 +1,4 @@
-"""Our errors as Kafka error codes."""
+"""Maps Aquifer errors to Kafka error codes."""
 
 from collections.abc import Mapping
 from typing import Final

@@ -1,4 +1,4 @@
-"""Tiered reads of a fetch: all partitions at once, with a wait of their own (Kafka's RemoteLogReader, SR-19)."""
+"""Concurrent remote reads of a fetch, with their own timeout."""
 
 import asyncio
 from collections.abc import Sequence

@@ -1,4 +1,4 @@
-"""When producers, or readers of what is local, were last served."""
+"""Tracks when produce requests and local fetches were last served."""
 
 import time
 from collections.abc import Callable

@@ -1,4 +1,4 @@
-"""Metadata, ApiVersions, DescribeCluster and FindCoordinator: who is where."""
+"""Metadata, ApiVersions and DescribeCluster."""
 
 import re
 from typing import Any, Final

@@ -1,4 +1,4 @@
-"""What handlers need of tiered storage; implemented by `aquifer_broker.tiering`, absent when it is disabled (SR-1)."""
+"""Interface from request handlers to tiered storage, implemented by `aquifer_broker.tiering`."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass

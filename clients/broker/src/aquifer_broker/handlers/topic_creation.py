@@ -1,4 +1,4 @@
-"""Creation of topics: checks of this side, then the metadata service."""
+"""Validates new topics and creates them in the metadata service."""
 
 import asyncio
 import re

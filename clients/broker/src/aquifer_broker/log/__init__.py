@@ -1,1 +1,1 @@
-"""The local log of a broker node, in Kafka's on-disk format (Kafka's LogSegment)."""
+"""The local log of a broker node, in Kafka's on-disk format."""

@@ -1,4 +1,4 @@
-"""Small files that are replaced as a whole and survive a power cut."""
+"""Atomic, durable replacement of small files."""
 
 import os
 from pathlib import Path

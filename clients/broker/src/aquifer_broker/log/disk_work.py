@@ -1,4 +1,4 @@
-"""Work that waits for the disk, outside the event loop's thread."""
+"""Runs blocking disk I/O outside the event loop."""
 
 import asyncio
 from collections.abc import Callable

@@ -1,4 +1,4 @@
-"""Reads of a log: from an offset to bytes of one segment, bounded by what the reader may see."""
+"""Reads a log from an offset, up to the bound of the fetch isolation."""
 
 from collections.abc import Sequence
 

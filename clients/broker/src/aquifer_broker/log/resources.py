@@ -1,4 +1,4 @@
-"""What a log needs from its surroundings."""
+"""Shared dependencies of a log."""
 
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -1,4 +1,4 @@
-"""What is known of one log; its parts share it."""
+"""Mutable state of a partition log."""
 
 import asyncio
 from collections.abc import Iterator

@@ -1,4 +1,4 @@
-"""Values that go in and out of a partition log."""
+"""Argument and result types of a partition log."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field

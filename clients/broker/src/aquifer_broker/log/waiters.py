@@ -1,4 +1,4 @@
-"""Who waits for a log to move; costs nothing while nobody does."""
+"""Notifies waiters when a log advances."""
 
 import asyncio
 from collections.abc import Callable

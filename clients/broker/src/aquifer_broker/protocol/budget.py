@@ -1,4 +1,4 @@
-"""Byte budgets shared by all connections: over budget means wait or take less, never grow."""
+"""Memory budget for fetch responses, shared by all connections."""
 
 __all__ = ["ResponseBudget"]
 

@@ -1,4 +1,4 @@
-"""State of one client connection, without I/O: bytes in, requests out, and when to read on."""
+"""Request buffering and flow control of one connection, without I/O."""
 
 from collections import deque
 from collections.abc import Callable

@@ -1,4 +1,4 @@
-"""Builds kio response entities of any version from one description of the answer.
+"""Builds kio responses of any version from one version-independent description.
 
 kio has one set of dataclasses per version of an API. A handler describes its answer once, as nested mappings in
 the newest version's field names; `build` makes the entity of the version asked for, leaves out what

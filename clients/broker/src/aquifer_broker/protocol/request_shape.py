@@ -1,4 +1,4 @@
-"""Where the fields of a request lie, without making values of them: what kio's native reader must not be given.
+"""Checks the structure of a request before kio's native reader parses it.
 
 It makes room for as many elements as an array announces before it reads one, and an allocation that fails ends the process: forty bytes
 from anybody would do. And it refuses tagged fields it does not know, which receivers have to ignore (KIP-482).

@@ -1,4 +1,4 @@
-"""What is measured of the traffic with Kafka clients."""
+"""Metrics of Kafka client traffic."""
 
 from typing import Final
 

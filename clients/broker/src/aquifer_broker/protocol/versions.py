@@ -1,4 +1,4 @@
-"""The APIs and versions this broker speaks: exactly what is advertised and what is dispatched."""
+"""Supported APIs and versions, used both for ApiVersions and for dispatch."""
 
 from enum import IntEnum
 from typing import Final, NamedTuple

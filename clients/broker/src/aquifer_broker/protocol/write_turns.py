@@ -1,4 +1,4 @@
-"""Large answers leave in slices, one in each pass of the event loop, whoever they are for."""
+"""Writes large responses in slices, one per event loop iteration across all connections."""
 
 import asyncio
 from collections import deque

@@ -1,1 +1,1 @@
-"""The broker's side of tiered storage; nothing in here is imported unless it is enabled (SR-1)."""
+"""The broker's side of tiered storage, imported only when it is enabled."""

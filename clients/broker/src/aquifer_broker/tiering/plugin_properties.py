@@ -1,4 +1,4 @@
-"""The properties of a plugin as its `configure` takes them (SR-4, SR-5)."""
+"""Builds the properties passed to a plugin's `configure`."""
 
 from collections.abc import Mapping
 from typing import Final

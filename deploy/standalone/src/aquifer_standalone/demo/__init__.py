@@ -1,1 +1,1 @@
-"""The main job, shown end to end with unmodified Kafka clients."""
+"""End-to-end tiering demo with unmodified Kafka clients."""

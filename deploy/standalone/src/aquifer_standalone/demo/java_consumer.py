@@ -1,4 +1,4 @@
-"""Reads a topic with Kafka's own console consumer, and makes the digests of what it printed."""
+"""Reads a topic with Kafka's console consumer and digests the output."""
 
 import time
 from collections.abc import Iterator, Mapping

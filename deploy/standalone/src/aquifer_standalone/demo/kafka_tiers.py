@@ -1,4 +1,4 @@
-"""Where the data of a topic of Apache Kafka lies: by the broker's files, by metadata and by the bucket."""
+"""Local and remote sizes of an Apache Kafka topic."""
 
 import asyncio
 from collections.abc import AsyncIterator

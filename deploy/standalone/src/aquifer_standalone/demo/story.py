@@ -1,4 +1,4 @@
-"""`aquifer-standalone demo`: a real data set out to the store and back, with figures."""
+"""`aquifer-standalone demo`: tier a data set, read it back and report throughput."""
 
 import asyncio
 import time

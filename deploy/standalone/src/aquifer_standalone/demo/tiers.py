@@ -1,4 +1,4 @@
-"""Where the data of a topic lies: on brokers' disks and in the object store."""
+"""Local and remote sizes of a topic."""
 
 import asyncio
 from abc import ABC, abstractmethod

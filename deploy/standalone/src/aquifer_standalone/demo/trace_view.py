@@ -1,4 +1,4 @@
-"""One trace as a tree across processes."""
+"""Renders a distributed trace as a tree."""
 
 from rich.tree import Tree
 

@@ -1,4 +1,4 @@
-"""Whether a broker of Apache Kafka serves, which it does some time after it answers."""
+"""Readiness check for an Apache Kafka broker."""
 
 import asyncio
 from typing import Final

@@ -1,1 +1,1 @@
-"""In-memory implementations of the roles, held to the same contract suites as the real ones."""
+"""In-memory plugins that pass the same contract tests as the real ones."""

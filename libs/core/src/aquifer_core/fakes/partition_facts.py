@@ -1,4 +1,4 @@
-"""What the RemoteLogMetadataManager in memory knows of one partition."""
+"""Per-partition state of the in-memory RemoteLogMetadataManager."""
 
 import asyncio
 from collections.abc import AsyncIterator

@@ -1,4 +1,4 @@
-"""A RemoteStorageManager in memory, for tests of what uses one."""
+"""An in-memory RemoteStorageManager for tests."""
 
 import hashlib
 from collections import deque

@@ -1,4 +1,4 @@
-"""Every state change of every segment, kept by the RemoteLogMetadataManager in memory."""
+"""Segment state history of the in-memory RemoteLogMetadataManager."""
 
 from collections.abc import Callable
 

@@ -1,1 +1,1 @@
-"""Kafka's on-disk formats as pure functions over buffers; import the module you need (Kafka's LogSegment)."""
+"""Kafka's on-disk formats as pure functions over buffers."""

@@ -1,4 +1,4 @@
-"""What offset and time index have in common: entries of one size, in order, relative to a base offset (Kafka's index formats)."""
+"""Base class of the offset and time indexes: sorted fixed-size entries relative to a base offset."""
 
 import struct
 from abc import ABC, abstractmethod

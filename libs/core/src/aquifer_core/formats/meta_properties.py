@@ -1,4 +1,4 @@
-"""The meta.properties file, which ties a log directory to a broker and a cluster (Kafka's LogFileUtils)."""
+"""The meta.properties file, which ties a log directory to a broker and a cluster."""
 
 from dataclasses import dataclass
 from typing import Final

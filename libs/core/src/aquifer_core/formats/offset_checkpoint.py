@@ -1,4 +1,4 @@
-"""Offset checkpoints of a log directory: log start, recovery point, high watermark (Kafka's LogFileUtils)."""
+"""Offset checkpoints of a log directory: log start, recovery point, high watermark."""
 
 from collections.abc import Mapping
 

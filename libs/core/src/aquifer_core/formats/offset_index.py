@@ -1,4 +1,4 @@
-"""Offset index: offset to position in the log file, 8 bytes an entry (Kafka's index formats)."""
+"""Offset index: offset to log file position, 8 bytes per entry (Kafka's OffsetIndex)."""
 
 import struct
 from typing import Final, NamedTuple

@@ -1,4 +1,4 @@
-"""The partition.metadata file, which ties a partition's directory to a topic id (Kafka's LogFileUtils)."""
+"""The partition.metadata file, which ties a partition directory to a topic id."""
 
 from typing import Final
 

@@ -1,4 +1,4 @@
-"""Record batch v2: a view over a buffer, iteration, checksum and in-place patches (Kafka's DefaultRecordBatch, Kafka's RemoteLogInputStream)."""
+"""Record batch v2: buffer view, iteration, checksum and in-place patches (Kafka's DefaultRecordBatch)."""
 
 import struct
 from collections.abc import Iterator

@@ -1,4 +1,4 @@
-"""The remote data identifier: where a chunk of a log segment lies in its object."""
+"""Remote data id: the location of a chunk within its object."""
 
 import struct
 from dataclasses import dataclass

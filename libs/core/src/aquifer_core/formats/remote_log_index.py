@@ -1,4 +1,4 @@
-"""The remote log index: the chunk table of a copied segment, and its companions (SR-32)."""
+"""Remote log index: the chunk table of a copied segment and its companion indexes."""
 
 import struct
 from bisect import bisect_left, bisect_right

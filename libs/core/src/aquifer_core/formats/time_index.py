@@ -1,4 +1,4 @@
-"""Time index: timestamp to offset, 12 bytes an entry (Kafka's index formats)."""
+"""Time index: timestamp to offset, 12 bytes per entry (Kafka's TimeIndex)."""
 
 import struct
 from typing import Final, NamedTuple

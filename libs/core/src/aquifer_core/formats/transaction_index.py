@@ -1,4 +1,4 @@
-"""Transaction index: one 34-byte entry per aborted transaction (Kafka's index formats)."""
+"""Transaction index: one 34-byte entry per aborted transaction (Kafka's TransactionIndex)."""
 
 import struct
 from collections.abc import Iterable, Iterator

@@ -1,4 +1,4 @@
-"""Zig-zag variable length integers of record batches (Kafka's DefaultRecordBatch)."""
+"""Zig-zag variable-length integers of record batches."""
 
 from aquifer_core.errors import CorruptRecordError
 

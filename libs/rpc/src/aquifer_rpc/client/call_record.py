@@ -1,4 +1,4 @@
-"""What is remembered of one call made: span and metrics."""
+"""Span and metrics of a client call."""
 
 import asyncio
 import time

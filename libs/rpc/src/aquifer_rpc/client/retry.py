@@ -1,4 +1,4 @@
-"""When a failed attempt is repeated, and after how long."""
+"""Retry policy of client calls."""
 
 import random
 from dataclasses import dataclass

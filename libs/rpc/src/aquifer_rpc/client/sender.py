@@ -1,4 +1,4 @@
-"""Sends the messages of a call, and notes how its peer ended it."""
+"""Sends the request messages of a call and records its final status."""
 
 import asyncio
 from collections.abc import AsyncIterable, Coroutine

@@ -1,4 +1,4 @@
-"""What every conversion needs: refusals that name the field, and enums that shift by one."""
+"""Field validation and enum mapping shared by the converters."""
 
 from enum import IntEnum
 from typing import TypeVar

@@ -1,4 +1,4 @@
-"""Answers of the storage service."""
+"""Converts responses of the storage service."""
 
 from aquifer.storage.v1 import remote_storage_service_pb2 as pb
 from aquifer_core.segment import CopyResult, VerifyFinding, VerifyProgress

@@ -1,4 +1,4 @@
-"""Pauses of tasks."""
+"""Converts task pauses."""
 
 from collections.abc import Collection, Iterable
 

@@ -1,4 +1,4 @@
-"""Keeps glibc from giving the memory of every message back to the kernel and asking for it again."""
+"""Tunes glibc's allocator to reuse message buffers instead of returning them to the kernel."""
 
 import ctypes
 from typing import Final

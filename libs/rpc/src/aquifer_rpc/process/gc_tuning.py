@@ -1,4 +1,4 @@
-"""Keeps Python's cyclic garbage collector from walking what is no garbage."""
+"""Tunes Python's garbage collector to skip long-lived objects."""
 
 import gc
 from typing import Final

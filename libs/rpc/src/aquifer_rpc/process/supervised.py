@@ -1,4 +1,4 @@
-"""Periodic work that nothing stops: runs, survives, backs off, and says since when it has not succeeded."""
+"""Supervised periodic loops with backoff and a time-since-success metric."""
 
 import asyncio
 import contextvars

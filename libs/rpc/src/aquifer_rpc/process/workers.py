@@ -1,4 +1,4 @@
-"""Several processes of one service behind one port: started, watched, restarted and stopped by their parent."""
+"""Supervises the worker processes that share a service's port."""
 
 import os
 import select

@@ -1,4 +1,4 @@
-"""Readiness: dependencies are probed all the time and the health service says what came out."""
+"""Probes dependencies continuously and reports readiness through the health service."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping

@@ -1,4 +1,4 @@
-"""The life of a gRPC server: starts unready, probes its dependencies, serves, drains on a signal, stops."""
+"""gRPC server lifecycle: start, readiness, draining and shutdown."""
 
 import asyncio
 import signal

@@ -1,4 +1,4 @@
-"""The server side of every RPC: deadline, errors, request id, trace, log line and metrics, for all four shapes.
+"""Wraps RPC handlers with deadlines, error mapping, request ids and telemetry.
 
 A streaming handler is driven here with `context.write`, not handed to gRPC as a generator: so a deadline that passes while a
 message is being written, and a failure after the first message, are answered the same way as any other.

@@ -1,4 +1,4 @@
-"""What is remembered of one RPC served: span, metrics, log line and answer."""
+"""Span, metrics, log line and status of a served RPC."""
 
 from __future__ import annotations
 

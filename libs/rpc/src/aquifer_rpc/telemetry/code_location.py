@@ -1,4 +1,4 @@
-"""Says where in our code an exception passed through."""
+"""Finds the Aquifer source location in an exception's traceback."""
 
 import traceback
 

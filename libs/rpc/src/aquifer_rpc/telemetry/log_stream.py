@@ -1,4 +1,4 @@
-"""Standard error as the log writes to it: a line that cannot be written is lost and counted, and fails nothing."""
+"""Log stream that drops and counts unwritable lines instead of failing."""
 
 from collections.abc import Callable
 from typing import TextIO

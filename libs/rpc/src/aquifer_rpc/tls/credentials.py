@@ -1,4 +1,4 @@
-"""gRPC credentials out of TLS files."""
+"""Builds gRPC credentials from TLS files."""
 
 import grpc
 

@@ -1,4 +1,4 @@
-"""A channel with TLS, connected anew when the files of its certificates have changed."""
+"""TLS channel that reconnects when its certificate files change."""
 
 import asyncio
 import contextvars

@@ -1,1 +1,1 @@
-"""What connects the manager's decisions to brokers, files and telemetry."""
+"""The manager's adapters for brokers, files and telemetry."""

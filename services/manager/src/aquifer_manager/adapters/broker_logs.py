@@ -1,4 +1,4 @@
-"""The logs of brokers over gRPC."""
+"""gRPC client of the brokers' BrokerLogService."""
 
 import asyncio
 import time

@@ -1,4 +1,4 @@
-"""The topic of failed deletions, written with a Kafka producer (SR-35)."""
+"""Publishes failed deletions to a Kafka topic."""
 
 from types import TracebackType
 from typing import Any, Final, Self

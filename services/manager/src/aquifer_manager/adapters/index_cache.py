@@ -1,4 +1,4 @@
-"""Indexes of remote segments on disk: bounded, least recently used go first (SR-34, Kafka's RemoteIndexCache).
+"""On-disk LRU cache of remote segment indexes (Kafka's RemoteIndexCache).
 
 One file per index, `<start offset>_<segment id><suffix>`: the index's bytes and their CRC-32C in 4 bytes. Files are written aside
 and renamed, so a file that is there is complete; its checksum is verified whenever it is read, and a damaged one is fetched again.

@@ -1,4 +1,4 @@
-"""Puts the manager together and runs it."""
+"""Assembles and runs the manager."""
 
 from aquifer_manager.app.manager import Manager, serve
 

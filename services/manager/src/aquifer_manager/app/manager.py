@@ -1,4 +1,4 @@
-"""Puts the manager together and runs it."""
+"""Assembles and runs the manager."""
 
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack

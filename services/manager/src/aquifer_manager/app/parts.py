@@ -1,4 +1,4 @@
-"""What a manager decides with: tasks, their scheduler, and what answers operators."""
+"""Assembles the manager's tasks, scheduler and operator queries."""
 
 from aquifer_core.errors import ErrorReason
 from aquifer_core.ports import Clock, RemoteLogMetadataManager, RemoteStorageManager

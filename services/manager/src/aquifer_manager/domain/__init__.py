@@ -1,1 +1,1 @@
-"""Decisions of the manager: what to copy, when to expire, how to answer a tiered fetch."""
+"""The manager's logic: copying, retention, fetching and scrubbing."""

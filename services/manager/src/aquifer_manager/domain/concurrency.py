@@ -1,4 +1,4 @@
-"""Two things at the same time, and the error of either as it is."""
+"""Runs two awaitables concurrently and propagates errors unwrapped."""
 
 import asyncio
 from collections.abc import Awaitable, Coroutine

@@ -1,4 +1,4 @@
-"""What the manager's decisions need of the world besides the two roles."""
+"""The manager's interfaces to brokers, indexes and telemetry."""
 
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager

@@ -1,4 +1,4 @@
-"""The manager as a whole: what brokers announce and what operators ask, turned into registrations and tasks."""
+"""Turns broker announcements and operator requests into registrations and tasks."""
 
 import asyncio
 from collections.abc import AsyncGenerator, Collection, Iterator, Mapping, Sequence

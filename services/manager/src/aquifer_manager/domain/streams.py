@@ -1,4 +1,4 @@
-"""Asynchronous iterators that are left before their end."""
+"""Closes async iterators that are abandoned early."""
 
 from collections.abc import AsyncIterator
 from contextlib import aclosing, asynccontextmanager

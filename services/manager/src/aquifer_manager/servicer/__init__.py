@@ -1,4 +1,4 @@
-"""The gRPC face of the manager."""
+"""gRPC interface of the manager."""
 
 from aquifer_manager.servicer.manager_servicer import RemoteLogManagerServicer
 

@@ -1,4 +1,4 @@
-"""RemoteLogManagerService: converts, calls, converts back."""
+"""gRPC servicer of RemoteLogManagerService."""
 
 from collections.abc import AsyncIterator
 from contextlib import aclosing

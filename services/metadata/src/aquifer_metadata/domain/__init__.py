@@ -1,1 +1,1 @@
-"""What the service decides: no gRPC, SQL, files, environment or clock in here."""
+"""The metadata service's logic, free of gRPC, SQL, files and clocks."""

@@ -1,4 +1,4 @@
-"""Whether a broker that says that it coordinates a group can be believed.
+"""Group coordinator fencing.
 
 Brokers find the coordinator themselves, by the brokers that they know to be alive. So it stays who it was as long as its own registration
 lasts and no broker has registered since it looked: brokers that went away were not chosen then, and are not now. Nobody needs

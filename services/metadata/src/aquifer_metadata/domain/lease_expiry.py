@@ -1,4 +1,4 @@
-"""When it is fair to end leases."""
+"""Decides when broker leases may be expired."""
 
 from aquifer_core.ports import Clock
 

@@ -1,1 +1,1 @@
-"""The gRPC side: converts, calls the domain's ports, converts back."""
+"""gRPC interface of the metadata service."""

@@ -1,4 +1,4 @@
-"""RemoteLogMetadataService with its memory: what the role does not ask for, and people do."""
+"""History RPCs of RemoteLogMetadataService."""
 
 from collections.abc import AsyncIterator
 

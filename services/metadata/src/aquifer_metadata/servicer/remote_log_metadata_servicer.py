@@ -1,4 +1,4 @@
-"""RemoteLogMetadataService: converts, calls, converts back."""
+"""gRPC servicer of RemoteLogMetadataService."""
 
 from collections.abc import AsyncIterator
 from typing import Any, TypeAlias

@@ -1,4 +1,4 @@
-"""The pauses of RemoteLogMetadataService: converts, calls, converts back."""
+"""Task pause RPCs of RemoteLogMetadataService."""
 
 from collections.abc import AsyncIterator
 

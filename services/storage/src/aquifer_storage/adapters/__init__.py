@@ -1,1 +1,1 @@
-"""Object stores, and the RemoteStorageManagers that are made of them."""
+"""Object store adapters and the RemoteStorageManager plugins built on them."""

@@ -1,4 +1,4 @@
-"""Keeps the memory of a process near what its budgets say."""
+"""Tunes the allocator to keep process memory close to the configured budgets."""
 
 import ctypes
 import sys

@@ -1,4 +1,4 @@
-"""RemoteStorageManagers to plug into a node by their dotted path; properties are strings (SR-4)."""
+"""In-process RemoteStorageManager plugins, configured with string properties."""
 
 from abc import abstractmethod
 from collections.abc import AsyncIterator, Mapping

@@ -1,4 +1,4 @@
-"""Reads string properties, and refuses those that nobody reads."""
+"""Parses plugin properties and rejects unknown keys."""
 
 from collections.abc import Mapping
 from typing import Final

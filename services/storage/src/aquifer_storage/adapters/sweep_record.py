@@ -1,4 +1,4 @@
-"""Counts what sweeps delete."""
+"""Metrics of leftover sweeps."""
 
 from collections.abc import Awaitable, Callable
 from typing import Final

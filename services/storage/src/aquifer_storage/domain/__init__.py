@@ -1,1 +1,1 @@
-"""What the storage service does, without gRPC, S3, files, environment or clock."""
+"""The storage service's logic, free of gRPC, S3, files and clocks."""

@@ -1,4 +1,4 @@
-"""What can be set about the domain."""
+"""Options of the storage domain."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field

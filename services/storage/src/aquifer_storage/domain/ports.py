@@ -1,4 +1,4 @@
-"""What the domain needs from an object store and from a key ring."""
+"""Object store and key ring interfaces."""
 
 from collections.abc import AsyncGenerator, AsyncIterator, Sequence
 from dataclasses import dataclass

@@ -1,4 +1,4 @@
-"""The gRPC face of the storage service."""
+"""gRPC interface of the storage service."""
 
 from aquifer_storage.servicer.servicer import RemoteStorageServicer
 

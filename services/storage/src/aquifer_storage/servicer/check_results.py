@@ -1,4 +1,4 @@
-"""Results of the store's checks on the wire."""
+"""Converts store check results to protobuf."""
 
 from typing import Final
 

@@ -1,4 +1,4 @@
-"""The stream of messages of a copy, as a segment to copy."""
+"""Validates a copy request stream and exposes it as segment data."""
 
 from collections.abc import AsyncIterator
 from typing import Final, TypeAlias

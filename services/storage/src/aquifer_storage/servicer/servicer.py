@@ -1,4 +1,4 @@
-"""RemoteStorageService: converts, calls, converts back."""
+"""gRPC servicer of RemoteStorageService."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Making a log durable, always in threads."""
+"""Flushes logs to disk in worker threads."""
 
 import os
 from collections.abc import Sequence

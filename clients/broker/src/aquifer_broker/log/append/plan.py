@@ -1,4 +1,4 @@
-"""What is written for an append: headers with final offsets, the rest of the caller's bytes untouched."""
+"""Builds the buffers of an append: patched batch headers and unmodified record bytes."""
 
 import struct
 from dataclasses import dataclass

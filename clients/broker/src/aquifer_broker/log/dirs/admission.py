@@ -1,4 +1,4 @@
-"""Opens a broker's log dirs and finds out which are missing; an empty directory in the place of one is not taken for it."""
+"""Opens log dirs and detects missing disks, including empty mount points."""
 
 import errno
 from collections.abc import Callable, Collection, Mapping, Sequence

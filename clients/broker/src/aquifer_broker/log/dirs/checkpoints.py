@@ -1,4 +1,4 @@
-"""The checkpoint files of one log dir: recovery points, log start offsets, high watermarks (Kafka's LogFileUtils)."""
+"""Checkpoint files of a log dir: recovery points, log start offsets and high watermarks."""
 
 import threading
 from collections.abc import Callable, Collection, Iterable, Mapping

@@ -1,4 +1,4 @@
-"""Partitions of which it is not clear at the start which directory is the log, or whether the log is there at all."""
+"""Partitions whose log directory is ambiguous at startup."""
 
 from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress

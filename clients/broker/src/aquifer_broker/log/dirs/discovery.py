@@ -1,4 +1,4 @@
-"""Partitions that lie in more than one log dir at the start: which copy is the log, if that can be known."""
+"""Chooses the authoritative copy of a partition found in several log dirs."""
 
 from collections.abc import Iterable
 from dataclasses import dataclass

@@ -1,4 +1,4 @@
-"""Takes a log dir offline when its disk fails, and keeps everybody off it afterwards."""
+"""Takes a log dir offline after a disk failure and rejects further access."""
 
 import asyncio
 from collections.abc import Callable

@@ -1,4 +1,4 @@
-"""Which log dirs a broker has, remembered in each of them: the others tell when one is missing."""
+"""Records the broker's log dirs in each of them, so a missing disk can be detected."""
 
 import json
 from collections.abc import Iterable, Mapping

@@ -1,4 +1,4 @@
-"""Copies a log's files to another directory while the log goes on (JBOD moves, KIP-405)."""
+"""Copies a live log to another log dir."""
 
 import os
 from contextlib import ExitStack

@@ -1,4 +1,4 @@
-"""The end of a move between log dirs: a finished copy gets its name and takes the log's place."""
+"""Completes a move between log dirs by swapping in the finished copy."""
 
 from pathlib import Path
 

@@ -1,4 +1,4 @@
-"""Notes in the directories of a log that moves between log dirs, so that a crash, or a dir that is away, leaves no doubt."""
+"""Marker files that make a move between log dirs recoverable after a crash or disk loss."""
 
 from pathlib import Path
 from typing import Final

@@ -1,4 +1,4 @@
-"""Moves of logs between the log dirs of a broker, in the background (AlterReplicaLogDirs, SR-28)."""
+"""Background moves of logs between log dirs."""
 
 import asyncio
 from collections.abc import Awaitable, Callable

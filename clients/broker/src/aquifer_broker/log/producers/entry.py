@@ -1,4 +1,4 @@
-"""What a log remembers of one idempotent or transactional producer (Kafka's `ProducerStateEntry`)."""
+"""State of one idempotent or transactional producer (Kafka's ProducerStateEntry)."""
 
 from collections import deque
 from dataclasses import dataclass, field

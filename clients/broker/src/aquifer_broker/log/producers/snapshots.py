@@ -1,4 +1,4 @@
-"""Producer snapshot files of a log: finding, writing, removing, and rebuilding state from them (Kafka's ProducerStateManager)."""
+"""Writes, removes and loads producer snapshot files."""
 
 from collections.abc import Collection, Iterable
 from itertools import pairwise

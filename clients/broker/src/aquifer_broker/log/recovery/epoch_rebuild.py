@@ -1,4 +1,4 @@
-"""Leader epochs of a log whose checkpoint is lost: from its batches, and from older entries found elsewhere."""
+"""Rebuilds a lost leader epoch checkpoint from record batches and older entries."""
 
 from collections.abc import Iterable
 

@@ -1,4 +1,4 @@
-"""A note in a log's directory: its files may lack what remote storage has, and the two were not compared yet."""
+"""Marker file for logs that must be compared with remote storage."""
 
 from pathlib import Path
 from typing import Final

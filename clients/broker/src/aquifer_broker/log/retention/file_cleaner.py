@@ -1,4 +1,4 @@
-"""Removes renamed files some time after their rename, so that readers finish in peace."""
+"""Deletes renamed files after a delay, so that in-flight reads can finish."""
 
 import heapq
 import shutil

@@ -1,4 +1,4 @@
-"""Which local segments retention removes: pure decisions (Kafka's UnifiedLog)."""
+"""Selects the local segments that retention deletes, following Kafka's UnifiedLog."""
 
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass

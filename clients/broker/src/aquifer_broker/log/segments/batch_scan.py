@@ -1,4 +1,4 @@
-"""Walking over the batches of a `.log` file by their headers, without reading the records."""
+"""Scans the batch headers of a `.log` file."""
 
 import struct
 from typing import Final, NamedTuple

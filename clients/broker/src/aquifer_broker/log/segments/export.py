@@ -1,4 +1,4 @@
-"""A rolled segment as tiering copies it: its files as `LogSegmentData` (Kafka's RLMCopyTask)."""
+"""Exposes a rolled segment's files as `LogSegmentData` for upload."""
 
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager

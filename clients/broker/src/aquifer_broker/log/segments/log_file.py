@@ -1,4 +1,4 @@
-"""The `.log` file of a segment: vectored appends and reads that never wait for the disk in the event loop."""
+"""A segment's `.log` file: vectored appends, and reads that do not block the event loop."""
 
 import errno
 import os

@@ -1,4 +1,4 @@
-"""How many files the process may have open: each log holds one open, each segment that is read up to three."""
+"""File descriptor limits: each log keeps one file open, each segment being read up to three."""
 
 import errno
 import resource

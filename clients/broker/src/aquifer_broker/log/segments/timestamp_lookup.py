@@ -1,4 +1,4 @@
-"""Finding records of the local log by time (Kafka's ListOffsets)."""
+"""Searches the local log by timestamp."""
 
 from collections.abc import Callable
 from functools import partial

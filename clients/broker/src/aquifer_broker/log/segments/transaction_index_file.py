@@ -1,4 +1,4 @@
-"""The `.txnindex` file of a segment; absent until a transaction is aborted (Kafka's index formats)."""
+"""A segment's `.txnindex` file, created when the first transaction is aborted."""
 
 import os
 from collections.abc import Sequence

@@ -1,4 +1,4 @@
-"""Uploads a local segment through the RemoteStorageManager, telling how far it is."""
+"""Uploads a local segment through the RemoteStorageManager and reports progress."""
 
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator

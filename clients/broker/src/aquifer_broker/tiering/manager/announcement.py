@@ -1,4 +1,4 @@
-"""What the manager has yet to be told: the difference between what is hosted here and what it knows."""
+"""Computes the partition changes not yet announced to the manager."""
 
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass

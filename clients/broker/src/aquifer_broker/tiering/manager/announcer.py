@@ -1,4 +1,4 @@
-"""Tells the manager what this broker hosts, in a loop of its own: nothing on the way of a record waits for it (SR-36)."""
+"""Announces hosted partitions to the manager in the background, off the produce and fetch paths."""
 
 import time
 from collections.abc import Callable, Iterable, Sequence

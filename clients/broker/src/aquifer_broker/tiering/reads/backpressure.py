@@ -1,4 +1,4 @@
-"""Remote reads give way to producers and readers of local records when the broker's event loop is late."""
+"""Throttles remote reads when event loop lag affects producers and local fetches."""
 
 import asyncio
 import math

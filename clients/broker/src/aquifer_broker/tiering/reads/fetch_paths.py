@@ -1,4 +1,4 @@
-"""Two ways to the records of a tiered fetch (`aquifer.remote.fetch.path`)."""
+"""Direct and manager-proxied paths of a remote fetch (`aquifer.remote.fetch.path`)."""
 
 from collections.abc import Sequence
 from contextlib import aclosing

@@ -1,4 +1,4 @@
-"""How many remote reads may be under way at once beside producers and readers of local records (AIMD)."""
+"""Adaptive (AIMD) concurrency limit for remote reads."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass

@@ -1,4 +1,4 @@
-"""Places for remote reads that may be under way at once, given to readers in turn."""
+"""Fair semaphore for remote reads."""
 
 import asyncio
 import math

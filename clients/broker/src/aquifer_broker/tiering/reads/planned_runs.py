@@ -1,4 +1,4 @@
-"""Plans that more than one read may go by: a reader that reads on asks the manager once for many reads."""
+"""Caches fetch plans, so a sequential reader needs one manager call for many reads."""
 
 import time
 from bisect import bisect_right

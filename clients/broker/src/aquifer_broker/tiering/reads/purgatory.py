@@ -1,4 +1,4 @@
-"""The purgatory of tiered reads: they outlive the fetch that asked, and serve the one that asks again (SR-19)."""
+"""Remote read purgatory: a read outlives its fetch and serves the client's retry."""
 
 import asyncio
 from collections import OrderedDict

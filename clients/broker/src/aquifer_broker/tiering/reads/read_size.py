@@ -1,4 +1,4 @@
-"""How much a sequential reader of the cold part is read at once."""
+"""Adapts the remote read size of sequential readers."""
 
 from typing import Final, NamedTuple
 

@@ -1,4 +1,4 @@
-"""The batches of one remote read, handed out in parts as fetches allow."""
+"""Splits the batches of one remote read across fetch responses."""
 
 import struct
 from bisect import bisect_right

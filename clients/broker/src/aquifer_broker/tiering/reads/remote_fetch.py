@@ -1,4 +1,4 @@
-"""A read of the remote part of a log, and the plan of it."""
+"""Request and plan types of a remote fetch."""
 
 from dataclasses import dataclass, replace
 from typing import NamedTuple

@@ -1,4 +1,4 @@
-"""The remote part of the logs this broker leads, as handlers use it."""
+"""Remote log access for request handlers."""
 
 from collections.abc import Sequence
 from typing import Final

@@ -1,4 +1,4 @@
-"""How many reads at once, and how many bytes of them, one reader may have while others want some, too."""
+"""Per-reader fair shares of concurrent remote reads and their bytes."""
 
 from collections.abc import Hashable
 from typing import Final

@@ -1,4 +1,4 @@
-"""Tells a store that is slow from one that does not answer any more."""
+"""Distinguishes a stalled object store from a slow one."""
 
 import asyncio
 import time

@@ -1,4 +1,4 @@
-"""What remote storage knows of a partition when the local log has lost files."""
+"""Looks up the remote state of a partition whose local log lost files."""
 
 import asyncio
 from collections.abc import Iterable, Sequence

@@ -1,4 +1,4 @@
-"""Entries of remote log indexes: which are sound, and where they overlap."""
+"""Validation and overlap checks of remote log index entries."""
 
 from collections.abc import Iterator, Sequence
 from contextlib import suppress

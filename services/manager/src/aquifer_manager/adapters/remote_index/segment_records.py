@@ -1,4 +1,4 @@
-"""Which segments an index file covers: `<first offset>.remoteSegments`.
+"""The `<first offset>.remoteSegments` file, which lists the segments that an index file covers.
 
 A remote log index names segments by their ids alone. What a reader needs besides, their metadata, stands here, a record for each
 segment, in the order of offsets: `length int32, crc int32, segment id 16 bytes, first offset int64, last offset int64, end int32,

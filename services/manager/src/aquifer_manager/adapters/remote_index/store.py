@@ -1,4 +1,4 @@
-"""Where the local remote indexes of all partitions lie."""
+"""Root directory of the local remote indexes."""
 
 import fcntl
 import itertools

@@ -1,4 +1,4 @@
-"""Which local segments are to be copied, and the metadata of their copies; decisions without effects (Kafka's RLMCopyTask)."""
+"""Selects local segments to copy and builds their remote metadata (Kafka's RLMCopyTask)."""
 
 from collections.abc import Sequence
 

@@ -1,4 +1,4 @@
-"""Several segments of one partition on their way at once, committed in offset order (SR-16, SR-22, Kafka's RLMCopyTask)."""
+"""Copies several segments of a partition concurrently and commits them in offset order."""
 
 import asyncio
 from collections.abc import Sequence

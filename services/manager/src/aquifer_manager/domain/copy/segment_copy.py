@@ -1,4 +1,4 @@
-"""One copy of one segment: recorded, uploaded by the broker, committed, or taken back (SR-16, Kafka's RLMCopyTask).
+"""Copies one segment: record it, have the broker upload it, then commit or roll back.
 
 What may have happened is never assumed not to have happened:
 

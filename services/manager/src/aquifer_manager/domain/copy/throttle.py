@@ -1,4 +1,4 @@
-"""When the copy quota lets a copy begin, without anybody holding a place while it waits (KIP-956)."""
+"""Schedules copies under the byte quota without holding a slot while waiting (KIP-956)."""
 
 from dataclasses import dataclass
 from typing import Final

@@ -1,4 +1,4 @@
-"""Places for uploads of one broker, and which of them make no progress (SR-18).
+"""Per-broker upload slots and stalled upload detection.
 
 Two rules keep one broker from holding up the copies of all others: so many uploads of one broker at once and no more, and a run
 whose upload stands still lends its slot of the copy lane to somebody else until bytes move again. A third keeps one partition from

@@ -1,4 +1,4 @@
-"""Everything that explanations are derived from, collected once; what could not be had is an error, not an empty answer."""
+"""Evidence for explanations, collected once; a failed lookup is kept as an error."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass

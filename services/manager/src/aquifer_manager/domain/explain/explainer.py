@@ -1,4 +1,4 @@
-"""Answers why a segment is still local, not yet deleted, or unreadable."""
+"""Explains why a segment is still local, not yet deleted, or unreadable."""
 
 from collections.abc import Callable
 from typing import Final

@@ -1,4 +1,4 @@
-"""What explanations need of a partition's listing, read once and without holding it: it may have a million segments."""
+"""Summarizes a segment listing for explanations in one streaming pass."""
 
 from collections.abc import Callable
 from dataclasses import dataclass, field

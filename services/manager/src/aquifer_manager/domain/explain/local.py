@@ -1,4 +1,4 @@
-"""Why a segment is on a broker's disk, alone or still: decided from facts."""
+"""Explains why a segment is not yet copied or is still on a broker's disk."""
 
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass

@@ -1,4 +1,4 @@
-"""Why an offset cannot be read from remote storage: looked up and tried out."""
+"""Explains why an offset cannot be read from remote storage, using a trial read."""
 
 import asyncio
 from typing import Final

@@ -1,4 +1,4 @@
-"""Questions about segments and the reasons that answer them; names are those of `aquifer.manager.v1`."""
+"""Explanation types and reason codes, named as in `aquifer.manager.v1`."""
 
 from dataclasses import dataclass
 from enum import IntEnum, StrEnum, auto

@@ -1,4 +1,4 @@
-"""Answers tiered fetches (SR-19, SR-23, Kafka's RemoteLogReader)."""
+"""Serves remote fetches (Kafka's RemoteLogReader)."""
 
 from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import asynccontextmanager

@@ -1,4 +1,4 @@
-"""Finds the first remote record at or after a timestamp (SR-26, Kafka's ListOffsets)."""
+"""Finds the first remote record at or after a timestamp."""
 
 from collections.abc import AsyncIterator
 from dataclasses import dataclass

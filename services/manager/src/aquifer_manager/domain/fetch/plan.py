@@ -1,4 +1,4 @@
-"""What a tiered fetch asks for, and the decision about it."""
+"""Request and plan types of a remote fetch."""
 
 from dataclasses import dataclass, field
 

@@ -1,4 +1,4 @@
-"""How far a fetch has come that may have to begin again."""
+"""Progress of a retryable fetch."""
 
 from collections.abc import AsyncGenerator, AsyncIterator
 

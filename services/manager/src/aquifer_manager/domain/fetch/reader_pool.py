@@ -1,4 +1,4 @@
-"""A bounded number of remote reads at once, a bounded number waiting, the rest refused at once (SR-8, SR-9)."""
+"""Bounds active and queued remote reads and rejects the excess."""
 
 import asyncio
 from collections.abc import AsyncIterator

@@ -1,4 +1,4 @@
-"""Which remote segments hold what readers ask for: metadata knows, and the local remote index may (SR-33).
+"""Finds remote segments in metadata, falling back to the local remote index.
 
 What an index says stays true, however old it is: where a leader epoch and an offset are the same the records are, and a segment that was
 deleted meanwhile is not in the store. Only what is *not* there it cannot tell beyond its end. So plans for readers that read on are made from

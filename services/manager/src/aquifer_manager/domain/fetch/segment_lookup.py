@@ -1,4 +1,4 @@
-"""Finds the segment that holds an offset, without a metadata read for every fetch of a sequential reader."""
+"""Caches offset-to-segment lookups for sequential readers."""
 
 from dataclasses import dataclass
 from typing import Final

@@ -1,4 +1,4 @@
-"""Segments that a reader will come to, found with one question where metadata is able to answer it."""
+"""Looks up consecutive segments in one request where the metadata plugin supports it."""
 
 from typing import Final
 

@@ -1,4 +1,4 @@
-"""One description of many logs instead of one for each task: what tasks of a broker ask for goes out together (SR-18).
+"""Batches the log describe requests that tasks send to a broker.
 
 Every run begins by describing its log. While a call is under way, further questions wait and leave with the next one. Each call also
 takes along the questions of tasks that are due within a moment; their answers are kept for that moment, so that a manager with

@@ -1,4 +1,4 @@
-"""Which questions a broker will be asked within a moment: those that its due tasks begin with."""
+"""Predicts the describe requests of due tasks, so they can be batched."""
 
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterator

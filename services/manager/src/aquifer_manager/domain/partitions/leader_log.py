@@ -1,4 +1,4 @@
-"""A leader's log as the manager sees it, and what must be known before its first task runs (Kafka's RLMCopyTask)."""
+"""Describes a leader's log and initializes partition state before the first task."""
 
 from typing import Final
 

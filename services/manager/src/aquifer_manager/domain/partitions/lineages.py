@@ -1,4 +1,4 @@
-"""Where lineages part, and up to which offset a segment belongs to one (Kafka's RLMExpirationTask)."""
+"""Finds where leader epoch lineages diverge and how much of a segment belongs to one."""
 
 from collections.abc import Sequence
 

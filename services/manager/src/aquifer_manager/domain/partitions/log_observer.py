@@ -1,4 +1,4 @@
-"""Looks at the leaders' logs all the time, so that lag is known whether copies succeed or not."""
+"""Polls the leaders' logs to track copy lag, even while copies fail."""
 
 import asyncio
 from collections import defaultdict

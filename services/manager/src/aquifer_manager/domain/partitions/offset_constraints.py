@@ -1,4 +1,4 @@
-"""The five offsets of a tiered partition and how they must lie (SR-20, KIP-405)."""
+"""Ordering invariants of a tiered partition's offsets (KIP-405)."""
 
 from dataclasses import dataclass, replace
 from typing import Self

@@ -1,4 +1,4 @@
-"""Which brokers are there, and which partitions they lead and follow (SR-15, SR-22)."""
+"""Registry of brokers and the partitions they lead and follow."""
 
 from collections.abc import Iterable, Iterator
 from dataclasses import replace

@@ -1,4 +1,4 @@
-"""A partition's listing in pages, for work that takes its time with each: no stream stays open meanwhile."""
+"""Pages through a segment listing without keeping a stream open."""
 
 from collections.abc import AsyncIterator
 from typing import Final

@@ -1,4 +1,4 @@
-"""What the manager remembers of a partition that it works for. All of it can be derived again from metadata."""
+"""The manager's in-memory partition state, all of it derivable from metadata."""
 
 import asyncio
 from dataclasses import dataclass, field

@@ -1,4 +1,4 @@
-"""What metadata knows of partitions, asked for many at once where the role is able to."""
+"""Looks up partition summaries, batched where the metadata plugin supports it."""
 
 from collections.abc import Mapping, Sequence
 from typing import Final

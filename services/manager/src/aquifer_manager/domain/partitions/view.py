@@ -1,4 +1,4 @@
-"""What operators see of a partition: offsets, lag, tasks."""
+"""Partition status for operators: offsets, lag and tasks."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace

@@ -1,4 +1,4 @@
-"""Tells a follower how far remote storage reaches and where the log starts, and its index as well (SR-17, SR-21, SR-33, Kafka's UnifiedLog)."""
+"""Updates a follower's highest remote offset, log start offset and remote index."""
 
 from aquifer_core.errors import NotLeaderError
 from aquifer_core.ports import RemoteLogMetadataManager

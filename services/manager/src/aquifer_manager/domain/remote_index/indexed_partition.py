@@ -1,4 +1,4 @@
-"""A partition with its local remote index, as it is kept in memory."""
+"""In-memory state of a partition's local remote index."""
 
 import asyncio
 from collections.abc import Callable

@@ -1,4 +1,4 @@
-"""Keeps the local remote indexes of partitions up with what is remote (SR-17, SR-21, SR-33).
+"""Keeps local remote indexes in sync with remote storage.
 
 Tasks say how far a partition's index should reach; a loop of its own brings it there, from what copies answered with or from the
 store, so that no task waits for it. It can be lost: it is built again from metadata and the store.

@@ -1,4 +1,4 @@
-"""What a local remote index is to the manager's decisions (SR-32, SR-33)."""
+"""Interfaces of the local remote index."""
 
 from collections.abc import Collection, Iterator, Sequence
 from typing import NamedTuple, Protocol

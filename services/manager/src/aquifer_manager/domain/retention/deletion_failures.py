@@ -1,4 +1,4 @@
-"""Segments that could not be deleted, published for people and programs (SR-17, SR-35).
+"""Tracks and publishes failed segment deletions.
 
 Expirations go on trying by themselves. What is published is a compacted view of what is still to be deleted: the segment's id
 as key, a JSON document as value, and a tombstone once the segment is gone.

@@ -1,4 +1,4 @@
-"""Partitions of which retention has nothing to delete, and for how long that is certain.
+"""Tracks partitions with nothing to expire, and until when that holds.
 
 A run of an expiration mostly finds nothing. What could change that is known: the partition's metadata (its version tells), the
 leader's lineage and log start, the topic's retention, bytes that are not remote yet, and time, which makes the oldest segment

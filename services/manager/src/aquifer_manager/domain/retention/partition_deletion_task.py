@@ -1,4 +1,4 @@
-"""Deletes all remote data of a partition: a job that goes on until nothing is left (KIP-405).
+"""Deletes all remote data of a partition (KIP-405).
 
 Every step is recorded in metadata before it is taken, so the job can be begun again at any point, by any manager, and by several
 at once.

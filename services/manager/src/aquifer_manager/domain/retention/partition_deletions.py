@@ -1,4 +1,4 @@
-"""Which partitions lose their remote data: those that metadata says are being deleted, whoever asked for it, and when (KIP-405).
+"""Schedules the partition deletions recorded in metadata (KIP-405).
 
 Nothing about deletions is kept here. A manager that starts, or that lost everything, finds in metadata what is left to do; several
 managers find the same and do no harm to one another.

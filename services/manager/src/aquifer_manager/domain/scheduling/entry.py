@@ -1,4 +1,4 @@
-"""A task in its lane: when it is due, and how its runs went."""
+"""Due time and run history of a scheduled task."""
 
 import asyncio
 from dataclasses import dataclass, field

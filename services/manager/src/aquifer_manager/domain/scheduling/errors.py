@@ -1,4 +1,4 @@
-"""How runs of tasks end that do not succeed."""
+"""Errors of failed task runs."""
 
 import asyncio
 

@@ -1,4 +1,4 @@
-"""Runs the tasks of one kind: a priority queue by due time, a bounded number at once (SR-18)."""
+"""Runs the tasks of one type by due time, with bounded concurrency."""
 
 import asyncio
 import contextvars

@@ -1,4 +1,4 @@
-"""What operators have paused: facts of metadata that every manager knows, and none begins a run without (decision 36)."""
+"""Operator pauses, stored in metadata and checked before each task run."""
 
 import asyncio
 from collections.abc import Callable, Collection, Sequence

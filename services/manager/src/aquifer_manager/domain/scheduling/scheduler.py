@@ -1,4 +1,4 @@
-"""All tasks of a manager: one lane per kind, so that a hanging copy never holds up an expiration (SR-18)."""
+"""Task scheduler with one lane per task type, so a stuck copy cannot block expiration."""
 
 import asyncio
 from collections.abc import Callable, Iterable, Mapping

@@ -1,4 +1,4 @@
-"""Names and results of tasks."""
+"""Task keys, states and outcomes."""
 
 from dataclasses import dataclass
 from enum import IntEnum, StrEnum

@@ -1,4 +1,4 @@
-"""Which records of some segments are held elsewhere, found out in one pass over a listing that is not held."""
+"""Determines in one streaming pass which offsets of a segment other segments cover."""
 
 from collections import deque
 from collections.abc import Iterable

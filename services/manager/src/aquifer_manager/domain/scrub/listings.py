@@ -1,4 +1,4 @@
-"""What the store holds and metadata does not list: both are read side by side, in the order of offsets, and neither is held."""
+"""Finds stored segments unknown to metadata by merging both listings in offset order."""
 
 from collections import deque
 from collections.abc import AsyncIterator

@@ -1,4 +1,4 @@
-"""Whether a stored segment that metadata does not list may be removed: decided from facts, changes nothing."""
+"""Decides whether a stored segment unknown to metadata is safe to delete."""
 
 from collections.abc import Iterable
 from dataclasses import dataclass

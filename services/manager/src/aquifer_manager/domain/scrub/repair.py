@@ -1,4 +1,4 @@
-"""What a scrub may repair: it removes proven orphans and copies a missing segment again while a broker has it."""
+"""Scrub repairs: deletes proven orphans and recopies missing segments from the leader."""
 
 from collections.abc import Mapping
 from dataclasses import replace

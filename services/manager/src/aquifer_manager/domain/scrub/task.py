@@ -1,4 +1,4 @@
-"""Compares a partition's metadata with what the store holds, and with what the store's bytes say."""
+"""Compares a partition's metadata with the stored objects and their checksums."""
 
 from dataclasses import dataclass, replace
 from typing import Final

@@ -1,1 +1,1 @@
-"""PostgreSQL: the only place with SQL."""
+"""PostgreSQL adapters; all of the service's SQL is here."""

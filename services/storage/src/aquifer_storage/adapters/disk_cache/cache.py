@@ -1,4 +1,4 @@
-"""Chunks in files, within one budget of bytes that all worker processes share."""
+"""On-disk chunk cache with a size limit shared by all worker processes."""
 
 import asyncio
 import os

@@ -1,4 +1,4 @@
-"""What the disk cache holds: names, sizes, last uses, and the sum of the sizes."""
+"""Index of the disk cache: entry sizes and last use."""
 
 import fcntl
 import sqlite3

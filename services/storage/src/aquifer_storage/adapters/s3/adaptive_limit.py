@@ -1,4 +1,4 @@
-"""How many requests of one kind a store is given at once: fewer when it refuses, one more at a time when it takes them (AIMD)."""
+"""Adaptive (AIMD) concurrency limit for S3 requests."""
 
 import asyncio
 import weakref

@@ -1,4 +1,4 @@
-"""The minio client with what an object store of ours needs beyond its public methods.
+"""Extensions of the minio client.
 
 minio keeps single requests of a multipart upload and conditional headers to itself; its subclass may use them. They are the same
 from 7.2.0 on, and the contract tests of the object store cover every one.

@@ -1,4 +1,4 @@
-"""HTTP connections to an S3 store that send a body for as long as its bytes move."""
+"""S3 connections whose send timeout resets while the body makes progress."""
 
 from collections.abc import Mapping
 from functools import partial

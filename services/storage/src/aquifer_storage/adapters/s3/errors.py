@@ -1,4 +1,4 @@
-"""What the errors of S3 and of the way to it mean."""
+"""Translates S3 and network errors."""
 
 from collections.abc import Mapping
 from typing import Final

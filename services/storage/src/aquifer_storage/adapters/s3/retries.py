@@ -1,4 +1,4 @@
-"""When a request to the store is tried again, and how many may be under way."""
+"""Retries and concurrency limits of S3 requests."""
 
 from typing import Final
 

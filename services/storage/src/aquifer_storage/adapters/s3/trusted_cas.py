@@ -1,4 +1,4 @@
-"""Whose certificates of a store are believed."""
+"""Trusted CAs for S3."""
 
 import ssl
 from pathlib import Path

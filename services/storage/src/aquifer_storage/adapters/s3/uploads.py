@@ -1,4 +1,4 @@
-"""Uploads in parts to an S3 store, those that somebody else began included."""
+"""S3 multipart uploads."""
 
 from collections.abc import AsyncIterator, Callable
 from contextlib import suppress

@@ -1,4 +1,4 @@
-"""Writes whose bodies the store compares with a checksum before it keeps them, and says so.
+"""S3 writes with server-verified checksums.
 
 Nothing else finds a body that was damaged on its way: some stores do not look at the digest in a request's signature. The checksum is
 the CRC-32C that S3 has for this. A store that does not know it gets Content-MD5, which is as old as S3, from then on.

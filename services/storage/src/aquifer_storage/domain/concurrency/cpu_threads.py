@@ -1,4 +1,4 @@
-"""A bounded pool of threads for work that needs the processor and releases the interpreter lock."""
+"""Bounded thread pool for CPU-bound work that releases the GIL."""
 
 import asyncio
 import os

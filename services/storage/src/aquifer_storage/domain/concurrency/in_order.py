@@ -1,4 +1,4 @@
-"""Work on many things at once whose results come in the order of the things."""
+"""Concurrent map that yields results in input order."""
 
 import asyncio
 from collections import deque

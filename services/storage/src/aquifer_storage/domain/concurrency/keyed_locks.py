@@ -1,4 +1,4 @@
-"""One lock per key, kept only while somebody uses it."""
+"""Per-key locks, discarded when unused."""
 
 import asyncio
 from collections.abc import AsyncIterator, Hashable

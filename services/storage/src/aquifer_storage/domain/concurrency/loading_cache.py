@@ -1,4 +1,4 @@
-"""A bounded cache that loads what it does not have, each entry once however many ask."""
+"""Bounded LRU cache with single-flight loading."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Hashable

@@ -1,4 +1,4 @@
-"""An object store as one kind of work sees it: behind that work's limits."""
+"""Object store wrapper that applies the limits of one kind of work."""
 
 from collections.abc import AsyncGenerator, AsyncIterator, Sequence
 from contextlib import aclosing

@@ -1,4 +1,4 @@
-"""One budget of bytes for all parts in upload, and the buffers that it pays for."""
+"""Memory budget and buffer pool for upload parts."""
 
 import asyncio
 from collections.abc import AsyncIterator

@@ -1,4 +1,4 @@
-"""Separate limits for the kinds of work, so that none starves another; they may change at any time."""
+"""Adjustable limits per kind of work, so that none starves another."""
 
 import asyncio
 import math

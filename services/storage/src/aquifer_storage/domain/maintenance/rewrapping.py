@@ -1,4 +1,4 @@
-"""Wraps data keys again, with the active key, without touching data.
+"""Rewraps data keys with the active key without rewriting data.
 
 A manifest is the one object that is ever written twice with other bytes, and only in place of the one that was read: a deletion meanwhile
 would leave a manifest without its log. That is safe: both versions wrap the same data key, so

@@ -1,4 +1,4 @@
-"""Checks of a store: does it do what segments need, and is what it lacks something that the service can do without?"""
+"""Runs object store compatibility checks and classifies the results."""
 
 import asyncio
 import re

@@ -1,4 +1,4 @@
-"""What segments need of a store, one check each."""
+"""The individual object store compatibility checks."""
 
 import asyncio
 import hashlib

@@ -1,4 +1,4 @@
-"""Manifests as the store has them: JSON documents with a checksum."""
+"""Encodes and decodes manifests as checksummed JSON."""
 
 import base64
 import hashlib

@@ -1,4 +1,4 @@
-"""The custom metadata that a copy answers with: the segment's chunk table, or where it lies.
+"""Custom segment metadata: the chunk table or its location.
 
 It saves the read of the manifest before the first read of a segment, and of a segment with few chunks the read of the table too.
 """

@@ -1,4 +1,4 @@
-"""Reads a JSON document whose every surprise is a corrupt segment."""
+"""Typed access to JSON fields; any mismatch is a corrupt segment."""
 
 import base64
 import binascii

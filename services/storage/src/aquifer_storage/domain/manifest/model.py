@@ -1,4 +1,4 @@
-"""The manifest of a segment: what the store holds of it and how to read that."""
+"""Segment manifest: the stored objects and how to read them."""
 
 import struct
 from collections.abc import Mapping

@@ -1,4 +1,4 @@
-"""Chunks in memory, within one budget of bytes."""
+"""In-memory chunk cache with a byte budget."""
 
 import asyncio
 from collections import OrderedDict, deque

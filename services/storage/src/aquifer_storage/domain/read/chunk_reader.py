@@ -1,4 +1,4 @@
-"""Gives chunks: from memory or from the store, verified, and reads ahead."""
+"""Reads verified chunks from memory or the store, with read-ahead."""
 
 import asyncio
 from collections.abc import AsyncIterator, Coroutine, Sequence

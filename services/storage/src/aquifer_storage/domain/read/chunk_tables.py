@@ -1,4 +1,4 @@
-"""Chunk tables: the remote log indexes of the segments that are read."""
+"""Loads and caches the chunk tables (remote log indexes) of segments."""
 
 import structlog
 from aquifer_core.errors import (

@@ -1,4 +1,4 @@
-"""Reads the stored parts of the index bundle, wherever it lies."""
+"""Reads parts of a segment's index bundle."""
 
 from aquifer_core.errors import RemoteResourceNotFoundError
 from aquifer_core.segment import RemoteLogSegmentMetadata

@@ -1,4 +1,4 @@
-"""Manifests with what opens the rest of their segments."""
+"""Manifests paired with the transforms that decode their segments."""
 
 from dataclasses import dataclass
 

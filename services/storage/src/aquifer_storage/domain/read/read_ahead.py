@@ -1,4 +1,4 @@
-"""Decides how far a reader of a segment is read ahead."""
+"""Sizes the read-ahead window of sequential readers."""
 
 from typing import Final
 

@@ -1,4 +1,4 @@
-"""Chunks as they are stored: from the disk cache or the store, verified."""
+"""Reads and verifies stored chunks from the disk cache or the store."""
 
 from collections.abc import AsyncGenerator, Iterator, Sequence
 from contextlib import aclosing

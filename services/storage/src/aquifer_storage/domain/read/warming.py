@@ -1,4 +1,4 @@
-"""Loads chunks before anybody reads them."""
+"""Preloads chunks into the caches."""
 
 from collections.abc import AsyncGenerator
 from dataclasses import dataclass

@@ -1,4 +1,4 @@
-"""Makes the stored form of chunks and index parts, and the original again."""
+"""Compresses and encrypts chunks and index parts, and reverses both."""
 
 from dataclasses import dataclass
 

@@ -1,4 +1,4 @@
-"""Cuts a log into chunks at record batch borders, while it streams by."""
+"""Splits a streamed log into chunks at record batch boundaries."""
 
 import struct
 from collections.abc import Iterator

@@ -1,4 +1,4 @@
-"""The longest that a copy may take, on which the ages of leftovers rest."""
+"""Maximum copy duration, which the sweepers' age thresholds rely on."""
 
 import asyncio
 from collections.abc import AsyncIterator

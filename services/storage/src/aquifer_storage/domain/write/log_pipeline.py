@@ -1,4 +1,4 @@
-"""Cuts a log into chunks, makes their stored forms in threads and hands them to the upload."""
+"""Copy pipeline: chunk the log, transform chunks in threads, upload them."""
 
 import asyncio
 import hashlib

@@ -1,4 +1,4 @@
-"""Writes the `.log` object: one request when it is small, else parts in parallel from one budget."""
+"""Uploads the `.log` object, in one request or as parallel parts."""
 
 import asyncio
 from collections.abc import Awaitable, Callable

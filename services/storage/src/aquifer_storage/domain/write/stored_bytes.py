@@ -1,4 +1,4 @@
-"""Compares what the store has with what is at hand."""
+"""Compares stored objects with local bytes."""
 
 from contextlib import aclosing
 from typing import Final

@@ -1,4 +1,4 @@
-"""What turning a topic's tiering off and on again means for its remote partitions; in the transaction that changes the setting.
+"""Updates remote partitions in the transaction that disables or re-enables tiering.
 
 Off: all of them are marked for deletion. On: those whose deletion has finished take segments anew. They keep the time of that
 deletion, so that late calls of whoever carried it out are told apart, and answered as before.

@@ -1,4 +1,4 @@
-"""Topics: created, deleted, given more partitions."""
+"""Creates, deletes and extends topics."""
 
 from collections.abc import Callable, Sequence
 

@@ -1,4 +1,4 @@
-"""Changes of the cluster as they happen."""
+"""Streams cluster changes."""
 
 from collections.abc import AsyncIterator
 

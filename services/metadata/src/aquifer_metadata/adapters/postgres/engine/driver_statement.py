@@ -1,4 +1,4 @@
-"""A statement that goes to psycopg directly: for the hottest ones, where SQLAlchemy would cost more than PostgreSQL."""
+"""Runs hot statements directly on psycopg, avoiding SQLAlchemy's overhead."""
 
 from collections.abc import Mapping, Sequence
 from typing import Any, Final, cast

@@ -1,4 +1,4 @@
-"""Measures the connection pool: how full it is, who waits, for how long, and what breaks."""
+"""Records connection pool usage, waits and failures."""
 
 import time
 import weakref

@@ -1,4 +1,4 @@
-"""What is measured of the connection pool, under the names of OpenTelemetry's semantic conventions for database clients."""
+"""Connection pool metrics, named by OpenTelemetry's database client conventions."""
 
 from typing import Final
 

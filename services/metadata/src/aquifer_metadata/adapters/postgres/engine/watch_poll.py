@@ -1,4 +1,4 @@
-"""Looks for changes that nobody notified of, for all watches of a process together."""
+"""Polls for missed notifications on behalf of all watches in a process."""
 
 import uuid
 from collections.abc import Iterator, Sequence

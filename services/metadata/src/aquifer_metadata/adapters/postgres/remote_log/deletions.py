@@ -1,4 +1,4 @@
-"""Deletions of partitions: those to be done, and those that the deletion of a topic, or the end of its tiering, begins."""
+"""Starts and lists remote partition deletions."""
 
 import uuid
 from collections.abc import AsyncIterator

@@ -1,4 +1,4 @@
-"""The two changes of a copy that goes as planned, each as one statement that commits by itself.
+"""Single-statement fast paths for starting and finishing a copy.
 
 A statement changes something only where nothing is to be judged: the partition is known and takes segments, the leader is not
 replaced, the segment is new (or begun and nothing that answers look-ups meets it). In all other cases it changes nothing at

@@ -1,4 +1,4 @@
-"""How a partition stood at a past time, from its history."""
+"""Reconstructs a partition's segments at a past time."""
 
 from collections.abc import AsyncIterator
 from typing import Any, Final

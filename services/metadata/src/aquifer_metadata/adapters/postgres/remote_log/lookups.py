@@ -1,4 +1,4 @@
-"""The hottest question: which finished segment holds an offset in a leader epoch."""
+"""Finds the finished segment that holds an offset in a leader epoch."""
 
 from collections.abc import Mapping, Sequence
 from typing import Any, Final, NamedTuple

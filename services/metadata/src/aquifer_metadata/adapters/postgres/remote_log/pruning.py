@@ -1,4 +1,4 @@
-"""Pruning the history: what has been followed by something newer, and is older than history is kept, goes in small batches."""
+"""Prunes old, superseded history entries in small batches."""
 
 from typing import Any, Final
 

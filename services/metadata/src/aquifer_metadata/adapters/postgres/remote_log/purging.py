@@ -1,4 +1,4 @@
-"""Forgetting the segments of partitions whose deletion has finished, in batches that hold locks for a moment only."""
+"""Purges the segments of deleted partitions in short transactions."""
 
 from typing import Any
 

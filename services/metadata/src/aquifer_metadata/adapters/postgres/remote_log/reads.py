@@ -1,4 +1,4 @@
-"""Questions about remote segments. Each is one statement."""
+"""Single-statement queries of remote segments."""
 
 import uuid
 from collections.abc import AsyncIterator, Mapping

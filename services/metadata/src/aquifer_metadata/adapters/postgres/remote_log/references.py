@@ -1,4 +1,4 @@
-"""Which finished segments answer look-ups: those that no other finished one of the epoch covers (Kafka's RemoteLogMetadataCache).
+"""Tracks the segments that serve lookups: finished ones not covered by another in the epoch (Kafka's RemoteLogMetadataCache).
 
 Kafka keeps the copy that was finished last unless an older one reaches further, and forgets what it displaced. We keep flags
 on everything: a copy covers another when it holds all its offsets and more, or the same and was finished later. When a

@@ -1,4 +1,4 @@
-"""What retention deletes, decided by statements over the offset lineage (Kafka's RLMExpirationTask, SR-10, SR-11, SR-17).
+"""Plans remote retention in SQL, following Kafka's RLMExpirationTask.
 
 They say what `aquifer_core.retention.plan_retention` says, and a property test holds the two together. Segments stay in the
 database: only those that are chosen travel. Of a partition with very many segments all are weighed, page by page; then those

@@ -1,4 +1,4 @@
-"""The statements that decide what retention deletes; they say what `aquifer_core.retention.plan_retention` says.
+"""SQL equivalent of `aquifer_core.retention.plan_retention`.
 
 Segments are judged one by one as an index gives them, in the order of their start offsets, and what a segment needs to know of those
 before it is a running maximum or sum: nothing is sorted but segments that begin at the same offset, and nothing is kept that grows with

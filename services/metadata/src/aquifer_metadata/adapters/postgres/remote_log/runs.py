@@ -1,4 +1,4 @@
-"""Segments that follow each other, several readers with one statement (see `SegmentRuns`)."""
+"""Batched lookups of consecutive segments (see `SegmentRuns`)."""
 
 from collections.abc import Sequence
 from typing import Any, Final, NamedTuple

@@ -1,4 +1,4 @@
-"""Many partitions in a few numbers, with one statement (see `PartitionSummaries`)."""
+"""Summarizes many partitions in one statement (see `PartitionSummaries`)."""
 
 from collections.abc import Mapping, Sequence
 from typing import Any, Final

@@ -1,4 +1,4 @@
-"""What operators have paused. A topic as a whole has the zero id and the partition -1."""
+"""Stores task pauses. A topic-wide pause has the zero topic id and partition -1."""
 
 import uuid
 from collections.abc import AsyncIterator, Collection

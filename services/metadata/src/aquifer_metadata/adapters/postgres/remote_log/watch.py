@@ -1,4 +1,4 @@
-"""Changes of a partition's remote segments as they happen, from the history."""
+"""Streams changes of a partition's remote segments from the history."""
 
 import asyncio
 from collections import deque

@@ -1,4 +1,4 @@
-"""SQL of `remote_log_writes`. Each statement of a transaction costs a round trip, so related changes share one."""
+"""SQL of segment writes; related changes share a statement to save round trips."""
 
 from sqlalchemy import text
 

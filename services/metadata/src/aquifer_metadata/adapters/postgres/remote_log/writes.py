@@ -1,4 +1,4 @@
-"""Changes of remote segments. Those of one partition follow one another: each transaction begins by taking the partition's row."""
+"""Segment metadata writes, serialized per partition by a row lock."""
 
 import asyncio
 from collections.abc import Callable, Mapping

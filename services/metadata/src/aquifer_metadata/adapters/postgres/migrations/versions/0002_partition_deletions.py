@@ -1,4 +1,4 @@
-"""Deletions of partitions that have not finished can be listed."""
+"""Supports listing unfinished partition deletions."""
 
 from collections.abc import Sequence
 

@@ -1,4 +1,4 @@
-"""A partition knows from where on its history is whole, since the history is pruned."""
+"""Records the point from which each partition's pruned history is complete."""
 
 from collections.abc import Sequence
 

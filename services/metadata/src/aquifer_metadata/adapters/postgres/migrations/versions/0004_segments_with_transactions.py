@@ -1,4 +1,4 @@
-"""Segments that may have a transaction index are found without a look at all the others that follow.
+"""Indexes the segments that may have a transaction index.
 
 The index is built beside writers: a look at every range of an epoch takes seconds per million of them.
 """

@@ -1,4 +1,4 @@
-"""What operators have paused outlives the managers that they told."""
+"""Adds durable task pauses."""
 
 from collections.abc import Sequence
 
