@@ -104,6 +104,8 @@ class _ErrorReasonEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_ErrorReas
     """Unexpected error; details are in the server's log. Metadata: `requestId`. Report it."""
     ERROR_REASON_ENCRYPTION_KEY_UNAVAILABLE: _ErrorReason.ValueType  # 40
     """The key that wrapped a segment's data key is missing or wrong. Metadata: `keyId`. Restore it to the key ring."""
+    ERROR_REASON_STORE_MISMATCH: _ErrorReason.ValueType  # 41
+    """Storage is configured with another bucket or prefix than the one metadata describes. Correct its settings."""
 
 class ErrorReason(_ErrorReason, metaclass=_ErrorReasonEnumTypeWrapper):
     """Value of `google.rpc.ErrorInfo.reason` (without the enum prefix) in the domain `aquifer`. Programs switch on it; the message
@@ -192,4 +194,6 @@ ERROR_REASON_INTERNAL: ErrorReason.ValueType  # 39
 """Unexpected error; details are in the server's log. Metadata: `requestId`. Report it."""
 ERROR_REASON_ENCRYPTION_KEY_UNAVAILABLE: ErrorReason.ValueType  # 40
 """The key that wrapped a segment's data key is missing or wrong. Metadata: `keyId`. Restore it to the key ring."""
+ERROR_REASON_STORE_MISMATCH: ErrorReason.ValueType  # 41
+"""Storage is configured with another bucket or prefix than the one metadata describes. Correct its settings."""
 Global___ErrorReason: _TypeAlias = ErrorReason  # noqa: Y015

@@ -920,6 +920,10 @@ class GetCapabilitiesResponse(_message.Message):
     ENCRYPTION_FIELD_NUMBER: _builtins.int
     CHUNK_SIZE_BYTES_FIELD_NUMBER: _builtins.int
     VERSION_FIELD_NUMBER: _builtins.int
+    LOCATION_FIELD_NUMBER: _builtins.int
+    VERIFIES_STORE_FIELD_NUMBER: _builtins.int
+    STORE_MISMATCH_FIELD_NUMBER: _builtins.int
+    ACTIVE_KEY_ID_FIELD_NUMBER: _builtins.int
     max_message_data_bytes: _builtins.int
     """Largest `data` of a message."""
     max_segment_bytes: _builtins.int
@@ -934,6 +938,14 @@ class GetCapabilitiesResponse(_message.Message):
     """Chunk size in bytes; chunks end at the first batch boundary at or after it."""
     version: _builtins.str
     """Version of the service."""
+    location: _builtins.str
+    """The store, as `s3://BUCKET/PREFIX` or `file://ROOT/PREFIX`."""
+    verifies_store: _builtins.bool
+    """Whether the service compares its store with the one metadata describes."""
+    store_mismatch: _builtins.str
+    """Why the store is not the one metadata describes; empty if no mismatch is known."""
+    active_key_id: _builtins.str
+    """Key that wraps new data keys; empty without encryption."""
     def __init__(
         self,
         *,
@@ -944,11 +956,62 @@ class GetCapabilitiesResponse(_message.Message):
         encryption: _builtins.str = ...,
         chunk_size_bytes: _builtins.int = ...,
         version: _builtins.str = ...,
+        location: _builtins.str = ...,
+        verifies_store: _builtins.bool = ...,
+        store_mismatch: _builtins.str = ...,
+        active_key_id: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["backend", b"backend", "chunk_size_bytes", b"chunk_size_bytes", "compression", b"compression", "encryption", b"encryption", "max_message_data_bytes", b"max_message_data_bytes", "max_segment_bytes", b"max_segment_bytes", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["active_key_id", b"active_key_id", "backend", b"backend", "chunk_size_bytes", b"chunk_size_bytes", "compression", b"compression", "encryption", b"encryption", "location", b"location", "max_message_data_bytes", b"max_message_data_bytes", "max_segment_bytes", b"max_segment_bytes", "store_mismatch", b"store_mismatch", "verifies_store", b"verifies_store", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___GetCapabilitiesResponse: _TypeAlias = GetCapabilitiesResponse  # noqa: Y015
+
+@_typing.final
+class ListKeyReferencesRequest(_message.Message):
+    """Request for all key references."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListKeyReferencesRequest: _TypeAlias = ListKeyReferencesRequest  # noqa: Y015
+
+@_typing.final
+class ListKeyReferencesResponse(_message.Message):
+    """Stored data that is unreadable without a key."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    KEY_ID_FIELD_NUMBER: _builtins.int
+    KIND_FIELD_NUMBER: _builtins.int
+    OBJECT_KEY_FIELD_NUMBER: _builtins.int
+    key_id: _builtins.str
+    """The key-encryption key."""
+    kind: _builtins.str
+    """Kind of data, for example `segment`."""
+    object_key: _builtins.str
+    """The object that holds the wrapped data key."""
+    def __init__(
+        self,
+        *,
+        key_id: _builtins.str = ...,
+        kind: _builtins.str = ...,
+        object_key: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["key_id", b"key_id", "kind", b"kind", "object_key", b"object_key"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListKeyReferencesResponse: _TypeAlias = ListKeyReferencesResponse  # noqa: Y015

@@ -102,6 +102,11 @@ class RemoteStorageServiceStub:
                 request_serializer=aquifer_dot_storage_dot_v1_dot_remote__storage__service__pb2.GetCapabilitiesRequest.SerializeToString,
                 response_deserializer=aquifer_dot_storage_dot_v1_dot_remote__storage__service__pb2.GetCapabilitiesResponse.FromString,
                 _registered_method=True)
+        self.ListKeyReferences = channel.unary_stream(
+                '/aquifer.storage.v1.RemoteStorageService/ListKeyReferences',
+                request_serializer=aquifer_dot_storage_dot_v1_dot_remote__storage__service__pb2.ListKeyReferencesRequest.SerializeToString,
+                response_deserializer=aquifer_dot_storage_dot_v1_dot_remote__storage__service__pb2.ListKeyReferencesResponse.FromString,
+                _registered_method=True)
 
 
 class RemoteStorageServiceServicer:
@@ -256,6 +261,18 @@ class RemoteStorageServiceServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ListKeyReferences(self, request, context):
+        """Lists every stored object that needs a key-encryption key, whether or not metadata knows it. Only a stream that ends without an
+        error is complete.
+
+        Errors:
+        * `DATA_LOSS` (CHECKSUM_MISMATCH): some manifests are corrupt, so their keys are unknown.
+        * `FAILED_PRECONDITION` (STORE_MISMATCH): this is not the store that metadata describes. Copies, deletions and rewraps fail likewise.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_RemoteStorageServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -318,6 +335,11 @@ def add_RemoteStorageServiceServicer_to_server(servicer, server):
                     servicer.GetCapabilities,
                     request_deserializer=aquifer_dot_storage_dot_v1_dot_remote__storage__service__pb2.GetCapabilitiesRequest.FromString,
                     response_serializer=aquifer_dot_storage_dot_v1_dot_remote__storage__service__pb2.GetCapabilitiesResponse.SerializeToString,
+            ),
+            'ListKeyReferences': grpc.unary_stream_rpc_method_handler(
+                    servicer.ListKeyReferences,
+                    request_deserializer=aquifer_dot_storage_dot_v1_dot_remote__storage__service__pb2.ListKeyReferencesRequest.FromString,
+                    response_serializer=aquifer_dot_storage_dot_v1_dot_remote__storage__service__pb2.ListKeyReferencesResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -652,6 +674,33 @@ class RemoteStorageService:
             '/aquifer.storage.v1.RemoteStorageService/GetCapabilities',
             aquifer_dot_storage_dot_v1_dot_remote__storage__service__pb2.GetCapabilitiesRequest.SerializeToString,
             aquifer_dot_storage_dot_v1_dot_remote__storage__service__pb2.GetCapabilitiesResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListKeyReferences(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_stream(
+            request,
+            target,
+            '/aquifer.storage.v1.RemoteStorageService/ListKeyReferences',
+            aquifer_dot_storage_dot_v1_dot_remote__storage__service__pb2.ListKeyReferencesRequest.SerializeToString,
+            aquifer_dot_storage_dot_v1_dot_remote__storage__service__pb2.ListKeyReferencesResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -134,6 +134,14 @@ class RemoteStorageServiceStub:
 
     Errors: only the common ones.
     """
+    ListKeyReferences: _grpc.UnaryStreamMultiCallable[_remote_storage_service_pb2.ListKeyReferencesRequest, _remote_storage_service_pb2.ListKeyReferencesResponse]
+    """Lists every stored object that needs a key-encryption key, whether or not metadata knows it. Only a stream that ends without an
+    error is complete.
+
+    Errors:
+    * `DATA_LOSS` (CHECKSUM_MISMATCH): some manifests are corrupt, so their keys are unknown.
+    * `FAILED_PRECONDITION` (STORE_MISMATCH): this is not the store that metadata describes. Copies, deletions and rewraps fail likewise.
+    """
 
 @_typing.type_check_only
 class RemoteStorageServiceAsyncStub(RemoteStorageServiceStub):
@@ -240,6 +248,14 @@ class RemoteStorageServiceAsyncStub(RemoteStorageServiceStub):
     """Returns the service's limits and settings.
 
     Errors: only the common ones.
+    """
+    ListKeyReferences: _aio.UnaryStreamMultiCallable[_remote_storage_service_pb2.ListKeyReferencesRequest, _remote_storage_service_pb2.ListKeyReferencesResponse]  # type: ignore[assignment]
+    """Lists every stored object that needs a key-encryption key, whether or not metadata knows it. Only a stream that ends without an
+    error is complete.
+
+    Errors:
+    * `DATA_LOSS` (CHECKSUM_MISMATCH): some manifests are corrupt, so their keys are unknown.
+    * `FAILED_PRECONDITION` (STORE_MISMATCH): this is not the store that metadata describes. Copies, deletions and rewraps fail likewise.
     """
 
 class RemoteStorageServiceServicer(metaclass=_abc_1.ABCMeta):
@@ -416,6 +432,20 @@ class RemoteStorageServiceServicer(metaclass=_abc_1.ABCMeta):
         """Returns the service's limits and settings.
 
         Errors: only the common ones.
+        """
+
+    @_abc_1.abstractmethod
+    def ListKeyReferences(
+        self,
+        request: _remote_storage_service_pb2.ListKeyReferencesRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_abc.Iterator[_remote_storage_service_pb2.ListKeyReferencesResponse], _abc.AsyncIterator[_remote_storage_service_pb2.ListKeyReferencesResponse]]:
+        """Lists every stored object that needs a key-encryption key, whether or not metadata knows it. Only a stream that ends without an
+        error is complete.
+
+        Errors:
+        * `DATA_LOSS` (CHECKSUM_MISMATCH): some manifests are corrupt, so their keys are unknown.
+        * `FAILED_PRECONDITION` (STORE_MISMATCH): this is not the store that metadata describes. Copies, deletions and rewraps fail likewise.
         """
 
 def add_RemoteStorageServiceServicer_to_server(servicer: RemoteStorageServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...
