@@ -5,6 +5,10 @@ import io.aquifer.kafka.config.Role;
 import io.aquifer.kafka.config.Settings;
 import io.aquifer.kafka.config.SettingsException;
 import io.aquifer.kafka.convert.StorageErrors;
+import io.aquifer.kafka.previous.PreviousManager;
+import io.aquifer.kafka.previous.SegmentOwners;
+import io.aquifer.kafka.rpc.RpcException;
+import io.aquifer.kafka.storage.FailureThrottle;
 import io.aquifer.kafka.storage.StorageClient;
 import io.aquifer.kafka.telemetry.Operation;
 import io.aquifer.kafka.telemetry.Telemetry;
@@ -16,6 +20,7 @@ import org.apache.kafka.common.config.ConfigException;
 import org.apache.kafka.server.log.remote.storage.LogSegmentData;
 import org.apache.kafka.server.log.remote.storage.RemoteLogSegmentMetadata;
 import org.apache.kafka.server.log.remote.storage.RemoteLogSegmentMetadata.CustomMetadata;
+import org.apache.kafka.server.log.remote.storage.RemoteResourceNotFoundException;
 import org.apache.kafka.server.log.remote.storage.RemoteStorageException;
 import org.apache.kafka.server.log.remote.storage.RemoteStorageManager;
 import org.slf4j.Logger;
@@ -30,9 +35,14 @@ import org.slf4j.LoggerFactory;
 public final class GrpcRemoteStorageManager implements RemoteStorageManager {
     private static final Logger LOG = LoggerFactory.getLogger(GrpcRemoteStorageManager.class);
 
+    private final FailureThrottle failures = new FailureThrottle();
     private volatile Parts parts;
 
-    private record Parts(StorageClient client, Telemetry telemetry) {
+    private record Parts(StorageClient client, Telemetry telemetry, Optional<PreviousManager> previous, SegmentOwners owners) {
+        /** The previous manager, if there is one and the segment is not Aquifer's. */
+        Optional<PreviousManager> previousFor(Operation operation, RemoteLogSegmentMetadata metadata) throws RpcException {
+            return previous.isEmpty() || owners.isOurs(operation, metadata) ? Optional.empty() : previous;
+        }
     }
 
     /** Kafka makes it, then calls {@link #configure}. */
@@ -46,14 +56,17 @@ public final class GrpcRemoteStorageManager implements RemoteStorageManager {
      */
     @Override
     public void configure(Map<String, ?> configs) {
+        Optional<PreviousManager> previous = Optional.empty();
         try {
             Settings settings = Settings.parse(Role.STORAGE, configs);
+            previous = PreviousManager.open(settings, configs);
             StorageClient client = new StorageClient(settings);
             Telemetry telemetry = new Telemetry(settings, "GrpcRemoteStorageManager");
             client.showIn(telemetry);
-            parts = new Parts(client, telemetry);
+            parts = new Parts(client, telemetry, previous, new SegmentOwners(client));
             LOG.info("Aquifer storage at {} (TLS: {})", settings.endpoints(), settings.tls());
         } catch (SettingsException error) {
+            previous.ifPresent(PreviousManager::close);
             throw new ConfigException(error.getMessage());
         }
     }
@@ -70,7 +83,7 @@ public final class GrpcRemoteStorageManager implements RemoteStorageManager {
                         ? Optional.of(new CustomMetadata(answer.getCustomMetadata().toByteArray()))
                         : Optional.empty();
             } catch (Exception error) {
-                throw operation.failed(StorageErrors.of("copying " + metadata.remoteLogSegmentId(), error));
+                throw failures.shorten(operation.failed(StorageErrors.of("copying " + metadata.remoteLogSegmentId(), error)));
             }
         }
     }
@@ -94,11 +107,17 @@ public final class GrpcRemoteStorageManager implements RemoteStorageManager {
         Parts ready = ready();
         try (Operation operation = begin(ready, "fetchIndex", metadata)) {
             operation.reading(indexType.name());
+            long startNanos = System.nanoTime();
             try {
-                return new ByteArrayInputStream(ready.client().fetchIndex(operation, metadata, indexType));
+                Optional<PreviousManager> previous = ready.previousFor(operation, metadata);
+                return previous.isPresent()
+                        ? previous.get().fetchIndex(metadata, indexType)
+                        : new ByteArrayInputStream(ready.client().fetchIndex(operation, metadata, indexType));
             } catch (Exception error) {
-                throw operation.failed(StorageErrors.of(
+                RemoteStorageException failure = operation.failed(StorageErrors.of(
                         "fetching the " + indexType + " index of " + metadata.remoteLogSegmentId(), error));
+                boolean isExpected = indexType == IndexType.TRANSACTION && failure instanceof RemoteResourceNotFoundException;
+                throw isExpected ? failure : failures.delay(startNanos, failure);
             }
         }
     }
@@ -109,9 +128,14 @@ public final class GrpcRemoteStorageManager implements RemoteStorageManager {
         Parts ready = ready();
         try (Operation operation = begin(ready, "delete", metadata)) {
             try {
+                Optional<PreviousManager> previous = ready.previousFor(operation, metadata);
+                // A segment without a manifest may also be a failed copy of ours. The service deletes only its own objects.
                 ready.client().delete(operation, metadata);
+                if (previous.isPresent()) {
+                    previous.get().delete(metadata);
+                }
             } catch (Exception error) {
-                throw operation.failed(StorageErrors.of("deleting " + metadata.remoteLogSegmentId(), error));
+                throw failures.shorten(operation.failed(StorageErrors.of("deleting " + metadata.remoteLogSegmentId(), error)));
             }
         }
     }
@@ -123,6 +147,7 @@ public final class GrpcRemoteStorageManager implements RemoteStorageManager {
         parts = null;
         if (open != null) {
             open.client().close();
+            open.previous().ifPresent(PreviousManager::close);
             open.telemetry().close();
         }
     }
@@ -130,12 +155,19 @@ public final class GrpcRemoteStorageManager implements RemoteStorageManager {
     private InputStream fetch(RemoteLogSegmentMetadata metadata, int start, Long endInclusive) throws RemoteStorageException {
         Parts ready = ready();
         Operation operation = begin(ready, "fetch", metadata);
+        long startNanos = System.nanoTime();
         try {
-            return ready.client().fetch(operation, metadata, start, endInclusive);
+            Optional<PreviousManager> previous = ready.previousFor(operation, metadata);
+            if (previous.isEmpty()) {
+                return failures.wrap(startNanos, ready.client().fetch(operation, metadata, start, endInclusive));
+            }
+            InputStream stream = previous.get().fetch(metadata, start, endInclusive);
+            operation.close();
+            return failures.wrap(startNanos, stream);
         } catch (Exception error) {
             try (operation) {
-                throw operation.failed(StorageErrors.of(
-                        "fetching " + metadata.remoteLogSegmentId() + " from position " + start, error));
+                throw failures.delay(startNanos, operation.failed(StorageErrors.of(
+                        "fetching " + metadata.remoteLogSegmentId() + " from position " + start, error)));
             }
         }
     }

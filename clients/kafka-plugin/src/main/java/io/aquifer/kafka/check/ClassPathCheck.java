@@ -1,14 +1,11 @@
 package io.aquifer.kafka.check;
 
-import java.io.File;
+import io.aquifer.kafka.config.ClassPath;
 import java.io.IOException;
 import java.nio.file.Files;
 import java.nio.file.Path;
-import java.util.ArrayList;
-import java.util.List;
 import java.util.Optional;
 import java.util.jar.JarFile;
-import java.util.stream.Stream;
 
 /** Whether a manager's class path leads to this plugin: Kafka ignores entries that do not exist, and then does not find the class. */
 final class ClassPathCheck {
@@ -25,7 +22,7 @@ final class ClassPathCheck {
             return Optional.empty();
         }
         try {
-            for (Path jar : jars(value)) {
+            for (Path jar : ClassPath.entries(value)) {
                 if (holds(jar, className)) {
                     return Optional.empty();
                 }
@@ -34,24 +31,7 @@ final class ClassPathCheck {
             return Optional.of(Finding.problem(property + "=" + value + " cannot be read: " + error));
         }
         return Optional.of(Finding.problem(property + "=" + value + " leads to no jar with " + className
-                + "; name aquifer-kafka-plugin.jar, or its folder followed by /*"));
-    }
-
-    private static List<Path> jars(String value) throws IOException {
-        List<Path> all = new ArrayList<>();
-        for (String entry : value.strip().split(File.pathSeparator)) {
-            if (entry.endsWith("/*")) {
-                Path folder = Path.of(entry.substring(0, entry.length() - 2));
-                if (Files.isDirectory(folder)) {
-                    try (Stream<Path> files = Files.list(folder)) {
-                        files.filter(each -> each.toString().matches(".*\\.(jar|zip)")).forEach(all::add);
-                    }
-                }
-            } else {
-                all.add(Path.of(entry));
-            }
-        }
-        return all;
+                + "; name the plugin's jar, or its folder followed by /*"));
     }
 
     private static boolean holds(Path path, String className) throws IOException {

@@ -1,5 +1,6 @@
 package io.aquifer.kafka.check;
 
+import io.aquifer.kafka.config.Property;
 import io.aquifer.kafka.config.Role;
 import io.aquifer.kafka.config.Settings;
 import io.aquifer.kafka.config.SettingsException;
@@ -68,6 +69,10 @@ final class Preflight {
         String prefix = properties.getProperty(base + ".impl.prefix", role.defaultPrefix()).strip();
         try {
             Settings settings = Settings.parse(role, below(properties, prefix));
+            String previousPath = settings.text(Property.PREVIOUS_CLASS_PATH).orElse(null);
+            settings.text(Property.PREVIOUS_CLASS_NAME)
+                    .flatMap(name -> ClassPathCheck.check(prefix + Property.PREVIOUS_CLASS_PATH.key(), previousPath, name))
+                    .ifPresent(findings::add);
             if (online) {
                 findings.addAll(ServiceCheck.check(settings, properties));
             } else {

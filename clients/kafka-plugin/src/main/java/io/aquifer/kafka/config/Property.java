@@ -11,6 +11,8 @@ import java.util.Optional;
 public enum Property {
     STORAGE_ENDPOINTS("aquifer.storage.endpoints", null, "Storage services as host:port, separated by commas; required below `rsm.config.`."),
     METADATA_ENDPOINTS("aquifer.metadata.endpoints", null, "Metadata services as host:port, separated by commas; required below `rlmm.config.`."),
+    PREVIOUS_CLASS_NAME("aquifer.previous.class.name", null, "The RemoteStorageManager used before Aquifer; it keeps serving and deleting its segments. Its settings go below `aquifer.previous.config.`."),
+    PREVIOUS_CLASS_PATH("aquifer.previous.class.path", null, "Class path of that manager, in the form of `remote.log.storage.manager.class.path`; unset: the broker's."),
     TLS_ENABLE("aquifer.tls.enable", "false", "Whether connections use TLS. Naming any other `aquifer.tls` property turns it on."),
     TLS_CA_FILE("aquifer.tls.ca.file", null, "PEM file of the authorities that sign the services' certificates; unset: those of the JVM."),
     TLS_CERTIFICATE_FILE("aquifer.tls.certificate.file", null, "PEM file of the broker's own certificate chain, for services that ask for one (mTLS)."),

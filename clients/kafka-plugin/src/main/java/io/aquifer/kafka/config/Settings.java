@@ -12,12 +12,16 @@ import java.util.Optional;
 
 /** The checked properties of one manager. Immutable. */
 public final class Settings {
+    private static final String PREVIOUS_CONFIG = "aquifer.previous.config.";
+
     private final Role role;
     private final Map<Property, String> values;
     private final List<HostPort> endpoints;
     private final String brokerId;
+    private final Map<String, Object> previousConfigs;
 
-    private Settings(Role role, Map<Property, String> values, String brokerId) {
+    private Settings(Role role, Map<Property, String> values, String brokerId, Map<String, Object> previousConfigs) {
+        this.previousConfigs = Map.copyOf(previousConfigs);
         this.role = role;
         this.values = values;
         this.brokerId = brokerId;
@@ -36,15 +40,23 @@ public final class Settings {
      */
     public static Settings parse(Role role, Map<String, ?> configs) {
         Map<Property, String> values = new HashMap<>();
+        Map<String, Object> previous = new HashMap<>();
         configs.forEach((key, value) -> {
-            if (key.startsWith(Property.PREFIX) && value != null) {
+            if (key.startsWith(PREVIOUS_CONFIG) && value != null) {
+                previous.put(key.substring(PREVIOUS_CONFIG.length()), value);
+            } else if (key.startsWith(Property.PREFIX) && value != null) {
                 Property property = Property.of(key)
                         .orElseThrow(() -> new SettingsException(key + " is not known; remove it or correct its name"));
                 values.put(property, value.toString().strip());
             }
         });
         Object broker = configs.get("broker.id");
-        return new Settings(role, values, broker == null ? "unknown" : broker.toString());
+        return new Settings(role, values, broker == null ? "unknown" : broker.toString(), previous);
+    }
+
+    /** The previous RemoteStorageManager's settings, without their prefix. */
+    public Map<String, Object> previousConfigs() {
+        return previousConfigs;
     }
 
     /** Which manager this is for. */
@@ -121,6 +133,18 @@ public final class Settings {
         sampleRatio();
         checkTls();
         checkTelemetry();
+        checkPrevious();
+    }
+
+    private void checkPrevious() {
+        String key = Property.PREVIOUS_CLASS_NAME.key();
+        boolean named = values.containsKey(Property.PREVIOUS_CLASS_NAME);
+        if (!named && (values.containsKey(Property.PREVIOUS_CLASS_PATH) || !previousConfigs.isEmpty())) {
+            throw new SettingsException(key + " is missing; set it, or remove the other aquifer.previous properties");
+        }
+        if (named && role != Role.STORAGE) {
+            throw new SettingsException(key + " applies to the storage manager only; move it below " + Role.STORAGE.defaultPrefix());
+        }
     }
 
     private void checkTls() {

@@ -5,6 +5,7 @@ import aquifer.metadata.v1.RemoteLogMetadataServiceOuterClass.ListRemoteLogSegme
 import aquifer.metadata.v1.RemoteLogMetadataServiceOuterClass.ListRemoteLogSegmentsResponse;
 import io.aquifer.kafka.convert.Segments;
 import io.aquifer.kafka.rpc.RpcException;
+import io.aquifer.kafka.telemetry.LogThrottle;
 import io.grpc.stub.StreamObserver;
 import java.util.HashMap;
 import java.util.Map;
@@ -21,6 +22,8 @@ import org.slf4j.LoggerFactory;
  */
 final class PartitionLoad {
     private static final Logger LOG = LoggerFactory.getLogger(PartitionLoad.class);
+    /** Shared, because a database outage affects every partition. */
+    private static final LogThrottle WARNINGS = new LogThrottle();
     private static final long CHECK_MS = 20;
     private static final int CHECKS_BEFORE_NEW_LISTING = 100;
 
@@ -104,7 +107,7 @@ final class PartitionLoad {
             RpcException failure = RpcException.of(error);
             target.failed(failure);
             failures++;
-            if (failures == 1 && !failure.isEndpointDown()) {
+            if (!failure.isEndpointDown() && WARNINGS.tryAcquire()) {
                 LOG.warn("Loading {} from {} failed and is tried again until it succeeds: {}", partition, target, failure.getMessage());
             }
             if (failure.isEndpointDown()) {

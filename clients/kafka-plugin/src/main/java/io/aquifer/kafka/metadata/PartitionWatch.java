@@ -4,6 +4,7 @@ import aquifer.metadata.v1.RemoteLogMetadataServiceOuterClass.WatchPartitionRequ
 import aquifer.metadata.v1.RemoteLogMetadataServiceOuterClass.WatchPartitionResponse;
 import io.aquifer.kafka.convert.Segments;
 import io.aquifer.kafka.rpc.RpcException;
+import io.aquifer.kafka.telemetry.LogThrottle;
 import io.grpc.Status;
 import io.grpc.stub.ClientCallStreamObserver;
 import io.grpc.stub.ClientResponseObserver;
@@ -17,6 +18,8 @@ import org.slf4j.LoggerFactory;
  */
 final class PartitionWatch {
     private static final Logger LOG = LoggerFactory.getLogger(PartitionWatch.class);
+    /** Shared, because a database outage affects every partition. */
+    private static final LogThrottle WARNINGS = new LogThrottle();
 
     private final TopicIdPartition partition;
     private final PartitionView view;
@@ -90,10 +93,10 @@ final class PartitionWatch {
             RpcException failure = RpcException.of(error);
             stream.target.failed(failure);
             String text = "The watch of {} at {} broke and is opened again: {}";
-            if (failure.isEndpointDown()) {
+            if (failure.isEndpointDown() || !WARNINGS.tryAcquire()) {
                 LOG.debug(text, partition, stream.target, failure.getMessage());
             } else {
-                LOG.warn(text, partition, stream.target, failure.getMessage(), failure);
+                LOG.warn(text, partition, stream.target, failure.getMessage());
             }
         }
         connections.later(this::open, connections.backoffMs(failures));

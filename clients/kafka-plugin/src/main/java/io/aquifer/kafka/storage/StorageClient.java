@@ -3,6 +3,7 @@ package io.aquifer.kafka.storage;
 import aquifer.storage.v1.RemoteStorageServiceGrpc;
 import aquifer.storage.v1.RemoteStorageServiceOuterClass.CopyLogSegmentDataResponse;
 import aquifer.storage.v1.RemoteStorageServiceOuterClass.DeleteLogSegmentDataRequest;
+import aquifer.storage.v1.RemoteStorageServiceOuterClass.DescribeSegmentRequest;
 import aquifer.storage.v1.RemoteStorageServiceOuterClass.FetchIndexRequest;
 import aquifer.storage.v1.RemoteStorageServiceOuterClass.FetchLogSegmentRequest;
 import io.aquifer.kafka.config.Property;
@@ -14,6 +15,7 @@ import io.aquifer.kafka.rpc.RpcException;
 import io.aquifer.kafka.telemetry.Operation;
 import io.aquifer.kafka.telemetry.Telemetry;
 import io.grpc.MethodDescriptor;
+import io.grpc.Status.Code;
 import io.grpc.StatusException;
 import java.io.ByteArrayOutputStream;
 import java.io.IOException;
@@ -115,6 +117,20 @@ public final class StorageClient implements AutoCloseable {
             if (!error.isNotFound()) {
                 throw error;
             }
+        }
+    }
+
+    /** Whether the store has the segment with a manifest, intact or corrupt. */
+    public boolean hasManifest(Operation operation, RemoteLogSegmentMetadata metadata) throws RpcException {
+        DescribeSegmentRequest request = DescribeSegmentRequest.newBuilder().setMetadata(Segments.toProto(metadata)).build();
+        try {
+            caller.unary(operation, affinity(metadata), RemoteStorageServiceGrpc.getDescribeSegmentMethod(), request);
+            return true;
+        } catch (RpcException error) {
+            if (error.isNotFound() || error.code() == Code.DATA_LOSS) {
+                return !error.isNotFound();
+            }
+            throw error;
         }
     }
 

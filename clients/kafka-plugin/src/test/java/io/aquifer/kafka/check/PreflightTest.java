@@ -90,7 +90,7 @@ class PreflightTest {
     void aClassPathThatLeadsNowhereIsFound() throws Exception {
         properties.put("remote.log.storage.manager.class.path", folder + "/elsewhere/*");
         assertOneProblem("remote.log.storage.manager.class.path=" + folder + "/elsewhere/* leads to no jar with "
-                + "io.aquifer.kafka.GrpcRemoteStorageManager; name aquifer-kafka-plugin.jar, or its folder followed by /*");
+                + "io.aquifer.kafka.GrpcRemoteStorageManager; name the plugin's jar, or its folder followed by /*");
     }
 
     @Test

@@ -60,6 +60,19 @@ class StorageCallsTest {
     }
 
     @Test
+    void failedReadsAreDelayedAndOnlyTheFirstHasAStackTrace() {
+        long before = System.nanoTime();
+        for (int attempt = 0; attempt < 3; attempt++) {
+            service.failures.add(ScriptedStorage.error(Code.FAILED_PRECONDITION, "ENCRYPTION_KEY_UNAVAILABLE", null));
+            var error = assertThrows(RemoteStorageException.class, () -> manager.fetchLogSegment(segment.metadata(), 0));
+            assertTrue(error.getMessage().contains("ENCRYPTION_KEY_UNAVAILABLE"), error.getMessage());
+            assertEquals(attempt == 0, error.getStackTrace().length > 0);
+        }
+        // A lower bound, which load cannot break.
+        assertTrue(System.nanoTime() - before >= TimeUnit.SECONDS.toNanos(1));
+    }
+
+    @Test
     void aBusyServiceIsAskedAgainWhenItSays() throws Exception {
         service.failures.add(ScriptedStorage.error(Code.RESOURCE_EXHAUSTED, "FETCH_QUOTA", 200L));
         long before = System.nanoTime();
