@@ -9,7 +9,11 @@ from typing import Any, Final, NoReturn, TypeVar
 
 import structlog
 from aquifer_core import __version__
-from aquifer_core.errors import InvalidConfigurationError
+from aquifer_core.errors import (
+    InvalidConfigurationError,
+    PreconditionError,
+    RemoteStorageUnavailableError,
+)
 
 from aquifer_rpc.process.allocator import keep_freed_memory
 from aquifer_rpc.process.environment import load_settings
@@ -39,8 +43,8 @@ def run_service(
 ) -> NoReturn:
     """Runs a service until it ends, and exits the process.
 
-    `--version` and `--help` answer and exit. Exit code 0 after a clean end, 2 with one line for a refused setting, 1 with a
-    logged traceback for anything else.
+    `--version` and `--help` answer and exit. Exit code 0 after a clean end, 2 with one line for a refused setting, 1 with one
+    log line for an unusable dependency, and 1 with a logged traceback for anything else.
 
     Args:
         name: distribution name, for example `aquifer-storage`; also `service.name`.
@@ -68,6 +72,9 @@ def run_service(
         sys.exit(EXIT_CONFIGURATION)
     except KeyboardInterrupt:
         sys.exit(130)
+    except (PreconditionError, RemoteStorageUnavailableError) as error:
+        logger.critical("service_failed", error=error.message, reason=error.reason.name)
+        sys.exit(1)
     except Exception as error:
         logger.critical("service_failed", exc_info=error)
         sys.exit(1)
