@@ -2,6 +2,21 @@
 groups:
   - name: aquifer
     rules:
+      - alert: AquiferSilent
+        expr: absent(aquifer_probe_up_ratio)
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "no Aquifer service reports metrics, so no other alert can fire"
+      - alert: AquiferServiceSilent
+        expr: >-
+          (count by (service_name) (last_over_time(aquifer_probe_up_ratio[1d]))
+          unless count by (service_name) (aquifer_probe_up_ratio))
+          * scalar(count(aquifer_probe_up_ratio)) > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "every instance of {{ $labels.service_name }} has stopped reporting metrics"
       - alert: AquiferDependencyDown
         expr: min by (service_name, service_instance_id, aquifer_probe) (aquifer_probe_up_ratio) == 0
         for: 2m

@@ -1,0 +1,72 @@
+"""Evaluates the alert rules with promtool."""
+
+import json
+import subprocess
+
+import pytest
+import yaml
+from fixtures.members import ROOT
+from fixtures.programs import require_program
+
+RULES = ROOT / "deploy/prometheus/alerts.yml"
+STORAGE = 'aquifer_probe_up_ratio{service_name="aquifer-storage"}'
+METADATA = 'aquifer_probe_up_ratio{service_name="aquifer-metadata"}'
+ERRORS = 'aquifer_rpc_server_duration_seconds_count{aquifer_rpc_code="DATA_LOSS"}'
+TLS = 'aquifer_tls_reads_total{aquifer_outcome="refused"}'
+HEALTHY = {
+    STORAGE: "1x40",
+    METADATA: "1x40",
+    ERRORS: "3x40",
+    TLS: "1x40",
+    "aquifer_task_failing": "0x35 1x5",
+    "aquifer_remote_copy_lag_age_milliseconds": "60000x40",
+    "aquifer_loop_seconds_since_success": "0+60x40",
+    "aquifer_loop_failures_total": "2x40",
+    "aquifer_object_store_limit": "16x40",
+    "db_client_connection_timeouts_total": "1x40",
+    "aquifer_broker_remote_reads_limit": "8x40",
+}
+# The only alert that fires at minute 40, and the series that differ from HEALTHY, one sample a minute.
+CASES = [
+    (None, {}),
+    (None, {STORAGE: "1x37 stale"}),
+    ("AquiferSilent", dict.fromkeys(HEALTHY, "1x10 stale")),
+    ("AquiferServiceSilent", {STORAGE: "1x10 stale"}),
+    ("AquiferDependencyDown", {STORAGE: "1x30 0x10"}),
+    ("AquiferTasksFailing", {"aquifer_task_failing": "1x40"}),
+    ("AquiferCopyLagOld", {"aquifer_remote_copy_lag_age_milliseconds": "4000000x40"}),
+    ("AquiferLoopFailing", {"aquifer_loop_failures_total": "0+1x40"}),
+    ("AquiferStoreRefuses", {"aquifer_object_store_limit": "0.5x40"}),
+    ("AquiferInternalErrors", {ERRORS: "0+1x40"}),
+    ("AquiferInternalErrors", {ERRORS: "_x37 1x3"}),
+    ("AquiferCertificatesRefused", {TLS: "0+1x40"}),
+    ("AquiferDatabaseConnectionsExhausted", {"db_client_connection_timeouts_total": "0+1x40"}),
+    ("AquiferColdReadsHeldUp", {"aquifer_broker_remote_reads_limit": "1x40"}),
+]
+
+
+def test_every_alert_has_a_case():
+    groups = yaml.safe_load(RULES.read_text())["groups"]
+    assert {rule["alert"] for group in groups for rule in group["rules"]} == {
+        alert for alert, _ in CASES if alert
+    }
+
+
+@pytest.mark.parametrize(("alert", "changes"), CASES)
+def test_exactly_the_expected_alert_fires(tmp_path, alert, changes):
+    firing = {
+        "expr": 'group by (alertname) (ALERTS{alertstate="firing"})',
+        "eval_time": "40m",
+        "exp_samples": [{"labels": f'{{alertname="{alert}"}}', "value": 1}] if alert else [],
+    }
+    series = [{"series": name, "values": values} for name, values in (HEALTHY | changes).items()]
+    test = {"interval": "1m", "input_series": series, "promql_expr_test": [firing]}
+    file = tmp_path / "test.yml"
+    file.write_text(json.dumps({"rule_files": [str(RULES)], "tests": [test]}))
+    done = subprocess.run(
+        [require_program("promtool"), "test", "rules", file],
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    assert done.returncode == 0, done.stdout + done.stderr
