@@ -149,7 +149,7 @@ async def test_when_the_manager_goes_away_the_partitions_left_are_named() -> Non
     assert [each["partition"] for each in outcome.document["findings"]] == [0]
     assert [each["partition"] for each in outcome.document["errors"]] == [1, 2]
     assert service.asked == {0, 1}
-    assert (shown.code, "Not scrubbed to the end" in shown.out) == (1, True)
+    assert (shown.code, "Scrub incomplete" in shown.out) == (1, True)
 
 
 async def test_a_segment_whose_key_is_gone_is_a_finding_and_hides_no_other() -> None:
@@ -211,7 +211,7 @@ async def test_a_segment_that_retention_has_deleted_since_it_was_listed_is_no_fa
     document = outcome.document
     assert (document["ok"], document["deleted"], document["errors"]) == (True, [IDS[1]], [])
     assert [row["segment_id"] for row in document["segments"]] == [IDS[0], IDS[2]]
-    assert (shown.code, f"Deleted meanwhile: {IDS[1]}" in shown.out) == (0, True)
+    assert (shown.code, f"Deleted during the run: {IDS[1]}" in shown.out) == (0, True)
 
 
 @pytest.mark.parametrize("command", WHOLE_TOPIC)

@@ -169,7 +169,9 @@ async def test_a_pause_tells_who_made_it_and_why_until_it_is_resumed_even_of_a_t
     gone = await admin.json("partitions", "resume", "orders")
     assert (gone["durable"], gone["partitions"][0]["paused"]) == (True, False)
     assert (await admin.json("partitions", "pauses"))["pauses"] == []
-    assert "there is no topic 'orders'" in (await admin.run("partitions", "resume", "orders")).err
+    assert (
+        "topic 'orders' does not exist" in (await admin.run("partitions", "resume", "orders")).err
+    )
 
 
 async def test_status_tells_what_is_up_and_ends_with_one_when_something_is_down(

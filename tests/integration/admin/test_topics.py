@@ -144,8 +144,8 @@ async def test_a_topic_that_only_the_store_may_know_is_not_called_unknown_while_
     outcome = await admin.run("segments", "list", "nope")
     assert (outcome.code, outcome.out) == (1, "")
     [line] = outcome.err.splitlines()
-    assert "there is no topic 'nope'" in line
-    assert f"storage at {admin.storage}: does not answer" in line
+    assert "topic 'nope' does not exist" in line
+    assert f"storage at {admin.storage}: unreachable" in line
     assert line.endswith("(PEER_UNAVAILABLE)")
 
 

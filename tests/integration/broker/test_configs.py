@@ -114,7 +114,7 @@ async def test_lists_are_added_to_and_taken_from(broker: BrokerNode) -> None:
             "must not exceed retention.ms (5)",
         ),
         ({"remote.storage.enable": "true"}, "tiered storage is off on this cluster"),
-        ({"min.cleanable.dirty.ratio": "2"}, "give a number from 0 to 1"),
+        ({"min.cleanable.dirty.ratio": "2"}, "must be between 0 and 1"),
     ],
 )
 async def test_settings_that_cannot_be_are_refused_at_create_and_at_alter(
@@ -218,7 +218,7 @@ async def test_settings_of_a_broker_that_does_not_exist_are_refused(broker: Brok
     for name in ("7", "one"):
         code, message = await alter_brokers(broker, name, log_retention_ms="5")
         assert code is ErrorCode.invalid_request
-        assert f"there is no broker {name}" in (message or "")
+        assert f"broker {name} does not exist" in (message or "")
 
 
 async def test_local_retention_of_an_untiered_topic_does_not_block_other_changes(
@@ -324,7 +324,7 @@ async def test_a_setting_that_is_changed_twice_in_one_request_is_refused(
             asked = {"resources": [resource], "validate_only": False}
             (told,) = (await wire.ask(ApiKey.INCREMENTAL_ALTER_CONFIGS, 1, asked)).responses
             assert told.error_code is ErrorCode.invalid_request
-            assert f"{case[0][0]} is named twice" in told.error_message
+            assert f"{case[0][0]} appears twice" in told.error_message
             resource["configs"] = entries[:1] * 2
             (told,) = (await wire.ask(ApiKey.ALTER_CONFIGS, 2, asked)).responses
             assert told.error_code is ErrorCode.invalid_request

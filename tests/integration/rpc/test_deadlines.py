@@ -73,7 +73,7 @@ async def test_with_too_little_time_left_nothing_is_started() -> None:
     servicer = ScriptedStorage(describe=_never)
     settings = GrpcServerSettings(min_remaining_s=30)
     async with talking(servicer, settings=settings) as (stub, _):
-        with pytest.raises(DeadlineExceededError, match="nothing was started"):
+        with pytest.raises(DeadlineExceededError, match="not started"):
             await call_unary(stub.DescribeSegment, pb.DescribeSegmentRequest(), deadline_s=10)
 
     assert servicer.calls == 0

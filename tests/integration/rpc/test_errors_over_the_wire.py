@@ -212,5 +212,5 @@ async def test_what_is_too_large_for_a_message_is_no_quota_that_frees_itself(lim
     async with talking(servicer, client=client, settings=server) as (stub, _):
         with pytest.raises(InvalidRequestError, match="the request is too large"):
             await call_unary(stub.DescribeSegment, large)
-        with pytest.raises(InternalError, match="the answer is too large"):
+        with pytest.raises(InternalError, match="the response is too large"):
             await call_unary(stub.DescribeSegment, pb.DescribeSegmentRequest())

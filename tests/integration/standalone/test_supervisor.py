@@ -211,8 +211,8 @@ async def test_two_supervisors_do_not_share_a_data_folder(tmp_path: Path, journa
     ("names", "text"),
     [
         ([("store", ()), ("store", ())], "two processes"),
-        ([("store", ("database",))], "nothing is named database"),
-        ([("store", ("broker",)), ("broker", ("store",))], "wait for each other"),
+        ([("store", ("database",))], "unknown processes: database"),
+        ([("store", ("broker",)), ("broker", ("store",))], "circular process dependency"),
     ],
 )
 def test_an_impossible_set_of_processes_is_refused(

@@ -31,8 +31,8 @@ def test_a_service_that_is_not_there_is_named_with_the_way_to_say_where_it_is(
         code, line = fail(capsys, "topics", "list", "--metadata", address, "--timeout", "2")
     assert code == 1
     assert line == (
-        f"aquifer: metadata at {address}: does not answer (Connection refused); start it, or say where"
-        " it is with --metadata or AQUIFER_ADMIN_METADATA (PEER_UNAVAILABLE)"
+        f"aquifer: metadata at {address}: unreachable (Connection refused); start it, or set its"
+        " address with --metadata or AQUIFER_ADMIN_METADATA (PEER_UNAVAILABLE)"
     )
 
 
@@ -48,14 +48,20 @@ def test_nothing_is_written_to_standard_output_when_json_was_asked_for(capsys: C
     [
         (("nope",), "No such command 'nope'"),
         (("topics", "create"), "Missing argument 'TOPIC'"),
-        (("topics", "list", "--metadata", "nowhere"), "give --metadata as host:port"),
+        (
+            ("topics", "list", "--metadata", "nowhere"),
+            "--metadata takes a comma-separated list of host:port",
+        ),
         (("topics", "list", "--timeout", "0"), "--timeout"),
         (("topics", "alter", "t"), "nothing to change; give --set"),
         (("topics", "alter", "t", "--set", "retention.ms"), "give --set KEY=VALUE"),
         (("topics", "create", "t", "--config", "=5"), "give --config KEY=VALUE"),
-        (("segments", "verify"), "give ids, or --topic"),
+        (("segments", "verify"), "pass segment ids, or --topic"),
         (("segments", "describe", "short"), "expected 22 characters"),
-        (("segments", "history", "A" * 22, "--topic-id", "B" * 22), "give all three"),
+        (
+            ("segments", "history", "A" * 22, "--topic-id", "B" * 22),
+            "requires --topic and --partition",
+        ),
         (("partitions", "run-task", "t", "0", "compact"), "'compact' is not one of"),
         (("partitions", "describe", "t", "-1"), "-1"),
         (("partitions", "describe", "t", "99999999999"), "PARTITION"),
@@ -68,8 +74,11 @@ def test_nothing_is_written_to_standard_output_when_json_was_asked_for(capsys: C
         (("segments", "warm", "A" * 22, "--start-position", "99999999999"), "--start-position"),
         (("why", "t", "0", "--offset", "9" * 20), "--offset"),
         (("topics", "list", "--timeout", "inf"), "--timeout"),
-        (("topics", "create", "\udcff"), "is no text; give it in UTF-8"),
-        (("status", "--tls-key", "/dev/null"), "--tls-certificate and --tls-key belong together"),
+        (("topics", "create", "\udcff"), "is not valid UTF-8"),
+        (
+            ("status", "--tls-key", "/dev/null"),
+            "--tls-certificate and --tls-key must be used together",
+        ),
         (("status", "--tls-ca", "/does/not/exist"), "does not exist"),
     ],
 )
@@ -95,7 +104,7 @@ def test_a_kafka_cluster_that_is_not_there_is_named_with_the_way_to_say_where_it
         code, line = fail(capsys, *arguments, "--bootstrap-server", address, "--timeout", "1")
     assert code == 1
     assert line.startswith(f"aquifer: the Kafka cluster at {address}: ")
-    assert "say where it is with --bootstrap-server" in line
+    assert "check --bootstrap-server" in line
 
 
 @pytest.mark.parametrize("verb", ["import", "export"])
@@ -105,7 +114,7 @@ def test_a_property_that_the_kafka_client_does_not_know_is_told(
     given = ("--bootstrap-server", "127.0.0.1:1", "--property", "nonsense=1")
     code, line = fail(capsys, "metadata", verb, *given)
     assert code == 1
-    assert 'No such configuration property: "nonsense"; give properties' in line
+    assert 'No such configuration property: "nonsense"; pass valid librdkafka properties' in line
     assert line.endswith("(INVALID_CONFIGURATION)")
 
 
@@ -153,7 +162,7 @@ async def test_a_located_error_keeps_class_reason_and_metadata() -> None:
             "manager at a:1,b:2: epoch 3 < 4 refresh", metadata={"given": "3"}
         )
         late = peer.located(DeadlineExceededError("time was up"))
-        assert late.message.endswith("; ask for more time with --timeout")
+        assert late.message.endswith("; increase --timeout")
 
 
 def test_the_cause_of_a_failed_connection_is_what_the_system_said() -> None:
@@ -161,7 +170,7 @@ def test_the_cause_of_a_failed_connection_is_what_the_system_said() -> None:
         "failed to connect to all addresses; last error: UNKNOWN: ipv4:1.2.3.4:5: Connection refused",
         reason=ErrorReason.PEER_UNAVAILABLE,
     )
-    assert cause(error) == "does not answer (Connection refused)"
+    assert cause(error) == "unreachable (Connection refused)"
 
 
 async def test_replicas_are_asked_one_by_one_and_connected_once() -> None:

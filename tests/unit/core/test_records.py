@@ -85,19 +85,19 @@ def _with_payload(payload: bytes, count: int = 1) -> RecordBatch:
 @pytest.mark.parametrize(
     ("payload", "count", "what"),
     [
-        ("", 1, "cut short"),
+        ("", 1, "truncated"),
         ("0c0000000101", 1, "does not fit"),
         ("01", 1, "does not fit"),
         ("ffffffffff0f", 1, "too long"),
         ("0c000000010100" "00", 1, "left after the last record"),
         ("0e000000010100" "00", 1, "bytes off"),
-        ("0c000000010100", 2, "cut short"),
+        ("0c000000010100", 2, "truncated"),
         ("0c000000010100", 0, "left after the last record"),
         ("0c000000010100", -1, "negative"),
         ("0c00000020" "0100", 1, "a field of 16 bytes"),
         ("0c000000010101", 1, "header count -1"),
         ("0e00000001010201", 1, "header has no key"),
-        ("0c0000000101fe", 1, "cut short"),
+        ("0c0000000101fe", 1, "truncated"),
     ],
 )  # fmt: skip
 def test_malformed_records_are_corrupt(payload: str, count: int, what: str) -> None:
@@ -140,11 +140,11 @@ def test_transaction_markers_round_trip(kind: ControlRecordType) -> None:
     ],
 )
 def test_other_control_records_are_no_markers(key: bytes | None, value: bytes | None) -> None:
-    with pytest.raises(CorruptRecordError, match="no transaction marker"):
+    with pytest.raises(CorruptRecordError, match="not a transaction marker"):
         decode_end_txn_marker(Record(offset=0, timestamp_ms=0, key=key, value=value))
 
 
 def test_a_data_batch_is_no_control_batch() -> None:
     batch = RecordBatch(encode_batch([Record(offset=0, timestamp_ms=0)]))
-    with pytest.raises(CorruptRecordError, match="no control batch"):
+    with pytest.raises(CorruptRecordError, match="not a control batch"):
         decode_end_txn_batch(batch)

@@ -13,7 +13,7 @@ from aquifer_admin.render import OutputError
 
 app = typer.Typer(
     name="aquifer",
-    help="Topics, remote segments, partitions and health of an Aquifer suite.",
+    help="Manage Aquifer topics, remote segments and partitions, and check service health.",
     no_args_is_help=True,
     pretty_exceptions_enable=False,
     add_completion=True,
@@ -43,11 +43,11 @@ def _root(
         ),
     ] = False,
 ) -> None:
-    """Topics, remote segments, partitions and health of an Aquifer suite."""
+    """Manage Aquifer topics, remote segments and partitions, and check service health."""
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """Runs one command line; every failure is one line on standard error that says what, where and the remedy."""
+    """Run one command line; report any failure as one line on standard error."""
     try:
         _check_text(sys.argv[1:] if arguments is None else arguments)
         code = app(arguments, prog_name="aquifer", standalone_mode=False)
@@ -76,7 +76,7 @@ def _check_text(arguments: list[str]) -> None:
     """Refuses what the terminal's encoding made no text of: no name of a topic is like that, and no request could carry it."""
     for each in arguments:
         if not each.isascii() and each != each.encode(errors="ignore").decode():
-            raise typer.BadParameter(f"{each!a} is no text; give it in UTF-8")
+            raise typer.BadParameter(f"{each!a} is not valid UTF-8")
 
 
 def _refuse(error: typer.TyperException) -> int:

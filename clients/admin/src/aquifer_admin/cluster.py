@@ -51,7 +51,7 @@ def topic_in(snapshot: cluster_pb2.ClusterSnapshot, name: str) -> cluster_pb2.To
         if topic.name == name:
             return topic
     raise RemoteResourceNotFoundError(
-        f"there is no topic {name!r}; `aquifer topics list` shows those that exist",
+        f"topic {name!r} does not exist; see `aquifer topics list`",
         reason=ErrorReason.TOPIC_NOT_FOUND,
         metadata={"topic": name},
     )
@@ -68,7 +68,7 @@ def partitions_of(
     numbers = sorted(each.partition for each in topic.partitions)
     if partition is not None and partition not in numbers:
         raise RemoteResourceNotFoundError(
-            f"topic {topic.name!r} has no partition {partition}; it has {len(numbers)}, from 0",
+            f"topic {topic.name!r} has no partition {partition}; it has {len(numbers)}, numbered from 0",
             reason=ErrorReason.PARTITION_NOT_FOUND,
             metadata={"topic": topic.name},
         )

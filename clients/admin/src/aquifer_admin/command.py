@@ -36,7 +36,7 @@ def _addresses(role: Role) -> Any:
             role.option,
             envvar=role.variable,
             metavar="HOST:PORT[,...]",
-            help=f"Replicas of the {role.value} service.",
+            help=f"Addresses of the {role.value} service.",
             rich_help_panel=_PANEL,
         ),
     ]
@@ -52,7 +52,7 @@ def _file(name: str, variable: str, text: str) -> Any:
 
 
 _SHARED: dict[str, tuple[Any, Any]] = {
-    "as_json": (Annotated[bool, typer.Option("--json", help="One JSON document.")], False),
+    "as_json": (Annotated[bool, typer.Option("--json", help="Print the result as JSON.")], False),
     **{role.value: (_addresses(role), default) for role, default in _DEFAULTS.items()},
     "timeout_s": (
         Annotated[
@@ -70,7 +70,7 @@ _SHARED: dict[str, tuple[Any, Any]] = {
         10.0,
     ),
     "tls_ca": (
-        _file("--tls-ca", "AQUIFER_ADMIN_TLS_CA", "Authorities to trust; turns TLS on."),
+        _file("--tls-ca", "AQUIFER_ADMIN_TLS_CA", "CA certificates to trust; enables TLS."),
         None,
     ),
     "tls_certificate": (
@@ -131,7 +131,7 @@ def _shared_parameters() -> list[inspect.Parameter]:
 def _connection_options(given: dict[str, Any]) -> ConnectionOptions:
     certificate, key = given["tls_certificate"], given["tls_key"]
     if (certificate is None) is not (key is None):
-        raise typer.BadParameter("--tls-certificate and --tls-key belong together; give both")
+        raise typer.BadParameter("--tls-certificate and --tls-key must be used together")
     files = {"ca_file": given["tls_ca"], "certificate_file": certificate, "key_file": key}
     return ConnectionOptions(
         **{role.value: _parse_addresses(role, given[role.value]) for role in _DEFAULTS},
@@ -145,6 +145,6 @@ def _parse_addresses(role: Role, text: str) -> tuple[str, ...]:
     for part in parts or ("",):
         if _ADDRESS.fullmatch(part) is None:
             raise typer.BadParameter(
-                f"{part!r} is no address; give {role.option} as host:port, several with commas"
+                f"invalid address {part!r}; {role.option} takes a comma-separated list of host:port"
             )
     return parts

@@ -130,13 +130,13 @@ class Peer:
 
     def _remedies(self) -> dict[ErrorReason, str]:
         role = self.role
-        place = f", or say where it is with {role.option} or {role.variable}" if role else ""
+        place = f", or set its address with {role.option} or {role.variable}" if role else ""
         return {
             ErrorReason.PEER_UNAVAILABLE: f"start it{place}",
-            ErrorReason.DEADLINE_EXCEEDED: "ask for more time with --timeout",
-            ErrorReason.NOT_READY: "it is starting or stopping; `aquifer status` says what it lacks",
-            ErrorReason.CONCURRENT_UPDATE: "somebody changed the same thing; run the command again",
-            ErrorReason.INTERNAL: "its log has the details",
+            ErrorReason.DEADLINE_EXCEEDED: "increase --timeout",
+            ErrorReason.NOT_READY: "it is starting or stopping; see `aquifer status`",
+            ErrorReason.CONCURRENT_UPDATE: "a concurrent change interfered; run the command again",
+            ErrorReason.INTERNAL: "see its log for details",
         }
 
 
@@ -183,4 +183,4 @@ def cause(error: AquiferError) -> str:
     text = " ".join(error.message.split())
     if error.reason is not ErrorReason.PEER_UNAVAILABLE:
         return text
-    return f"does not answer ({text.rsplit(': ', 1)[-1]})"
+    return f"unreachable ({text.rsplit(': ', 1)[-1]})"

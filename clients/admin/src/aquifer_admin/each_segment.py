@@ -48,7 +48,7 @@ class Outcomes:
         """A report for people, with what is missing from it; `undone` is a title."""
         parts = [body]
         if self.deleted:
-            parts.append(f"Deleted meanwhile: {', '.join(self.deleted)}")
+            parts.append(f"Deleted during the run: {', '.join(self.deleted)}")
         if self.errors:
             parts.append(table(undone, _ERROR, self.errors))
         return stacked(*parts)

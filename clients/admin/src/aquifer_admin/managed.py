@@ -70,8 +70,8 @@ async def find_manager(
     known = await managers_of(session, where)
     if not known:
         raise RemoteResourceNotFoundError(
-            f"no manager works for {where.topic}-{where.partition}; is the topic tiered,"
-            " and is its leader alive? See `aquifer status`",
+            f"{where.topic}-{where.partition} is not registered with any manager; check that the"
+            " topic is tiered and its leader is alive (`aquifer status`)",
             reason=ErrorReason.PARTITION_NOT_FOUND,
             metadata={"topicIdPartition": f"{where.topic_id}:{where.topic}-{where.partition}"},
         )

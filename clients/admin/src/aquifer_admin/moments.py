@@ -14,7 +14,9 @@ def moment_ms(text: str) -> int:
     try:
         moment = datetime.fromisoformat(text)
     except ValueError as error:
-        raise typer.BadParameter(f"{text!r} is no time; give it as 2027-03-01T12:00:00Z") from error
+        raise typer.BadParameter(
+            f"invalid time {text!r}; use the format 2027-03-01T12:00:00Z"
+        ) from error
     if moment.tzinfo is None:
         moment = moment.replace(tzinfo=UTC)
     return round(moment.timestamp() * 1000)

@@ -18,7 +18,7 @@ _REWRAPPED = (
     Column(key="segment_id", header="SEGMENT ID"),
     Column(key="partition", header="PARTITION", justify="right"),
     Column(key="start_offset", header="START", justify="right"),
-    Column(key="previous_key_id", header="KEY BEFORE"),
+    Column(key="previous_key_id", header="PREVIOUS KEY"),
     Column(key="key_id", header="KEY"),
     Column(key="error", header="ERROR", wraps=True, bad=bool),
 )

@@ -71,7 +71,7 @@ async def partitions_to_search(
     if topic is not None:
         return partitions_of(await locate_topic(session, topic), partition)
     if partition is not None:
-        raise typer.BadParameter("--partition needs --topic; give both")
+        raise typer.BadParameter("--partition requires --topic")
     topics = (await read_snapshot(session.peer(Role.METADATA))).topics
     return [where for each in topics for where in partitions_of(each)]
 
@@ -86,7 +86,7 @@ def deleted_partition(
     """
     check_id(topic_id)
     if topic is None or partition is None:
-        raise typer.BadParameter("--topic-id needs --topic and --partition; give all three")
+        raise typer.BadParameter("--topic-id requires --topic and --partition")
     return partition_pb2.TopicIdPartition(topic=topic, topic_id=topic_id, partition=partition)
 
 
@@ -105,8 +105,7 @@ def check_id(segment_id: str) -> None:
 def unknown_segment(segment_id: str) -> RemoteResourceNotFoundError:
     """The failure of a search."""
     return RemoteResourceNotFoundError(
-        f"metadata knows no segment {segment_id} in the topics searched; `aquifer segments list TOPIC`"
-        " shows what there is",
+        f"segment {segment_id} was not found in the topics searched; see `aquifer segments list TOPIC`",
         reason=ErrorReason.SEGMENT_NOT_FOUND,
         metadata={"segmentId": segment_id},
     )

@@ -30,10 +30,7 @@ async def locate_topic(session: Session, name: str) -> cluster_pb2.Topic:
         try:
             found = await _stored_topic(session, name)
         except AquiferError as error:
-            text = (
-                f"{unknown.message}; whether brokers of Apache Kafka have it cannot be said:"
-                f" {error.message}"
-            )
+            text = f"{unknown.message}; could not check for an Apache Kafka topic of that name: {error.message}"
             raise type(error)(text, reason=error.reason, metadata=error.metadata) from error
         if found is None:
             raise

@@ -63,12 +63,14 @@ class RemoteRoleConfig:
         """
         for key in configs:
             if key not in _KNOWN and key not in _PASSED_ALONG:
-                raise _refused(key, f"{key} is not known here; remove it")
+                raise _refused(key, f"unknown property {key}; remove it")
         endpoints = tuple(
             part.strip() for part in configs.get(_ENDPOINTS, "").split(",") if part.strip()
         )
         if not endpoints:
-            raise _refused(_ENDPOINTS, "endpoints is missing; give host:port, or several of them")
+            raise _refused(
+                _ENDPOINTS, "endpoints is missing; set it to one or more host:port addresses"
+            )
         for endpoint in endpoints:
             _check_address(endpoint)
         return cls(
@@ -92,14 +94,16 @@ def _positive(configs: Mapping[str, str], key: str, default: int) -> int:
     if text is None:
         return default
     if not text.strip().isdecimal() or not 0 < int(text) <= _MAX_INT32:
-        raise _refused(key, f"{key}={text}: give a whole number from 1 to {_MAX_INT32}")
+        raise _refused(key, f"{key}={text}: expected an integer from 1 to {_MAX_INT32}")
     return int(text)
 
 
 def _check_address(text: str) -> None:
     host, _, port = text.rpartition(":")
     if not host or not port.isdecimal() or not 0 < int(port) <= _MAX_PORT:
-        raise _refused(_ENDPOINTS, f"endpoints={text}: give host:port, or several with commas")
+        raise _refused(
+            _ENDPOINTS, f"endpoints={text}: expected a comma-separated list of host:port"
+        )
 
 
 def _tls(configs: Mapping[str, str]) -> TlsClientSettings | None:
@@ -107,7 +111,7 @@ def _tls(configs: Mapping[str, str]) -> TlsClientSettings | None:
         return None
     for given, lacking in ((_TLS_CERTIFICATE, _TLS_KEY), (_TLS_KEY, _TLS_CERTIFICATE)):
         if given in configs and lacking not in configs:
-            raise _refused(lacking, f"{given} and {lacking} belong together; give both or none")
+            raise _refused(lacking, f"{given} and {lacking} must be set together")
     return TlsClientSettings(
         ca_file=_path(configs, _TLS_CA),
         certificate_file=_path(configs, _TLS_CERTIFICATE),

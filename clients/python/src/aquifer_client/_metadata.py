@@ -195,7 +195,9 @@ class GrpcRemoteLogMetadataManager(RemoteLogMetadataManager):
         except InternalError as error:
             if not is_unimplemented(error):
                 raise
-            raise RunsUnsupportedError("the metadata service has no runs yet") from error
+            raise RunsUnsupportedError(
+                "the metadata service does not support segment runs"
+            ) from error
         return SegmentRun(
             segments=tuple(map(convert.segment_metadata_from_pb, answer.segments)),
             may_have_transactions=answer.may_have_transactions,
@@ -247,7 +249,9 @@ class GrpcRemoteLogMetadataManager(RemoteLogMetadataManager):
         except InternalError as error:
             if not is_unimplemented(error):
                 raise
-            raise SummariesUnsupportedError("the metadata service has no summaries yet") from error
+            raise SummariesUnsupportedError(
+                "the metadata service does not support partition summaries"
+            ) from error
         return summaries_from_pb(answer, len(partitions))
 
     async def pause_tasks(

@@ -30,7 +30,7 @@ def summaries_from_pb(
         InternalError: it has another number of partitions than were asked for.
     """
     if len(answer.partitions) != asked:
-        raise InternalError(f"{asked} partitions were asked for, {len(answer.partitions)} came")
+        raise InternalError(f"requested {asked} partitions, received {len(answer.partitions)}")
     return [None if each.unchanged else _from_pb(each) for each in answer.partitions]
 
 

@@ -108,6 +108,6 @@ def _chunk(part: pb.SegmentPart.ValueType, position: int, data: bytes | memoryvi
 
 def _corrupt(segment_id: str, piece: Piece, complaint: str) -> CorruptSegmentError:
     return CorruptSegmentError(
-        f"segment {segment_id}: piece at {piece.position} was damaged on the way: {complaint}",
+        f"segment {segment_id}: piece at {piece.position} was corrupted in transit: {complaint}",
         metadata={"segmentId": segment_id, "position": str(piece.position)},
     )

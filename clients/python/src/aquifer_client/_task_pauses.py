@@ -57,4 +57,4 @@ def _services_are_upgraded_in_any_order() -> Iterator[None]:
     except InternalError as error:
         if not is_unimplemented(error):
             raise
-        raise PausesUnsupportedError("the metadata service keeps no pauses yet") from error
+        raise PausesUnsupportedError("the metadata service does not support pauses") from error

@@ -40,7 +40,7 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("--version", action="version", version=f"%(prog)s {__version__}")
     commands = parser.add_subparsers(required=True, metavar="COMMAND")
 
-    run = commands.add_parser("run", help="run everything until a signal")
+    run = commands.add_parser("run", help="run everything in the foreground")
     _add_stack_options(run)
     run.set_defaults(
         run=lambda a: asyncio.run(run_until_signal(a.data, a.brokers, a.otlp, _backends(a)))
@@ -52,15 +52,15 @@ def _parser() -> argparse.ArgumentParser:
 
     for name, action, text in (
         ("down", down, "stop what `up` started"),
-        ("status", status, "say what `up` runs and where clients connect"),
+        ("status", status, "show running processes and client addresses"),
     ):
         command = commands.add_parser(name, help=text)
         command.add_argument("--data", type=Path, default=Path("data"), metavar="FOLDER")
         command.set_defaults(run=lambda a, action=action: action(a.data))
 
-    demo = commands.add_parser("demo", help="tier a real log out and read it back")
+    demo = commands.add_parser("demo", help="tier a log to object storage and read it back")
     demo.add_argument(
-        "--input", type=Path, metavar="FILE", help="lines to tier instead of Python's sources"
+        "--input", type=Path, metavar="FILE", help="text file to tier instead of Python's sources"
     )
     demo.add_argument("--data", type=Path, metavar="FOLDER", help="keep the data here afterwards")
     demo.add_argument(
@@ -79,7 +79,7 @@ def _parser() -> argparse.ArgumentParser:
     )
 
     kafka = commands.add_parser(
-        "demo-kafka", help="the same with Apache Kafka and the plugin; needs Java 17 and Maven"
+        "demo-kafka", help="run the demo with Apache Kafka and the plugin; needs Java 17 and Maven"
     )
     kafka.add_argument("--data", type=Path, metavar="FOLDER", help="keep the data here afterwards")
     kafka.add_argument("--megabytes", type=_count, default=96, help="tier at least this much")
@@ -92,7 +92,7 @@ def _add_stack_options(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--data", type=Path, default=Path("data"), metavar="FOLDER")
     parser.add_argument("--brokers", type=_count, default=3, metavar="N")
     parser.add_argument(
-        "--otlp", metavar="URL", help="send traces and metrics there (http://host:port)"
+        "--otlp", metavar="URL", help="OTLP endpoint for traces and metrics (http://host:port)"
     )
     parser.add_argument(
         "--store",

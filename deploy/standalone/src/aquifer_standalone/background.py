@@ -56,7 +56,7 @@ def down(data_dir: Path) -> int:
     """
     pid = supervisor_pid(data_dir)
     if pid is None:
-        _console.print(f"nothing runs on {data_dir}")
+        _console.print(f"nothing is running on {data_dir}")
         return 0
     os.kill(pid, signal.SIGTERM)
     deadline = time.monotonic() + STOP_S
@@ -74,7 +74,7 @@ def status(data_dir: Path) -> int:
     if state is None:
         starting = supervisor_pid(data_dir) is not None
         _console.print(
-            f"still starting on {data_dir}" if starting else f"nothing runs on {data_dir}"
+            f"still starting on {data_dir}" if starting else f"nothing is running on {data_dir}"
         )
         return 1
     table = Table(title="Aquifer is up", show_header=False)

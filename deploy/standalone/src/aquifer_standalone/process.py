@@ -81,7 +81,7 @@ class ChildProcess:
             ProcessFailedError: it was not ready within `ready_timeout_s`, or kept exiting before it was.
         """
         if self._lives is not None:
-            raise RuntimeError(f"{self.spec.name} is started already")
+            raise RuntimeError(f"{self.spec.name} is already started")
         self._was_ready, self._ended_lives, self._last_error = False, 0, None
         self._lives = asyncio.create_task(self._live(), name=f"lives of {self.spec.name}")
         waiting = asyncio.create_task(self._ready.wait())

@@ -90,7 +90,7 @@ class Supervisor:
 
     def _lock(self) -> None:
         if self._lock_handle is not None:
-            raise RuntimeError("this supervisor is started already")
+            raise RuntimeError("this supervisor is already started")
         self.data_dir.mkdir(parents=True, exist_ok=True)
         handle = os.open(self.data_dir / _LOCK_FILE, os.O_RDWR | os.O_CREAT, 0o600)
         try:
@@ -129,13 +129,11 @@ def _dependencies(children: Mapping[str, ChildProcess]) -> dict[str, set[str]]:
     graph = {name: set(child.spec.depends_on) for name, child in children.items()}
     unknown = set().union(*graph.values()) - graph.keys()
     if unknown:
-        raise InvalidConfigurationError(f"nothing is named {', '.join(sorted(unknown))}")
+        raise InvalidConfigurationError(f"unknown processes: {', '.join(sorted(unknown))}")
     try:
         graphlib.TopologicalSorter(graph).prepare()
     except graphlib.CycleError as error:
-        raise InvalidConfigurationError(
-            f"processes wait for each other: {error.args[1]}"
-        ) from error
+        raise InvalidConfigurationError(f"circular process dependency: {error.args[1]}") from error
     return graph
 
 

@@ -98,7 +98,7 @@ class RemoteLogSegmentMetadata:
                 f"{where}: the first leader epoch starts at {offsets[0]}, below start offset {self.start_offset}"
             )
         if any(later <= earlier for earlier, later in pairwise(offsets)):
-            raise _invalid(f"{where}: leader epoch offsets {offsets} do not rise")
+            raise _invalid(f"{where}: leader epoch offsets {offsets} are not increasing")
         if offsets[-1] > self.end_offset:
             raise _invalid(
                 f"{where}: a leader epoch starts at {offsets[-1]}, past end offset {self.end_offset}"

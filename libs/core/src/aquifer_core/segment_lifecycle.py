@@ -50,7 +50,7 @@ def check_same_segment(known: RemoteLogSegmentMetadata, added: RemoteLogSegmentM
     check_transition(added.segment_id, known.state, added.state)
     if known != added:
         raise InvalidRequestError(
-            f"segment {added.segment_id.id} is known with other content; a new copy needs a new id",
+            f"segment {added.segment_id.id} already exists with different content; a new copy needs a new id",
             reason=ErrorReason.INVALID_SEGMENT,
         )
 
@@ -143,7 +143,7 @@ def check_leader_epoch(
     """
     if given is not None and current is not None and given < current:
         raise StaleLeaderEpochError(
-            f"leader epoch {given} of {topic_id_partition} has been followed by {current}",
+            f"leader epoch {given} of {topic_id_partition} is stale; the current epoch is {current}",
             metadata={"given": str(given), "current": str(current)},
         )
 

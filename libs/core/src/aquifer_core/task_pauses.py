@@ -89,7 +89,7 @@ def check_new_pauses(targets: Collection[PauseTarget], paused_by: str, reason: s
         InvalidRequestError: a topic has no name, or a text is too long or holds a NUL.
     """
     if "" in targets:
-        raise InvalidRequestError("a topic without name cannot be paused")
+        raise InvalidRequestError("a pause requires a topic name")
     for name, text in (("paused_by", paused_by), ("reason", reason)):
         if len(text) > _MOST_CHARACTERS or "\0" in text:
             raise InvalidRequestError(

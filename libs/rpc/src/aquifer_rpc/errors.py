@@ -206,7 +206,7 @@ def _bare(code: StatusCode, message: str, retry_after_ms: int | None) -> Aquifer
         )
     if code in _OURS_TO_SAY:
         return core.RemoteStorageUnavailableError(
-            f"{code.name}, which is not the answer of a service of ours: {text}",
+            f"unexpected status {code.name}, not from an Aquifer service: {text}",
             reason=_R.PEER_UNAVAILABLE,
             retry_after_ms=retry_after_ms,
         )
@@ -221,8 +221,10 @@ def _bare(code: StatusCode, message: str, retry_after_ms: int | None) -> Aquifer
 def _too_large(text: str) -> AquiferError:
     """gRPC's name for it is that of a spent quota, which frees itself in time."""
     if text.startswith(_REQUESTS_TOO_LARGE):
-        return core.InvalidRequestError(f"the request is too large, ask for less at once: {text}")
-    return core.InternalError(f"the answer is too large: {text}")
+        return core.InvalidRequestError(
+            f"the request is too large; split it into smaller ones: {text}"
+        )
+    return core.InternalError(f"the response is too large: {text}")
 
 
 def _is_unknown(code: StatusCode, message: str) -> bool:

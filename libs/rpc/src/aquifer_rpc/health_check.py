@@ -52,7 +52,7 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument("address", help="host:port")
     parser.add_argument("--service", default="", help="full name of a service; default: the server")
     parser.add_argument("--timeout", type=float, default=3.0, help="seconds")
-    parser.add_argument("--ca", type=Path, help="authorities to trust; turns TLS on")
+    parser.add_argument("--ca", type=Path, help="CA certificates to trust; enables TLS")
     parser.add_argument("--certificate", type=Path, help="certificate for mTLS")
     parser.add_argument("--key", type=Path, help="private key for mTLS")
     parser.add_argument(

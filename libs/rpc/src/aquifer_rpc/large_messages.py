@@ -198,7 +198,7 @@ def _fields(view: memoryview) -> Iterator[tuple[int, int | memoryview]]:
             size_bytes = {_FIXED64: 8, _FIXED32: 4}.get(kind, end)
         content = view[at : at + size_bytes]
         if len(content) < size_bytes:
-            raise DecodeError("a message was cut off or is none")
+            raise DecodeError("truncated or malformed message")
         at += size_bytes
         yield tag >> 3, content if kind == _LENGTH else int.from_bytes(content, "little")
 
@@ -212,7 +212,7 @@ def _read_varint(view: memoryview, at: int) -> tuple[int, int]:
         if byte < 0x80:
             return value, at
         shift += 7
-    raise DecodeError("a message was cut off or is none")
+    raise DecodeError("truncated or malformed message")
 
 
 def _signed(value: int) -> int:

@@ -24,9 +24,9 @@ class RoleSettings(Group):
     class_name: str
     """Dotted Python path of the implementation."""
     endpoints: str = ""
-    """Addresses of the service, host:port, separated by commas; given to the implementation as `endpoints`."""
+    """Comma-separated host:port addresses of the service, passed to the plugin as `endpoints`."""
     properties: dict[str, str] = Field(default_factory=dict)
-    """Further properties as JSON, given to `configure` untouched (SR-4, SR-5)."""
+    """Additional properties as JSON, passed unchanged to `configure`."""
 
     @property
     def is_grpc(self) -> bool:
@@ -49,47 +49,47 @@ class ManagerSettings(ServiceSettings):
     metadata: RoleSettings = RoleSettings(class_name=_GRPC_METADATA)
     """`remote.log.metadata.manager.class.name` and `remote.log.metadata.*`."""
     broker_client: GrpcClientSettings = GrpcClientSettings(max_attempts=2)
-    """How brokers' BrokerLogService is called."""
+    """Client settings for the brokers' BrokerLogService."""
     data_dir: Path = Path("/var/lib/aquifer/manager")
-    """Directory of the index cache and of the local remote indexes; it may be lost, and is built again from the store then."""
+    """Directory of the index cache and local remote indexes; rebuilt from the store if lost."""
 
     thread_pool_size: int = Field(default=10, ge=1, le=1000)
-    """`remote.log.manager.thread.pool.size`: task runs at once, for each kind of task."""
+    """`remote.log.manager.thread.pool.size`: maximum concurrent runs per task type."""
     task_interval_ms: int = Field(default=30_000, ge=1, le=_INT32_MAX)
-    """`remote.log.manager.task.interval.ms`: from the end of a successful run to the next."""
+    """`remote.log.manager.task.interval.ms`: delay after a successful run."""
     task_retry_backoff_ms: int = Field(default=500, ge=1)
-    """`remote.log.manager.task.retry.backoff.ms`: pause after the first failed run."""
+    """`remote.log.manager.task.retry.backoff.ms`: initial backoff after a failed run."""
     task_retry_backoff_max_ms: int = Field(default=30_000, ge=1)
-    """`remote.log.manager.task.retry.backoff.max.ms`: longest pause after failed runs."""
+    """`remote.log.manager.task.retry.backoff.max.ms`: maximum backoff after failed runs."""
     task_retry_jitter: float = Field(default=0.2, ge=0, le=0.5)
-    """`remote.log.manager.task.retry.jitter`: share by which pauses vary."""
+    """`remote.log.manager.task.retry.jitter`: random variation of the backoff, as a fraction."""
     task_timeout_ms: int = Field(default=3_600_000, ge=1)
     """A run that takes longer is cancelled and counts as failed."""
     copy_segments_per_run: int = Field(default=16, ge=1)
-    """Segments of one partition copied before others get their turn."""
+    """Maximum segments copied in one run before yielding to other partitions."""
     copy_segments_at_once: int = Field(default=3, ge=1, le=64)
-    """Segments of one partition uploaded at once, as long as no other partition waits for a place; committed in offset order."""
+    """Maximum concurrent uploads per partition while no other partition is waiting; they commit in offset order."""
     copy_timeout_ms: int = Field(default=1_800_000, ge=1)
-    """Longest time for the upload of one segment."""
+    """Timeout of one segment upload."""
     copy_stall_timeout_ms: int = Field(default=60_000, ge=1)
-    """An upload without progress for this long is given up."""
+    """An upload without progress for this long is aborted."""
     copy_runs_per_broker: int = Field(default=8, ge=1, le=1000)
-    """Uploads of one broker at once: of different partitions first, then further ones of partitions that lag."""
+    """Maximum concurrent uploads per broker. Each partition gets one before a lagging partition gets more."""
     copy_stalled_after_ms: int = Field(default=5000, ge=1)
-    """An upload without progress for this long lends its place among the task runs to other brokers."""
+    """An upload without progress for this long frees its task slot for other brokers."""
     copy_abandoned_after_ms: int = Field(default=3_600_000, ge=1)
-    """Age at which a copy begun and never finished is garbage; above the longest upload."""
+    """Age at which an unfinished copy counts as abandoned; must exceed the upload timeout."""
     scrub_grace_ms: int = Field(default=600_000, ge=0)
-    """Stored segments younger than this are not called extra by a scrub."""
+    """Minimum age of a stored segment before a scrub reports it as extra."""
 
     reader_threads: int = Field(default=10, ge=1, le=1000)
-    """`remote.log.reader.threads`: remote reads at once."""
+    """`remote.log.reader.threads`: maximum concurrent remote reads."""
     reader_max_pending_tasks: int = Field(default=100, ge=1, le=100_000)
-    """`remote.log.reader.max.pending.tasks`: remote reads waiting; more are refused."""
+    """`remote.log.reader.max.pending.tasks`: maximum queued remote reads; the excess is rejected."""
     fetch_timeout_ms: int = Field(default=30_000, ge=1)
-    """Time for remote reads whose caller gave none."""
+    """Default deadline of a remote read."""
     segment_lookup_ttl_ms: int = Field(default=2000, ge=0)
-    """How long the segment of an offset is remembered for sequential readers."""
+    """How long offset-to-segment lookups are cached."""
 
     retention_minutes: int | None = Field(default=None, ge=1, le=_INT32_MAX)
     """`remote.log.retention.minutes`: overrides `retention.ms` of topics for remote segments."""
@@ -101,22 +101,22 @@ class ManagerSettings(ServiceSettings):
     fetch_max_bytes_per_second: int | None = Field(default=None, ge=1)
     """`remote.log.manager.fetch.max.bytes.per.second`; unset: no limit."""
     quota_window_seconds: int = Field(default=11, ge=1)
-    """`remote.log.manager.copy.quota.window.num` times its size: over how long quotas average."""
+    """Averaging window of the quotas: `remote.log.manager.copy.quota.window.num` times the window size."""
 
     index_cache_bytes: int = Field(default=1024**3, ge=1)
     """`remote.log.index.file.cache.total.size.bytes`."""
     index_cache_entries: int | None = Field(default=None, ge=1)
-    """Most files in the index cache; unset: no limit."""
+    """Maximum files in the index cache; unset: no limit."""
 
     remote_index_rotate_bytes: int = Field(default=10 * 1024**2, ge=1, le=_INT32_MAX)
-    """`remote.log.index.rotate.bytes`: most bytes of one local remote log index."""
+    """`remote.log.index.rotate.bytes`: maximum size of one local remote log index."""
     remote_index_rotate_ms: int = Field(default=7 * 24 * 3_600_000, ge=1)
-    """`remote.log.index.rotate.ms`: most time between the records of one local remote log index."""
+    """`remote.log.index.rotate.ms`: maximum time span of the records in one local remote log index."""
     remote_index_unused_ms: int = Field(default=7 * 24 * 3_600_000, ge=1)
-    """Local remote indexes of partitions that nobody has asked for so long are deleted."""
+    """Local remote indexes unused for this long are deleted."""
 
     deletion_failure_topic_name: str = "__remote_segments_to_be_deleted"
-    """`remote.log.deletion.failure.topic.name`: segments that could not be deleted, until they are."""
+    """`remote.log.deletion.failure.topic.name`: topic that lists segments whose deletion is failing."""
     deletion_failure_bootstrap_servers: str | None = None
     """Kafka brokers of that topic, host:port; unset: failures are logged and retried, and not published."""
 
@@ -124,13 +124,13 @@ class ManagerSettings(ServiceSettings):
     """How often group offsets are saved in the cluster manifest. Changes to topics and brokers are saved within two seconds."""
 
     lease_ms: int = Field(default=30_000, ge=100)
-    """A broker without heartbeat for this long is forgotten."""
+    """A broker is unregistered after this long without a heartbeat."""
     observe_interval_ms: int = Field(default=5000, ge=1)
-    """How often the brokers' logs are looked at for lag."""
+    """Interval between polls of the brokers' logs for copy lag."""
     broker_call_timeout_ms: int = Field(default=10_000, ge=1)
-    """Longest time for a call to a broker, uploads excepted."""
+    """Timeout of calls to a broker, except uploads."""
     stop_grace_ms: int = Field(default=10_000, ge=0)
-    """Task runs still under way this long after a stop began are cancelled."""
+    """Grace period for running tasks on shutdown."""
 
     @model_validator(mode="after")
     def _uploads_end_before_they_are_garbage(self) -> Self:

@@ -153,7 +153,7 @@ async def test_late_calls_of_the_old_deletion_are_answered_as_before_and_do_noth
         await move_deletion(rlmm, tip, FORGOTTEN)
     assert kept is not None
     late = update(kept, DELETING, reason="PARTITION_DELETED")
-    with pytest.raises(PreconditionError, match="not being deleted any more"):
+    with pytest.raises(PreconditionError, match="no longer being deleted"):
         await rlmm.update_remote_log_segment_metadata(late)
     assert await listed(rlmm, tip) == [kept]
     assert await deletions(rlmm) == []

@@ -332,5 +332,5 @@ async def test_closing_ends_reads_and_tells_their_readers(
     reader = asyncio.create_task(joined(storage.fetch_log_segment(metadata, 0)))
     await reached.wait()
     await storage.close()
-    with pytest.raises(RemoteStorageUnavailableError, match="closing"):
+    with pytest.raises(RemoteStorageUnavailableError, match="shutting down"):
         await reader

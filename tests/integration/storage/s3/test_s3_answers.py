@@ -118,7 +118,7 @@ async def test_only_the_store_itself_says_that_an_object_is_not_there(
     faulty_s3.fail("head_object", fault=Fault(status=404, code="NotFound"), times=1)
     assert await store.size_bytes("key") == 5
     faulty_s3.fail("head_object", fault=Fault(status=404, code="NotFound"))
-    with pytest.raises(RemoteStorageUnavailableError, match="can be read"):
+    with pytest.raises(RemoteStorageUnavailableError, match="is readable"):
         await store.size_bytes("key")
     assert await store.size_bytes("other") is None
     faulty_s3.fail("get_object", fault=Fault(status=404, code="NoSuchBucket"))

@@ -124,7 +124,7 @@ async def test_refused_credentials_are_not_tried_again() -> None:
 
 async def test_a_store_that_is_not_there_is_reported_as_unavailable() -> None:
     store = S3ObjectStore(options("127.0.0.1:1", retry_timeout_s=0.2))
-    with pytest.raises(RemoteStorageUnavailableError, match="does not answer"):
+    with pytest.raises(RemoteStorageUnavailableError, match="is unreachable"):
         await store.get("key")
     await store.close()
 

@@ -274,7 +274,7 @@ async def test_chunks_of_another_copy_of_the_same_log_do_not_open(
     for suffix in (".log", ".indexes"):
         theirs = stored_file(tmp_path, other_metadata, suffix).read_bytes()
         stored_file(tmp_path, metadata, suffix).write_bytes(theirs)
-    with pytest.raises(CorruptSegmentError, match="cannot be opened"):
+    with pytest.raises(CorruptSegmentError, match="cannot be decoded"):
         await joined(storage.fetch_log_segment(metadata, 0))
 
 

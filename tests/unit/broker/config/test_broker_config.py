@@ -131,13 +131,13 @@ def test_ranges_of_the_remote_log_manager_are_kept(key: str, good: str, bad: str
     """SR-6, SR-7, SR-8, SR-9, SR-10, SR-11."""
     assert BrokerConfig.parse({**MINIMAL, key: good}).values[key] == int(good)
     message = refusal({**MINIMAL, key: bad})
-    assert f"{key}='{bad}' is not valid: give a number" in message
+    assert f"{key}='{bad}' is not valid: must be" in message
 
 
 @pytest.mark.parametrize(
     ("properties", "told"),
     [
-        ({"node.id": "x"}, "node.id='x' is not valid: give a value of type 32-bit whole number"),
+        ({"node.id": "x"}, "node.id='x' is not valid: expected a value of type 32-bit integer"),
         ({"node.id": "1"}, "aquifer.metadata.endpoints is missing"),
         ({"aquifer.metadata.endpoints": "h:1"}, "node.id is missing"),
         ({**MINIMAL, "broker.id": "2"}, "contradict each other"),
@@ -193,7 +193,7 @@ def test_every_key_is_documented_and_named_once() -> None:
 def test_half_a_tls_configuration_is_refused(given: str, missing: str) -> None:
     message = refusal({**MINIMAL, given: "x.pem"})
     assert given in message
-    assert f"give {missing} as well" in message
+    assert f"also set {missing}" in message
 
 
 def test_the_grpc_roles_speak_tls_as_the_broker_does() -> None:

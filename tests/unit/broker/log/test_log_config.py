@@ -33,7 +33,7 @@ def test_topic_keys_override_defaults_and_other_keys_are_left_alone() -> None:
     ("key", "value", "remedy"),
     [
         ("segment.bytes", "13", "at least 14"),
-        ("segment.ms", "soon", "whole number"),
+        ("segment.ms", "soon", "integer"),
         ("retention.bytes", "-2", "at least -1"),
         ("local.retention.ms", "-3", "at least -2"),
         ("cleanup.policy", "shred", "delete, compact"),

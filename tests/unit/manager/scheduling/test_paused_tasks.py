@@ -241,7 +241,7 @@ async def test_what_metadata_could_not_be_told_is_paused_here_and_the_operator_h
     assert pauses.holds(TIP)
     assert await pauses.pause([TIP])
     metadata.down = True
-    with pytest.raises(RemoteStorageUnavailableError, match="paused as before"):
+    with pytest.raises(RemoteStorageUnavailableError, match="still paused"):
         await pauses.resume([TIP])
     assert pauses.holds(TIP)
     metadata.down = False

@@ -92,5 +92,5 @@ async def test_closing_ends_loads() -> None:
     asking = asyncio.create_task(cache.get("a", Loader()))
     await asyncio.sleep(0)
     await cache.close()
-    with pytest.raises(Exception, match="closing"):
+    with pytest.raises(Exception, match="shutting down"):
         await asking

@@ -14,7 +14,7 @@ from aquifer_admin.rebuilding import apply, plan, read_holdings
 from aquifer_admin.render import Column, Report, as_bytes, progress_by_count, stacked, table
 
 app = typer.Typer(
-    help="Rebuild the metadata of remote segments, or move it from Kafka's own topic and back.",
+    help="Rebuild remote segment metadata, or move it to and from Kafka's metadata topic.",
     no_args_is_help=True,
 )
 metadata_topic.add_to(app)
@@ -44,14 +44,14 @@ async def rebuild(
         str | None, typer.Option("--topic", help="Only segments of topics with this name.")
     ] = None,
     write: Annotated[
-        bool, typer.Option("--apply", help="Write; without it the command only says what it would.")
+        bool, typer.Option("--apply", help="Apply the changes; the default is a dry run.")
     ] = False,
 ) -> Report:
-    """Make metadata know every segment that the store holds, from manifests alone: after the database was lost.
+    """Rebuild segment metadata from the manifests in the object store after losing the database.
 
-    Run it before brokers and managers start: until it is through, segments that it has begun look like copies to give up. Segments
-    that metadata knows are left as they are. May be repeated. Exit code 1 when manifests are damaged or metadata refuses
-    a segment; the others are done all the same.
+    Run it before starting brokers and managers, which would treat partly rebuilt segments as
+    abandoned copies. Known segments are unchanged, so it is safe to repeat. Exits with 1 if a
+    manifest is corrupt or a segment is rejected; the others are still rebuilt.
     """
     metadata = session.peer(Role.METADATA)
     with progress_by_count() as progress:

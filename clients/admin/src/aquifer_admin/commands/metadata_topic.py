@@ -54,14 +54,14 @@ PropertyOption = Annotated[
     typer.Option(
         "--property",
         metavar="KEY=VALUE",
-        help="Of librdkafka, for TLS and SASL; may be given several times.",
+        help="librdkafka property, for TLS and SASL; repeatable.",
     ),
 ]
 TopicOption = Annotated[
     str | None, typer.Option("--topic", help="Only segments of topics with this name.")
 ]
 ApplyOption = Annotated[
-    bool, typer.Option("--apply", help="Write; without it the command only says what it would.")
+    bool, typer.Option("--apply", help="Apply the changes; the default is a dry run.")
 ]
 
 
@@ -79,11 +79,11 @@ async def import_topic(
     topic: TopicOption = None,
     write: ApplyOption = False,
 ) -> Report:
-    """Make metadata know what `__remote_log_metadata` of a Kafka cluster says, before its brokers use the plugin for metadata.
+    """Import a Kafka cluster's `__remote_log_metadata` topic before switching to the plugin.
 
-    May be repeated: what is known is left, what was deleted meanwhile is removed. The highest offset of a leader epoch is kept even when
-    all its segments are gone ("remember"), as far back as the topic still says it. Exit code 1 when metadata refuses a segment; the
-    others are done all the same.
+    Safe to repeat: known segments are kept and deleted ones are removed. The highest offset of a
+    leader epoch is kept even if all its segments are deleted ("remember"), provided the topic still
+    records it. Exits with 1 if a segment is rejected; the others are still imported.
     """
     peer = session.peer(Role.METADATA)
     kafka = _topic(session, bootstrap_server, kafka_property)
@@ -110,13 +110,17 @@ async def export_topic(
     topic: TopicOption = None,
     replication_factor: Annotated[
         int,
-        typer.Option(min=1, max=MAX_REPLICAS, help="Of the metadata topic when it has to be made."),
+        typer.Option(
+            min=1,
+            max=MAX_REPLICAS,
+            help="Replication factor of the metadata topic, if it must be created.",
+        ),
     ] = 3,
     write: ApplyOption = False,
 ) -> Report:
-    """Write what metadata knows of the topics of a Kafka cluster into its `__remote_log_metadata`, before its brokers go back to it.
+    """Export metadata to a Kafka cluster's `__remote_log_metadata` topic before switching back.
 
-    Makes the topic, with 50 partitions, when there is none. May be repeated.
+    Creates the topic with 50 partitions if it is missing. Safe to repeat.
     """
     peer = session.peer(Role.METADATA)
     kafka = _topic(session, bootstrap_server, kafka_property)
@@ -143,7 +147,7 @@ def _topic(session: Session, bootstrap: str, properties: Sequence[str] | None) -
     for each in properties or ():
         key, separator, value = each.partition("=")
         if not separator:
-            raise typer.BadParameter(f"{each!r} is no KEY=VALUE", param_hint="--property")
+            raise typer.BadParameter(f"expected KEY=VALUE, got {each!r}", param_hint="--property")
         given[key] = value
     return MetadataTopic({**given, "bootstrap.servers": bootstrap}, session.options.timeout_s)
 

@@ -93,7 +93,7 @@ async def list_partitions(
     session: Session,
     topic: Annotated[str | None, typer.Option("--topic", help="Only this topic.")] = None,
 ) -> Report:
-    """List the partitions that the managers work for."""
+    """List the partitions registered with the managers."""
     rows = await read_partitions(session, topic or "")
     return Report(
         document={"partitions": rows},
@@ -120,14 +120,14 @@ async def run_task(
     session: Session,
     topic: TopicArgument,
     partition: PartitionArgument,
-    task: Annotated[TaskChoice, typer.Argument(help="Which task.")],
+    task: Annotated[TaskChoice, typer.Argument(help="Task to run.")],
     *,
     dry_run: Annotated[
-        bool, typer.Option("--dry-run", help="Say what would be done (expiration, scrub).")
+        bool, typer.Option("--dry-run", help="Show what would be done (expiration, scrub).")
     ] = False,
     run_timeout: Annotated[
         float,
-        typer.Option(min=1, max=MAX_SECONDS, metavar="SECONDS", help="How long the run may take."),
+        typer.Option(min=1, max=MAX_SECONDS, metavar="SECONDS", help="Time limit of the run."),
     ] = _RUN_TIMEOUT_S,
 ) -> Report:
     """Run a task of a partition now and wait for it."""

@@ -45,15 +45,16 @@ _UNTOLD = (
     Column(key="error", header="TEXT", wraps=True),
 )
 _IN_MEMORY = (
-    "NOT DURABLE: the metadata service, or a manager, is of an older version. Only these managers know, until they restart or"
-    " others take over; repeat it then, or upgrade them and repeat it"
+    "NOT DURABLE: the metadata service or a manager is too old to store pauses. This"
+    " change is lost when these managers restart or others take over; upgrade them and"
+    " run the command again"
 )
-_WHOLE_TOPICS = "without partition: the whole topic, also one that is made anew under the name"
+_WHOLE_TOPICS = "a pause without a partition covers the whole topic, even if it is recreated"
 
 TopicArgument = Annotated[str, typer.Argument(metavar="TOPIC", help="Name of the topic.")]
 OptionalPartition = Annotated[
     int | None,
-    typer.Argument(metavar="[PARTITION]", min=0, max=MAX_INT32, help="Left out: the whole topic."),
+    typer.Argument(metavar="[PARTITION]", min=0, max=MAX_INT32, help="Default: the whole topic."),
 ]
 
 
@@ -79,9 +80,9 @@ async def pause(
     topic: TopicArgument,
     partition: OptionalPartition = None,
     *,
-    reason: Annotated[str, typer.Option("--reason", help="Why, for whoever finds it paused.")] = "",
+    reason: Annotated[str, typer.Option("--reason", help="Reason to record with the pause.")] = "",
 ) -> Report:
-    """Stop copies and expirations until they are resumed, at all managers, whatever restarts."""
+    """Pause copying and expiration on all managers until resumed; survives restarts."""
     change = await _named(session, topic, partition, paused=True, reason=reason)
     return await _switch(session, topic, partition, change)
 
@@ -89,7 +90,7 @@ async def pause(
 async def resume(
     session: Session, topic: TopicArgument, partition: OptionalPartition = None
 ) -> Report:
-    """End a pause; what was paused as a topic is resumed as a topic."""
+    """Resume copying and expiration. A topic-wide pause must be resumed for the whole topic."""
     try:
         change = await _named(session, topic, partition, paused=False)
     except RemoteResourceNotFoundError:
@@ -100,7 +101,7 @@ async def resume(
 
 
 async def list_pauses(session: Session) -> Report:
-    """List what is paused: since when, by whom and why."""
+    """List pauses with their start time, author and reason."""
     rows = [documents.task_pause(each) for each in await _pauses(session)]
     return Report(
         document={"pauses": rows},
@@ -122,7 +123,8 @@ async def _pauses(session: Session) -> list[partition_pb2.TaskPause]:
             raise
         raise peer.located(
             InternalError(
-                "this version of the service keeps no pauses; `aquifer partitions list` shows what managers hold in memory"
+                "this service version does not store pauses; `aquifer partitions list` shows the"
+                " managers' in-memory pauses"
             )
         ) from error
 
@@ -186,7 +188,7 @@ async def _switch(session: Session, topic: str, partition: int | None, change: _
     if not durable:
         parts.append(_IN_MEMORY)
     if untold:
-        parts.append(table("Not told", _UNTOLD, untold))
+        parts.append(table("Not notified", _UNTOLD, untold))
     return Report(document=document, body=stacked(*parts), exit_code=int(not done))
 
 

@@ -59,7 +59,9 @@ async def scrub(
     topic: Annotated[str, typer.Argument(metavar="TOPIC", help="Name of the topic.")],
     partition: Annotated[
         int | None,
-        typer.Argument(metavar="[PARTITION]", min=0, max=MAX_INT32, help="Left out: all of them."),
+        typer.Argument(
+            metavar="[PARTITION]", min=0, max=MAX_INT32, help="Default: all partitions."
+        ),
     ] = None,
     *,
     heal: Annotated[
@@ -69,19 +71,17 @@ async def scrub(
         ),
     ] = False,
     shallow: Annotated[
-        bool, typer.Option("--shallow", help="Look at existence only, read no data.")
+        bool, typer.Option("--shallow", help="Only check that objects exist; read no data.")
     ] = False,
     topic_id: Annotated[
-        str | None, typer.Option(help="Of a topic that was deleted; with PARTITION.")
+        str | None, typer.Option(help="Id of a deleted topic; requires PARTITION.")
     ] = None,
     run_timeout: Annotated[
         float,
-        typer.Option(
-            min=1, max=MAX_SECONDS, metavar="SECONDS", help="How long one partition may take."
-        ),
+        typer.Option(min=1, max=MAX_SECONDS, metavar="SECONDS", help="Time limit per partition."),
     ] = _RUN_TIMEOUT_S,
 ) -> Report:
-    """Find segments that are missing, extra or corrupt; change nothing without --heal. Exit code 1 when something is left."""
+    """Find missing, extra and corrupt segments. Read-only without --heal. Exits with 1 if problems remain."""
     if topic_id is None:
         found = await find_topic(session.peer(Role.METADATA), topic)
         partitions = partitions_of(found, partition)
@@ -112,7 +112,7 @@ async def scrub(
     }
     body = table(f"Findings in {topic}", _FINDING, rows, caption=_left(more))
     if errors:
-        body = stacked(body, table("Not scrubbed to the end", _ERROR, errors))
+        body = stacked(body, table("Scrub incomplete", _ERROR, errors))
     return Report(document=document, body=body, exit_code=int(not ok))
 
 
@@ -146,4 +146,4 @@ def _left(partitions: Sequence[int]) -> str | None:
     if not partitions:
         return None
     numbers = ", ".join(map(str, partitions))
-    return f"partition {numbers}: there is more; heal these findings, then repeat it"
+    return f"partition {numbers}: more findings remain; heal these and scrub again"

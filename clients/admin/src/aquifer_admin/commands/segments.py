@@ -92,7 +92,7 @@ _EVENT = (
 )
 IdArgument = Annotated[str, typer.Argument(metavar="ID", help="Id of the copy, 22 characters.")]
 TopicOption = Annotated[
-    str | None, typer.Option("--topic", help="Only this topic; makes looking for an id quick.")
+    str | None, typer.Option("--topic", help="Search only this topic, which is faster.")
 ]
 PartitionOption = Annotated[
     int | None, typer.Option("--partition", min=0, max=MAX_INT32, help="Only this partition.")
@@ -107,11 +107,11 @@ async def list_segments(
     at_ms: Annotated[
         int | None,
         typer.Option(
-            "--at", metavar="TIME", parser=moment_ms, help="As they were then, from the history."
+            "--at", metavar="TIME", parser=moment_ms, help="Show the segments as of this time."
         ),
     ] = None,
 ) -> Report:
-    """List the remote segments of a topic, whatever their state; with --at as they were at a past time."""
+    """List a topic's remote segments in any state, now or at a past time (--at)."""
     peer = session.peer(Role.METADATA)
     found = await locate_topic(session, topic)
     listings = await read_segments_of_all(peer, partitions_of(found, partition), at_ms)
@@ -127,7 +127,7 @@ async def describe(
     topic: TopicOption = None,
     partition: PartitionOption = None,
 ) -> Report:
-    """Show what metadata and the store's manifest say of one segment."""
+    """Show the metadata and manifest of a segment."""
     metadata = await find_segment(session, segment_id, topic, partition)
     peer = session.peer(Role.STORAGE)
     stub = RemoteStorageServiceStub(peer.channel)
@@ -156,11 +156,11 @@ async def history(
     topic: TopicOption = None,
     topic_id: Annotated[
         str | None,
-        typer.Option(help="Of a topic that was deleted; with --topic and --partition."),
+        typer.Option(help="Id of a deleted topic; requires --topic and --partition."),
     ] = None,
     partition: PartitionOption = None,
 ) -> Report:
-    """Show every state change of a segment, also after it is gone."""
+    """Show every state change of a segment, even a deleted one."""
     check_id(segment_id)
     peer = session.peer(Role.METADATA)
     stub = RemoteLogMetadataServiceStub(peer.channel)
@@ -189,14 +189,16 @@ async def history(
 async def verify(
     session: Session,
     segment_ids: Annotated[
-        list[str] | None, typer.Argument(metavar="[ID...]", help="Ids of copies.")
+        list[str] | None, typer.Argument(metavar="[ID...]", help="Remote segment ids.")
     ] = None,
     topic: TopicOption = None,
     partition: PartitionOption = None,
 ) -> Report:
-    """Read segments back from the store and check every checksum: those named, or all finished ones of a topic."""
+    """Verify every checksum of the given segments, or of all finished segments of a topic."""
     if not segment_ids and topic is None:
-        raise typer.BadParameter("nothing to verify; give ids, or --topic for all of its segments")
+        raise typer.BadParameter(
+            "nothing to verify; pass segment ids, or --topic for all of its segments"
+        )
     chosen = (
         [await find_segment(session, each, topic, partition) for each in segment_ids]
         if segment_ids
@@ -211,14 +213,14 @@ async def rewrap(
     topic: Annotated[str, typer.Argument(metavar="TOPIC", help="Name of the topic.")],
     partition: PartitionOption = None,
 ) -> Report:
-    """Wrap the data keys of a topic's segments with the active key; no data moves. Needed before an old key is retired."""
+    """Rewrap a topic's data keys with the active key, without rewriting data. Run it before retiring a key."""
     return await rewrap_segments(session, await finished_segments(session, topic, partition))
 
 
 @command(app, "warm")
 async def warm(
     session: Session,
-    segment_ids: Annotated[list[str], typer.Argument(metavar="ID...", help="Ids of copies.")],
+    segment_ids: Annotated[list[str], typer.Argument(metavar="ID...", help="Remote segment ids.")],
     *,
     topic: TopicOption = None,
     partition: PartitionOption = None,
@@ -227,9 +229,9 @@ async def warm(
     ] = 0,
     end_position: Annotated[
         int | None,
-        typer.Option(min=0, max=MAX_INT32, help="Last position; the end when not given."),
+        typer.Option(min=0, max=MAX_INT32, help="Last position; default: the end of the file."),
     ] = None,
 ) -> Report:
-    """Load segments into the caches of the storage service, as far as there is room, before somebody reads them."""
+    """Preload segments into the storage service's caches, as space allows."""
     chosen = [await find_segment(session, each, topic, partition) for each in segment_ids]
     return await warm_segments(session, chosen, start_position, end_position)

@@ -182,7 +182,7 @@ async def connect_error(host: str, port: int, timeout_s: float) -> str | None:
     except OSError as error:
         return f"{host}:{port}: {error.strerror or error}"
     except UnicodeError as error:
-        return f"{host}:{port}: no name of a host ({error.__cause__ or error})"
+        return f"{host}:{port}: invalid host name ({error.__cause__ or error})"
     with closing(writer):
         return None
 

@@ -32,10 +32,10 @@ def _group() -> None:
 
 @command(app, "check")
 async def check(session: Session) -> Report:
-    """Try out what segments need of the object store; exit code 1 when it cannot be used.
+    """Test the object store for compatibility; exits with 1 if it cannot be used.
 
-    Reading what was written, ranges, checksums, parts, listings, deletion, conditional writes, clock. A few objects are written
-    under .aquifer-check/ and deleted.
+    Covers read-after-write, ranges, checksums, multipart uploads, listings, deletion, conditional
+    writes and clock skew. Writes and deletes a few objects under .aquifer-check/.
     """
     peer = session.peer(Role.STORAGE)
     stub = RemoteStorageServiceStub(peer.channel)

@@ -39,28 +39,31 @@ async def why(
     topic: Annotated[str, typer.Argument(metavar="TOPIC", help="Name of the topic.")],
     partition: Annotated[
         int | None,
-        typer.Argument(metavar="[PARTITION]", min=0, max=MAX_INT32, help="Left out: all of them."),
+        typer.Argument(
+            metavar="[PARTITION]", min=0, max=MAX_INT32, help="Default: all partitions."
+        ),
     ] = None,
     *,
     offset: Annotated[
-        int | None, typer.Option(min=0, max=MAX_INT64, help="Explain the segments that hold it.")
+        int | None,
+        typer.Option(min=0, max=MAX_INT64, help="Explain the segments that contain this offset."),
     ] = None,
     segment: Annotated[
         str | None, typer.Option(metavar="ID", help="Explain this remote segment.")
     ] = None,
 ) -> Report:
-    """Say why segments are still local, not yet deleted, or unreadable: those asked for, or what is most overdue."""
+    """Explain why segments are still local, not yet deleted, or unreadable. Defaults to the most overdue ones."""
     if (offset is not None or segment is not None) and partition is None:
-        raise typer.BadParameter("--offset and --segment need the PARTITION")
+        raise typer.BadParameter("--offset and --segment require PARTITION")
     if offset is not None and segment is not None:
-        raise typer.BadParameter("give --offset or --segment, not both")
+        raise typer.BadParameter("pass --offset or --segment, not both")
     found = await find_topic(session.peer(Role.METADATA), topic)
     answers = await in_parallel(
         _explain(session, where, offset, segment) for where in partitions_of(found, partition)
     )
     rows = [row for each in answers for row in each]
     document = {"topic": topic, "explanations": rows}
-    return Report(document=document, body=table(f"Why, of {topic}", _EXPLANATION, rows))
+    return Report(document=document, body=table(f"Explanations for {topic}", _EXPLANATION, rows))
 
 
 async def _explain(
@@ -81,7 +84,7 @@ async def _explain(
 
 
 def explanation(partition: int, answer: manager_pb2.Explanation) -> Document:
-    """One answer."""
+    """Convert an explanation to a document."""
     question = documents.enum_name(manager_pb2.WhyQuestion, answer.question, "WHY_QUESTION_")
     return {
         "partition": partition,

@@ -21,14 +21,14 @@ _Kind = tuple[type[AquiferError], ErrorReason | None, str]
 _NOBODY: Final[_Kind] = (
     UnavailableError,
     ErrorReason.PEER_UNAVAILABLE,
-    "start it, or say where it is with --bootstrap-server, and how to connect with --property",
+    "start it, or check --bootstrap-server and the connection settings in --property",
 )
-_FORBIDDEN: Final[_Kind] = (PermissionDeniedError, None, "give this user the permission")
-_STRANGER: Final[_Kind] = (UnauthenticatedError, None, "say who you are with --property")
+_FORBIDDEN: Final[_Kind] = (PermissionDeniedError, None, "grant this user the permission")
+_STRANGER: Final[_Kind] = (UnauthenticatedError, None, "pass credentials with --property")
 _LATE: Final[_Kind] = (
     DeadlineExceededError,
     None,
-    "start it, say where it is with --bootstrap-server, or ask for more time with --timeout",
+    "start it, check --bootstrap-server, or increase --timeout",
 )
 _KINDS: Final[Mapping[int, _Kind]] = {
     KafkaError._TRANSPORT: _NOBODY,
@@ -42,12 +42,12 @@ _KINDS: Final[Mapping[int, _Kind]] = {
     KafkaError._INVALID_ARG: (
         InvalidConfigurationError,
         None,
-        "give properties of librdkafka with --property",
+        "pass valid librdkafka properties with --property",
     ),
     KafkaError.INVALID_REPLICATION_FACTOR: (
         InvalidRequestError,
         ErrorReason.INVALID_REPLICATION_FACTOR,
-        "give --replication-factor no more brokers than there are",
+        "--replication-factor must not exceed the number of brokers",
     ),
 }
 
@@ -61,7 +61,7 @@ def told(bootstrap: str) -> Iterator[None]:
     except KafkaException as error:
         raise _translated(where, error) from error
     except TimeoutError as error:
-        raise _as(_LATE, f"{where}: did not answer in time") from error
+        raise _as(_LATE, f"{where}: timed out") from error
 
 
 def _translated(where: str, error: KafkaException) -> AquiferError:

@@ -82,14 +82,16 @@ def decode(value: bytes) -> Record:
     reader = _Reader(value)
     frame, kind, version = (reader(readers.read_unsigned_varint) for _ in range(3))
     if frame != _FRAME_VERSION or version != _MESSAGE_VERSION:
-        raise CorruptRecordError(f"metadata record of version {frame}.{version}; 1.0 is known")
+        raise CorruptRecordError(
+            f"unsupported metadata record version {frame}.{version}; expected 1.0"
+        )
     if kind == _SEGMENT:
         return _read_segment(reader)
     if kind == _UPDATE:
         return _read_update(reader)
     if kind == _PARTITION_DELETE:
         return _read_partition_delete(reader)
-    raise CorruptRecordError(f"metadata record of kind {kind}; 0 to 2 are known")
+    raise CorruptRecordError(f"unknown metadata record type {kind}; expected 0 to 2")
 
 
 def encode(record: Segment | Update) -> bytes:
@@ -131,7 +133,7 @@ def _read_state(reader: _Reader) -> State:
     """Values of the contracts are Kafka's plus one."""
     number = reader(readers.read_int8)
     if not 0 <= number < len(_STATES):
-        raise CorruptRecordError(f"segment state {number}; 0 to 3 are known")
+        raise CorruptRecordError(f"unknown segment state {number}; expected 0 to 3")
     return _STATES[number]
 
 

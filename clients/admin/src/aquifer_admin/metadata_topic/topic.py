@@ -156,7 +156,9 @@ class MetadataTopic:
             if messages:
                 news = time.monotonic()
             elif time.monotonic() - news > self._timeout_s:
-                raise DeadlineExceededError(f"{NAME}: partitions {sorted(waiting)} did not end")
+                raise DeadlineExceededError(
+                    f"{NAME}: did not reach the end of partitions {sorted(waiting)}"
+                )
             for message in messages:
                 _take(message, values, waiting)
             progress(sum(map(len, values.values())))

@@ -26,8 +26,8 @@ def check_plugins(config: BrokerConfig) -> Plugins | None:
     storage = load_plugin_class(config.values[storage_key], RemoteStorageManager, storage_key)
     if config.values[metadata_key] is None:
         raise InvalidConfigurationError(
-            f"{metadata_key} is missing: the topic-based manager, its default, is not part of this"
-            f" version; give {GRPC_METADATA_MANAGER}",
+            f"{metadata_key} is missing: Kafka's default, the topic-based manager, is not"
+            f" available; set it to {GRPC_METADATA_MANAGER}",
             metadata={"key": metadata_key, "value": ""},
         )
     metadata = load_plugin_class(

@@ -26,7 +26,7 @@ def check_tls(values: Mapping[str, Any]) -> None:
     for key, others in needed.items():
         for other in others:
             if values[key] and not values[other]:
-                raise refusal(key, values[key], f"give {other} as well")
+                raise refusal(key, values[key], f"also set {other}")
 
 
 def client_tls(values: Mapping[str, Any]) -> TlsClientSettings | None:

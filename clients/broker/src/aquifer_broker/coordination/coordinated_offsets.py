@@ -49,7 +49,7 @@ class CoordinatedOffsets:
         if not await self._written(
             self._offsets.delete_offsets(group_id, partitions, coordination)
         ):
-            raise UnavailableError("brokers have registered meanwhile: ask again")
+            raise UnavailableError("the set of brokers changed; retry")
 
     async def _written(self, write: Awaitable[None]) -> bool:
         try:
@@ -70,5 +70,5 @@ class CoordinatedOffsets:
         wanted = int(version)
         if not await self._view.wait_until(lambda: self._view.version >= wanted, _LOOK_S):
             raise TimeoutError(
-                f"version {wanted} of the cluster was not seen within {_LOOK_S:g} s"
+                f"cluster version {wanted} was not received within {_LOOK_S:g} s"
             ) from error

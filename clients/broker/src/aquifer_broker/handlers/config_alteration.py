@@ -82,7 +82,7 @@ class ConfigAlteration:
         view = self._services.view
         if name and not (name.isdecimal() and int(name) in view.brokers):
             raise InvalidRequestError(
-                f"there is no broker {name}; give the id of one, or no name for all brokers"
+                f"broker {name} does not exist; use a broker id, or an empty name for all brokers"
             )
         cluster_wide = view.dynamic_configs("") if name else {}
         self._services.config.with_dynamic({**cluster_wide, **after})
@@ -94,7 +94,7 @@ class ConfigAlteration:
                 after.pop(change.key, None)
             elif change.value is None:
                 raise InvalidConfigurationError(
-                    f"{change.key} has no value: give one, or DELETE it",
+                    f"{change.key} has no value: provide one, or DELETE it",
                     metadata={"key": change.key, "value": ""},
                 )
             elif change.operation is ConfigOperation.SET:

@@ -28,7 +28,7 @@ def resource_type(resource: Any) -> ResourceType:
         return ResourceType(resource.resource_type)
     except ValueError:
         raise InvalidRequestError(
-            f"resource type {resource.resource_type} has no settings here: ask for topics (2) or brokers (4)"
+            f"unsupported resource type {resource.resource_type}: use topic (2) or broker (4)"
         ) from None
 
 
@@ -44,5 +44,5 @@ def dynamic_of(services: BrokerServices) -> Dynamic:
 def no_topic(name: str) -> RemoteResourceNotFoundError:
     """The refusal of a topic that is not there."""
     return RemoteResourceNotFoundError(
-        f"there is no topic {name!r}", reason=ErrorReason.TOPIC_NOT_FOUND
+        f"topic {name!r} does not exist", reason=ErrorReason.TOPIC_NOT_FOUND
     )

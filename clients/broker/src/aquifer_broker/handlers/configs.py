@@ -56,7 +56,7 @@ async def _alter_each(
         what = f"{resource.resource_name!r}" if twice else _named_twice(resource.configs)
 
         async def refuse(what: str | None = what) -> Mapping[str, Any]:
-            raise InvalidRequestError(f"{what} is named twice; name it once")
+            raise InvalidRequestError(f"{what} appears twice in the request")
 
         outcomes.append(await _outcome(resource, work(resource) if what is None else refuse))
     return outcomes
@@ -163,7 +163,7 @@ def _change(requested: Any) -> ConfigChange:
         operation = ConfigOperation(requested.config_operation)
     except ValueError:
         raise InvalidRequestError(
-            f"operation {requested.config_operation} on {requested.name} is not known"
+            f"unknown operation {requested.config_operation} on {requested.name}"
         ) from None
     return ConfigChange(key=requested.name, value=requested.value, operation=operation)
 
@@ -171,5 +171,5 @@ def _change(requested: Any) -> ConfigChange:
 def _check_asked(services: BrokerServices, name: str) -> None:
     if name != str(services.config.node_id):
         raise InvalidRequestError(
-            f"this is broker {services.config.node_id}; ask broker {name} itself for its settings"
+            f"this is broker {services.config.node_id}; send the request to broker {name}"
         )

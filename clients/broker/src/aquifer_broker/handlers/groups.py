@@ -51,7 +51,7 @@ class FindCoordinatorHandler:
                 "error_message": "transactions are not served by this cluster",
             }
         if key_type != _KeyType.GROUP:
-            message = f"coordinators of type {key_type} are not known"
+            message = f"unknown coordinator type {key_type}"
             return {**missing, "error_code": ErrorCode.invalid_request, "error_message": message}
         broker = self._services.groups.coordinator(key)
         entry = broker_entry(broker, call.client.listener) if broker is not None else None
@@ -59,7 +59,7 @@ class FindCoordinatorHandler:
             return {
                 **missing,
                 "error_code": ErrorCode.coordinator_not_available,
-                "error_message": "no live broker is known",
+                "error_message": "no broker is available",
             }
         entry.pop("rack")
         return {**entry, "error_code": ErrorCode.none, "error_message": None}

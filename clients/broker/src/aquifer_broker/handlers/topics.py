@@ -44,7 +44,7 @@ class CreateTopicsHandler:
             [_new_topic(topic) for topic in body.topics if counts[topic.name] == 1]
         )
         twice = [
-            _failed(name, ErrorCode.invalid_request, "the topic is named twice")
+            _failed(name, ErrorCode.invalid_request, "the topic appears twice in the request")
             for name, count in counts.items()
             if count > 1
         ]
@@ -97,7 +97,9 @@ class DeleteTopicsHandler:
         asked = _asked(call.body)
         counts = Counter(asked)
         answers = {
-            each: _deletion(*each, ErrorCode.invalid_request, "name a topic once, by name or by id")
+            each: _deletion(
+                *each, ErrorCode.invalid_request, "specify each topic once, by name or by id"
+            )
             for each in asked
             if counts[each] > 1 or (each[0] is None) == (each[1] is None)
         }

@@ -97,8 +97,7 @@ class FrameDecoder:
         size, _ = read_int32(view, position)
         if not 0 <= size <= self._max_frame_bytes:
             raise FrameTooLargeError(
-                f"a request of {size} bytes is refused; socket.request.max.bytes is"
-                f" {self._max_frame_bytes}"
+                f"a request of {size} bytes is too large; socket.request.max.bytes is {self._max_frame_bytes}"
             )
         return size
 

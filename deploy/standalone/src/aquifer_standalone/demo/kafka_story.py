@@ -62,7 +62,7 @@ async def run_kafka_demo(data_dir: Path | None, megabytes: int, version: str) ->
     Raises:
         KafkaUnavailableError: there is no Java 17 or no Maven here.
     """
-    with console.status(f"Apache Kafka {version} and the plugin, by Maven"):
+    with console.status(f"fetching Apache Kafka {version} and building the plugin"):
         installation, plugin = await install(version), await plugin_jar()
     lines = await asyncio.to_thread(load_lines, None)
     with data_folder(data_dir) as folder:

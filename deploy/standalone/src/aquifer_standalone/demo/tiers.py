@@ -65,7 +65,9 @@ class TierWatch(ABC):
             if len(tiers) == self._partitions and done(tiers):
                 return
             if asyncio.get_running_loop().time() > deadline:
-                raise TimeoutError(f"{self._topic}: not there after {timeout_s:.0f} s: {tiers}")
+                raise TimeoutError(
+                    f"{self._topic}: tiering timed out after {timeout_s:.0f} s: {tiers}"
+                )
             await asyncio.sleep(_POLL_S)
 
     def stored(self) -> dict[int, tuple[int, int]]:

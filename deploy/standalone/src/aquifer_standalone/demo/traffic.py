@@ -178,7 +178,9 @@ class _Reader:
             if messages:
                 last_news = time.monotonic()
             elif time.monotonic() - last_news > _IDLE_S:
-                raise TimeoutError(f"{self._wanted - seen} of {self._wanted} records did not come")
+                raise TimeoutError(
+                    f"{self._wanted - seen} of {self._wanted} records were not received"
+                )
             seen += sum(self._take(message) for message in messages)
             self._progress(self._moved)
 

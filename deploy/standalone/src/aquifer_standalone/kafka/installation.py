@@ -145,7 +145,7 @@ async def _run_to_end(*argv: str) -> tuple[int, str]:
     try:
         ended = await run_program(argv, timeout_s=_FETCH_S)
     except TimeoutError:
-        return -1, f"{argv[0]} did not end within {_FETCH_S:.0f} s"
+        return -1, f"{argv[0]} timed out after {_FETCH_S:.0f} s"
     return ended.exit_code, ended.output.decode(errors="replace")
 
 

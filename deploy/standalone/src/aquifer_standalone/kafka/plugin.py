@@ -63,6 +63,6 @@ async def _build() -> None:
         await maven(_FOLDER / "pom.xml", "package", "-DskipTests", f"-Dbuild.folder={folder}")
         made = Path(folder) / _JAR.name
         if not _is_whole(made):
-            raise KafkaUnavailableError(f"Maven made no whole {_JAR.name}")
+            raise KafkaUnavailableError(f"Maven did not produce a complete {_JAR.name}")
         os.utime(made, (started, started))
         made.replace(_JAR)

@@ -82,7 +82,7 @@ class Definition:
         try:
             value = _PARSERS[self.type](text.strip())
         except ValueError:
-            raise refusal(name, text, f"give a value of type {_REMEDIES[self.type]}") from None
+            raise refusal(name, text, f"expected a value of type {_REMEDIES[self.type]}") from None
         remedy = self.validator(value) if self.validator is not None else None
         if remedy is not None:
             raise refusal(name, text, remedy)
@@ -102,17 +102,17 @@ def refusal(key: str, value: str, remedy: str) -> InvalidConfigurationError:
 
 def at_least(low: int) -> Validator:
     """A number not below `low`."""
-    return lambda value: None if value >= low else f"give a number of at least {low}"
+    return lambda value: None if value >= low else f"must be at least {low}"
 
 
 def between(low: float, high: float) -> Validator:
     """A number in an inclusive range."""
-    return lambda value: None if low <= value <= high else f"give a number from {low} to {high}"
+    return lambda value: None if low <= value <= high else f"must be between {low} and {high}"
 
 
 def one_of(*allowed: str) -> Validator:
     """One of a few words."""
-    return lambda value: None if value in allowed else f"give one of {', '.join(allowed)}"
+    return lambda value: None if value in allowed else f"must be one of {', '.join(allowed)}"
 
 
 def each_of(*allowed: str) -> Validator:
@@ -122,7 +122,7 @@ def each_of(*allowed: str) -> Validator:
 
 def not_empty(value: Any) -> str | None:
     """A non-empty value."""
-    return None if value else "give a value that is not empty, or leave the key out"
+    return None if value else "must not be empty; set a value or remove the key"
 
 
 def parse_all(definitions: Iterable[Definition], properties: Mapping[str, str]) -> dict[str, Any]:
@@ -183,8 +183,8 @@ _REMEDIES: Final[Mapping[ConfigType, str]] = {
     ConfigType.BOOLEAN: "boolean: true or false",
     ConfigType.STRING: "text",
     ConfigType.CLASS: "dotted Python path",
-    ConfigType.INT: "32-bit whole number",
-    ConfigType.LONG: "64-bit whole number",
+    ConfigType.INT: "32-bit integer",
+    ConfigType.LONG: "64-bit integer",
     ConfigType.DOUBLE: "number",
-    ConfigType.LIST: "list separated by commas",
+    ConfigType.LIST: "comma-separated list",
 }

@@ -266,7 +266,7 @@ class InMemoryRemoteLogMetadataManager(RemoteLogMetadataManager):
     ) -> list[PartitionSummary | None]:
         """See `PartitionSummaries`."""
         if len(partitions) > MAX_SUMMARIES:
-            raise InvalidRequestError(f"{len(partitions)} partitions in one question")
+            raise InvalidRequestError(f"too many partitions in one request: {len(partitions)}")
         found = [self._of(tip).summary() for tip, _ in partitions]
         return [
             None if summary.version == known else summary

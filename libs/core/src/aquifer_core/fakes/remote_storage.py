@@ -114,7 +114,7 @@ class InMemoryRemoteStorageManager(RemoteStorageManager):
         if stored is None:
             if len(log) != metadata.segment_size_bytes:
                 raise InvalidRequestError(
-                    f"{metadata.segment_size_bytes} bytes were announced, {len(log)} came"
+                    f"expected {metadata.segment_size_bytes} bytes, received {len(log)}"
                 )
             _check_log(metadata, log)
             stored = _stored(metadata, data, log)
@@ -136,7 +136,7 @@ class InMemoryRemoteStorageManager(RemoteStorageManager):
         self._called("fetch_log_segment")
         if start_position < 0 or (end_position is not None and end_position < start_position):
             raise InvalidRequestError(
-                f"positions {start_position} to {end_position} are not a range",
+                f"invalid position range {start_position} to {end_position}",
                 reason=ErrorReason.INVALID_OFFSET_RANGE,
             )
         log = self._intact(metadata).log
@@ -263,8 +263,8 @@ class InMemoryRemoteStorageManager(RemoteStorageManager):
 def _check(metadata: RemoteLogSegmentMetadata, data: LogSegmentData) -> None:
     if data.log_segment.size_bytes != metadata.segment_size_bytes:
         raise InvalidRequestError(
-            f"the segment has {metadata.segment_size_bytes} bytes by its metadata, its log has "
-            f"{data.log_segment.size_bytes}",
+            f"the segment's metadata declares {metadata.segment_size_bytes} bytes, but its log"
+            f" has {data.log_segment.size_bytes}",
             reason=ErrorReason.INVALID_SEGMENT,
         )
     try:
@@ -286,7 +286,7 @@ def _check_log(metadata: RemoteLogSegmentMetadata, log: bytes) -> None:
         validate_crc(batch)
         if batch.base_offset < metadata.start_offset or batch.last_offset > metadata.end_offset:
             raise InvalidRequestError(
-                f"{batch} lies outside the segment", reason=ErrorReason.INVALID_SEGMENT
+                f"{batch} is outside the segment", reason=ErrorReason.INVALID_SEGMENT
             )
         if batch.base_offset <= last_offset:
             raise CorruptRecordError(f"{batch} follows offset {last_offset}")

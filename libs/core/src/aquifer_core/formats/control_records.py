@@ -77,7 +77,7 @@ def decode_end_txn_marker(record: Record) -> EndTxnMarker:
         kind = ControlRecordType(control_type)
     except (struct.error, ValueError) as error:
         raise CorruptRecordError(
-            f"control record at offset {record.offset} is no transaction marker: {error}"
+            f"control record at offset {record.offset} is not a transaction marker: {error}"
         ) from error
     return EndTxnMarker(control_type=kind, coordinator_epoch=coordinator_epoch)
 
@@ -89,7 +89,7 @@ def decode_end_txn_batch(batch: RecordBatch) -> EndTxnMarker:
         CorruptRecordError: It is not the end of a transaction.
     """
     if not batch.is_control:
-        raise CorruptRecordError(f"batch at offset {batch.base_offset} is no control batch")
+        raise CorruptRecordError(f"batch at offset {batch.base_offset} is not a control batch")
     for record in decode_records(batch):
         return decode_end_txn_marker(record)
     raise CorruptRecordError(f"control batch at offset {batch.base_offset} is empty")

@@ -49,7 +49,7 @@ def decode_snapshot(data: Buffer) -> list[ProducerSnapshotEntry]:
         CorruptIndexError: Version, checksum or size is wrong.
     """
     if len(data) < _HEADER.size:
-        raise CorruptIndexError(f"producer snapshot of {len(data)} bytes is cut short")
+        raise CorruptIndexError(f"producer snapshot of {len(data)} bytes is truncated")
     version, stored_crc, count = _HEADER.unpack_from(data)
     if version != _VERSION:
         raise CorruptIndexError(f"producer snapshot: version {version} is not supported")
@@ -59,7 +59,9 @@ def decode_snapshot(data: Buffer) -> list[ProducerSnapshotEntry]:
             f"producer snapshot: stored crc {stored_crc:#010x}, computed {computed_crc:#010x}"
         )
     if len(data) != _HEADER.size + count * _ENTRY.size:
-        raise CorruptIndexError(f"producer snapshot of {len(data)} bytes for {count} entries")
+        raise CorruptIndexError(
+            f"producer snapshot of {len(data)} bytes does not match its {count} entries"
+        )
     entries = memoryview(data)[_HEADER.size :]
     return [ProducerSnapshotEntry(*fields) for fields in _ENTRY.iter_unpack(entries)]
 

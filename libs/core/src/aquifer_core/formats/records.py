@@ -71,7 +71,7 @@ def decode_records(
         try:
             record, position = _decode_record(data, position, batch, fixed_timestamp_ms)
         except IndexError as error:
-            raise _corrupt(batch, f"record {number} is cut short") from error
+            raise _corrupt(batch, f"record {number} is truncated") from error
         yield record
     if position != len(data):
         raise _corrupt(batch, f"{len(data) - position} bytes are left after the last record")

@@ -58,13 +58,15 @@ class RemoteDataId:
             CorruptIndexError: Size, version or flags are not known, or a number is negative.
         """
         if len(data) != REMOTE_DATA_ID_BYTES:
-            raise CorruptIndexError(f"remote data id of {len(data)} bytes")
+            raise CorruptIndexError(f"invalid remote data id of {len(data)} bytes")
         version, flags, position, stored_length_bytes, crc, raw_id = _LAYOUT.unpack(data)
         if version != _VERSION or flags & ~(_COMPRESSED | _ENCRYPTED):
-            raise CorruptIndexError(f"remote data id: version {version}, flags {flags:#x}")
+            raise CorruptIndexError(
+                f"remote data id: unsupported version {version} or flags {flags:#x}"
+            )
         if position < 0 or stored_length_bytes < 0:
             raise CorruptIndexError(
-                f"remote data id: {stored_length_bytes} bytes at position {position}"
+                f"remote data id: invalid range of {stored_length_bytes} bytes at position {position}"
             )
         return cls(
             segment_id=KafkaUuid(raw_id),

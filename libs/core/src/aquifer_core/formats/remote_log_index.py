@@ -170,7 +170,7 @@ def decode_entries(data: Buffer, position: int = 0) -> Iterator[tuple[int, Remot
     view = memoryview(data)
     while position < len(view):
         if len(view) - position < _HEAD.size:
-            raise _corrupt(position, "is cut short")
+            raise _corrupt(position, "is truncated")
         magic, length, stored_crc = _HEAD.unpack_from(view, position)
         if magic != _MAGIC:
             raise _corrupt(position, f"has magic {magic}")

@@ -171,7 +171,7 @@ class ServedMethods(grpc.GenericRpcHandler):
 
     def _budget_s(self, method: str, given_s: float) -> float:
         if given_s < self._settings.min_remaining_s:
-            text = f"{method}: only {given_s * 1000:.1f} ms were left, nothing was started"
+            text = f"{method}: not started, only {given_s * 1000:.1f} ms of the deadline remained"
             raise DeadlineExceededError(text)
         return given_s - min(self._settings.deadline_reserve_s, given_s * _RESERVE_SHARE)
 
@@ -197,7 +197,7 @@ def _unless_encoded(serialize: Callable[[Any], bytes] | None) -> Callable[[Any],
 
 def _draining_error() -> RemoteStorageUnavailableError:
     return RemoteStorageUnavailableError(
-        "the server is stopping, watch again elsewhere",
+        "the server is stopping; restart the watch on another replica",
         reason=ErrorReason.NOT_READY,
         retry_after_ms=0,
     )
@@ -209,4 +209,4 @@ def _deadline_error(
     """Names the innermost function of ours that was waiting when time was up."""
     place = innermost_frame(error.__cause__ or error)
     waited = "" if budget_s is None else f" after {budget_s * 1000:.0f} ms"
-    return DeadlineExceededError(f"{method}: time was up{waited} while in {place}")
+    return DeadlineExceededError(f"{method}: deadline exceeded{waited} while in {place}")

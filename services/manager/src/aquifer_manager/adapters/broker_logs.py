@@ -68,7 +68,7 @@ class GrpcBrokerLogs:
                 self._stub.DescribeLogs, request, deadline_s=self._call_timeout_s
             )
         if len(answer.logs) != len(queries):
-            raise InternalError(f"{len(queries)} logs were asked for, {len(answer.logs)} came")
+            raise InternalError(f"requested {len(queries)} logs, received {len(answer.logs)}")
         return [_log_from_pb(log) for log in answer.logs]
 
     async def copy_segment(
@@ -102,8 +102,8 @@ class GrpcBrokerLogs:
                         stall.reschedule(loop.time() + self._copy_stall_timeout_s)
         except TimeoutError as error:
             raise DeadlineExceededError(
-                f"the upload of segment {metadata.segment_id.id} stopped at {max(sent_bytes, 0)} of "
-                f"{metadata.segment_size_bytes} bytes for {self._copy_stall_timeout_s:g} s"
+                f"the upload of segment {metadata.segment_id.id} stalled at {max(sent_bytes, 0)} of"
+                f" {metadata.segment_size_bytes} bytes for {self._copy_stall_timeout_s:g} s"
             ) from error
         raise InternalError(
             f"the upload of segment {metadata.segment_id.id} ended without a result"
@@ -160,7 +160,7 @@ class _Silence:
         if self._silent:
             if now_s < self._until_s:
                 raise UnavailableError(
-                    "the broker did not answer a moment ago",
+                    "the broker was recently unreachable",
                     reason=ErrorReason.PEER_UNAVAILABLE,
                     retry_after_ms=round((self._until_s - now_s) * 1000),
                 )

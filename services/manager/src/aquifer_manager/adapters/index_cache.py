@@ -215,4 +215,4 @@ def _verify(data: bytes, index_type: IndexType, start_offset: int) -> None:
         case IndexType.TRANSACTION:
             transaction_index.sanity_check(data, start_offset)
         case _:
-            raise CorruptIndexError(f"{index_type.name} is not an index that is cached")
+            raise CorruptIndexError(f"{index_type.name} indexes are not cached")

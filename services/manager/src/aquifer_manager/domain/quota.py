@@ -44,7 +44,7 @@ class ByteQuota:
         wait_s = self._bucket.delay_s()
         if wait_s > 0:
             raise QuotaExceededError(
-                f"{self._bucket.rate} bytes per second are spent",
+                f"quota of {self._bucket.rate} bytes per second exceeded",
                 reason=self._reason,
                 retry_after_ms=max(1, round(wait_s * 1000)),
             )

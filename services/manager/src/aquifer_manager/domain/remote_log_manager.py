@@ -167,7 +167,7 @@ class RemoteLogManager:
         """
         self._registry.require(tip)
         if dry_run and kind is not TaskType.EXPIRATION:
-            raise InvalidRequestError("only expirations and scrubs have a dry run")
+            raise InvalidRequestError("only expiration and scrub support a dry run")
         if dry_run:
             return await self._expiration.dry_run(TaskKey(tip, kind))
         keys = [key for key in self._registry.tasks(tip) if key.type is kind]
@@ -213,7 +213,7 @@ class RemoteLogManager:
             InvalidRequestError: an offset and a segment were given.
         """
         if offset is not None and segment_id is not None:
-            raise InvalidRequestError("give an offset or a segment, not both")
+            raise InvalidRequestError("specify an offset or a segment, not both")
         if segment_id is not None:
             return await self._explainer.explain_segment(tip, segment_id)
         if offset is not None:

@@ -181,7 +181,7 @@ def scrub_options_from_pb(request: pb.RunTaskRequest) -> tuple[bool, bool]:
         InvalidRequestError: healing together with a dry run.
     """
     if request.heal and request.dry_run:
-        raise InvalidRequestError("heal changes something, dry_run does not; ask for one of them")
+        raise InvalidRequestError("heal and dry_run are mutually exclusive")
     return not (request.dry_run or request.shallow), request.heal
 
 

@@ -23,14 +23,14 @@ def check_coordinator(said: Coordination, live_epoch: int | None, newest_epoch: 
     """
     if live_epoch != said.broker_epoch:
         raise PreconditionError(
-            f"broker {said.broker_id} does not hold its lease of epoch {said.broker_epoch} any more;"
-            " its groups have other coordinators, or begin anew",
+            f"broker {said.broker_id} no longer holds its lease of epoch {said.broker_epoch};"
+            " its groups have moved or must rejoin",
             reason=ErrorReason.STALE_BROKER_EPOCH,
             metadata={"brokerId": str(said.broker_id)},
         )
     if newest_epoch > said.cluster_version:
         raise ConcurrentUpdateError(
-            f"brokers have registered since version {said.cluster_version} of the cluster, by which broker {said.broker_id}"
-            f" coordinates the group; look again at version {newest_epoch}",
+            f"broker {said.broker_id} coordinates the group based on stale cluster version"
+            f" {said.cluster_version}; refresh to version {newest_epoch}",
             metadata={"clusterVersion": str(newest_epoch)},
         )

@@ -132,7 +132,7 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
     ) -> pb.GetSegmentRunResponse:
         """See the contract."""
         if not isinstance(self._manager, SegmentRuns):
-            raise PreconditionError("the metadata behind this service has no runs")
+            raise PreconditionError("the metadata backend does not support segment runs")
         found = await self._manager.segment_run(
             convert.tip_from_pb(request.topic_id_partition),
             request.leader_epoch,
@@ -216,7 +216,7 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
     ) -> pb.SummarizePartitionsResponse:
         """See the contract."""
         if not isinstance(self._manager, PartitionSummaries):
-            raise PreconditionError("the metadata behind this service has no summaries")
+            raise PreconditionError("the metadata backend does not support partition summaries")
         asked = summaries_from_request(request)
         found = await self._manager.partition_summaries(asked)
         return pb.SummarizePartitionsResponse(

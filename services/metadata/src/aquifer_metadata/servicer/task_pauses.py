@@ -39,5 +39,5 @@ async def pages_of_pauses(
 
 def _pauses(manager: RemoteLogMetadataManager) -> TaskPauses:
     if not isinstance(manager, TaskPauses):
-        raise PreconditionError("the metadata behind this service keeps no pauses")
+        raise PreconditionError("the metadata backend does not support pauses")
     return manager

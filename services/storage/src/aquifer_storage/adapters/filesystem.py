@@ -195,13 +195,13 @@ class FilesystemObjectStore:
             _sync_names(path, self._root)
             return True
         raise RemoteStorageUnavailableError(
-            f"directory {path.parent} cannot be made", retry_after_ms=_RETRY_AFTER_MS
+            f"cannot create directory {path.parent}", retry_after_ms=_RETRY_AFTER_MS
         )
 
     def _path(self, key: str) -> Path:
         path = self._root / _relative_path(key)
         if ".." in path.parts or not path.is_relative_to(self._root):
-            raise InternalError(f"object key {key!r} leads out of the store")
+            raise InternalError(f"object key {key!r} points outside the store")
         return path
 
     def _temporary_file(self, key: str) -> Path:

@@ -45,7 +45,7 @@ class Properties:
         """Refuse properties that were given and not read."""
         for key in self._values:
             if key not in self._read:
-                raise refused(key, f"{key} is not known here; remove it")
+                raise refused(key, f"unknown property {key}; remove it")
 
 
 def refused(key: str, message: str) -> InvalidConfigurationError:

@@ -76,7 +76,7 @@ class CopyStream:
         last = await self._next()
         if isinstance(last, WireChunk) or last.WhichOneof("message") != "finish":
             raise InvalidRequestError(
-                f"the log was announced with {self.size_bytes} bytes, and then a copy must finish"
+                f"expected a finish message after the declared {self.size_bytes} bytes of the log"
             )
 
     async def _part(self, part: pb.SegmentPart.ValueType, size_bytes: int) -> bytes:
@@ -95,7 +95,7 @@ class CopyStream:
         try:
             message = await anext(self._requests)
         except StopAsyncIteration:
-            raise InvalidRequestError("the stream ended without finish") from None
+            raise InvalidRequestError("the stream ended without a finish message") from None
         if isinstance(message, WireChunk) or message.WhichOneof("message") != "chunk":
             return message
         chunk = message.chunk  # with fields of a later version
@@ -105,7 +105,7 @@ class CopyStream:
 def _checked_sizes(spec: pb.CopySpec) -> dict[pb.SegmentPart.ValueType, int]:
     sizes = {part.part: part.size_bytes for part in spec.parts}
     if len(sizes) != len(spec.parts) or pb.SEGMENT_PART_UNSPECIFIED in sizes:
-        raise InvalidRequestError("spec.parts names a part twice, or one that is not specified")
+        raise InvalidRequestError("spec.parts contains a duplicate or unspecified part")
     if not spec.parts or spec.parts[-1].part != pb.SEGMENT_PART_SEGMENT:
         raise InvalidRequestError("spec.parts must end with the log")
     missing = [_name(part) for part in _REQUIRED if part not in sizes]
@@ -129,7 +129,8 @@ def _checked_chunk(
 ) -> bytes | memoryview:
     if not isinstance(message, WireChunk) or message.part != part:
         raise InvalidRequestError(
-            f"{_name(part)} was announced with {size_bytes} bytes, {position} came before another message"
+            f"{_name(part)} declares {size_bytes} bytes, but only {position} were received"
+            " before another message"
         )
     data = message.data
     if message.position != position or not 0 < len(data) <= MAX_DATA_BYTES:
@@ -138,10 +139,10 @@ def _checked_chunk(
             f"{MAX_DATA_BYTES} bytes at position {position}"
         )
     if position + len(data) > size_bytes:
-        raise InvalidRequestError(f"{_name(part)} is longer than the {size_bytes} bytes announced")
+        raise InvalidRequestError(f"{_name(part)} is longer than the declared {size_bytes} bytes")
     if crc32c(data) != message.crc32c:
         raise CorruptSegmentError(
-            f"{_name(part)}: the chunk at position {position} was damaged on its way",
+            f"{_name(part)}: the chunk at position {position} was corrupted in transit",
             metadata={"position": str(position)},
         )
     return data

@@ -193,7 +193,9 @@ async def test_a_disk_that_was_given_up_may_stay_broken(dirs: tuple[Path, Path])
 
 
 async def test_a_dir_that_can_be_used_cannot_be_given_up(dirs: tuple[Path, Path]) -> None:
-    with pytest.raises(InvalidConfigurationError, match=r"aquifer\.lost\.log\.dirs=.*take the id"):
+    with pytest.raises(
+        InvalidConfigurationError, match=r"aquifer\.lost\.log\.dirs=.*remove the id"
+    ):
         async with manager_of(*dirs, lost=(id_of(dirs[0]),)):
             pass
     async with manager_of(*dirs) as manager:
@@ -202,7 +204,7 @@ async def test_a_dir_that_can_be_used_cannot_be_given_up(dirs: tuple[Path, Path]
 
 async def test_a_copied_dir_is_refused(dirs: tuple[Path, Path]) -> None:
     shutil.copytree(dirs[0], dirs[0].with_name("c"))
-    with pytest.raises(InvalidConfigurationError, match="one is a copy of the other"):
+    with pytest.raises(InvalidConfigurationError, match="one is a copy"):
         async with manager_of(*dirs, dirs[0].with_name("c")):
             pass
 
@@ -318,7 +320,7 @@ async def test_the_old_dir_of_a_move_does_not_serve_while_the_new_one_is_missing
 
     async with manager_of(first, second) as manager:
         await manager.delete_strays([partition(0), partition(1)])
-        with pytest.raises(LogStorageError, match="may have gone on"):
+        with pytest.raises(LogStorageError, match="may have newer records"):
             await manager.open_log(partition(0))
     unblock(second)
 

@@ -68,8 +68,8 @@ def admit_log_dirs(
     for directory_id in present.keys() & known.given_up:
         _refuse(
             present[directory_id],
-            f"it was given up as lost ({directory_id}) and its partitions went on without it; what it holds is kept, and is "
-            "not served any more: use an empty directory instead",
+            f"it was declared lost ({directory_id}) and its partitions continued without it; its"
+            " data is kept but no longer served: use an empty directory instead",
         )
     away = {
         directory_id: path
@@ -91,8 +91,8 @@ def _present(dirs: Sequence[LogDir]) -> dict[KafkaUuid, LogDir]:
         other = present.setdefault(each.id, each)
         if other is not each:
             raise InvalidConfigurationError(
-                f"log.dirs={str(each.path)!r} is not valid: it has the directory id {each.id} of {other.path}; "
-                "one is a copy of the other: give only the one that the broker used last"
+                f"log.dirs={str(each.path)!r} is not valid: it has the same directory id {each.id}"
+                f" as {other.path}, so one is a copy; list only the one that the broker used last"
             )
     return present
 
@@ -103,8 +103,8 @@ def _check_lost(
     for directory_id in lost:
         if directory_id in present and directory_id not in known.given_up:
             raise InvalidConfigurationError(
-                f"{LOST_DIRS_KEY}={str(directory_id)!r} is not valid: {present[directory_id].path} has this id and can be "
-                "used; take the id out"
+                f"{LOST_DIRS_KEY}={str(directory_id)!r} is not valid: {present[directory_id].path}"
+                " has this id and is usable; remove the id"
             )
 
 
@@ -116,8 +116,9 @@ def _identify_new(dirs: Sequence[LogDir], away: Mapping[KafkaUuid, str]) -> None
         if (directory_id := held.get(str(each.path))) is not None:
             _refuse(
                 each,
-                f"it has no meta.properties, but the broker used a disk here (directory id {directory_id}): mount that one; "
-                f"if it is lost for good, set {LOST_DIRS_KEY}={directory_id}",
+                "it has no meta.properties, but the broker used a disk here (directory id"
+                f" {directory_id}): mount that disk, or if it is permanently lost, set"
+                f" {LOST_DIRS_KEY}={directory_id}",
             )
             continue
         # It goes offline if it fails now.

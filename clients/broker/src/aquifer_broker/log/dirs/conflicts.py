@@ -63,13 +63,14 @@ class ConflictingLogs:
         ours = [each for each in rivals if each.topic_id in (None, topic_id_partition.topic_id)]
         if len(ours) == 1 and self._may_be_behind(ours[0]):
             raise LogStorageError(
-                f"{topic_id_partition} may have gone on in a log dir that cannot be used, directory id {ours[0].moving_to}: "
-                f"it was being moved there from {ours[0].path}"
+                f"{topic_id_partition} may have newer records in an unavailable log dir, directory"
+                f" id {ours[0].moving_to}: it was being moved there from {ours[0].path}"
             )
         if len(ours) > 1:
             raise LogStorageError(
-                f"{topic_id_partition} is in several log dirs, {' and '.join(str(each.path) for each in ours)}: which of them "
-                "has the records cannot be told; take the others out of their log dirs and start the broker again"
+                f"{topic_id_partition} is in several log dirs,"
+                f" {' and '.join(str(each.path) for each in ours)}: cannot determine which copy is"
+                " current; move the outdated ones out of their log dirs and restart the broker"
             )
         kept = ours[0] if ours else None
         self.disown(key, keep=kept)

@@ -47,6 +47,6 @@ def needs_free_file(path: Path) -> Iterator[None]:
             raise
         soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
         raise TooManyOpenFilesError(
-            f"no file can be opened for {path}: {error.strerror}; this process may have {soft} open files and connections: "
-            "raise its limit (ulimit -n, LimitNOFILE)"
+            f"cannot open a file for {path}: {error.strerror}; this process is limited to {soft}"
+            " open files and connections: raise its limit (ulimit -n, LimitNOFILE)"
         ) from error

@@ -254,7 +254,7 @@ class ManagerClient:
             affinity=_affinity_of(request.topic_id_partition),
         )
         if not answer.HasField("plan"):
-            raise InternalError("the manager answered without a plan")
+            raise InternalError("the manager's response has no plan")
         return _plan_from_pb(answer.plan)
 
     async def find_offset(

@@ -72,7 +72,7 @@ class ManagerFetchPath:
                 else:
                     pieces.append(answer)
         if plan is None:
-            raise InternalError("the manager answered a fetch without a plan")
+            raise InternalError("the manager's fetch response has no plan")
         return FetchedRecords(plan=plan, pieces=pieces)
 
 

@@ -271,7 +271,7 @@ class RemoteReads:
             self._forget(other)
         if shares.is_full(wanted_bytes) or shares.has_its_share(reader) or self._closed:
             raise QuotaExceededError(
-                f"{shares.reads} remote reads with {shares.reserved_bytes} bytes are under way",
+                f"{shares.reads} remote reads of {shares.reserved_bytes} bytes are already in flight",
                 reason=ErrorReason.READER_QUEUE_FULL,
                 retry_after_ms=_RETRY_AFTER_MS,
             )

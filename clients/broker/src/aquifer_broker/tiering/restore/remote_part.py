@@ -167,5 +167,5 @@ def _reach(segment: RemoteLogSegmentMetadata) -> tuple[int, int]:
 
 def _unanswered(what: str) -> RemoteStorageUnavailableError:
     return RemoteStorageUnavailableError(
-        f"{what}: no answer within {_ASK_S:g} s", reason=ErrorReason.PEER_UNAVAILABLE
+        f"{what}: timed out after {_ASK_S:g} s", reason=ErrorReason.PEER_UNAVAILABLE
     )

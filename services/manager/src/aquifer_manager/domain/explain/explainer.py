@@ -175,7 +175,7 @@ class Explainer:
 
     async def _log(self, assignment: Assignment | None) -> LogDescription | Unknown:
         if assignment is None:
-            text = "no broker that leads it is registered with this manager"
+            text = "its leader is not registered with this manager"
             return Unknown(reason=WhyReason.LEADER_UNKNOWN, text=text)
         try:
             return await self._logs.describe(assignment, max_segments=_MAX_SEGMENTS)

@@ -90,11 +90,14 @@ def _remote(facts: Evidence, log: LogDescription, segment: LocalSegment) -> Expl
     if segment.active or segment.end_offset > facts.highest_remote_offset():
         return None
     if segment.end_offset > log.highest_remote_offset:
-        text = f"remote up to {facts.highest_remote_offset()}, the broker knows of {log.highest_remote_offset}"
+        text = (
+            f"copied up to offset {facts.highest_remote_offset()}, but the broker's highest"
+            f" remote offset is {log.highest_remote_offset}"
+        )
         return _said(segment, WhyReason.BROKER_NOT_TOLD, text)
     kept = None if facts.config is None else _kept_by(facts.config, segment, facts.now_ms)
     if kept is None:
-        text = "local retention has reached it; the broker's next check deletes it"
+        text = "it is past local retention; the broker's next check deletes it"
         return _said(segment, WhyReason.LOCAL_RETENTION_DUE, text)
     return _said(segment, WhyReason.LOCAL_RETENTION_NOT_REACHED, f"it is remote, and {kept}")
 
@@ -110,12 +113,12 @@ def _kept_by(config: TopicConfig, segment: LocalSegment, now_ms: int) -> str | N
         return None
     parts = []
     if limit_ms >= 0:
-        parts.append(f"its newest record is {age_ms} ms old, of local retention {limit_ms} ms")
+        parts.append(f"its newest record is {age_ms} ms old; local retention is {limit_ms} ms")
     if limit_bytes >= 0:
         parts.append(
-            f"{segment.bytes_after} bytes follow it, of local retention {limit_bytes} bytes"
+            f"{segment.bytes_after} bytes follow it; local retention is {limit_bytes} bytes"
         )
-    return " and ".join(parts) or "there is no local retention"
+    return " and ".join(parts) or "local retention is unlimited"
 
 
 def _local(local: int, total: int) -> int:
@@ -144,7 +147,7 @@ def _fenced(facts: Evidence, log: LogDescription, segment: LocalSegment) -> Expl
     del log
     work = facts.work
     if work is not None and work.fenced:
-        text = "metadata knows a newer leader; waiting for it to be announced"
+        text = "metadata has a newer leader; waiting for that leader to register"
         return _said(segment, WhyReason.LEADER_FENCED, text)
     return None
 
@@ -163,10 +166,10 @@ def _on_its_way(facts: Evidence, log: LogDescription, segment: LocalSegment) -> 
         return None
     stored = [each.metadata.start_offset for each in work.uncommitted.values()]
     if segment.start_offset in stored:
-        text = "it is stored, and metadata has not confirmed it yet"
+        text = "it is uploaded, but not yet committed in metadata"
         return _said(segment, WhyReason.COPY_UNCONFIRMED, text)
     if segment.start_offset in (each.start_offset for each in work.stored.values()):
-        text = "it is stored, and finished in metadata as soon as all older segments are"
+        text = "it is uploaded, and will be committed after all older segments"
         return _said(segment, WhyReason.BEHIND_OLDER_SEGMENTS, text)
     under_way = work.in_progress - work.failed.keys()
     uploads = [each.start_offset for key, each in work.begun.items() if key in under_way]
@@ -207,21 +210,21 @@ _ANSWERS: Final[tuple[_Answer, ...]] = (
 def _waiting(facts: Evidence, segment: LocalSegment) -> Explanation:
     task = facts.tasks.get(TaskType.COPY)
     if task is None:
-        text = "this manager has no copy task for it; it comes with the leader's announcement"
+        text = "this manager has no copy task for it until the leader announces the partition"
         return _said(segment, WhyReason.LEADER_UNKNOWN, text)
     first = facts.highest_remote_offset() + 1
     if segment.start_offset > first and not isinstance(facts.log, Unknown):
         first = max(first, facts.log.log_start_offset, facts.log.local_log_start_offset)
     if segment.start_offset > first:
-        text = f"copies go on at offset {first}; the copy task is {next_run(task)}"
+        text = f"copying resumes at offset {first}; the copy task is {next_run(task)}"
         return _said(segment, WhyReason.BEHIND_OLDER_SEGMENTS, text)
     if task.deferred is Deferral.COPY_QUOTA and not task.running:
-        text = f"the bytes that may be copied in a second are spent; its turn is {next_run(task)}"
+        text = f"the copy quota is exhausted; the copy is {next_run(task)}"
         return _said(segment, WhyReason.WAITING_FOR_COPY_QUOTA, text)
     if task.running or task.deferred or task.next_run_in_ms == 0:
-        text = "its copy is due and waits for its turn"
+        text = "its copy is due and queued"
         if task.deferred:
-            text = "its broker has as many uploads under way as it may"
+            text = "its broker is at the limit of concurrent uploads"
         return _said(segment, WhyReason.WAITING_FOR_COPY_SLOT, text)
     text = f"the copy task is {next_run(task)}"
     return _said(segment, WhyReason.WAITING_FOR_NEXT_RUN, text)

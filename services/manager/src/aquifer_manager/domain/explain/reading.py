@@ -98,11 +98,11 @@ class ReadExplainer:
                 async for piece in pieces:
                     size_bytes += len(piece)
         except TimeoutError:
-            text = f"the store did not answer within {_READ_S:g} s"
+            text = f"the store did not respond within {_READ_S:g} s"
             return _said(offset, WhyReason.STORE_UNREACHABLE, text, segment_id)
         except AquiferError as error:
             return _said(offset, _reason_of_read(error), error.message, segment_id, error)
-        text = f"a batch of {size_bytes} bytes was read in leader epoch order"
+        text = f"a trial read returned a batch of {size_bytes} bytes"
         return _said(offset, WhyReason.READABLE, text, segment_id)
 
 

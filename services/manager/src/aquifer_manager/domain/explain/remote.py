@@ -30,10 +30,10 @@ def explain_not_deleted(facts: Evidence, segment: RemoteLogSegmentMetadata) -> E
         text = "remote data of the whole partition is being deleted"
         return _said(segment, WhyReason.PARTITION_DELETION, text, deletion)
     if facts.config is not None and not facts.config.remote_storage_enable:
-        text = "the topic is not tiered any more; every manager looks for such partitions and deletes what they have"
+        text = "the topic is no longer tiered; a manager will delete its remote data"
         return _said(segment, WhyReason.PARTITION_DELETION, text)
     if segment.state is _State.DELETE_SEGMENT_STARTED:
-        text = "its deletion has begun and goes on with the next expiration"
+        text = "its deletion has started and continues in the next expiration run"
         pending = _said(segment, WhyReason.DELETION_PENDING, text, _expiration(facts))
         return _held_up(facts, segment) or pending
     if segment.state is _State.COPY_SEGMENT_STARTED:
@@ -70,7 +70,7 @@ def _failing(facts: Evidence, segment: RemoteLogSegmentMetadata) -> Explanation 
     return Explanation(
         question=WhyQuestion.NOT_DELETED,
         reason=WhyReason.STORE_UNREACHABLE if store else WhyReason.DELETION_FAILING,
-        text=f"its deletion failed {known.attempts} times, last with {known.reason}",
+        text=f"its deletion failed {known.attempts} times, most recently with {known.reason}",
         start_offset=segment.start_offset,
         end_offset=segment.end_offset,
         segment_id=segment.segment_id.id,
@@ -83,13 +83,16 @@ def _unfinished_copy(facts: Evidence, segment: RemoteLogSegmentMetadata) -> Expl
     work, segment_id = facts.work, segment.segment_id.id
     age_ms = max(0, facts.now_ms - segment.event_timestamp_ms)
     if work is not None and segment_id in work.in_progress - work.failed.keys():
-        return _said(segment, WhyReason.COPYING, f"begun {age_ms} ms ago", for_ms=age_ms)
+        return _said(segment, WhyReason.COPYING, f"started {age_ms} ms ago", for_ms=age_ms)
     if work is not None and segment_id in work.failed:
-        text = "the copy failed and is taken back by the next run"
+        text = "the copy failed; the next run rolls it back"
         pending = _said(segment, WhyReason.DELETION_PENDING, text, facts.tasks.get(TaskType.COPY))
         return _held_up(facts, segment) or pending
     if age_ms < facts.copy_abandoned_after_ms:
-        text = f"nobody is known to copy it; begun {age_ms} ms ago, garbage at {facts.copy_abandoned_after_ms} ms"
+        text = (
+            f"no active copy is known; it started {age_ms} ms ago and counts as abandoned after"
+            f" {facts.copy_abandoned_after_ms} ms"
+        )
         return _said(segment, WhyReason.COPY_DANGLING_YOUNG, text, for_ms=age_ms)
     return _held_up(facts, segment) or _due(facts, segment, "COPY_ABANDONED")
 
@@ -100,13 +103,13 @@ def _finished(facts: Evidence, segment: RemoteLogSegmentMetadata) -> Explanation
         unknown = facts.log if isinstance(facts.log, Unknown) else facts.listing
         if held_up is None and isinstance(unknown, Unknown):
             return _said(segment, unknown.reason, unknown.text)
-        return held_up or _due(facts, segment, "retention is not known")
+        return held_up or _due(facts, segment, "the retention settings are unknown")
     for candidate in facts.plan.candidates:
         if candidate.metadata.segment_id == segment.segment_id:
             return held_up or _due(facts, segment, candidate.reason.value)
     new_start = facts.plan.new_log_start_offset
     if new_start is not None and segment.end_offset < new_start:
-        return held_up or _due(facts, segment, "older segments go first")
+        return held_up or _due(facts, segment, "older segments are deleted first")
     return _kept(facts, segment)
 
 
@@ -115,7 +118,7 @@ def _held_up(facts: Evidence, segment: RemoteLogSegmentMetadata) -> Explanation 
     if isinstance(facts.log, Unknown) and facts.log.reason is WhyReason.LEADER_UNKNOWN:
         return _said(segment, facts.log.reason, facts.log.text)
     if facts.work is not None and facts.work.fenced:
-        text = "metadata knows a newer leader; waiting for it to be announced"
+        text = "metadata has a newer leader; waiting for that leader to register"
         return _said(segment, WhyReason.LEADER_FENCED, text)
     if facts.pauses:
         return _said(segment, WhyReason.PAUSED, paused_text(facts.pauses))
@@ -132,7 +135,7 @@ def _held_up(facts: Evidence, segment: RemoteLogSegmentMetadata) -> Explanation 
 
 def _due(facts: Evidence, segment: RemoteLogSegmentMetadata, why: str) -> Explanation:
     task = _expiration(facts)
-    when = "has no task here" if task is None else f"is {next_run(task)}"
+    when = "has no task on this manager" if task is None else f"is {next_run(task)}"
     return _said(segment, WhyReason.DELETION_DUE, f"{why}; the expiration {when}", task)
 
 
@@ -141,20 +144,23 @@ def _kept(facts: Evidence, segment: RemoteLogSegmentMetadata) -> Explanation:
     log, retention = facts.log, facts.retention
     copying = None if isinstance(facts.listing, Unknown) else facts.listing.copying
     if copying is not None and segment.start_offset >= copying:
-        text = f"retention goes no further than the copy in progress at {copying}"
+        text = f"retention stops at the copy in progress at {copying}"
         return _said(segment, WhyReason.BEHIND_COPY_IN_PROGRESS, text)
     if not isinstance(log, Unknown) and not is_in_lineage(log, segment):
         text = f"the leader's log ends at {log.log_end_offset}, epochs {log.lineage()}"
         return _said(segment, WhyReason.BEYOND_LOG_END, text)
     if retention is None or (retention.retention_ms < 0 and retention.retention_bytes < 0):
-        return _said(segment, WhyReason.RETENTION_UNLIMITED, "neither time nor size limits it")
+        return _said(segment, WhyReason.RETENTION_UNLIMITED, "retention has no time or size limit")
     first = _stays_first(facts, segment, retention.retention_ms)
     if first is not None:
-        text = f"older segments go first, and the one at offset {first.start_offset} stays: {_age(facts, first)}"
+        text = (
+            f"older segments are deleted first, and the one at offset {first.start_offset} is"
+            f" retained: {_age(facts, first)}"
+        )
         return _said(segment, WhyReason.BEHIND_OLDER_SEGMENTS, text)
     text = (
-        f"{_age(facts, segment)}; retention is {retention.retention_ms} ms and "
-        f"{retention.retention_bytes} bytes (negative: none)"
+        f"{_age(facts, segment)}; retention is {retention.retention_ms} ms and"
+        f" {retention.retention_bytes} bytes (negative: unlimited)"
     )
     return _said(segment, WhyReason.RETENTION_NOT_REACHED, text)
 
@@ -174,7 +180,7 @@ def _stays_first(
 def _age(facts: Evidence, segment: RemoteLogSegmentMetadata) -> str:
     age_ms = facts.now_ms - age_mark_ms(segment)
     if segment.max_timestamp_ms < 0:
-        return f"the time of its newest record is unknown, it was copied {age_ms} ms ago"
+        return f"its newest timestamp is unknown; it was copied {age_ms} ms ago"
     if age_ms < 0:
         return f"its newest record is {-age_ms} ms in the future"
     return f"its newest record is {age_ms} ms old"

@@ -341,6 +341,6 @@ def _not_remote(request: FetchRequest, *, fresh: bool) -> AquiferError:
     metadata = {"offset": str(request.fetch_offset)}
     if fresh:
         return RemoteResourceNotFoundError(
-            f"{where}: the segment was deleted meanwhile", metadata=metadata
+            f"{where}: the segment was deleted during the read", metadata=metadata
         )
     return OffsetOutOfRangeError(f"{where} is not in remote storage", metadata=metadata)

@@ -32,7 +32,7 @@ class ReaderPool:
         if self._slots.locked() and self.pending >= self._max_pending:
             self.refused += 1
             raise QuotaExceededError(
-                f"{self.active} remote reads are under way and {self.pending} are waiting",
+                f"{self.active} remote reads are in flight and {self.pending} are queued",
                 reason=ErrorReason.READER_QUEUE_FULL,
                 retry_after_ms=_RETRY_AFTER_MS,
             )

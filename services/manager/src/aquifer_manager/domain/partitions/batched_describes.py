@@ -278,5 +278,5 @@ def _fail(
 
 def _given_up(address: str) -> UnavailableError:
     return UnavailableError(
-        f"the connection to {address} was given up", reason=ErrorReason.PEER_UNAVAILABLE
+        f"the connection to {address} was closed", reason=ErrorReason.PEER_UNAVAILABLE
     )

@@ -277,8 +277,8 @@ def _same_epoch(assignment: Assignment) -> None:
     """What was found out for one leader epoch must not be remembered for the next one."""
     if assignment.work.leader_epoch != assignment.leader_epoch:
         raise NotLeaderError(
-            f"{assignment.topic_id_partition}: leadership moved on from epoch "
-            f"{assignment.leader_epoch} to {assignment.work.leader_epoch} during the run"
+            f"{assignment.topic_id_partition}: the leader epoch changed from"
+            f" {assignment.leader_epoch} to {assignment.work.leader_epoch} during the run"
         )
 
 

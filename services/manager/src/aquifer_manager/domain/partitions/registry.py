@@ -191,8 +191,8 @@ class Registry:
             return None
         if partition.work.fenced:
             raise StaleLeaderEpochError(
-                f"{tip}: metadata knows a newer leader than broker {partition.leader_broker_id} in "
-                f"epoch {partition.leader_epoch}; waiting for the leader to be announced again",
+                f"{tip}: metadata has a newer leader than broker {partition.leader_broker_id} in"
+                f" epoch {partition.leader_epoch}; waiting for the leader to be announced again",
                 metadata={"given": str(partition.leader_epoch)},
             )
         return self._assignment(partition, partition.leader_broker_id)

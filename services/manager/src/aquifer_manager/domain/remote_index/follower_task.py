@@ -48,7 +48,7 @@ class FollowerTask:
         (log,) = await broker.describe_logs([LogQuery(topic_id_partition=tip)])
         if log is None or log.leader_epoch != assignment.leader_epoch:
             raise NotLeaderError(
-                f"{tip}: broker {key.broker_id} does not follow it in epoch {assignment.leader_epoch}",
+                f"{tip}: broker {key.broker_id} is not a follower in epoch {assignment.leader_epoch}",
                 metadata={"topicIdPartition": str(tip)},
             )
         summary = await self._facts.summary(tip)

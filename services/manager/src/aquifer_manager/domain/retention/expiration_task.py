@@ -110,7 +110,9 @@ class ExpirationTask:
         tip = key.topic_id_partition
         assignment = self._registry.leader(tip)
         if assignment is None:
-            raise RemoteResourceNotFoundError(f"the leader of {tip} is not registered here")
+            raise RemoteResourceNotFoundError(
+                f"the leader of {tip} is not registered with this manager"
+            )
         log = await self._logs.describe(assignment)
         plan = await self.plan(assignment, log)
         return TaskOutcome(actions=tuple(_action(candidate) for candidate in plan.candidates))

@@ -38,7 +38,7 @@ def foreign_error(error: BaseException) -> RuntimeError:
 def no_such_task(key: TaskKey) -> RemoteResourceNotFoundError:
     """The refusal of a task that is not there."""
     return RemoteResourceNotFoundError(
-        f"{key.topic_id_partition} has no {key.type.name} task here",
+        f"{key.topic_id_partition} has no {key.type.name} task on this manager",
         reason=ErrorReason.PARTITION_NOT_FOUND,
         metadata={"topicIdPartition": str(key.topic_id_partition)},
     )

@@ -149,7 +149,7 @@ class PausedTasks:
                 self._tell_unsupported()
                 durable = False
             except RETRIABLE as error:
-                raise _untold("paused as before", error) from error
+                raise _untold("still paused", error) from error
         self._release(targets)
         _log("tasks_resumed", targets)
         self._on_resumed(targets)
@@ -201,6 +201,6 @@ def _log(event: str, targets: Collection[PauseTarget], **told: str) -> None:
 
 def _untold(what: str, error: AquiferError) -> RemoteStorageUnavailableError:
     return RemoteStorageUnavailableError(
-        f"{what}: metadata could not be told; repeat it when it answers: {error.message}",
+        f"{what}: metadata could not be updated; retry when it is available: {error.message}",
         reason=error.reason,
     )

@@ -100,7 +100,9 @@ class ScrubRepair:
             segment.topic_id_partition, from_offset=segment.start_offset, max_segments=1
         )
         if log is None:
-            return replace(finding, detail="its leader is not registered here or does not answer")
+            return replace(
+                finding, detail="its leader is unreachable or not registered with this manager"
+            )
         if _local_segment(log, segment) is None:
             return replace(finding, detail="its leader does not have the same segment locally")
         return replace(finding, remedy=Remedy.COPY_AGAIN)
@@ -126,9 +128,9 @@ class ScrubRepair:
         tip = segment.topic_id_partition
         assignment = self._registry.leader(tip)
         if assignment is None or not await self._is_still_missing(segment):
-            return replace(finding, remedy=Remedy.NONE, detail="it is not missing any more")
+            return replace(finding, remedy=Remedy.NONE, detail="it is no longer missing")
         if finding.remedy is Remedy.COPY_AGAIN and not await self._copy_again(assignment, segment):
-            return replace(finding, remedy=Remedy.NONE, detail="its leader lost it meanwhile")
+            return replace(finding, remedy=Remedy.NONE, detail="its leader no longer has it")
         await self._deletion.delete(
             segment,
             reason=_REASON,

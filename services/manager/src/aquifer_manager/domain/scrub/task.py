@@ -224,7 +224,7 @@ class ScrubTask:
         async with closing(listed_segments(self._metadata, tip)) as listing:
             async for each in listing:
                 if each.segment_id == segment.segment_id:
-                    return _without_remedy(finding, "metadata knows it by now")
+                    return _without_remedy(finding, "it is now in metadata")
                 if each.start_offset > segment.end_offset:
                     any_listed = True
                     break
@@ -236,7 +236,7 @@ class ScrubTask:
         log = await self._healing.leader_log(tip)
         reason = await judge_extra(self._metadata, segment, coverage, log, any_listed=any_listed)
         if reason is None or not reason.proven:
-            return _without_remedy(finding, "it is no proven orphan any more")
+            return _without_remedy(finding, "it is no longer a proven orphan")
         return await self._healing.remove(finding)
 
 

@@ -175,7 +175,7 @@ class AdaptiveLimit:
                 return
             self._waiting.popleft()
             self._fail(
-                place, f"the object store refuses {self.operation} requests: {error.message}"
+                place, f"the object store is rejecting {self.operation} requests: {error.message}"
             )
 
     def _fail(self, place: asyncio.Future[None], text: str) -> None:

@@ -161,7 +161,7 @@ class S3Client(CheckedWrites):
         if other is not None:
             release(response)
             raise RemoteStorageUnavailableError(
-                f"bytes of {key} from {position} on were asked for, {other} was answered",
+                f"requested {key} from byte {position}, but received {other}",
                 retry_after_ms=RETRY_AFTER_MS,
             )
         return response
@@ -229,7 +229,7 @@ def unasked(
     """What an answer is instead of the range that was asked for, as its head says; its bytes would pass for a damaged segment."""
     encoding = response.headers.get("content-encoding", "")
     if encoding not in ("", "identity", "aws-chunked"):
-        return f"a body packed with {encoding}"
+        return f"a body encoded with {encoding}"
     if response.status == 206:
         found = response.headers.get("content-range", "")
         return None if found.startswith(f"bytes {position}-") else f"range {found!r}"

@@ -43,7 +43,7 @@ DAMAGED: Final = frozenset(
     }
 )
 """What came is not what was sent."""
-_CREDENTIALS: Final = "the credentials of this service or their rights do not suffice"
+_CREDENTIALS: Final = "this service's credentials are invalid or lack permission"
 _ELSEWHERE: Final = "the bucket is in another region or at another endpoint"
 _FULL: Final = "the store or its quota is full"
 _REFUSALS: Final[Mapping[str, str]] = {
@@ -57,7 +57,7 @@ _REFUSALS: Final[Mapping[str, str]] = {
     # The library's name for a 400 without a body: what S3 answers to HEAD with an expired token or for another region.
     "BadRequest": _CREDENTIALS,
     "RequestTimeTooSkewed": "the clock of this service, or of the store, is wrong",
-    "InvalidObjectState": "the object was moved to an archive, which no rule may do here",
+    "InvalidObjectState": "the object was archived; lifecycle rules must not archive segments",
     "QuotaExceeded": _FULL,
     "XMinioAdminBucketQuotaExceeded": _FULL,
     "XMinioStorageFull": _FULL,
@@ -109,15 +109,15 @@ def translated(error: Exception, operation: str, key: str) -> AquiferError:
     if isinstance(error, MinioException):
         return _from_status(_status(error), what, str(error))
     if isinstance(error, HTTPError | OSError):
-        return _unavailable(f"{what}: the object store does not answer: {error}")
+        return _unavailable(f"{what}: the object store is unreachable: {error}")
     if isinstance(error, ParseError):
-        return _unavailable(f"{what}: the object store's answer cannot be read: {error}")
+        return _unavailable(f"{what}: invalid response from the object store: {error}")
     return InternalError(f"{what}: {error!r}")
 
 
 def _from_s3(error: S3Error, what: str) -> AquiferError:
     code = error.code or ""
-    text = f"{what}: the object store answers {code}: {error.message}"
+    text = f"{what}: the object store returned {code}: {error.message}"
     if code in _ONE_CODE:
         return _ONE_CODE[code](text)
     if code == "NoSuchBucket":

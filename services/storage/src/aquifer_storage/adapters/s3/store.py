@@ -188,7 +188,7 @@ class S3ObjectStore:
             except RemoteResourceNotFoundError:
                 return None
         raise RemoteStorageUnavailableError(
-            f"{key} can be read, but is not there when its size is asked for",
+            f"{key} is readable, but a request for its size reports it missing",
             retry_after_ms=RETRY_AFTER_MS,
         )
 

@@ -139,7 +139,7 @@ class CheckedWrites(Minio):
         answer = self._send("POST", key, body, headers, {"uploadId": upload_id})
         # S3 may fail after it has answered 200; the body tells.
         if not CompleteMultipartUploadResult(answer).etag:
-            raise ServerError("the upload was answered with 200 and an error", 500)
+            raise ServerError("the upload returned status 200 with an error body", 500)
 
     def refuses_damage(self, key: str, data: Buffer) -> bool:
         """Whether the store refuses a body that does not match its checksum."""
@@ -246,7 +246,7 @@ def _other_checksum(
     key: str, data: Buffer, confirmed: str | None, sent: str
 ) -> RemoteStorageUnavailableError:
     return RemoteStorageUnavailableError(
-        f"the store has {len(data)} bytes of {key} with CRC-32C {confirmed}, sent was {sent}",
+        f"the store has {len(data)} bytes of {key} with CRC-32C {confirmed}, expected {sent}",
         retry_after_ms=RETRY_AFTER_MS,
     )
 

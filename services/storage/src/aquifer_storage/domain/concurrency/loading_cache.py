@@ -44,7 +44,7 @@ class LoadingCache(Generic[_Key, _Value]):
         if future is None:
             future = asyncio.get_running_loop().create_future()
             self._loads[key] = future
-            closing = RemoteStorageUnavailableError("the service is closing")
+            closing = RemoteStorageUnavailableError("the service is shutting down")
             self._tasks.start(
                 self._load(key, future, load), lambda: self._fail(key, future, closing)
             )

@@ -66,7 +66,7 @@ class Rewrapper:
             if done is not None:
                 return done
         raise ConcurrentUpdateError(
-            f"the manifest of segment {metadata.segment_id} is replaced by others again and again"
+            f"the manifest of segment {metadata.segment_id} keeps being replaced concurrently"
         )
 
     async def _attempt(self, metadata: RemoteLogSegmentMetadata) -> Rewrapped | None:

@@ -135,7 +135,7 @@ class StoreCheck:
             async with asyncio.timeout(self._deadline_s):
                 message = await check.run(bench)
         except TimeoutError:
-            message = f"not done in {self._deadline_s:.0f} s"
+            message = f"timed out after {self._deadline_s:.0f} s"
             outcome = Outcome.FAILED
         except Exception as error:  # whatever a store does is a result
             message = _text(error)
@@ -160,7 +160,7 @@ def _text(error: Exception) -> str:
 
 async def _reachable(bench: Bench) -> str:
     await bench.objects.check()
-    return "the store answers and takes the credentials"
+    return "the store responds and accepts the credentials"
 
 
 async def _clean_up(bench: Bench) -> str:
@@ -173,7 +173,7 @@ async def _clean_up(bench: Bench) -> str:
         or _begun_ms(listed.key.removeprefix(bench.all_checks)) < oldest_ms
     ]
     await bench.objects.delete(found)
-    return "nothing of the checks is left"
+    return "all test objects were deleted"
 
 
 def _begun_ms(run: str) -> int:

@@ -29,19 +29,19 @@ async def _consistency(bench: Bench) -> str:
     objects = bench.objects
     for number in range(5):
         key = bench.key(f"o{number}")
-        _expect(await objects.size_bytes(key) is None, f"{key} is there before it was written")
+        _expect(await objects.size_bytes(key) is None, f"{key} exists before it was written")
         for version in (b"one", b"three"):
             await objects.put(key, version)
             found = await objects.get(key)
             _expect(found == version, f"wrote {version!r} and read {found!r}")
-            _expect(await objects.size_bytes(key) == len(version), "the size is an older one")
+            _expect(await objects.size_bytes(key) == len(version), "the reported size is stale")
         listed = [found.key async for found in objects.list_objects(key)]
-        _expect(listed == [key], f"a written object is not listed at once: {listed}")
+        _expect(listed == [key], f"a written object is not listed immediately: {listed}")
         await objects.delete([key])
-        _expect(await objects.size_bytes(key) is None, "a deleted object is still there")
+        _expect(await objects.size_bytes(key) is None, "a deleted object still exists")
         listed = [found.key async for found in objects.list_objects(key)]
         _expect(not listed, f"a deleted object is still listed: {listed}")
-    return "writes, overwrites and deletions are seen at once, also in listings"
+    return "writes, overwrites and deletions are visible immediately, including in listings"
 
 
 async def _ranged_reads(bench: Bench) -> str:
@@ -51,15 +51,21 @@ async def _ranged_reads(bench: Bench) -> str:
         found = await bench.objects.get(key, start, length)
         _expect(
             found == data[start : start + length],
-            f"bytes {start} to {start + length - 1} are not what was written there",
+            f"bytes {start} to {start + length - 1} differ from what was written",
         )
     found = await bench.objects.get(key, _MIB - 10, 100)
-    _expect(found == data[-10:], f"a range past the end gave {len(found)} bytes instead of 10")
-    _expect(await bench.objects.get(key, _MIB, 10) == b"", "a range after the end gave bytes")
+    _expect(found == data[-10:], f"a range past the end returned {len(found)} bytes instead of 10")
+    _expect(
+        await bench.objects.get(key, _MIB, 10) == b"",
+        "a range starting after the end returned data",
+    )
     pieces = [piece async for piece in bench.objects.read(key, 7, [100, 200, 300])]
-    _expect([len(piece) for piece in pieces] == [100, 200, 300], "a body came in other sizes")
-    _expect(b"".join(pieces) == data[7:607], "adjacent ranges are not what was written")
-    return "ranges are exact, and cut at the end of the object"
+    _expect(
+        [len(piece) for piece in pieces] == [100, 200, 300],
+        "a body was returned in unexpected sizes",
+    )
+    _expect(b"".join(pieces) == data[7:607], "adjacent ranges differ from what was written")
+    return "ranges are exact and truncated at the end of the object"
 
 
 async def _checksums(bench: Bench) -> str:
@@ -70,9 +76,9 @@ async def _checksums(bench: Bench) -> str:
         found = await bench.objects.get(key)
         _expect(
             hashlib.sha256(found).digest() == hashlib.sha256(data).digest(),
-            f"{size} bytes came back as {len(found)} others",
+            f"wrote {size} bytes and read back {len(found)} different bytes",
         )
-    return "bodies of 0 bytes to 3 MiB come back with their SHA-256"
+    return "bodies of 0 bytes to 3 MiB read back with the same SHA-256"
 
 
 async def _damaged_bodies(bench: Bench) -> str:
@@ -92,7 +98,7 @@ async def _missing_objects(bench: Bench) -> str:
     try:
         await bench.objects.get(key, 5, 10)
     except RemoteResourceNotFoundError:
-        return "an object that is not there is answered so"
+        return "a missing object is reported as not found"
     raise UnmetError("an object that was never written can be read")
 
 
@@ -104,13 +110,16 @@ async def _multipart(bench: Bench) -> str:
         async with asyncio.TaskGroup() as group:
             for number, part in reversed(list(enumerate(parts, start=1))):
                 group.create_task(upload.put_part(number, part))
-        _expect(await bench.objects.size_bytes(key) is None, "parts are visible before the end")
+        _expect(
+            await bench.objects.size_bytes(key) is None,
+            "parts are visible before the upload completes",
+        )
         await upload.complete()
     except BaseException:
         await upload.abort()
         raise
-    _expect(await bench.objects.get(key) == b"".join(parts), "parts were joined wrongly")
-    return "parts go up at once in any order and appear together"
+    _expect(await bench.objects.get(key) == b"".join(parts), "parts were assembled incorrectly")
+    return "parts upload concurrently in any order and appear atomically"
 
 
 async def _multipart_abort(bench: Bench) -> str:
@@ -120,7 +129,7 @@ async def _multipart_abort(bench: Bench) -> str:
     await upload.abort()
     await upload.abort()
     _expect(await bench.objects.size_bytes(key) is None, "an aborted upload left an object")
-    return "an upload can be given up, also twice"
+    return "aborting an upload works and is idempotent"
 
 
 async def _upload_listing(bench: Bench) -> str:
@@ -164,7 +173,7 @@ async def _conditional_put(bench: Bench) -> str:
     won = [bool(task.result()) for task in tasks]
     _expect(
         sum(won) == 1,
-        f"{sum(won)} of {_RACERS} writers that each were to be the only one succeeded",
+        f"{sum(won)} of {_RACERS} exclusive writers succeeded",
     )
     found = await bench.objects.get(key)
     _expect(found == str(won.index(True)).encode(), "the loser's object was kept")
@@ -178,11 +187,11 @@ async def _conditional_upload(bench: Bench) -> str:
     try:
         await upload.put_part(1, b"late")
         await bench.objects.put(key, b"first")
-        _expect(not await upload.complete(), "an object was replaced by parts")
+        _expect(not await upload.complete(), "an object was replaced by a multipart upload")
     finally:
         await upload.abort()
-    _expect(await bench.objects.get(key) == b"first", "the object is another one")
-    return "If-None-Match keeps parts from replacing an object"
+    _expect(await bench.objects.get(key) == b"first", "the object's content changed")
+    return "If-None-Match stops a multipart upload from replacing an object"
 
 
 async def _conditional_replace(bench: Bench) -> str:
@@ -205,11 +214,11 @@ async def _listing(bench: Bench) -> str:
     for number, key in enumerate(keys):
         await bench.objects.put(key, bytes(number))
     listed = [(at.key, at.size_bytes) async for at in bench.objects.list_objects(bench.folder)]
-    _expect([key for key, _ in listed] == keys, "keys are missing, or not in their order")
+    _expect([key for key, _ in listed] == keys, "keys are missing or out of order")
     _expect([size for _, size in listed] == list(range(_LISTED)), "sizes in the listing are wrong")
     below = [at.key async for at in bench.objects.list_objects(bench.key("1/"))]
     _expect(below == [key for key in keys if "/1/" in key], "a prefix does not narrow the listing")
-    return "listings are complete, in the order of keys, with sizes"
+    return "listings are complete, sorted by key and include sizes"
 
 
 async def _deletion(bench: Bench) -> str:
@@ -220,7 +229,7 @@ async def _deletion(bench: Bench) -> str:
     await bench.objects.delete([keys[0], bench.key("never")])
     left = [at.key async for at in bench.objects.list_objects(bench.folder)]
     _expect(left == [keys[2]], f"{len(left)} objects are left instead of 1")
-    return "objects go one by one, and twice without harm"
+    return "deleting single objects works and is idempotent"
 
 
 async def _clock(bench: Bench) -> str:
@@ -233,7 +242,7 @@ async def _clock(bench: Bench) -> str:
         f"the store's clock is {abs(skew_ms) / 1000:.1f} s {'ahead' if skew_ms > 0 else 'behind'}"
     )
     if abs(skew_ms) >= _SKEW_REFUSED_MS:
-        raise UnmetError(f"{text}; signatures are refused from 15 min on")
+        raise UnmetError(f"{text}; signatures are rejected at 15 min of skew")
     _expect(abs(skew_ms) <= _SKEW_NOTED_MS, text)
     return text
 
@@ -245,7 +254,7 @@ STORE_CHECKS: Final = (
     Check(
         name="damaged-bodies",
         run=_damaged_bodies,
-        without="damage on the way to the store is found when a segment is verified or read, not when it is copied",
+        without="corruption in transit is detected when a segment is verified or read, not when it is copied",
     ),
     Check(name="missing-objects", run=_missing_objects),
     Check(name="multipart", run=_multipart),
@@ -253,7 +262,7 @@ STORE_CHECKS: Final = (
     Check(
         name="upload-listing",
         run=_upload_listing,
-        without="uploads of crashed processes are not swept: give the bucket a life-cycle rule for them",
+        without="uploads of crashed processes are not cleaned up: add a lifecycle rule to the bucket",
     ),
     Check(
         name="upload-ownership",
@@ -268,23 +277,23 @@ STORE_CHECKS: Final = (
     Check(
         name="conditional-put",
         run=_conditional_put,
-        without="two copies of one segment at once are kept apart by the metadata service alone",
+        without="only the metadata service prevents concurrent copies of one segment",
     ),
     Check(
         name="conditional-upload",
         run=_conditional_upload,
-        without="as without conditional-put, for segments that go up in parts",
+        without="same as missing conditional-put, for multipart uploads",
     ),
     Check(
         name="conditional-replace",
         run=_conditional_replace,
-        without="rewrapping beside a deletion may leave a manifest without its log, which a scrub finds",
+        without="rewrapping during a deletion may leave a manifest without its log, which a scrub finds",
     ),
     Check(name="listing", run=_listing),
     Check(name="deletion", run=_deletion),
     Check(
         name="clock",
         run=_clock,
-        without="signatures are refused when it is 15 min wrong, and ages of uploads are misjudged",
+        without="signatures are rejected at 15 min of skew, and upload ages are misjudged",
     ),
 )

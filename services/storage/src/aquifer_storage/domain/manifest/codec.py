@@ -88,7 +88,9 @@ def decode_manifest(data: bytes, key: str) -> Manifest | None:
         if not _is_intact(data, fields.sha256(_CHECKSUM)):
             raise CorruptSegmentError(f"manifest {key} does not match its checksum")
     elif fields.names()[-1:] not in ([_ENCRYPTION], [_ABANDONED]):
-        raise CorruptSegmentError(f"manifest {key} has no checksum where it has another field")
+        raise CorruptSegmentError(
+            f"manifest {key} has an unexpected field in place of its checksum"
+        )
     version = fields.integer("format_version", minimum=1)
     if version > FORMAT_VERSION:
         raise PreconditionError(

@@ -101,7 +101,7 @@ def _entries(metadata: RemoteLogSegmentMetadata, chunks: bytes) -> Iterator[Remo
         found, positions, strict=False
     ):
         if stored_length < 0 or flags & ~_COMPRESSED:
-            raise CorruptIndexError("a chunk of an unknown kind")
+            raise CorruptIndexError("unknown chunk type")
         yield RemoteLogIndexEntry(
             first_offset=metadata.start_offset + first,
             last_offset=metadata.start_offset + last,

@@ -49,8 +49,9 @@ def check_indexes(metadata: RemoteLogSegmentMetadata, data: LogSegmentData) -> N
     start_offset = metadata.start_offset
     if metadata.end_offset - start_offset > _MAX_RELATIVE_OFFSET:
         raise InvalidRequestError(
-            f"segment {metadata.segment_id.id} holds offsets {start_offset} to {metadata.end_offset}; "
-            f"indexes reach {_MAX_RELATIVE_OFFSET} beyond the first"
+            f"segment {metadata.segment_id.id} holds offsets {start_offset} to"
+            f" {metadata.end_offset}; indexes support relative offsets only up to"
+            f" {_MAX_RELATIVE_OFFSET}"
         )
     try:
         OffsetIndex(data.offset_index, start_offset).sanity_check()

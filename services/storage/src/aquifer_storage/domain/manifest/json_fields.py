@@ -75,7 +75,7 @@ class JsonFields:
         """A whole number, of 64 bits at most."""
         value = self._field(name)
         if not isinstance(value, int) or isinstance(value, bool):
-            raise self._refused(name, "a whole number")
+            raise self._refused(name, "an integer")
         if not minimum <= value <= maximum:
             raise self._refused(name, f"between {minimum} and {maximum}")
         return value
@@ -115,7 +115,7 @@ class JsonFields:
     def key_as_integer(self, name: str) -> int:
         """A field's name, which is a whole number."""
         if not re.fullmatch(r"-?[0-9]{1,10}", name):
-            raise self._refused(name, "named by a whole number")
+            raise self._refused(name, "keyed by an integer")
         return int(name)
 
     def _field(self, name: str) -> object:

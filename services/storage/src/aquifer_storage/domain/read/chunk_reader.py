@@ -191,7 +191,7 @@ class ChunkReader:
                     self.cache.complete(waiting[number], chunk)
         if any(not entry.loaded.done() for entry in entries):
             raise RemoteStorageUnavailableError(
-                f"the store ended its answer for segment {segment.metadata.segment_id.id} early",
+                f"the store's response for segment {segment.metadata.segment_id.id} was truncated",
                 retry_after_ms=_RETRY_MS,
             )
 
@@ -205,11 +205,11 @@ class ChunkReader:
 
 
 def _closing() -> RemoteStorageUnavailableError:
-    return RemoteStorageUnavailableError("the service is closing", retry_after_ms=_RETRY_MS)
+    return RemoteStorageUnavailableError("the service is shutting down", retry_after_ms=_RETRY_MS)
 
 
 def _slow(metadata: RemoteLogSegmentMetadata, timeout_s: float) -> RemoteStorageUnavailableError:
     return RemoteStorageUnavailableError(
-        f"the store did not give a chunk of segment {metadata.segment_id.id} within {timeout_s} s",
+        f"the store did not return a chunk of segment {metadata.segment_id.id} within {timeout_s} s",
         retry_after_ms=_RETRY_MS,
     )

@@ -58,7 +58,7 @@ class ReadableSegment:
         chunk = self.transform.decode(number, entry, data)
         if len(chunk) != entry.data_length_bytes:
             raise self._damaged(
-                number, f"{entry.data_length_bytes} bytes expected, {len(chunk)} opened"
+                number, f"{entry.data_length_bytes} bytes expected, {len(chunk)} decoded"
             )
         return chunk
 

@@ -44,7 +44,7 @@ class SegmentWarmer:
         """
         if start_position < 0 or (end_position is not None and end_position < start_position):
             raise InvalidRequestError(
-                f"positions {start_position} to {end_position} are not a range",
+                f"invalid position range {start_position} to {end_position}",
                 reason=ErrorReason.INVALID_OFFSET_RANGE,
             )
         segment = await self._tables.get(metadata)

@@ -80,7 +80,7 @@ class SegmentTransform:
         """
         data_id = entry.data_id
         if data_id.is_encrypted != (self.cipher is not None):
-            raise self._damaged(number, entry, "it contradicts the manifest about encryption")
+            raise self._damaged(number, entry, "its encryption flag contradicts the manifest")
         opened: bytes | None = data
         if self.cipher is not None:
             place = ContentPosition(
@@ -90,7 +90,7 @@ class SegmentTransform:
         if opened is not None and data_id.is_compressed:
             opened = decompress(opened, entry.data_length_bytes)
         if opened is None:
-            raise self._damaged(number, entry, "its bytes cannot be opened")
+            raise self._damaged(number, entry, "its bytes cannot be decoded")
         return opened
 
     def seal_part(self, part: BundlePart, data: bytes) -> Buffer:
@@ -106,7 +106,7 @@ class SegmentTransform:
         opened = data if self.cipher is None else self.cipher.open(_place_of(part), data)
         if opened is None:
             raise CorruptSegmentError(
-                f"segment {self.segment_id}: {part} of the index bundle cannot be opened",
+                f"segment {self.segment_id}: {part} of the index bundle cannot be decoded",
                 metadata={"segmentId": str(self.segment_id)},
             )
         return opened

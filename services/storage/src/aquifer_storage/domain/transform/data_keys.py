@@ -96,7 +96,7 @@ class SegmentTransforms:
         """
         if envelope.cipher != CIPHER:
             raise PreconditionError(
-                f"segment {segment_id} is sealed with {envelope.cipher!r}; this service reads {CIPHER!r}",
+                f"segment {segment_id} is encrypted with {envelope.cipher!r}; this service supports {CIPHER!r}",
                 reason=ErrorReason.SCHEMA_MISMATCH,
                 metadata={"found": envelope.cipher, "expected": CIPHER},
             )

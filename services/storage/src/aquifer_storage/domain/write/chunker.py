@@ -165,8 +165,9 @@ class Chunker:
     def _check_offsets(self, first: int, last: int) -> None:
         if first < self._metadata.start_offset or last > self._metadata.end_offset:
             raise InvalidRequestError(
-                f"segment {self._metadata.segment_id.id} is said to hold offsets {self._metadata.start_offset} to "
-                f"{self._metadata.end_offset}, but a record batch holds {first} to {last}",
+                f"segment {self._metadata.segment_id.id} declares offsets"
+                f" {self._metadata.start_offset} to {self._metadata.end_offset}, but a record batch"
+                f" holds {first} to {last}",
                 reason=ErrorReason.INVALID_SEGMENT,
             )
         if not self._last_offset < first <= last:

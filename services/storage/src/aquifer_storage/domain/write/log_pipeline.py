@@ -133,8 +133,8 @@ class LogPipeline:
         if received != announced:
             more = "more than " if received > announced else ""
             raise InvalidRequestError(
-                f"segment {self._metadata.segment_id.id} was announced with {announced} bytes, "
-                f"{more}{min(received, announced)} came"
+                f"segment {self._metadata.segment_id.id} declares {announced} bytes, but"
+                f" {more}{min(received, announced)} were received"
             )
         last = chunker.finish()
         if last is not None:

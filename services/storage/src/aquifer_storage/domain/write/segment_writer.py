@@ -191,7 +191,8 @@ class SegmentWriter:
                 return found
             await asyncio.sleep(_OTHER_COPY_PAUSE_S)
         raise ConcurrentUpdateError(
-            f"another copy of segment {metadata.segment_id} is under way or has failed; delete it and copy with a new segment id"
+            f"another copy of segment {metadata.segment_id} is in progress or has failed; delete"
+            " it and copy with a new segment id"
         )
 
     async def _is_copied(self, metadata: RemoteLogSegmentMetadata) -> bool:
@@ -308,8 +309,8 @@ def _check_size(metadata: RemoteLogSegmentMetadata, source: LogSource) -> None:
         )
     if source.size_bytes != metadata.segment_size_bytes:
         raise InvalidRequestError(
-            f"segment {metadata.segment_id.id} has {metadata.segment_size_bytes} bytes by its metadata, "
-            f"but its log has {source.size_bytes}",
+            f"the metadata of segment {metadata.segment_id.id} declares"
+            f" {metadata.segment_size_bytes} bytes, but its log has {source.size_bytes}",
             reason=ErrorReason.INVALID_SEGMENT,
         )
 

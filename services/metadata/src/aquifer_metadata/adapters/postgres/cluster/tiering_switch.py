@@ -76,7 +76,7 @@ def refuse_late_deletion(
     """
     if (update.reason, update.state) == (_PARTITION_DELETED, _DELETING) and before is not _DELETING:
         raise PreconditionError(
-            f"{update.segment_id.topic_id_partition} is not being deleted any more; its segments stay",
+            f"{update.segment_id.topic_id_partition} is no longer being deleted; its segments are kept",
             reason=ErrorReason.INVALID_PARTITION_TRANSITION,
             metadata={"from": RemotePartitionDeleteState(_FINISHED).name, "to": ""},
         )
@@ -85,8 +85,8 @@ def refuse_late_deletion(
 def _not_yet(row: Columns) -> PreconditionError:
     state = RemotePartitionDeleteState(row["delete_state"]).name
     return PreconditionError(
-        f"remote data of {row['topic']}-{row['partition']} is still being deleted ({state}); tiering can be enabled again"
-        " when that has finished, which managers bring about: wait, and repeat",
+        f"remote data of {row['topic']}-{row['partition']} is still being deleted ({state});"
+        " wait for the managers to finish, then enable tiering again",
         reason=ErrorReason.INVALID_PARTITION_TRANSITION,
         metadata={"from": state, "to": "", "partition": str(row["partition"])},
     )

@@ -13,14 +13,14 @@ CONNECTION_COUNT: Final = Metric(
     name="db.client.connection.count",
     unit="{connection}",
     kind=InstrumentKind.UP_DOWN_COUNTER,
-    doc="Connections to PostgreSQL, those being opened included.",
+    doc="Connections to PostgreSQL, including those being opened.",
     attributes=(POOL_NAME, CONNECTION_STATE),
 )
 CONNECTION_MAX: Final = Metric(
     name="db.client.connection.max",
     unit="{connection}",
     kind=InstrumentKind.UP_DOWN_COUNTER,
-    doc="Most connections that the pool opens.",
+    doc="Maximum size of the pool.",
     attributes=(POOL_NAME,),
 )
 PENDING_REQUESTS: Final = Metric(
@@ -34,34 +34,34 @@ TIMEOUTS: Final = Metric(
     name="db.client.connection.timeouts",
     unit="{timeout}",
     kind=InstrumentKind.COUNTER,
-    doc="Waits for a connection that were given up, since all were in use for too long.",
+    doc="Timeouts while waiting for a free connection.",
     attributes=(POOL_NAME,),
 )
 CREATE_TIME: Final = Metric(
     name="db.client.connection.create_time",
     unit="s",
     kind=InstrumentKind.HISTOGRAM,
-    doc="Time to open a connection; its count is that of connections opened.",
+    doc="Time to open a connection; the count is the number of connections opened.",
     attributes=(POOL_NAME,),
 )
 WAIT_TIME: Final = Metric(
     name="db.client.connection.wait_time",
     unit="s",
     kind=InstrumentKind.HISTOGRAM,
-    doc="Time to get a connection from the pool, its test and its opening included.",
+    doc="Time to get a connection from the pool, including opening and validation.",
     attributes=(POOL_NAME,),
 )
 USE_TIME: Final = Metric(
     name="db.client.connection.use_time",
     unit="s",
     kind=InstrumentKind.HISTOGRAM,
-    doc="Time from getting a connection to giving it back.",
+    doc="Time a connection is checked out of the pool.",
     attributes=(POOL_NAME,),
 )
 INVALIDATIONS: Final = Metric(
     name="aquifer.db.connection.invalidations",
     unit="{connection}",
     kind=InstrumentKind.COUNTER,
-    doc="Connections that were found broken and thrown away.",
+    doc="Broken connections that were discarded.",
     attributes=(POOL_NAME,),
 )

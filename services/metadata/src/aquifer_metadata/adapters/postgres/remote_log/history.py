@@ -61,7 +61,7 @@ class RemoteLogHistoryReader:
             found = await connection.scalar(_HISTORY_FROM, values)
             if found is not None and timestamp_ms < found:
                 raise OffsetOutOfRangeError(
-                    f"the history of {tip} is whole from {found} ms on, not at {timestamp_ms} ms",
+                    f"the history of {tip} starts at {found} ms and does not cover {timestamp_ms} ms",
                     metadata={"offset": str(timestamp_ms)},
                 )
             return list((await connection.execute(_AT, values)).mappings())

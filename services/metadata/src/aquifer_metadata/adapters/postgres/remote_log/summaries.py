@@ -56,7 +56,7 @@ class RemoteLogSummaries:
         """See `PartitionSummaries.partition_summaries`."""
         if len(partitions) > MAX_SUMMARIES:
             raise InvalidRequestError(
-                f"{len(partitions)} partitions in one question, at most {MAX_SUMMARIES} are allowed"
+                f"{len(partitions)} partitions in one request, at most {MAX_SUMMARIES} are allowed"
             )
         values = summary_values(partitions)
 

@@ -92,7 +92,7 @@ class RemoteLogWatch:
             until, history_from = await self._versions(tip)
             if 0 < from_version < history_from:
                 raise OffsetOutOfRangeError(
-                    f"changes of {tip} up to version {history_from} have left the history, watch from 0",
+                    f"changes of {tip} up to version {history_from} were pruned from the history; watch from 0",
                     metadata={"offset": str(from_version)},
                 )
             with self._poll.watching(tip, until):
