@@ -1,9 +1,10 @@
 """Who leads a partition after brokers come, go and change their replicas."""
 
 from dataclasses import replace
+from itertools import permutations
 
 import pytest
-from aquifer_core.cluster import NO_LEADER, IsrChange, PartitionInfo
+from aquifer_core.cluster import NO_LEADER, IsrChange, LogEnd, PartitionInfo, ReplicaReport
 from aquifer_core.errors import (
     ConcurrentUpdateError,
     InvalidRequestError,
@@ -29,68 +30,147 @@ def isr_change(isr: tuple[int, ...], partition: PartitionInfo = PARTITION) -> Is
     )
 
 
-def test_a_new_incarnation_of_the_leader_leads_under_a_higher_epoch() -> None:
-    changed = leadership.claimed(PARTITION, 1, unclean=False)
-    assert changed == replace(PARTITION, leader_epoch=5, partition_epoch=10)
+LIVE = {1: 11, 2: 12, 3: 13, 4: 14}
 
 
-def test_a_new_incarnation_of_a_follower_claims_nothing() -> None:
-    assert leadership.claimed(PARTITION, 2, unclean=True) is None
+def report(partition, broker_id, end=None, *, live=LIVE, unclean=False, **fields):
+    fields = {
+        "leader_epoch": partition.leader_epoch,
+        "partition_epoch": partition.partition_epoch,
+    } | fields
+    log_end = end and LogEnd(leader_epoch=end[0], offset=end[1])
+    sent = ReplicaReport(topic_id=KafkaUuid.ZERO, partition=0, log_end=log_end, **fields)
+    return leadership.reported(partition, broker_id, sent, live, unclean=unclean)
+
+
+def restart(partition, broker_id, *, intact=False, live=LIVE):
+    return leadership.registered(partition, broker_id, live, intact=intact, unclean=False)
+
+
+@pytest.mark.parametrize("intact", [False, True])
+def test_a_broker_restarted_within_its_lease_loses_leadership_and_isr_membership(intact):
+    after = restart(PARTITION, 1, intact=intact)
+    assert (after.leader, after.isr, after.leader_epoch, after.partition_epoch) == (2, (2,), 5, 10)
+    after = restart(PARTITION, 2, intact=intact)
+    assert (after.leader, after.isr, after.leader_epoch, after.partition_epoch) == (1, (1,), 4, 10)
+    assert restart(PARTITION, 3, intact=intact) == PARTITION
+
+
+def test_a_sole_replica_leads_again_under_a_new_epoch():
+    sole = replace(PARTITION, replicas=(1,), isr=(1,))
+    assert restart(sole, 1) == replace(sole, leader_epoch=5, partition_epoch=10)
+
+
+def test_only_an_intact_isr_member_leads_an_offline_partition():
+    offline = leadership.fenced(PARTITION, {1, 2}, {3}, unclean=False)
+    assert (offline.leader, offline.isr) == (NO_LEADER, (1, 2))
+    offline = report(restart(offline, 1, live={1, 3}), 1, (4, 9), live={1, 3})
+    offline = report(offline, 3, (4, 9), live={1, 3})
+    assert (offline.leader, offline.isr) == (NO_LEADER, (2,))
+    assert restart(offline, 2, intact=True).leader == 2
+
+
+@pytest.mark.parametrize("deaths", list(permutations((1, 2, 3))))
+def test_the_complete_log_wins_in_any_order_of_deaths_and_returns(deaths):
+    ends = {1: (-1, 0), 2: (4, 80), 3: (4, 100)}
+    for returns in permutations(ends):
+        partition, live = replace(PARTITION, isr=(1, 2, 3)), set(ends)
+        for broker_id in deaths:
+            live.remove(broker_id)
+            partition = leadership.fenced(partition, {broker_id}, live, unclean=False)
+        for broker_id in returns:
+            assert partition.leader == NO_LEADER
+            live.add(broker_id)
+            partition = restart(partition, broker_id, live=live)
+            partition = report(partition, broker_id, ends[broker_id], live=live)
+        assert (partition.leader, partition.isr, partition.log_ends) == (3, (3,), {})
 
 
 @pytest.mark.parametrize(
-    ("broker", "unclean", "isr"),
-    [(2, False, (1, 2)), (3, False, None), (3, True, (3,)), (9, True, None)],
+    ("ends", "leader", "leader_epoch"),
+    [
+        pytest.param([(3, 900), (4, 10), (4, 9)], 2, 5, id="epoch before length"),
+        pytest.param([(4, 10), (4, 10), (4, 10)], 1, 5, id="tie"),
+        pytest.param([(3, 50), (-1, 0), (-1, 70)], 3, 5, id="emptied by retention"),
+        pytest.param([(8, 1), (20, 2), (-1, 0)], 2, 21, id="rebuilt database"),
+    ],
 )
-def test_a_partition_without_a_leader_goes_to_an_in_sync_replica_or_uncleanly_to_any(
-    broker: int, unclean: bool, isr: tuple[int, ...] | None
-) -> None:
-    orphan = replace(PARTITION, leader=NO_LEADER)
-    changed = leadership.claimed(orphan, broker, unclean=unclean)
-    if isr is None:
-        assert changed is None
-    else:
-        assert changed is not None
-        assert (changed.leader, changed.isr, changed.leader_epoch) == (broker, isr, 5)
+def test_log_comparison(ends, leader, leader_epoch):
+    partition = leadership.recovering(PARTITION)
+    for broker_id, end in enumerate(ends, 1):
+        partition = report(partition, broker_id, end)
+    assert (partition.leader, partition.leader_epoch) == (leader, leader_epoch)
 
 
-def test_a_leader_that_goes_is_replaced_from_the_in_sync_replicas() -> None:
-    changed = leadership.abandoned(PARTITION, [1], {2, 3}, unclean=False)
-    assert changed == replace(PARTITION, leader=2, isr=(2,), leader_epoch=5, partition_epoch=10)
+def test_a_log_end_counts_only_for_its_leader_epoch_and_process():
+    partition = leadership.recovering(PARTITION)
+    assert report(partition, 1, (4, 100), leader_epoch=3) == partition
+    assert restart(report(partition, 1, (4, 100)), 1).log_ends == {}
 
 
-def test_a_follower_that_goes_leaves_the_in_sync_replicas_and_no_leader_changes() -> None:
-    changed = leadership.abandoned(PARTITION, [2], {1, 3}, unclean=False)
-    assert changed == replace(PARTITION, isr=(1,), partition_epoch=10)
-    assert leadership.abandoned(PARTITION, [3], {1, 2}, unclean=False) is None
+def test_a_replica_known_to_be_behind_is_awaited_only_if_the_others_are_empty():
+    alone = leadership.fenced(PARTITION, {2}, {1}, unclean=False)
+    assert report(restart(alone, 1, live={1}), 1, (4, 100), live={1}).leader == NO_LEADER
+    assert report(alone, 1, committed_without_last_known_isr=True, partition_epoch=9) == alone
+    crashed = restart(report(alone, 1, committed_without_last_known_isr=True), 1, live={1})
+    assert report(crashed, 1, (4, 100), live={1}).leader == 1
+    assert report(crashed, 1, (-1, 0), live={1}).leader == NO_LEADER
 
 
-def test_the_last_in_sync_replicas_stay_recorded_when_nobody_can_lead() -> None:
-    changed = leadership.abandoned(PARTITION, [1, 2], {3}, unclean=False)
-    assert changed == replace(PARTITION, leader=NO_LEADER, leader_epoch=5, partition_epoch=10)
-    unclean = leadership.abandoned(PARTITION, [1, 2], {3}, unclean=True)
-    assert unclean is not None
-    assert (unclean.leader, unclean.isr) == (3, (3,))
+def test_an_unclean_election_takes_the_best_live_log():
+    partition = leadership.fenced(replace(PARTITION, isr=(1,)), {1}, {2, 3}, unclean=False)
+    for broker_id, end in {2: (4, 5), 3: (4, 6)}.items():
+        partition = report(partition, broker_id, end, live={2, 3})
+    assert partition.leader == NO_LEADER
+    for rule in (leadership.reconfigured, leadership.elected_by_type):
+        after = rule(partition, {2, 3}, unclean=True)
+        assert (after.leader, after.isr) == (3, (3,))
+
+
+def test_a_replica_on_a_failed_disk_gives_up_leadership_and_cannot_rejoin():
+    after = report(PARTITION, 1, offline=True)
+    assert (after.leader, after.isr, after.offline_replicas) == (2, (2,), (1,))
+    with pytest.raises(ConcurrentUpdateError):
+        leadership.with_isr(after, isr_change((1, 2), after), LIVE)
+    assert restart(after, 1).offline_replicas == ()
+
+
+def test_a_fetch_by_a_previous_process_does_not_admit_a_replica():
+    change = isr_change((1, 2, 3))
+    with pytest.raises(ConcurrentUpdateError):
+        leadership.with_isr(PARTITION, replace(change, broker_epochs={3: 7}), LIVE)
+    after = leadership.with_isr(PARTITION, replace(change, broker_epochs={3: 13}), LIVE)
+    assert after.isr == (1, 2, 3)
+
+
+def test_cancelling_restores_the_original_replicas_unless_records_would_be_lost():
+    moving = leadership.reassigned(PARTITION, (4, 3), LIVE)
+    assert (moving.adding_replicas, moving.removing_replicas) == ((4,), (1, 2))
+    assert leadership.reassignment_cancelled(moving, LIVE) == replace(PARTITION, partition_epoch=11)
+    with pytest.raises(InvalidRequestError):
+        leadership.reassignment_cancelled(replace(moving, isr=(4,), leader=4), LIVE)
+
+
+def test_a_reassignment_never_removes_the_only_in_sync_replicas():
+    assert leadership.reassigned(PARTITION, (3,), LIVE).replicas == (3, 1, 2)
 
 
 def test_an_election_prefers_the_first_replica_and_is_idempotent() -> None:
     moved = replace(PARTITION, leader=2)
     changed = leadership.elected(moved, {1, 2}, unclean=False)
-    assert changed is not None
     assert (changed.leader, changed.leader_epoch) == (1, 5)
-    assert leadership.elected(PARTITION, {1, 2}, unclean=False) is None
+    assert leadership.elected(PARTITION, {1, 2}, unclean=False) == PARTITION
     with pytest.raises(NotLeaderError):
         leadership.elected(PARTITION, {3}, unclean=False)
     unclean = leadership.elected(PARTITION, {3}, unclean=True)
-    assert unclean is not None
     assert (unclean.leader, unclean.isr) == (3, (3,))
 
 
 def test_in_sync_replicas_change_for_the_leader_alone_and_once() -> None:
     change = isr_change((1, 2, 3))
-    changed = leadership.with_isr(PARTITION, change, {1, 2, 3})
+    changed = leadership.with_isr(PARTITION, change, LIVE)
     assert changed == replace(PARTITION, isr=(1, 2, 3), partition_epoch=10)
-    assert leadership.with_isr(changed, change, {1, 2, 3}) is None, "a repeat changes nothing"
+    assert leadership.with_isr(changed, change, LIVE) == changed, "a repeat changes nothing"
     for wrong, error in [
         (replace(change, broker_id=2), NotLeaderError),
         (replace(change, leader_epoch=5), NotLeaderError),
@@ -101,7 +181,7 @@ def test_in_sync_replicas_change_for_the_leader_alone_and_once() -> None:
         (replace(change, isr=()), InvalidRequestError),
     ]:
         with pytest.raises(error):
-            leadership.with_isr(PARTITION, wrong, {1, 2, 3})
+            leadership.with_isr(PARTITION, wrong, LIVE)
 
 
 def test_a_replica_that_is_not_alive_does_not_come_in_sync() -> None:
@@ -110,13 +190,11 @@ def test_a_replica_that_is_not_alive_does_not_come_in_sync() -> None:
 
 
 def test_a_reassignment_ends_when_its_targets_are_in_sync() -> None:
-    moving = leadership.reassigned(PARTITION, (4, 3), {1, 2, 3, 4})
+    moving = leadership.reassigned(PARTITION, (4, 3), LIVE)
     assert (moving.replicas, moving.isr, moving.leader) == ((4, 3, 1, 2), (1, 2), 1)
-    half = leadership.with_isr(moving, isr_change((1, 2, 3), moving), {1, 2, 3, 4})
-    assert half is not None
+    half = leadership.with_isr(moving, isr_change((1, 2, 3), moving), LIVE)
     assert half.replicas == (4, 3, 1, 2)
-    done = leadership.with_isr(half, isr_change((1, 2, 3, 4), half), {1, 2, 3, 4})
-    assert done is not None
+    done = leadership.with_isr(half, isr_change((1, 2, 3, 4), half), LIVE)
     assert (done.replicas, done.isr, done.leader) == ((4, 3), (4, 3), 4)
     assert (done.leader_epoch, done.target_replicas) == (5, ())
 

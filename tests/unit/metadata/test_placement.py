@@ -6,10 +6,7 @@ import pytest
 from aquifer_core.cluster import BrokerInfo
 from aquifer_core.errors import ErrorReason, InvalidRequestError
 from aquifer_metadata.domain.placement import (
-    MAX_REPLICATION_FACTOR,
     check_assignments,
-    check_move,
-    check_replica_count,
     spread,
 )
 from aquifer_metadata.domain.topic_names import check_topic_name, collision_name
@@ -40,13 +37,6 @@ def test_leaders_and_replicas_are_spread_evenly_over_distinct_brokers(
         assert all(len(set(replicas)) == factor for replicas in placed.values())
         everyone = Counter(member for replicas in placed.values() for member in replicas)
         assert max(everyone.values()) - min(everyone.values()) <= 4
-
-
-def test_replicas_are_in_racks_of_their_own_where_there_are_enough() -> None:
-    racks = ["a", "a", "b", "b", "c", "c"]
-    placed = spread(brokers(racks), first_partition=0, count=6, replication_factor=3, start=0)
-    for replicas in placed.values():
-        assert len({racks[member] for member in replicas}) == 3
 
 
 def test_partitions_added_later_go_on_where_the_first_ones_ended() -> None:
@@ -80,20 +70,17 @@ def test_chosen_replicas_that_cannot_be_are_refused(
     assert refused.value.reason is reason
 
 
-def test_replicas_that_brokers_do_not_keep_are_refused_with_reason_and_remedy() -> None:
-    check_replica_count(1, MAX_REPLICATION_FACTOR)
-    with pytest.raises(InvalidRequestError, match=r"do not replicate yet.*use 1") as refused:
-        check_replica_count(2, MAX_REPLICATION_FACTOR)
-    assert refused.value.reason is ErrorReason.INVALID_REPLICATION_FACTOR
+def test_the_replication_factor_can_be_limited() -> None:
     with pytest.raises(InvalidRequestError, match="use 3"):
         check_assignments({0: (1, 2, 3, 4)}, first_partition=0, known=frozenset(range(9)), most=3)
 
 
-def test_a_single_replica_stays_where_its_records_are() -> None:
-    check_move(0, (1,), (1,), 1)
-    check_move(0, (1, 2), (2, 3), 2)
-    with pytest.raises(InvalidRequestError, match=r"stays on broker \[1\].*begin empty on \[2\]"):
-        check_move(0, (1,), (2,), 1)
+@pytest.mark.parametrize("racks", ["aabbcc", "aaaabc", "aaab", "abcd"])
+@pytest.mark.parametrize("factor", [2, 3])
+def test_every_partition_spans_as_many_racks_as_possible(racks, factor) -> None:
+    placed = spread(brokers(racks), first_partition=0, count=60, replication_factor=factor, start=0)
+    spans = {len({racks[member] for member in replicas}) for replicas in placed.values()}
+    assert spans == {min(factor, len(set(racks)))}
 
 
 @pytest.mark.parametrize("name", ["", ".", "..", "a" * 250, "a b", "a/b", "ä", "a\n"])

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Final
 
 import structlog
 from aquifer_core.clock import SystemClock
-from aquifer_core.cluster import BrokerInfo
+from aquifer_core.cluster import REPLICATION_FEATURE, BrokerInfo
 from aquifer_core.errors import InvalidConfigurationError
 from aquifer_core.ids import KafkaUuid
 from aquifer_rpc.channel import connect
@@ -14,9 +14,11 @@ from aquifer_rpc.process.supervised import SupervisedLoop
 from aquifer_rpc.settings import GrpcClientSettings
 
 from aquifer_broker.cluster.hosted_partitions import HostedPartitions
+from aquifer_broker.cluster.isr_updater import IsrUpdater
 from aquifer_broker.cluster.metadata_client import GrpcClusterMetadata
 from aquifer_broker.cluster.metadata_link import BrokerLease, ClusterWatch
 from aquifer_broker.cluster.ports import ClusterMetadata
+from aquifer_broker.cluster.replica_reporter import ReplicaReporter
 from aquifer_broker.cluster.view import ClusterChange, ClusterView
 from aquifer_broker.config.broker_config import BrokerConfig
 from aquifer_broker.config.plugins import Plugins, check_plugins
@@ -44,6 +46,7 @@ __all__ = ["BrokerNode"]
 
 logger = structlog.get_logger(__name__)
 
+_HANDOVER_WAIT_S: Final = 1.0
 _REGISTRATION_WAIT_S: Final = 10.0
 
 
@@ -58,7 +61,8 @@ class BrokerNode:
     def __init__(self, config: BrokerConfig, *, metadata: ClusterMetadata | None = None) -> None:
         """`metadata` None: the service at `aquifer.metadata.endpoints`."""
         self.config = config
-        self.view = ClusterView()
+        self._incarnation = str(KafkaUuid.random())
+        self.view = ClusterView(self._incarnation)
         self.servers: dict[str, KafkaServer] = {}
         self.stopping = asyncio.Event()
         self.superseded = False
@@ -107,6 +111,8 @@ class BrokerNode:
         # Retention runs while logs are opened, so the first of them has to have what is in force.
         config = self._with_dynamic()
         logs = await starting.enter_async_context(self._log_manager(config))
+        isr_updater = IsrUpdater(metadata)
+        await starting.enter_async_context(isr_updater.loop)
         partitions = HostedPartitions(
             node_id=config.node_id,
             view=self.view,
@@ -128,14 +134,16 @@ class BrokerNode:
         broker = await self._describe(
             logs, tiering.broker_log_address if tiering is not None else ""
         )
+        starting.push_async_callback(self._await_handover)
         lease = await starting.enter_async_context(
             BrokerLease(
                 metadata,
                 broker,
-                on_registered=services.groups.registered_as,
+                on_registered=self._registered,
                 on_superseded=self._superseded,
             )
         )
+        await self._take_part_in_elections(starting, services)
         await self._await_registration(lease, partitions)
         logger.info(
             "broker_ready",
@@ -167,6 +175,33 @@ class BrokerNode:
             ),
             lost_log_dirs=config.lost_log_dirs,
         )
+
+    async def _take_part_in_elections(
+        self, starting: AsyncExitStack, services: BrokerServices
+    ) -> None:
+        reporter = ReplicaReporter(
+            node_id=self.config.node_id,
+            view=self.view,
+            logs=services.logs,
+            metadata=services.metadata,
+        )
+        await starting.enter_async_context(reporter.loop)
+
+    async def _await_handover(self) -> None:
+        """Controlled shutdown: serves until the new leaders are known, so that clients are sent to them."""
+
+        def handed_over() -> bool:
+            return self.view.broker_epoch < 0 or not any(
+                info.leader == self.config.node_id and len(info.isr) > 1
+                for _, info in self.view.partitions()
+            )
+
+        if not await self.view.wait_until(handed_over, _HANDOVER_WAIT_S):
+            logger.warning("leadership_not_handed_over")
+
+    def _registered(self, broker_epoch: int) -> None:
+        self.services.logs.registered_as(broker_epoch)
+        self.services.groups.registered_as(broker_epoch)
 
     def _superseded(self) -> None:
         self.superseded = True
@@ -292,7 +327,9 @@ class BrokerNode:
     async def _describe(self, logs: LogManager, broker_log_address: str) -> BrokerInfo:
         return BrokerInfo(
             broker_id=self.config.node_id,
-            incarnation=str(KafkaUuid.random()),
+            incarnation=self._incarnation,
+            features=(REPLICATION_FEATURE,),
+            previous_broker_epoch=logs.previous_broker_epoch(),
             endpoints=await endpoints_told(
                 self.config, {name: server.port for name, server in self.servers.items()}
             ),

@@ -12,6 +12,7 @@ from aquifer_core.errors import AquiferError, ErrorReason
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 
 NO_LEADER: Final = -1
+REPLICATION_FEATURE: Final = "replication"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -25,7 +26,13 @@ class Endpoint:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BrokerInfo:
-    """A broker; `broker_epoch` rises with every registration of the id."""
+    """A broker; `broker_epoch` rises with every registration of the id.
+
+    Attributes:
+        features: Capabilities that older releases lack, such as `REPLICATION_FEATURE`.
+        previous_broker_epoch: In a registration, the epoch in which the broker stopped cleanly
+            with the logs it has now; -1 if it may have lost records.
+    """
 
     broker_id: int
     incarnation: str
@@ -35,15 +42,37 @@ class BrokerInfo:
     broker_log_address: str = ""
     alive: bool = True
     log_dirs: tuple[str, ...] = ()
+    features: tuple[str, ...] = ()
+    previous_broker_epoch: int = -1
 
     def endpoint(self, listener: str) -> Endpoint | None:
         """The endpoint of a listener name; None: the broker has no such listener."""
         return next((each for each in self.endpoints if each.listener == listener), None)
 
 
+@dataclass(frozen=True, slots=True, kw_only=True, order=True)
+class LogEnd:
+    """The end of a replica's log; `leader_epoch` is that of its last record, -1 if it has none."""
+
+    leader_epoch: int
+    offset: int
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PartitionInfo:
-    """A partition; `leader` is -1 when there is none."""
+    """A partition's replicas and leadership.
+
+    Attributes:
+        replicas: Broker ids, the preferred leader first; both old and new during a reassignment.
+        isr: Empty when no replica is known to hold every committed record.
+        leader_epoch: Rises when the leader or its process changes.
+        partition_epoch: Rises with every change.
+        target_replicas: The goal of an ongoing reassignment, otherwise empty.
+        original_replicas: The replicas before an ongoing reassignment, otherwise empty.
+        offline_replicas: Replicas in a failed log directory.
+        last_known_isr: Former ISR members that may still hold every committed record.
+        log_ends: Reported by live replicas while there is no leader, by broker id.
+    """
 
     partition: int
     replicas: tuple[int, ...]
@@ -52,6 +81,26 @@ class PartitionInfo:
     leader_epoch: int = 0
     partition_epoch: int = 0
     target_replicas: tuple[int, ...] = ()
+    original_replicas: tuple[int, ...] = ()
+    offline_replicas: tuple[int, ...] = ()
+    last_known_isr: tuple[int, ...] = ()
+    log_ends: Mapping[int, LogEnd] = field(default_factory=dict, hash=False)
+
+    @property
+    def adding_replicas(self) -> tuple[int, ...]:
+        """Replicas that an ongoing reassignment adds."""
+        return tuple(each for each in self.target_replicas if each not in self.original_replicas)
+
+    @property
+    def removing_replicas(self) -> tuple[int, ...]:
+        """Replicas that an ongoing reassignment removes."""
+        kept = self.target_replicas or self.replicas
+        return tuple(each for each in self.replicas if each not in kept)
+
+    @property
+    def replication_factor(self) -> int:
+        """Number of replicas, not counting those that a reassignment is still adding."""
+        return len(self.original_replicas or self.replicas)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -174,7 +223,11 @@ class NewPartitions:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class IsrChange:
-    """A leader's wish for other in-sync replicas, compare-and-set on the partition epoch."""
+    """A leader's request for a new ISR; compare-and-set on the partition epoch.
+
+    Attributes:
+        broker_epochs: By broker id, the epoch with which each added member fetched (KIP-903).
+    """
 
     topic_id: KafkaUuid
     partition: int
@@ -182,6 +235,44 @@ class IsrChange:
     leader_epoch: int
     partition_epoch: int
     isr: tuple[int, ...]
+    broker_epochs: Mapping[int, int] = field(default_factory=dict, hash=False)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PartitionResult:
+    """Outcome for one partition of a batch.
+
+    Attributes:
+        partition: The current state, also after a rejection; None if it does not exist.
+        changed: False if the request was rejected or had nothing to do.
+    """
+
+    partition: PartitionInfo | None
+    error: AquiferError | None = None
+    changed: bool = False
+
+
+IsrResult = PartitionResult
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ReplicaReport:
+    """The state of one replica, observed by its broker at the given epochs.
+
+    Attributes:
+        offline: Its log directory has failed.
+        log_end: Given while the partition has no leader.
+        committed_without_last_known_isr: As leader, it has committed records that were written
+            after the members of `last_known_isr` left the ISR.
+    """
+
+    topic_id: KafkaUuid
+    partition: int
+    leader_epoch: int
+    partition_epoch: int
+    offline: bool = False
+    log_end: LogEnd | None = None
+    committed_without_last_known_isr: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True, order=True)

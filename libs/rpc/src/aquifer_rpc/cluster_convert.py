@@ -1,6 +1,7 @@
 """Converts `aquifer_core.cluster` values to and from ClusterMetadataService messages."""
 
 from collections.abc import Iterable, Mapping
+from dataclasses import asdict
 
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
 from aquifer_core.cluster import (
@@ -12,15 +13,18 @@ from aquifer_core.cluster import (
     Endpoint,
     GroupOffset,
     IsrChange,
+    LogEnd,
     NewPartitions,
     NewTopic,
     PartitionInfo,
+    PartitionResult,
+    ReplicaReport,
     TopicInfo,
     TopicPartition,
     TopicResult,
     TransactionState,
 )
-from aquifer_core.errors import ErrorReason, InvalidRequestError
+from aquifer_core.errors import AquiferError, ErrorReason, InvalidRequestError
 from aquifer_core.ids import KafkaUuid
 
 from aquifer_rpc.convert import uuid_from_pb
@@ -48,6 +52,10 @@ def broker_to_pb(broker: BrokerInfo) -> pb.Broker:
         broker_log_address=broker.broker_log_address,
         alive=broker.alive,
         log_dirs=broker.log_dirs,
+        features=broker.features,
+        previous_broker_epoch=None
+        if broker.previous_broker_epoch < 0
+        else broker.previous_broker_epoch,
     )
 
 
@@ -65,6 +73,8 @@ def broker_from_pb(message: pb.Broker) -> BrokerInfo:
         broker_log_address=message.broker_log_address,
         alive=message.alive,
         log_dirs=tuple(message.log_dirs),
+        features=tuple(message.features),
+        previous_broker_epoch=message.previous_broker_epoch or -1,
     )
 
 
@@ -77,6 +87,74 @@ def partition_to_pb(value: PartitionInfo) -> pb.Partition:
         leader=value.leader,
         leader_epoch=value.leader_epoch,
         partition_epoch=value.partition_epoch,
+        target_replicas=value.target_replicas,
+        original_replicas=value.original_replicas,
+        offline_replicas=value.offline_replicas,
+        last_known_isr=value.last_known_isr,
+        log_ends={broker_id: pb.LogEnd(**asdict(end)) for broker_id, end in value.log_ends.items()},
+    )
+
+
+def partition_from_pb(message: pb.Partition) -> PartitionInfo:
+    """A partition."""
+    return PartitionInfo(
+        partition=message.partition,
+        replicas=tuple(message.replicas),
+        isr=tuple(message.isr),
+        leader=message.leader,
+        leader_epoch=message.leader_epoch,
+        partition_epoch=message.partition_epoch,
+        target_replicas=tuple(message.target_replicas),
+        original_replicas=tuple(message.original_replicas),
+        offline_replicas=tuple(message.offline_replicas),
+        last_known_isr=tuple(message.last_known_isr),
+        log_ends={broker_id: _log_end(end) for broker_id, end in message.log_ends.items()},
+    )
+
+
+def partition_result_to_pb(value: PartitionResult) -> pb.PartitionResult:
+    """Outcome for one partition."""
+    return pb.PartitionResult(
+        partition=None if value.partition is None else partition_to_pb(value.partition),
+        error_reason=None if value.error is None else value.error.reason,
+        error_message=None if value.error is None else value.error.message,
+        changed=value.changed,
+    )
+
+
+def partition_result_from_pb(message: pb.PartitionResult) -> PartitionResult:
+    """Outcome for one partition; errors differ by reason, not by class."""
+    reason = _reason(message.error_reason)
+    return PartitionResult(
+        partition=partition_from_pb(message.partition) if message.HasField("partition") else None,
+        error=None if reason is None else AquiferError(message.error_message, reason=reason),
+        changed=message.changed,
+    )
+
+
+def replica_report_to_pb(value: ReplicaReport) -> pb.ReplicaReport:
+    """The state of one replica."""
+    return pb.ReplicaReport(
+        topic_id=str(value.topic_id),
+        partition=value.partition,
+        leader_epoch=value.leader_epoch,
+        partition_epoch=value.partition_epoch,
+        offline=value.offline,
+        log_end=None if value.log_end is None else pb.LogEnd(**asdict(value.log_end)),
+        committed_without_last_known_isr=value.committed_without_last_known_isr,
+    )
+
+
+def replica_report_from_pb(message: pb.ReplicaReport) -> ReplicaReport:
+    """The state of one replica."""
+    return ReplicaReport(
+        topic_id=uuid_from_pb(message.topic_id, "topic_id"),
+        partition=message.partition,
+        leader_epoch=message.leader_epoch,
+        partition_epoch=message.partition_epoch,
+        offline=message.offline,
+        log_end=_log_end(message.log_end) if message.HasField("log_end") else None,
+        committed_without_last_known_isr=message.committed_without_last_known_isr,
     )
 
 
@@ -100,14 +178,7 @@ def topic_from_pb(message: pb.Topic) -> TopicInfo:
         topic_id=KafkaUuid.parse(message.topic_id),
         name=message.name,
         partitions=tuple(
-            PartitionInfo(
-                partition=each.partition,
-                replicas=tuple(each.replicas),
-                isr=tuple(each.isr),
-                leader=each.leader,
-                leader_epoch=each.leader_epoch,
-                partition_epoch=each.partition_epoch,
-            )
+            partition_from_pb(each)
             for each in sorted(message.partitions, key=lambda each: each.partition)
         ),
         configs=dict(message.configs),
@@ -190,14 +261,10 @@ def topic_result_to_pb(value: TopicResult) -> pb.TopicResult:
 
 def topic_result_from_pb(message: pb.TopicResult) -> TopicResult:
     """The outcome for a topic; a reason this version does not know is INTERNAL."""
-    reason = None
-    if message.error_reason:
-        known = ErrorReason.__members__
-        reason = known.get(message.error_reason, ErrorReason.INTERNAL)
     return TopicResult(
         name=message.name,
         topic_id=KafkaUuid.parse(message.topic_id) if message.topic_id else None,
-        reason=reason,
+        reason=_reason(message.error_reason),
         message=message.error_message or None,
         topic=topic_from_pb(message.topic) if message.HasField("topic") else None,
     )
@@ -223,8 +290,21 @@ def config_change_from_pb(message: pb.ConfigChange) -> ConfigChange:
     return ConfigChange(key=message.key, value=value, operation=operation)
 
 
+def isr_change_to_pb(value: IsrChange) -> pb.AlterPartitionRequest:
+    """A leader's request for a new ISR."""
+    return pb.AlterPartitionRequest(
+        topic_id=str(value.topic_id),
+        partition=value.partition,
+        broker_id=value.broker_id,
+        leader_epoch=value.leader_epoch,
+        partition_epoch=value.partition_epoch,
+        isr=value.isr,
+        broker_epochs=value.broker_epochs,
+    )
+
+
 def isr_change_from_pb(message: pb.AlterPartitionRequest) -> IsrChange:
-    """A leader's wish for other in-sync replicas.
+    """A leader's request for a new ISR.
 
     Raises:
         InvalidRequestError: the topic id is malformed.
@@ -236,6 +316,7 @@ def isr_change_from_pb(message: pb.AlterPartitionRequest) -> IsrChange:
         leader_epoch=message.leader_epoch,
         partition_epoch=message.partition_epoch,
         isr=tuple(message.isr),
+        broker_epochs=dict(message.broker_epochs),
     )
 
 
@@ -346,3 +427,11 @@ def _assignments_to_pb(assignments: Mapping[int, tuple[int, ...]]) -> list[pb.Re
         pb.ReplicaAssignment(partition=partition, replicas=replicas)
         for partition, replicas in sorted(assignments.items())
     ]
+
+
+def _log_end(message: pb.LogEnd) -> LogEnd:
+    return LogEnd(leader_epoch=message.leader_epoch, offset=message.offset)
+
+
+def _reason(name: str) -> ErrorReason | None:
+    return ErrorReason.__members__.get(name, ErrorReason.INTERNAL) if name else None

@@ -58,24 +58,24 @@ async def test_a_replaced_incarnation_cannot_come_back_while_its_successor_lives
 
 
 async def test_a_clean_shutdown_moves_leadership_to_an_in_sync_replica_and_the_last_one_leaves_none(
-    replicating_stub: Stub,
+    cluster_stub: Stub,
 ) -> None:
-    leases = {broker: await register(replicating_stub, broker) for broker in (1, 2)}
-    await create(replicating_stub, "orders", replication_factor=2)
-    first = await partition_of(replicating_stub, "orders")
+    leases = {broker: await register(cluster_stub, broker) for broker in (1, 2)}
+    await create(cluster_stub, "orders", replication_factor=2)
+    first = await partition_of(cluster_stub, "orders")
     leader, follower = first.replicas
     for gone in (leader, follower):
         request = pb.UnregisterBrokerRequest(broker_id=gone, broker_epoch=leases[gone].broker_epoch)
-        await call_unary(replicating_stub.UnregisterBroker, request)
-        await call_unary(replicating_stub.UnregisterBroker, request)
-        now = await partition_of(replicating_stub, "orders")
+        await call_unary(cluster_stub.UnregisterBroker, request)
+        await call_unary(cluster_stub.UnregisterBroker, request)
+        now = await partition_of(cluster_stub, "orders")
         if gone == leader:
             assert (now.leader, now.leader_epoch, list(now.isr)) == (follower, 1, [follower])
     assert (now.leader, now.leader_epoch, list(now.isr)) == (-1, 2, [follower])
-    await register(replicating_stub, leader)
-    assert (await partition_of(replicating_stub, "orders")).leader == -1, "it is not in sync"
-    await register(replicating_stub, follower)
-    now = await partition_of(replicating_stub, "orders")
+    await register(cluster_stub, leader)
+    assert (await partition_of(cluster_stub, "orders")).leader == -1, "it is not in sync"
+    await register(cluster_stub, follower)
+    now = await partition_of(cluster_stub, "orders")
     assert (now.leader, now.leader_epoch) == (follower, 3)
 
 

@@ -15,18 +15,18 @@ from aquifer_core.errors import (
 from aquifer_metadata.app import running_server
 from aquifer_rpc.channel import connect
 from aquifer_rpc.client.calls import call_unary
-from fixtures.cluster_calls import Stub, create, partition_of, register
+from fixtures.cluster_calls import Stub, create, partition_of, register, snapshot
 from fixtures.metadata_service import metadata_settings
 
-UNREPLICATED = "brokers do not replicate yet"
+UNREPLICATED = "without support for replication"
 
 
 async def test_isr_changes_compare_the_partition_epoch_and_the_leader(
-    replicating_stub: Stub,
+    cluster_stub: Stub,
 ) -> None:
     for broker in (1, 2):
-        await register(replicating_stub, broker)
-    made = await create(replicating_stub, "orders", replication_factor=2)
+        await register(cluster_stub, broker)
+    made = await create(cluster_stub, "orders", replication_factor=2)
     before = made.topic.partitions[0]
     leader, follower = before.replicas
 
@@ -40,7 +40,7 @@ async def test_isr_changes_compare_the_partition_epoch_and_the_leader(
             "isr": [leader],
         }
         answer: pb.AlterPartitionResponse = await call_unary(
-            replicating_stub.AlterPartition, pb.AlterPartitionRequest(**(request | fields))
+            cluster_stub.AlterPartition, pb.AlterPartitionRequest(**(request | fields))
         )
         return answer.partition
 
@@ -53,7 +53,7 @@ async def test_isr_changes_compare_the_partition_epoch_and_the_leader(
         await change(isr=[leader, follower])
     with pytest.raises(InvalidRequestError):
         await change(isr=[leader, 9], partition_epoch=shrunk.partition_epoch)
-    await register(replicating_stub, leader)
+    await register(cluster_stub, leader)
     with pytest.raises(StaleLeaderEpochError) as stale:
         await change()
     assert stale.value.metadata == {"given": "0", "current": "1"}
@@ -62,24 +62,24 @@ async def test_isr_changes_compare_the_partition_epoch_and_the_leader(
 
 
 async def test_a_reassignment_keeps_the_old_replicas_until_the_new_ones_are_in_sync(
-    replicating_stub: Stub,
+    cluster_stub: Stub,
 ) -> None:
     for broker in (1, 2):
-        await register(replicating_stub, broker)
+        await register(cluster_stub, broker)
     made = await create(
-        replicating_stub,
+        cluster_stub,
         "orders",
         num_partitions=-1,
         replication_factor=-1,
         assignments=[pb.ReplicaAssignment(partition=0, replicas=[1])],
     )
     await call_unary(
-        replicating_stub.ReassignPartitions,
+        cluster_stub.ReassignPartitions,
         pb.ReassignPartitionsRequest(
             reassignments=[pb.PartitionReassignment(topic="orders", partition=0, replicas=[2])]
         ),
     )
-    moving = await partition_of(replicating_stub, "orders")
+    moving = await partition_of(cluster_stub, "orders")
     assert (list(moving.replicas), list(moving.isr), moving.leader) == ([2, 1], [1], 1)
     request = pb.AlterPartitionRequest(
         topic_id=made.topic_id,
@@ -89,17 +89,16 @@ async def test_a_reassignment_keeps_the_old_replicas_until_the_new_ones_are_in_s
         partition_epoch=moving.partition_epoch,
         isr=[1, 2],
     )
-    moved = (await call_unary(replicating_stub.AlterPartition, request)).partition
+    moved = (await call_unary(cluster_stub.AlterPartition, request)).partition
     assert (list(moved.replicas), list(moved.isr), moved.leader) == ([2], [2], 2)
     assert moved.leader_epoch == moving.leader_epoch + 1
 
 
-async def test_more_replicas_than_brokers_keep_are_refused_with_the_remedy(
+async def test_brokers_of_a_release_without_replication_get_no_shared_partitions(
     cluster_stub: Stub,
 ) -> None:
-    """Nobody is promised a copy that would be empty after a failover."""
     for broker in (1, 2):
-        await register(cluster_stub, broker)
+        await register(cluster_stub, broker, features=[])
     chosen = {"num_partitions": -1, "replication_factor": -1}
     assignment = pb.ReplicaAssignment(partition=0, replicas=[1, 2])
     for refused in (
@@ -136,7 +135,7 @@ async def test_a_topic_of_another_time_does_not_grow_by_empty_replicas(
         for broker in (1, 2):
             await register(stub, broker)
         await create(stub, "orders", replication_factor=2)
-    narrow = metadata_settings(metadata_dsn)
+    narrow = metadata_settings(metadata_dsn, max_replication_factor=1)
     async with running_server(narrow) as server, connect(f"127.0.0.1:{server.port}") as channel:
         answer = await call_unary(
             ClusterMetadataServiceStub(channel).CreatePartitions,
@@ -150,7 +149,7 @@ async def test_a_partition_is_not_moved_to_where_it_would_begin_empty(
     cluster_stub: Stub, replicas: list[int]
 ) -> None:
     for broker in (1, 2):
-        await register(cluster_stub, broker)
+        await register(cluster_stub, broker, features=[])
     await create(
         cluster_stub,
         "orders",
@@ -171,3 +170,30 @@ async def test_a_partition_is_not_moved_to_where_it_would_begin_empty(
     assert await partition_of(cluster_stub, "orders") == before
     await reassign([1])
     assert list((await partition_of(cluster_stub, "orders")).replicas) == [1]
+
+
+async def test_a_batch_of_isr_changes_is_one_version_with_a_result_each(cluster_stub):
+    for broker in (1, 2):
+        await register(cluster_stub, broker)
+    made = await create(cluster_stub, "orders", num_partitions=4, replication_factor=2)
+    changes = [
+        pb.AlterPartitionRequest(
+            topic_id=made.topic_id,
+            partition=each.partition,
+            broker_id=each.leader,
+            isr=[each.leader],
+        )
+        for each in made.topic.partitions
+    ]
+    changes[1].partition_epoch, changes[2].partition = 5, 99
+    version = (await snapshot(cluster_stub)).version
+    response = await call_unary(
+        cluster_stub.AlterPartitions, pb.AlterPartitionsRequest(changes=changes)
+    )
+    assert [(each.error_reason, len(each.partition.isr)) for each in response.results] == [
+        ("", 1),
+        ("CONCURRENT_UPDATE", 2),
+        ("PARTITION_NOT_FOUND", 0),
+        ("", 1),
+    ]
+    assert (await snapshot(cluster_stub)).version == version + 1

@@ -11,10 +11,10 @@ from aquifer_rpc.client.calls import call_unary
 from fixtures.cluster_calls import Stub, create, partition_of, register
 
 
-async def test_topics_are_spread_over_live_brokers(replicating_stub: Stub) -> None:
+async def test_topics_are_spread_over_live_brokers(cluster_stub: Stub) -> None:
     for broker in (1, 2, 3):
-        await register(replicating_stub, broker)
-    made = await create(replicating_stub, "orders", num_partitions=6, replication_factor=2)
+        await register(cluster_stub, broker)
+    made = await create(cluster_stub, "orders", num_partitions=6, replication_factor=2)
     leaders = [partition.leader for partition in made.topic.partitions]
     assert sorted(leaders) == [1, 1, 2, 2, 3, 3]
     assert all(

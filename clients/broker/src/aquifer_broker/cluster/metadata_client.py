@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import aclosing
 from typing import TYPE_CHECKING, Final
 
@@ -14,9 +14,12 @@ from aquifer_core.cluster import (
     ConfigChange,
     Coordination,
     GroupOffset,
+    IsrChange,
     Lease,
     NewPartitions,
     NewTopic,
+    PartitionResult,
+    ReplicaReport,
     TopicResult,
 )
 from aquifer_core.ids import KafkaUuid
@@ -28,8 +31,11 @@ from aquifer_rpc.cluster_convert import (
     coordination_to_pb,
     group_offset_from_pb,
     group_offset_to_pb,
+    isr_change_to_pb,
     new_partitions_to_pb,
     new_topic_to_pb,
+    partition_result_from_pb,
+    replica_report_to_pb,
     topic_result_from_pb,
     update_from_pb,
 )
@@ -45,6 +51,7 @@ if TYPE_CHECKING:
 __all__ = ["GrpcClusterMetadata"]
 
 _LEASE_DEADLINE_S: Final = 3.0
+_LEADERSHIP_DEADLINE_S: Final = 10.0
 _OFFSETS_DEADLINE_S: Final = 5.0
 
 _RESOURCES = {
@@ -161,6 +168,59 @@ class GrpcClusterMetadata:
             ),
             deadline_s=self._deadline_s,
         )
+
+    async def change_isrs(self, changes: Sequence[IsrChange]) -> list[PartitionResult]:
+        """Applies ISR changes in one transaction; results in the order given. Idempotent."""
+        response = await call_unary(
+            self._stub.AlterPartitions,
+            pb.AlterPartitionsRequest(changes=map(isr_change_to_pb, changes)),
+            deadline_s=_LEADERSHIP_DEADLINE_S,
+        )
+        return [partition_result_from_pb(each) for each in response.results]
+
+    async def report_replicas(
+        self, broker_id: int, broker_epoch: int, reports: Sequence[ReplicaReport]
+    ) -> None:
+        """Reports the state of this broker's replicas. Idempotent."""
+        await call_unary(
+            self._stub.ReportReplicas,
+            pb.ReportReplicasRequest(
+                broker_id=broker_id,
+                broker_epoch=broker_epoch,
+                reports=map(replica_report_to_pb, reports),
+            ),
+            deadline_s=_LEADERSHIP_DEADLINE_S,
+        )
+
+    async def elect_leaders(
+        self, partitions: Sequence[tuple[str, int]], *, unclean: bool
+    ) -> list[PartitionResult]:
+        """Holds preferred or unclean elections; results in the order given."""
+        response = await call_unary(
+            self._stub.ElectLeaders,
+            pb.ElectLeadersRequest(
+                partitions=_partitions(partitions), unclean=unclean, per_partition=True
+            ),
+            deadline_s=self._deadline_s,
+        )
+        return [partition_result_from_pb(each) for each in response.results]
+
+    async def reassign(
+        self, targets: Mapping[tuple[str, int], tuple[int, ...]]
+    ) -> list[PartitionResult]:
+        """Starts reassignments, or cancels those with an empty target; results in the order given."""
+        response = await call_unary(
+            self._stub.ReassignPartitions,
+            pb.ReassignPartitionsRequest(
+                reassignments=[
+                    pb.PartitionReassignment(topic=topic, partition=partition, replicas=replicas)
+                    for (topic, partition), replicas in targets.items()
+                ],
+                per_partition=True,
+            ),
+            deadline_s=self._deadline_s,
+        )
+        return [partition_result_from_pb(each) for each in response.results]
 
     async def allocate_producer_ids(self, broker_id: int, count: int) -> ProducerIdBlock:
         """Reserves producer ids."""

@@ -1,6 +1,6 @@
 """The port to the cluster's metadata, implemented over gRPC by `metadata_link`."""
 
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Mapping, Sequence
 from dataclasses import dataclass
 from enum import Enum
 from typing import Protocol
@@ -12,9 +12,12 @@ from aquifer_core.cluster import (
     ConfigOperation,
     Coordination,
     GroupOffset,
+    IsrChange,
     Lease,
     NewPartitions,
     NewTopic,
+    PartitionResult,
+    ReplicaReport,
     TopicResult,
 )
 from aquifer_core.ids import KafkaUuid
@@ -144,6 +147,28 @@ class ClusterMetadata(OffsetStore, Protocol):
             RemoteResourceNotFoundError: no such topic.
             InvalidConfigurationError: a key or value is refused.
         """
+        ...
+
+    async def change_isrs(self, changes: Sequence[IsrChange]) -> list[PartitionResult]:
+        """Applies ISR changes in one transaction; results in the order given. Idempotent."""
+        ...
+
+    async def report_replicas(
+        self, broker_id: int, broker_epoch: int, reports: Sequence[ReplicaReport]
+    ) -> None:
+        """Reports the state of this broker's replicas. Idempotent."""
+        ...
+
+    async def elect_leaders(
+        self, partitions: Sequence[tuple[str, int]], *, unclean: bool
+    ) -> list[PartitionResult]:
+        """Holds preferred or unclean elections; results in the order given."""
+        ...
+
+    async def reassign(
+        self, targets: Mapping[tuple[str, int], tuple[int, ...]]
+    ) -> list[PartitionResult]:
+        """Starts reassignments, or cancels those with an empty target; results in the order given."""
         ...
 
     async def allocate_producer_ids(self, broker_id: int, count: int) -> ProducerIdBlock:

@@ -41,9 +41,16 @@ class ClusterView:
     """The newest known state; lives in the event loop's thread.
 
     Stale is allowed: while the metadata service is down the broker serves what it knew last.
+
+    Attributes:
+        broker_epoch: Of this process's registration. It is -1 until the view contains it, and
+            until then the roles in the view are those of the previous process.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, incarnation: str | None = None) -> None:
+        """`incarnation` identifies this process among the registered brokers."""
+        self._incarnation = incarnation
+        self.broker_epoch = -1
         self.version = 0
         self.cluster_id: str | None = None
         self._brokers: dict[int, BrokerInfo] = {}
@@ -69,6 +76,10 @@ class ClusterView:
             (broker for broker in self._brokers.values() if broker.alive),
             key=lambda broker: broker.broker_id,
         )
+
+    def partitions(self) -> Iterable[tuple[TopicInfo, PartitionInfo]]:
+        """Every partition with its topic."""
+        return [(topic, each) for topic in self._topics.values() for each in topic.partitions]
 
     def topic(self, name: str) -> TopicInfo | None:
         """A topic by name."""
@@ -167,6 +178,9 @@ class ClusterView:
         brokers.update({broker.broker_id: broker for broker in update.brokers})
         changed = brokers != self._brokers
         self._brokers = brokers
+        if self._incarnation is not None:
+            own = (each for each in brokers.values() if each.incarnation == self._incarnation)
+            self.broker_epoch = next((each.broker_epoch for each in own), -1)
         return changed
 
     def _apply_broker_configs(self, update: ClusterUpdate) -> bool:

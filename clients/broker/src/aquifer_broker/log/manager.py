@@ -85,6 +85,7 @@ class LogManager:
             settings=settings or LogManagerSettings(),
         )
         self._moves = LogMoves(resources_of=self._resources, moved=self._moved)
+        self._may_have_lost_records = False
         self._running = AsyncExitStack()
 
     async def __aenter__(self) -> Self:
@@ -118,6 +119,14 @@ class LogManager:
         await self._cleaner.remove_all()
         await on_disk(self._dirs.close, tuple(self._logs.values()), failed)
         self._logs.clear()
+
+    def previous_broker_epoch(self) -> int:
+        """The broker epoch of the last clean shutdown; -1 if a log opened since is missing or shorter."""
+        return -1 if self._may_have_lost_records else self._dirs.previous_broker_epoch()
+
+    def registered_as(self, broker_epoch: int) -> None:
+        """Sets the broker epoch that a clean shutdown records (KIP-966)."""
+        self._dirs.broker_epoch = broker_epoch
 
     def get(self, topic: str, partition: int) -> PartitionLog | None:
         """The log if it is open here.
@@ -273,6 +282,7 @@ class LogManager:
             await self._remove(key, DELETE_SUFFIX)
         home = self._dirs.choose(topic_id_partition, wanted, is_new=is_new)
         if not is_stored and not is_new:
+            self._may_have_lost_records = True
             # Nobody knows whether it ever had records: the topic may be older than this start without having been led here.
             logger.warning("log_in_no_log_dir_begun", partition=str(topic_id_partition))
         return home
@@ -282,16 +292,15 @@ class LogManager:
     ) -> PartitionLog:
         with home.guard, needs_free_file(home.path):
             directory = await on_disk(self._dirs.prepare, home, topic_id_partition)
-        return await PartitionLog.open(
-            directory,
-            topic_id_partition,
-            config,
-            self._resources(home),
-            home.checkpoints.of(
-                (topic_id_partition.topic, topic_id_partition.partition),
-                clean_shutdown=home.was_clean,
-            ),
+        checkpoints = home.checkpoints.of(
+            (topic_id_partition.topic, topic_id_partition.partition),
+            clean_shutdown=home.was_clean,
         )
+        log = await PartitionLog.open(
+            directory, topic_id_partition, config, self._resources(home), checkpoints
+        )
+        self._may_have_lost_records |= log.log_end_offset < checkpoints.recovery_point
+        return log
 
     def _resources(self, home: LogDir) -> LogResources:
         return LogResources(

@@ -1,9 +1,17 @@
-"""Who leads a partition: pure changes of one partition's state."""
+"""Election rules: pure transitions of one partition's state.
 
-from collections.abc import Collection
+Invariant: every ISR member holds every committed record. A replica that may have lost records
+leaves the ISR even if it is the last member. The next leader is then chosen by comparing logs, as
+in the unclean recovery of KIP-966.
+
+`live` holds the brokers with a lease. `unclean` is the topic's `unclean.leader.election.enable`.
+A transition with nothing to do returns an equal partition.
+"""
+
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import replace
 
-from aquifer_core.cluster import NO_LEADER, IsrChange, PartitionInfo
+from aquifer_core.cluster import NO_LEADER, IsrChange, PartitionInfo, ReplicaReport
 from aquifer_core.errors import (
     ConcurrentUpdateError,
     ErrorReason,
@@ -13,114 +21,275 @@ from aquifer_core.errors import (
 )
 
 
-def claimed(partition: PartitionInfo, broker_id: int, *, unclean: bool) -> PartitionInfo | None:
-    """The partition after a new incarnation of a broker has registered; None when it has no claim.
-
-    A partition it led goes to it again under a higher leader epoch: an earlier incarnation may still write.
-    One without a leader goes to it when it was in sync, or when the topic allows unclean elections.
-    """
-    led = partition.leader == broker_id
-    orphaned = partition.leader == NO_LEADER and broker_id in partition.replicas
-    if not led and not (orphaned and (unclean or broker_id in partition.isr)):
-        return None
-    isr = partition.isr if broker_id in partition.isr else (broker_id,)
-    return _led_by(replace(partition, isr=isr), broker_id)
-
-
-def abandoned(
-    partition: PartitionInfo, gone: Collection[int], live: Collection[int], *, unclean: bool
-) -> PartitionInfo | None:
-    """The partition after brokers have lost their leases; None when nothing changes.
-
-    The last in-sync replicas stay recorded when nobody is left, so that only they may lead again.
-    """
-    isr = tuple(member for member in partition.isr if member not in gone)
-    if partition.leader not in gone:
-        if not isr or isr == partition.isr:
-            return None
-        return _changed(replace(partition, isr=isr))
-    leader = next(
-        (member for member in partition.replicas if member in isr and member in live), None
+def created(number: int, replicas: tuple[int, ...], live: Collection[int]) -> PartitionInfo:
+    """A new, empty partition: its live replicas are in sync, or all if none is alive."""
+    isr = _among(replicas, live)
+    return PartitionInfo(
+        partition=number,
+        replicas=replicas,
+        isr=isr or replicas,
+        leader=isr[0] if isr else NO_LEADER,
     )
-    if leader is not None:
-        return _led_by(replace(partition, isr=isr), leader)
-    leader = next((member for member in partition.replicas if member in live), None)
-    if unclean and leader is not None:
-        return _led_by(replace(partition, isr=(leader,)), leader)
-    return _led_by(partition, NO_LEADER)
 
 
-def elected(
+def recovering(partition: PartitionInfo) -> PartitionInfo:
+    """A partition whose ISR is unknown, so that all replicas' logs must be compared."""
+    if len(partition.replicas) == 1:
+        return partition
+    return replace(
+        partition, leader=NO_LEADER, isr=(), last_known_isr=partition.replicas, log_ends={}
+    )
+
+
+def registered(
+    partition: PartitionInfo, broker_id: int, live: Collection[int], *, intact: bool, unclean: bool
+) -> PartitionInfo:
+    """After a broker has registered; `intact` says that it has lost no record.
+
+    If it leads again it gets a new leader epoch, because its previous process may still be running.
+    """
+    after = _withdrawn(partition, {broker_id}, live, intact=intact)
+    after = replace(after, offline_replicas=_without(after.offline_replicas, {broker_id}))
+    after = _with_leader(after, live, unclean=unclean)
+    if after.leader == partition.leader == broker_id:
+        after = replace(after, leader_epoch=after.leader_epoch + 1)
+    return _versioned(partition, after)
+
+
+def fenced(
+    partition: PartitionInfo, broker_ids: Collection[int], live: Collection[int], *, unclean: bool
+) -> PartitionInfo:
+    """After brokers have lost or given up their leases."""
+    after = _withdrawn(partition, broker_ids, live, intact=True)
+    return _versioned(partition, _with_leader(after, live, unclean=unclean))
+
+
+def reported(
+    partition: PartitionInfo,
+    broker_id: int,
+    report: ReplicaReport,
+    live: Collection[int],
+    *,
+    unclean: bool,
+) -> PartitionInfo:
+    """After a live broker has reported the state of its replica."""
+    if broker_id not in partition.replicas or report.leader_epoch != partition.leader_epoch:
+        return partition
+    offline = set(partition.offline_replicas) - {broker_id}
+    after = partition
+    if report.offline:
+        offline.add(broker_id)
+        after = _withdrawn(partition, {broker_id}, live, intact=False)
+    elif report.log_end is not None and partition.leader == NO_LEADER:
+        after = replace(partition, log_ends={**partition.log_ends, broker_id: report.log_end})
+    elif (
+        report.committed_without_last_known_isr
+        and partition.leader == broker_id
+        and partition.partition_epoch == report.partition_epoch
+    ):
+        after = replace(partition, last_known_isr=())
+    after = replace(after, offline_replicas=_among(partition.replicas, offline))
+    return _versioned(partition, _with_leader(after, live, unclean=unclean))
+
+
+def reconfigured(
     partition: PartitionInfo, live: Collection[int], *, unclean: bool
-) -> PartitionInfo | None:
-    """The partition led by the first live in-sync replica in preferred order; None when it is so already.
+) -> PartitionInfo:
+    """After the topic's `unclean.leader.election.enable` has changed."""
+    return _versioned(partition, _with_leader(partition, live, unclean=unclean))
+
+
+def elected(partition: PartitionInfo, live: Collection[int], *, unclean: bool) -> PartitionInfo:
+    """Led by the first available ISR member or, with `unclean`, by the best available log.
 
     Raises:
-        NotLeaderError: no live in-sync replica, nor any live one with `unclean`.
+        NotLeaderError: There is no such replica.
     """
-    for candidate in partition.replicas:
-        if candidate in partition.isr and candidate in live:
-            return None if candidate == partition.leader else _led_by(partition, candidate)
-    for candidate in partition.replicas:
-        if unclean and candidate in live:
-            return _led_by(replace(partition, isr=(candidate,)), candidate)
+    available = _available(partition, live)
+    if in_sync := _among(available, partition.isr):
+        return _versioned(partition, replace(partition, leader=in_sync[0]))
+    if unclean and available:
+        return _versioned(partition, _led_by_best_log(partition, available))
     raise NotLeaderError(
         f"partition {partition.partition} has no live in-sync replica"
         f" (replicas {list(partition.replicas)}, in sync {list(partition.isr)})"
     )
 
 
-def with_isr(
-    partition: PartitionInfo, change: IsrChange, live: Collection[int]
-) -> PartitionInfo | None:
-    """The partition with other in-sync replicas; None when it has them already.
-
-    A reassignment under way ends here, once its target replicas are in sync.
+def elected_by_type(
+    partition: PartitionInfo, live: Collection[int], *, unclean: bool
+) -> PartitionInfo:
+    """After Kafka's election of type UNCLEAN, or otherwise PREFERRED.
 
     Raises:
-        NotLeaderError, StaleLeaderEpochError: the caller does not lead it in that epoch.
-        ConcurrentUpdateError: the partition epoch has moved on, or a new member is not alive.
-        InvalidRequestError: the members are not replicas, or the leader is not among them.
+        NotLeaderError: No replica is eligible.
+    """
+    if unclean and partition.leader != NO_LEADER:
+        return partition
+    preferred = partition.replicas[0]
+    if not unclean and preferred not in _among(_available(partition, live), partition.isr):
+        raise NotLeaderError(f"preferred replica {preferred} is unavailable or not in sync")
+    return elected(partition, live, unclean=unclean)
+
+
+def with_isr(partition: PartitionInfo, change: IsrChange, live: Mapping[int, int]) -> PartitionInfo:
+    """After a leader's ISR change, which may complete a reassignment; `live` maps ids to epochs.
+
+    Raises:
+        NotLeaderError, StaleLeaderEpochError: The caller is not the leader in that epoch.
+        ConcurrentUpdateError: The partition epoch is outdated, or an added member is ineligible.
+        InvalidRequestError: A member is not a replica, or the leader is missing.
     """
     _check_leader(partition, change)
-    if (
-        set(change.isr) == set(partition.isr)
-        and change.partition_epoch <= partition.partition_epoch
-    ):
-        return None
+    members = set(change.isr)
+    if members == set(partition.isr) and change.partition_epoch <= partition.partition_epoch:
+        return partition
     if change.partition_epoch != partition.partition_epoch:
         raise ConcurrentUpdateError(
             f"partition epoch is {partition.partition_epoch}, the change is based on {change.partition_epoch}"
         )
-    members = frozenset(change.isr)
-    if not members <= frozenset(partition.replicas) or change.broker_id not in members:
+    if not members <= set(partition.replicas) or change.broker_id not in members:
         raise InvalidRequestError(
-            f"in-sync replicas {sorted(members)} are not replicas {list(partition.replicas)} with the leader"
+            f"in-sync replicas {sorted(members)} must be among {list(partition.replicas)} and include the leader"
         )
-    if dead := members - frozenset(partition.isr) - frozenset(live):
-        raise ConcurrentUpdateError(f"brokers {sorted(dead)} are not alive and cannot be in sync")
-    isr = tuple(member for member in partition.replicas if member in members)
-    return _finished(_changed(replace(partition, isr=isr)), live)
+    for added in _without(members, partition.isr):
+        if added not in _available(partition, live):
+            raise ConcurrentUpdateError(f"broker {added} is not alive, or its replica is offline")
+        if change.broker_epochs.get(added, live[added]) != live[added]:
+            raise ConcurrentUpdateError(f"broker {added} has registered again since it fetched")
+    return _versioned(partition, _completed(_with_members(partition, members), live))
 
 
 def reassigned(
     partition: PartitionInfo, target: tuple[int, ...], live: Collection[int]
 ) -> PartitionInfo:
-    """The partition on its way to other replicas: old ones are kept until the new ones are in sync."""
-    kept = tuple(member for member in partition.replicas if member not in target)
-    moved = replace(partition, replicas=(*target, *kept), target_replicas=target)
-    return _finished(_changed(moved), live)
-
-
-def _finished(partition: PartitionInfo, live: Collection[int]) -> PartitionInfo:
-    target = partition.target_replicas
-    if not target or not frozenset(target) <= frozenset(partition.isr):
+    """Moving to other replicas; the old ones stay until the new ones are in sync."""
+    if target == (partition.target_replicas or partition.replicas):
         return partition
-    done = replace(partition, replicas=target, isr=target, target_replicas=())
-    if done.leader in target or done.leader == NO_LEADER:
-        return done
-    leader = next((member for member in target if member in live), NO_LEADER)
-    return replace(done, leader=leader, leader_epoch=done.leader_epoch + 1)
+    after = replace(
+        partition,
+        replicas=target + _without(partition.replicas, target),
+        target_replicas=target,
+        original_replicas=partition.original_replicas or partition.replicas,
+    )
+    return _versioned(partition, _completed(after, live))
+
+
+def reassignment_cancelled(partition: PartitionInfo, live: Collection[int]) -> PartitionInfo:
+    """Back on the replicas it had before an ongoing reassignment.
+
+    Raises:
+        InvalidRequestError: Committed records may exist only on the new replicas.
+    """
+    original = partition.original_replicas
+    if not original:
+        return partition
+    needed = _without(partition.isr + partition.last_known_isr, original)
+    if needed and not _among(_available(partition, live), _among(original, partition.isr)):
+        raise InvalidRequestError(
+            f"cancelling could lose records: wait until one of the original replicas {list(original)} is in sync",
+            reason=ErrorReason.INVALID_REPLICATION_FACTOR,
+        )
+    return _versioned(partition, _reduced_to(partition, original, live))
+
+
+def _withdrawn(
+    partition: PartitionInfo, broker_ids: Collection[int], live: Collection[int], *, intact: bool
+) -> PartitionInfo:
+    """Takes leadership and ISR membership from brokers; intact ones stay if no live member would."""
+    isr = _without(partition.isr, broker_ids)
+    if len(partition.replicas) == 1 or (intact and not _among(isr, live)):
+        isr = partition.isr
+    return replace(
+        _with_members(partition, isr),
+        leader=NO_LEADER if partition.leader in broker_ids else partition.leader,
+        log_ends={each: end for each, end in partition.log_ends.items() if each not in broker_ids},
+    )
+
+
+def _with_members(partition: PartitionInfo, isr: Collection[int]) -> PartitionInfo:
+    former = _without(partition.isr + partition.last_known_isr, isr)
+    return replace(
+        partition,
+        isr=_among(partition.replicas, isr),
+        last_known_isr=_among(partition.replicas, former),
+    )
+
+
+def _with_leader(
+    partition: PartitionInfo, live: Collection[int], *, unclean: bool
+) -> PartitionInfo:
+    if partition.leader != NO_LEADER:
+        return partition
+    available = _available(partition, live)
+    if in_sync := _among(available, partition.isr):
+        leading = replace(_with_members(partition, in_sync), leader=in_sync[0])
+        return _completed(leading, live)
+    if not available or (partition.isr and not unclean):
+        return partition
+    awaited = {*available, *(() if unclean else _possibly_complete(partition))}
+    if len(partition.replicas) > 1 and not awaited <= partition.log_ends.keys():
+        return partition
+    return _completed(_led_by_best_log(partition, available), live)
+
+
+def _possibly_complete(partition: PartitionInfo) -> tuple[int, ...]:
+    """The replicas that may have the best log: any, unless a last known ISR member has records."""
+    ends = partition.log_ends
+    has_records = any(
+        ends[each].leader_epoch >= 0 for each in _among(partition.last_known_isr, ends)
+    )
+    return partition.last_known_isr if has_records else partition.replicas
+
+
+def _led_by_best_log(partition: PartitionInfo, available: tuple[int, ...]) -> PartitionInfo:
+    ends = {each: partition.log_ends[each] for each in _among(available, partition.log_ends)}
+    # A log emptied by retention has no last epoch, but everything below its end was committed.
+    committed = max((end.offset for end in ends.values() if end.leader_epoch < 0), default=0)
+    leader = max(
+        ends, key=lambda each: (ends[each].offset >= committed, ends[each]), default=available[0]
+    )
+    # After a database rebuild the logs know higher epochs than the metadata.
+    epoch = max([partition.leader_epoch, *(end.leader_epoch for end in ends.values())])
+    return replace(_with_members(partition, {leader}), leader=leader, leader_epoch=epoch)
+
+
+def _completed(partition: PartitionInfo, live: Collection[int]) -> PartitionInfo:
+    """Ends a reassignment once the new replicas are in sync and no redundancy would be lost."""
+    target = partition.target_replicas
+    if (
+        not target
+        or partition.leader == NO_LEADER
+        or _without(partition.adding_replicas, partition.isr)
+    ):
+        return partition
+    required = min(len(target), len(_among(partition.original_replicas, partition.isr)))
+    if len(_among(target, partition.isr)) < max(required, 1):
+        return partition
+    return _reduced_to(partition, target, live)
+
+
+def _reduced_to(
+    partition: PartitionInfo, replicas: tuple[int, ...], live: Collection[int]
+) -> PartitionInfo:
+    after = replace(
+        partition,
+        replicas=replicas,
+        target_replicas=(),
+        original_replicas=(),
+        leader=partition.leader if partition.leader in replicas else NO_LEADER,
+        offline_replicas=_among(replicas, partition.offline_replicas),
+        log_ends={each: end for each, end in partition.log_ends.items() if each in replicas},
+    )
+    return _with_leader(_with_members(after, after.isr), live, unclean=False)
+
+
+def _versioned(before: PartitionInfo, after: PartitionInfo) -> PartitionInfo:
+    if after == before:
+        return before
+    if after.leader != before.leader:
+        after = replace(after, leader_epoch=after.leader_epoch + 1, log_ends={})
+    return replace(after, partition_epoch=before.partition_epoch + 1)
 
 
 def _check_leader(partition: PartitionInfo, change: IsrChange) -> None:
@@ -137,9 +306,13 @@ def _check_leader(partition: PartitionInfo, change: IsrChange) -> None:
         )
 
 
-def _led_by(partition: PartitionInfo, leader: int) -> PartitionInfo:
-    return _changed(replace(partition, leader=leader, leader_epoch=partition.leader_epoch + 1))
+def _available(partition: PartitionInfo, live: Collection[int]) -> tuple[int, ...]:
+    return _without(_among(partition.replicas, live), partition.offline_replicas)
 
 
-def _changed(partition: PartitionInfo) -> PartitionInfo:
-    return replace(partition, partition_epoch=partition.partition_epoch + 1)
+def _among(broker_ids: Iterable[int], allowed: Collection[int]) -> tuple[int, ...]:
+    return tuple(each for each in broker_ids if each in allowed)
+
+
+def _without(broker_ids: Iterable[int], excluded: Collection[int]) -> tuple[int, ...]:
+    return tuple(each for each in broker_ids if each not in excluded)

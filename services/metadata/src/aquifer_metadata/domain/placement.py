@@ -1,46 +1,47 @@
 """Which brokers get the replicas of new partitions."""
 
-from collections import defaultdict, deque
-from collections.abc import Mapping, Sequence
-from typing import Final
+from collections import Counter, defaultdict, deque
+from collections.abc import Collection, Mapping, Sequence
 
-from aquifer_core.cluster import BrokerInfo
+from aquifer_core.cluster import REPLICATION_FEATURE, BrokerInfo
 from aquifer_core.errors import ErrorReason, InvalidRequestError
 
-MAX_REPLICATION_FACTOR: Final = 1
-"""Most replicas of a partition. Brokers do not replicate: a second replica would stay empty, and whatever relies on it (acks=all,
-min.insync.replicas, a failover) would lose data. Replication, once there is one, lifts this."""
 
-
-def check_replica_count(count: int, most: int) -> None:
-    """Refuses more replicas than are kept.
+def check_replica_count(count: int, most: int | None) -> None:
+    """Enforces `max_replication_factor`.
 
     Raises:
-        InvalidRequestError: there are (INVALID_REPLICATION_FACTOR); the text says what to do.
+        InvalidRequestError: The count is higher (INVALID_REPLICATION_FACTOR).
     """
-    if count > most:
-        why = (
-            "brokers do not replicate yet, so a further replica would hold nothing"
-            if most == 1
-            else "the service keeps no more"
-        )
+    if most is not None and count > most:
         raise InvalidRequestError(
-            f"replication factor {count} is refused: {why}; use {most}, or -1 for the default",
+            f"replication factor {count} is above max_replication_factor; use {most}, or -1 for the default",
             reason=ErrorReason.INVALID_REPLICATION_FACTOR,
             metadata={"max": str(most)},
         )
 
 
-def check_move(partition: int, replicas: Sequence[int], target: Sequence[int], most: int) -> None:
-    """Refuses to move a partition that has a single replica to another broker, where it would begin empty.
+def check_can_replicate(
+    replicas: Collection[int], brokers: Sequence[BrokerInfo], most: int | None
+) -> None:
+    """Keeps shared partitions off brokers of a release without replication.
+
+    Such a broker would be listed as in sync without holding any record. An explicit
+    `max_replication_factor` (`most`) above 1 waives the check.
 
     Raises:
-        InvalidRequestError: it would move (INVALID_REPLICATION_FACTOR); the text says why.
+        InvalidRequestError: One of several replicas is such a broker (INVALID_REPLICATION_FACTOR).
     """
-    if most == 1 and set(target) != set(replicas):
+    if len(replicas) == 1 or (most or 1) > 1:
+        return
+    outdated = [
+        each.broker_id
+        for each in brokers
+        if each.broker_id in replicas and REPLICATION_FEATURE not in each.features
+    ]
+    if outdated:
         raise InvalidRequestError(
-            f"partition {partition} stays on broker {list(replicas)}: brokers do not replicate yet, so it would begin empty on"
-            f" {list(target)} and its records would be lost; create a topic there instead",
+            f"brokers {outdated} registered without support for replication; upgrade and restart them, or use 1 replica",
             reason=ErrorReason.INVALID_REPLICATION_FACTOR,
         )
 
@@ -55,7 +56,7 @@ def spread(
 ) -> dict[int, tuple[int, ...]]:
     """Replicas of `count` partitions, leaders in turn over the brokers, followers shifted further each round.
 
-    Racks alternate, so that with as many racks as replicas each replica is in a rack of its own.
+    Each follower goes to a rack that has the fewest of the partition's replicas.
 
     Args:
         brokers: the live ones.
@@ -85,7 +86,7 @@ def check_assignments(
     *,
     first_partition: int,
     known: frozenset[int],
-    most: int,
+    most: int | None,
 ) -> None:
     """Refuses replicas that a caller chose and that cannot be.
 
@@ -123,20 +124,25 @@ def check_replicas(partition: int, replicas: Sequence[int], known: frozenset[int
         )
 
 
-def _replicas(ring: Sequence[int], leader: int, round_: int, factor: int) -> tuple[int, ...]:
+def _replicas(ring: Sequence[BrokerInfo], leader: int, round_: int, factor: int) -> tuple[int, ...]:
     size = len(ring)
-    shift = round_ % max(size - 1, 1)
-    followers = (
-        ring[(leader + 1 + (shift + follower) % (size - 1)) % size]
-        for follower in range(factor - 1)
-    )
-    return (ring[leader % size], *followers)
+    candidates = [
+        ring[(leader + 1 + (round_ + step) % (size - 1)) % size] for step in range(size - 1)
+    ]
+    chosen = [ring[leader % size]]
+    per_rack = Counter([chosen[0].rack])
+    while len(chosen) < factor:
+        follower = min(candidates, key=lambda broker: per_rack[broker.rack])
+        candidates.remove(follower)
+        chosen.append(follower)
+        per_rack[follower.rack] += 1
+    return tuple(broker.broker_id for broker in chosen)
 
 
-def _rack_alternated(brokers: Sequence[BrokerInfo]) -> list[int]:
-    racks: dict[str, deque[int]] = defaultdict(deque)
+def _rack_alternated(brokers: Sequence[BrokerInfo]) -> list[BrokerInfo]:
+    racks: dict[str, deque[BrokerInfo]] = defaultdict(deque)
     for broker in sorted(brokers, key=lambda broker: broker.broker_id):
-        racks[broker.rack].append(broker.broker_id)
+        racks[broker.rack].append(broker)
     waiting = deque(racks[rack] for rack in sorted(racks))
     ring = []
     while waiting:

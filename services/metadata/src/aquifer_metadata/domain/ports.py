@@ -17,7 +17,8 @@ from aquifer_core.cluster import (
     Lease,
     NewPartitions,
     NewTopic,
-    PartitionInfo,
+    PartitionResult,
+    ReplicaReport,
     TopicPartition,
     TransactionState,
 )
@@ -108,35 +109,39 @@ class ConfigStore(Protocol):
 
 
 class PartitionStore(Protocol):
-    """Leaders, in-sync replicas and replicas of partitions."""
+    """Leaders, in-sync replicas and replicas of partitions; see `leadership` for the rules.
 
-    async def change_isr(self, change: IsrChange) -> PartitionInfo:
-        """Sets the in-sync replicas.
+    Results are in the order of the request. Without `per_partition`, an election or reassignment
+    raises its first error and changes nothing.
+    """
+
+    async def change_isrs(self, requests: Sequence[IsrChange]) -> list[PartitionResult]:
+        """Applies ISR changes in one transaction."""
+        ...
+
+    async def report_replicas(
+        self, broker_id: int, broker_epoch: int, reports: Sequence[ReplicaReport]
+    ) -> None:
+        """Records the state of a broker's replicas.
 
         Raises:
-            RemoteResourceNotFoundError: no such partition.
-            NotLeaderError, StaleLeaderEpochError: the caller does not lead it in that epoch.
-            ConcurrentUpdateError: the partition epoch has moved on.
+            PreconditionError: The registration has ended (STALE_BROKER_EPOCH).
         """
         ...
 
-    async def elect_leaders(self, partitions: Sequence[TopicPartition], *, unclean: bool) -> int:
-        """Moves leadership to the preferred replica, or another live in-sync one; returns the version.
-
-        Raises:
-            RemoteResourceNotFoundError: no such partition.
-            NotLeaderError: nobody can lead a partition that was named.
-        """
+    async def elect_leaders(
+        self, partitions: Sequence[TopicPartition], *, unclean: bool, per_partition: bool = False
+    ) -> tuple[list[PartitionResult], int]:
+        """Holds elections; also returns the cluster version."""
         ...
 
-    async def reassign(self, targets: Mapping[TopicPartition, tuple[int, ...]]) -> int:
-        """Sets other replicas; old ones stay until the new ones are in sync. Returns the version.
-
-        Raises:
-            RemoteResourceNotFoundError: no such partition.
-            InvalidRequestError: unknown brokers, doubled ones, none, too many, or, as long as brokers do not replicate, other ones
-                than now.
-        """
+    async def reassign(
+        self,
+        targets: Sequence[tuple[TopicPartition, tuple[int, ...]]],
+        *,
+        per_partition: bool = False,
+    ) -> tuple[list[PartitionResult], int]:
+        """Starts, replaces or cancels reassignments; also returns the cluster version."""
         ...
 
 

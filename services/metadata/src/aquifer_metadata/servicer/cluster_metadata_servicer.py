@@ -125,29 +125,60 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
         self, request: pb.AlterPartitionRequest, context: Context
     ) -> pb.AlterPartitionResponse:
         """See the contract."""
-        partition = await self._stores.partitions.change_isr(convert.isr_change_from_pb(request))
-        return pb.AlterPartitionResponse(partition=convert.partition_to_pb(partition))
+        [result] = await self._stores.partitions.change_isrs([convert.isr_change_from_pb(request)])
+        if result.error is not None:
+            raise result.error
+        return pb.AlterPartitionResponse(partition=convert.partition_result_to_pb(result).partition)
+
+    async def AlterPartitions(
+        self, request: pb.AlterPartitionsRequest, context: Context
+    ) -> pb.AlterPartitionsResponse:
+        """See the contract."""
+        results = await self._stores.partitions.change_isrs(
+            [convert.isr_change_from_pb(each) for each in request.changes]
+        )
+        return pb.AlterPartitionsResponse(results=map(convert.partition_result_to_pb, results))
+
+    async def ReportReplicas(
+        self, request: pb.ReportReplicasRequest, context: Context
+    ) -> pb.ReportReplicasResponse:
+        """See the contract."""
+        await self._stores.partitions.report_replicas(
+            request.broker_id,
+            request.broker_epoch,
+            [convert.replica_report_from_pb(each) for each in request.reports],
+        )
+        return pb.ReportReplicasResponse()
 
     async def ElectLeaders(
         self, request: pb.ElectLeadersRequest, context: Context
     ) -> pb.ElectLeadersResponse:
         """See the contract."""
-        version = await self._stores.partitions.elect_leaders(
-            convert.topic_partitions_from_pb(request.partitions), unclean=request.unclean
+        results, version = await self._stores.partitions.elect_leaders(
+            convert.topic_partitions_from_pb(request.partitions),
+            unclean=request.unclean,
+            per_partition=request.per_partition,
         )
-        return pb.ElectLeadersResponse(version=version)
+        return pb.ElectLeadersResponse(
+            version=version,
+            results=map(convert.partition_result_to_pb, results) if request.per_partition else (),
+        )
 
     async def ReassignPartitions(
         self, request: pb.ReassignPartitionsRequest, context: Context
     ) -> pb.ReassignPartitionsResponse:
         """See the contract."""
-        version = await self._stores.partitions.reassign(
-            {
-                TopicPartition(topic=moved.topic, partition=moved.partition): tuple(moved.replicas)
-                for moved in request.reassignments
-            }
+        results, version = await self._stores.partitions.reassign(
+            [
+                (TopicPartition(topic=each.topic, partition=each.partition), tuple(each.replicas))
+                for each in request.reassignments
+            ],
+            per_partition=request.per_partition,
         )
-        return pb.ReassignPartitionsResponse(version=version)
+        return pb.ReassignPartitionsResponse(
+            version=version,
+            results=map(convert.partition_result_to_pb, results) if request.per_partition else (),
+        )
 
     async def WatchClusterMetadata(
         self, request: pb.WatchClusterMetadataRequest, context: Context

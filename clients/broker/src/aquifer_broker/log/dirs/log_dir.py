@@ -2,6 +2,7 @@
 
 import errno
 import fcntl
+import json
 import os
 import shutil
 from collections.abc import Callable
@@ -48,7 +49,6 @@ DELETE_SUFFIX: Final = "-delete"
 STRAY_SUFFIX: Final = "-stray"
 FUTURE_SUFFIX: Final = "-future"
 _LOCK_NAME: Final = ".lock"
-_CLEAN_SHUTDOWN_CONTENT: Final = b'{"version":0,"brokerEpoch":-1}'
 _MAX_NAME_BYTES: Final = 255
 
 
@@ -59,6 +59,7 @@ class LogDir:
         id: Directory id, kept in `meta.properties`; zero: nobody has used the dir yet, or it is not the one meant.
         known: The broker's log dirs as they were when this one was used last.
         was_clean: Whether the last owner closed every log.
+        previous_broker_epoch: The broker epoch of that clean shutdown; -1 if unknown.
         checkpoints: Offsets of its logs.
     """
 
@@ -81,6 +82,7 @@ class LogDir:
         self.id = KafkaUuid.ZERO
         self.known = KnownDirs()
         self.was_clean = False
+        self.previous_broker_epoch = -1
         self._owner = MetaProperties(cluster_id=cluster_id, node_id=broker_id)
         self._lock = -1
         self.checkpoints = DirCheckpoints(path)
@@ -92,6 +94,7 @@ class LogDir:
                 self.known = self._read_known()
                 marker = path / CLEAN_SHUTDOWN_NAME
                 self.was_clean = marker.exists()
+                self.previous_broker_epoch = _read_broker_epoch(marker)
                 marker.unlink(missing_ok=True)
                 if not self.checkpoints.read():
                     self.was_clean = False
@@ -196,9 +199,10 @@ class LogDir:
         except OSError as error:
             logger.warning("moved_log_not_withdrawn", path=str(final), error=str(error))
 
-    def mark_clean(self) -> None:
+    def mark_clean(self, broker_epoch: int) -> None:
         """Tells the next owner that every log was closed. Blocks."""
-        write_atomically(self.path / CLEAN_SHUTDOWN_NAME, _CLEAN_SHUTDOWN_CONTENT)
+        content = json.dumps({"version": 0, "brokerEpoch": broker_epoch}, separators=(",", ":"))
+        write_atomically(self.path / CLEAN_SHUTDOWN_NAME, content.encode())
 
     def close(self) -> None:
         """Lets other processes have the dir; idempotent."""
@@ -266,3 +270,11 @@ def read_topic_id(directory: Path) -> KafkaUuid | None:
         return parse_partition_metadata((directory / PARTITION_METADATA_NAME).read_bytes())
     except (FileNotFoundError, CorruptIndexError):
         return None
+
+
+def _read_broker_epoch(marker: Path) -> int:
+    try:
+        epoch = json.loads(marker.read_bytes())["brokerEpoch"]
+    except (FileNotFoundError, ValueError, KeyError, TypeError):
+        return -1
+    return epoch if isinstance(epoch, int) and 0 < epoch < 2**63 else -1

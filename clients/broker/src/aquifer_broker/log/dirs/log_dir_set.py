@@ -29,6 +29,7 @@ class LogDirSet:
     """Log dirs in the order configured. Methods that block say so.
 
     Attributes:
+        broker_epoch: recorded in the clean-shutdown markers.
         leftovers: directories found at the start that are to be removed.
     """
 
@@ -63,6 +64,7 @@ class LogDirSet:
         self._rivals = ConflictingLogs(self._may_be_behind)
         self._refused: dict[_Key, str] = {}
         self._moving: set[_Key] = set()
+        self.broker_epoch = -1
         self.leftovers: list[Path] = []
 
     def open(self) -> None:
@@ -107,6 +109,11 @@ class LogDirSet:
             else (path, KafkaUuid.ZERO, False)
             for path in self._paths
         ]
+
+    def previous_broker_epoch(self) -> int:
+        """The broker epoch in which every dir was closed cleanly; -1 if there is none."""
+        epochs = {each.previous_broker_epoch if each.was_clean else -1 for each in self._dirs}
+        return epochs.pop() if len(epochs) == 1 and not self._missing else -1
 
     def stored(self) -> dict[_Key, KafkaUuid | None]:
         """Every partition that has one directory, with its topic id where it can be read."""
@@ -265,7 +272,7 @@ class LogDirSet:
             log_dir.checkpoints.save()
             # A log that was never opened is as clean or unclean as it was found.
             if log_dir.path not in failed and (log_dir.was_clean or not unopened):
-                log_dir.mark_clean()
+                log_dir.mark_clean(self.broker_epoch)
 
     def _open_dir(self, path: Path) -> LogDir:
         return LogDir(

@@ -119,6 +119,8 @@ class Broker(_message.Message):
     BROKER_LOG_ADDRESS_FIELD_NUMBER: _builtins.int
     ALIVE_FIELD_NUMBER: _builtins.int
     LOG_DIRS_FIELD_NUMBER: _builtins.int
+    FEATURES_FIELD_NUMBER: _builtins.int
+    PREVIOUS_BROKER_EPOCH_FIELD_NUMBER: _builtins.int
     broker_id: _builtins.int
     """Broker id."""
     incarnation: _builtins.str
@@ -131,6 +133,8 @@ class Broker(_message.Message):
     """`host:port` of its BrokerLogService; empty when it does not tier."""
     alive: _builtins.bool
     """Whether its lease is live."""
+    previous_broker_epoch: _builtins.int
+    """In a registration, the epoch in which the broker stopped cleanly with the logs it has now. Absent: it may have lost records."""
     @_builtins.property
     def endpoints(self) -> _containers.RepeatedCompositeFieldContainer[Global___Endpoint]:
         """Kafka endpoints."""
@@ -138,6 +142,10 @@ class Broker(_message.Message):
     @_builtins.property
     def log_dirs(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Ids of its log directories."""
+
+    @_builtins.property
+    def features(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Capabilities that older releases lack: `replication`."""
 
     def __init__(
         self,
@@ -150,12 +158,16 @@ class Broker(_message.Message):
         broker_log_address: _builtins.str = ...,
         alive: _builtins.bool = ...,
         log_dirs: _abc.Iterable[_builtins.str] | None = ...,
+        features: _abc.Iterable[_builtins.str] | None = ...,
+        previous_broker_epoch: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_previous_broker_epoch", b"_previous_broker_epoch", "previous_broker_epoch", b"previous_broker_epoch"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["alive", b"alive", "broker_epoch", b"broker_epoch", "broker_id", b"broker_id", "broker_log_address", b"broker_log_address", "endpoints", b"endpoints", "incarnation", b"incarnation", "log_dirs", b"log_dirs", "rack", b"rack"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_previous_broker_epoch", b"_previous_broker_epoch", "alive", b"alive", "broker_epoch", b"broker_epoch", "broker_id", b"broker_id", "broker_log_address", b"broker_log_address", "endpoints", b"endpoints", "features", b"features", "incarnation", b"incarnation", "log_dirs", b"log_dirs", "previous_broker_epoch", b"previous_broker_epoch", "rack", b"rack"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__previous_broker_epoch: _TypeAlias = _typing.Literal["previous_broker_epoch"]  # noqa: Y015
+    _WhichOneofArgType__previous_broker_epoch: _TypeAlias = _typing.Literal["_previous_broker_epoch", b"_previous_broker_epoch"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__previous_broker_epoch) -> _WhichOneofReturnType__previous_broker_epoch | None: ...
 
 Global___Broker: _TypeAlias = Broker  # noqa: Y015
 
@@ -165,12 +177,38 @@ class Partition(_message.Message):
 
     DESCRIPTOR: _descriptor.Descriptor
 
+    @_typing.final
+    class LogEndsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.int
+        @_builtins.property
+        def value(self) -> Global___LogEnd: ...
+        def __init__(
+            self,
+            *,
+            key: _builtins.int = ...,
+            value: Global___LogEnd | None = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _typing.Literal["value", b"value"]  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     PARTITION_FIELD_NUMBER: _builtins.int
     REPLICAS_FIELD_NUMBER: _builtins.int
     ISR_FIELD_NUMBER: _builtins.int
     LEADER_FIELD_NUMBER: _builtins.int
     LEADER_EPOCH_FIELD_NUMBER: _builtins.int
     PARTITION_EPOCH_FIELD_NUMBER: _builtins.int
+    TARGET_REPLICAS_FIELD_NUMBER: _builtins.int
+    ORIGINAL_REPLICAS_FIELD_NUMBER: _builtins.int
+    OFFLINE_REPLICAS_FIELD_NUMBER: _builtins.int
+    LAST_KNOWN_ISR_FIELD_NUMBER: _builtins.int
+    LOG_ENDS_FIELD_NUMBER: _builtins.int
     partition: _builtins.int
     """Partition number."""
     leader: _builtins.int
@@ -187,6 +225,26 @@ class Partition(_message.Message):
     def isr(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """In-sync replicas."""
 
+    @_builtins.property
+    def target_replicas(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """The goal of an ongoing reassignment, otherwise empty."""
+
+    @_builtins.property
+    def original_replicas(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """The replicas before an ongoing reassignment, otherwise empty."""
+
+    @_builtins.property
+    def offline_replicas(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """Replicas in a failed log directory."""
+
+    @_builtins.property
+    def last_known_isr(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """Former in-sync replicas that may still hold every committed record."""
+
+    @_builtins.property
+    def log_ends(self) -> _containers.MessageMap[_builtins.int, Global___LogEnd]:
+        """Reported by live replicas while there is no leader, by broker id."""
+
     def __init__(
         self,
         *,
@@ -196,10 +254,15 @@ class Partition(_message.Message):
         leader: _builtins.int = ...,
         leader_epoch: _builtins.int = ...,
         partition_epoch: _builtins.int = ...,
+        target_replicas: _abc.Iterable[_builtins.int] | None = ...,
+        original_replicas: _abc.Iterable[_builtins.int] | None = ...,
+        offline_replicas: _abc.Iterable[_builtins.int] | None = ...,
+        last_known_isr: _abc.Iterable[_builtins.int] | None = ...,
+        log_ends: _abc.Mapping[_builtins.int, Global___LogEnd] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["isr", b"isr", "leader", b"leader", "leader_epoch", b"leader_epoch", "partition", b"partition", "partition_epoch", b"partition_epoch", "replicas", b"replicas"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["isr", b"isr", "last_known_isr", b"last_known_isr", "leader", b"leader", "leader_epoch", b"leader_epoch", "log_ends", b"log_ends", "offline_replicas", b"offline_replicas", "original_replicas", b"original_replicas", "partition", b"partition", "partition_epoch", b"partition_epoch", "replicas", b"replicas", "target_replicas", b"target_replicas"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -946,12 +1009,33 @@ class AlterPartitionRequest(_message.Message):
 
     DESCRIPTOR: _descriptor.Descriptor
 
+    @_typing.final
+    class BrokerEpochsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.int
+        value: _builtins.int
+        def __init__(
+            self,
+            *,
+            key: _builtins.int = ...,
+            value: _builtins.int = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     TOPIC_ID_FIELD_NUMBER: _builtins.int
     PARTITION_FIELD_NUMBER: _builtins.int
     BROKER_ID_FIELD_NUMBER: _builtins.int
     LEADER_EPOCH_FIELD_NUMBER: _builtins.int
     PARTITION_EPOCH_FIELD_NUMBER: _builtins.int
     ISR_FIELD_NUMBER: _builtins.int
+    BROKER_EPOCHS_FIELD_NUMBER: _builtins.int
     topic_id: _builtins.str
     """Topic id."""
     partition: _builtins.int
@@ -966,6 +1050,10 @@ class AlterPartitionRequest(_message.Message):
     def isr(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """New in-sync replicas."""
 
+    @_builtins.property
+    def broker_epochs(self) -> _containers.ScalarMap[_builtins.int, _builtins.int]:
+        """By broker id, the broker epoch with which each added member fetched (KIP-903). A member without an entry only has to be alive."""
+
     def __init__(
         self,
         *,
@@ -975,10 +1063,11 @@ class AlterPartitionRequest(_message.Message):
         leader_epoch: _builtins.int = ...,
         partition_epoch: _builtins.int = ...,
         isr: _abc.Iterable[_builtins.int] | None = ...,
+        broker_epochs: _abc.Mapping[_builtins.int, _builtins.int] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["broker_id", b"broker_id", "isr", b"isr", "leader_epoch", b"leader_epoch", "partition", b"partition", "partition_epoch", b"partition_epoch", "topic_id", b"topic_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["broker_epochs", b"broker_epochs", "broker_id", b"broker_id", "isr", b"isr", "leader_epoch", b"leader_epoch", "partition", b"partition", "partition_epoch", b"partition_epoch", "topic_id", b"topic_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1042,8 +1131,13 @@ class ElectLeadersRequest(_message.Message):
 
     PARTITIONS_FIELD_NUMBER: _builtins.int
     UNCLEAN_FIELD_NUMBER: _builtins.int
+    PER_PARTITION_FIELD_NUMBER: _builtins.int
     unclean: _builtins.bool
     """Take any live replica when no in-sync one lives; may lose data."""
+    per_partition: _builtins.bool
+    """Return a result for each named partition instead of failing the call, and follow Kafka's election types: elect only the
+    preferred replica or, with `unclean`, only where there is no leader.
+    """
     @_builtins.property
     def partitions(self) -> _containers.RepeatedCompositeFieldContainer[Global___TopicPartition]:
         """Partitions; empty: all whose leader is not the preferred one."""
@@ -1053,10 +1147,11 @@ class ElectLeadersRequest(_message.Message):
         *,
         partitions: _abc.Iterable[Global___TopicPartition] | None = ...,
         unclean: _builtins.bool = ...,
+        per_partition: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["partitions", b"partitions", "unclean", b"unclean"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["partitions", b"partitions", "per_partition", b"per_partition", "unclean", b"unclean"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1069,16 +1164,22 @@ class ElectLeadersResponse(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     VERSION_FIELD_NUMBER: _builtins.int
+    RESULTS_FIELD_NUMBER: _builtins.int
     version: _builtins.int
     """Version of the cluster metadata that holds the change."""
+    @_builtins.property
+    def results(self) -> _containers.RepeatedCompositeFieldContainer[Global___PartitionResult]:
+        """With `per_partition`, in the order of the request."""
+
     def __init__(
         self,
         *,
         version: _builtins.int = ...,
+        results: _abc.Iterable[Global___PartitionResult] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["results", b"results", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1123,6 +1224,9 @@ class ReassignPartitionsRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     REASSIGNMENTS_FIELD_NUMBER: _builtins.int
+    PER_PARTITION_FIELD_NUMBER: _builtins.int
+    per_partition: _builtins.bool
+    """Return a result for each partition instead of failing the call. An empty list of replicas then cancels a reassignment."""
     @_builtins.property
     def reassignments(self) -> _containers.RepeatedCompositeFieldContainer[Global___PartitionReassignment]:
         """Reassignments."""
@@ -1131,10 +1235,11 @@ class ReassignPartitionsRequest(_message.Message):
         self,
         *,
         reassignments: _abc.Iterable[Global___PartitionReassignment] | None = ...,
+        per_partition: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["reassignments", b"reassignments"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["per_partition", b"per_partition", "reassignments", b"reassignments"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1147,16 +1252,22 @@ class ReassignPartitionsResponse(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     VERSION_FIELD_NUMBER: _builtins.int
+    RESULTS_FIELD_NUMBER: _builtins.int
     version: _builtins.int
     """Version of the cluster metadata that holds the change."""
+    @_builtins.property
+    def results(self) -> _containers.RepeatedCompositeFieldContainer[Global___PartitionResult]:
+        """With `per_partition`, in the order of the request."""
+
     def __init__(
         self,
         *,
         version: _builtins.int = ...,
+        results: _abc.Iterable[Global___PartitionResult] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["results", b"results", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1868,3 +1979,214 @@ class PutTransactionStateResponse(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___PutTransactionStateResponse: _TypeAlias = PutTransactionStateResponse  # noqa: Y015
+
+@_typing.final
+class LogEnd(_message.Message):
+    """The end of a replica's log."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    LEADER_EPOCH_FIELD_NUMBER: _builtins.int
+    OFFSET_FIELD_NUMBER: _builtins.int
+    leader_epoch: _builtins.int
+    """Leader epoch of the last record; -1 if there is none."""
+    offset: _builtins.int
+    """Log end offset."""
+    def __init__(
+        self,
+        *,
+        leader_epoch: _builtins.int = ...,
+        offset: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["leader_epoch", b"leader_epoch", "offset", b"offset"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___LogEnd: _TypeAlias = LogEnd  # noqa: Y015
+
+@_typing.final
+class PartitionResult(_message.Message):
+    """Outcome for one partition of a batch."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PARTITION_FIELD_NUMBER: _builtins.int
+    ERROR_REASON_FIELD_NUMBER: _builtins.int
+    ERROR_MESSAGE_FIELD_NUMBER: _builtins.int
+    CHANGED_FIELD_NUMBER: _builtins.int
+    error_reason: _builtins.str
+    """A value of `aquifer.errors.v1.ErrorReason` without prefix; empty on success."""
+    error_message: _builtins.str
+    """Description of the error; empty on success."""
+    changed: _builtins.bool
+    """False if the request was rejected or had nothing to do."""
+    @_builtins.property
+    def partition(self) -> Global___Partition:
+        """The current state, also after a rejection; absent if the partition does not exist."""
+
+    def __init__(
+        self,
+        *,
+        partition: Global___Partition | None = ...,
+        error_reason: _builtins.str = ...,
+        error_message: _builtins.str = ...,
+        changed: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_partition", b"_partition", "partition", b"partition"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_partition", b"_partition", "changed", b"changed", "error_message", b"error_message", "error_reason", b"error_reason", "partition", b"partition"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__partition: _TypeAlias = _typing.Literal["partition"]  # noqa: Y015
+    _WhichOneofArgType__partition: _TypeAlias = _typing.Literal["_partition", b"_partition"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__partition) -> _WhichOneofReturnType__partition | None: ...
+
+Global___PartitionResult: _TypeAlias = PartitionResult  # noqa: Y015
+
+@_typing.final
+class AlterPartitionsRequest(_message.Message):
+    """Changes the in-sync replicas of many partitions."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CHANGES_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def changes(self) -> _containers.RepeatedCompositeFieldContainer[Global___AlterPartitionRequest]:
+        """Changes."""
+
+    def __init__(
+        self,
+        *,
+        changes: _abc.Iterable[Global___AlterPartitionRequest] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["changes", b"changes"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___AlterPartitionsRequest: _TypeAlias = AlterPartitionsRequest  # noqa: Y015
+
+@_typing.final
+class AlterPartitionsResponse(_message.Message):
+    """Outcomes."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    RESULTS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def results(self) -> _containers.RepeatedCompositeFieldContainer[Global___PartitionResult]:
+        """In the order of the request."""
+
+    def __init__(
+        self,
+        *,
+        results: _abc.Iterable[Global___PartitionResult] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["results", b"results"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___AlterPartitionsResponse: _TypeAlias = AlterPartitionsResponse  # noqa: Y015
+
+@_typing.final
+class ReplicaReport(_message.Message):
+    """The state of one replica."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TOPIC_ID_FIELD_NUMBER: _builtins.int
+    PARTITION_FIELD_NUMBER: _builtins.int
+    LEADER_EPOCH_FIELD_NUMBER: _builtins.int
+    PARTITION_EPOCH_FIELD_NUMBER: _builtins.int
+    OFFLINE_FIELD_NUMBER: _builtins.int
+    LOG_END_FIELD_NUMBER: _builtins.int
+    COMMITTED_WITHOUT_LAST_KNOWN_ISR_FIELD_NUMBER: _builtins.int
+    topic_id: _builtins.str
+    """Topic id."""
+    partition: _builtins.int
+    """Partition number."""
+    leader_epoch: _builtins.int
+    """Leader epoch at which the state was observed."""
+    partition_epoch: _builtins.int
+    """Partition epoch at which the state was observed."""
+    offline: _builtins.bool
+    """Its log directory has failed."""
+    committed_without_last_known_isr: _builtins.bool
+    """As leader, it has committed records that were written after the members of `last_known_isr` left the in-sync replicas."""
+    @_builtins.property
+    def log_end(self) -> Global___LogEnd:
+        """Given while the partition has no leader."""
+
+    def __init__(
+        self,
+        *,
+        topic_id: _builtins.str = ...,
+        partition: _builtins.int = ...,
+        leader_epoch: _builtins.int = ...,
+        partition_epoch: _builtins.int = ...,
+        offline: _builtins.bool = ...,
+        log_end: Global___LogEnd | None = ...,
+        committed_without_last_known_isr: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_log_end", b"_log_end", "log_end", b"log_end"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_log_end", b"_log_end", "committed_without_last_known_isr", b"committed_without_last_known_isr", "leader_epoch", b"leader_epoch", "log_end", b"log_end", "offline", b"offline", "partition", b"partition", "partition_epoch", b"partition_epoch", "topic_id", b"topic_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__log_end: _TypeAlias = _typing.Literal["log_end"]  # noqa: Y015
+    _WhichOneofArgType__log_end: _TypeAlias = _typing.Literal["_log_end", b"_log_end"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__log_end) -> _WhichOneofReturnType__log_end | None: ...
+
+Global___ReplicaReport: _TypeAlias = ReplicaReport  # noqa: Y015
+
+@_typing.final
+class ReportReplicasRequest(_message.Message):
+    """Reports the state of a broker's replicas."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    BROKER_ID_FIELD_NUMBER: _builtins.int
+    BROKER_EPOCH_FIELD_NUMBER: _builtins.int
+    REPORTS_FIELD_NUMBER: _builtins.int
+    broker_id: _builtins.int
+    """Broker id."""
+    broker_epoch: _builtins.int
+    """Epoch of its registration."""
+    @_builtins.property
+    def reports(self) -> _containers.RepeatedCompositeFieldContainer[Global___ReplicaReport]:
+        """Reports."""
+
+    def __init__(
+        self,
+        *,
+        broker_id: _builtins.int = ...,
+        broker_epoch: _builtins.int = ...,
+        reports: _abc.Iterable[Global___ReplicaReport] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["broker_epoch", b"broker_epoch", "broker_id", b"broker_id", "reports", b"reports"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ReportReplicasRequest: _TypeAlias = ReportReplicasRequest  # noqa: Y015
+
+@_typing.final
+class ReportReplicasResponse(_message.Message):
+    """The reports are recorded."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ReportReplicasResponse: _TypeAlias = ReportReplicasResponse  # noqa: Y015

@@ -87,6 +87,16 @@ class ClusterMetadataServiceStub:
                 request_serializer=aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.AlterPartitionRequest.SerializeToString,
                 response_deserializer=aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.AlterPartitionResponse.FromString,
                 _registered_method=True)
+        self.AlterPartitions = channel.unary_unary(
+                '/aquifer.metadata.v1.ClusterMetadataService/AlterPartitions',
+                request_serializer=aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.AlterPartitionsRequest.SerializeToString,
+                response_deserializer=aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.AlterPartitionsResponse.FromString,
+                _registered_method=True)
+        self.ReportReplicas = channel.unary_unary(
+                '/aquifer.metadata.v1.ClusterMetadataService/ReportReplicas',
+                request_serializer=aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.ReportReplicasRequest.SerializeToString,
+                response_deserializer=aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.ReportReplicasResponse.FromString,
+                _registered_method=True)
         self.ElectLeaders = channel.unary_unary(
                 '/aquifer.metadata.v1.ClusterMetadataService/ElectLeaders',
                 request_serializer=aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.ElectLeadersRequest.SerializeToString,
@@ -151,8 +161,8 @@ class ClusterMetadataServiceServicer:
     """
 
     def RegisterBroker(self, request, context):
-        """Registers an incarnation of a broker and gives it a lease. Partitions whose replica it is and that have no leader, or that it
-        led in an earlier incarnation, get it as leader with a higher leader epoch. Idempotent for one incarnation.
+        """Registers an incarnation of a broker and gives it a lease. Unless it proves a clean stop, a new incarnation leaves the in-sync
+        replicas of every partition that has other replicas. Idempotent for one incarnation.
 
         Errors:
         * `FAILED_PRECONDITION` (STALE_BROKER_EPOCH): another incarnation of this broker id holds a live lease and is not older.
@@ -183,7 +193,7 @@ class ClusterMetadataServiceServicer:
 
     def CreateTopics(self, request, context):
         """Creates topics; partitions are spread over the live brokers. More replicas than `max_replication_factor` of the service are
-        refused with INVALID_REPLICATION_FACTOR: 1 as long as brokers do not replicate.
+        refused with INVALID_REPLICATION_FACTOR.
 
         Reasons per topic: TOPIC_ALREADY_EXISTS, INVALID_TOPIC, INVALID_PARTITIONS, INVALID_REPLICATION_FACTOR, INVALID_CONFIGURATION. With a
         topic id also: TOPIC_ALREADY_EXISTS (another topic has it), INVALID_TOPIC (its remote segments were written under another name),
@@ -245,6 +255,25 @@ class ClusterMetadataServiceServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def AlterPartitions(self, request, context):
+        """Applies many `AlterPartition` changes in one transaction. Idempotent.
+
+        Errors: none beyond the service's. Each result carries its own reason, as for `AlterPartition`.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ReportReplicas(self, request, context):
+        """Records the state of a broker's replicas and holds the elections that follow from it. Outdated reports are ignored. Idempotent.
+
+        Errors:
+        * `FAILED_PRECONDITION` (STALE_BROKER_EPOCH): the registration has ended.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def ElectLeaders(self, request, context):
         """Moves leadership of partitions to their preferred, or any live, in-sync replica.
 
@@ -257,12 +286,11 @@ class ClusterMetadataServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def ReassignPartitions(self, request, context):
-        """Sets other replicas for partitions. As long as brokers do not replicate, only a change to the same brokers is accepted: on
-        another broker the partition would begin empty.
+        """Moves partitions to other replicas. The old replicas stay until the new ones are in sync.
 
         Errors:
         * `NOT_FOUND` (PARTITION_NOT_FOUND): no such partition.
-        * `INVALID_ARGUMENT` (INVALID_REPLICATION_FACTOR): unknown brokers, none, too many, or other ones than now.
+        * `INVALID_ARGUMENT` (INVALID_REPLICATION_FACTOR): the brokers are unknown, repeated, too many, or cannot replicate.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -393,6 +421,16 @@ def add_ClusterMetadataServiceServicer_to_server(servicer, server):
                     servicer.AlterPartition,
                     request_deserializer=aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.AlterPartitionRequest.FromString,
                     response_serializer=aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.AlterPartitionResponse.SerializeToString,
+            ),
+            'AlterPartitions': grpc.unary_unary_rpc_method_handler(
+                    servicer.AlterPartitions,
+                    request_deserializer=aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.AlterPartitionsRequest.FromString,
+                    response_serializer=aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.AlterPartitionsResponse.SerializeToString,
+            ),
+            'ReportReplicas': grpc.unary_unary_rpc_method_handler(
+                    servicer.ReportReplicas,
+                    request_deserializer=aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.ReportReplicasRequest.FromString,
+                    response_serializer=aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.ReportReplicasResponse.SerializeToString,
             ),
             'ElectLeaders': grpc.unary_unary_rpc_method_handler(
                     servicer.ElectLeaders,
@@ -696,6 +734,60 @@ class ClusterMetadataService:
             '/aquifer.metadata.v1.ClusterMetadataService/AlterPartition',
             aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.AlterPartitionRequest.SerializeToString,
             aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.AlterPartitionResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def AlterPartitions(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/aquifer.metadata.v1.ClusterMetadataService/AlterPartitions',
+            aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.AlterPartitionsRequest.SerializeToString,
+            aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.AlterPartitionsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ReportReplicas(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/aquifer.metadata.v1.ClusterMetadataService/ReportReplicas',
+            aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.ReportReplicasRequest.SerializeToString,
+            aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.ReportReplicasResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -42,8 +42,8 @@ class ClusterMetadataServiceStub:
     @_typing.overload
     def __new__(cls, channel: _aio.Channel) -> ClusterMetadataServiceAsyncStub: ...
     RegisterBroker: _grpc.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.RegisterBrokerRequest, _cluster_metadata_service_pb2.RegisterBrokerResponse]
-    """Registers an incarnation of a broker and gives it a lease. Partitions whose replica it is and that have no leader, or that it
-    led in an earlier incarnation, get it as leader with a higher leader epoch. Idempotent for one incarnation.
+    """Registers an incarnation of a broker and gives it a lease. Unless it proves a clean stop, a new incarnation leaves the in-sync
+    replicas of every partition that has other replicas. Idempotent for one incarnation.
 
     Errors:
     * `FAILED_PRECONDITION` (STALE_BROKER_EPOCH): another incarnation of this broker id holds a live lease and is not older.
@@ -62,7 +62,7 @@ class ClusterMetadataServiceStub:
     """
     CreateTopics: _grpc.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.CreateTopicsRequest, _cluster_metadata_service_pb2.CreateTopicsResponse]
     """Creates topics; partitions are spread over the live brokers. More replicas than `max_replication_factor` of the service are
-    refused with INVALID_REPLICATION_FACTOR: 1 as long as brokers do not replicate.
+    refused with INVALID_REPLICATION_FACTOR.
 
     Reasons per topic: TOPIC_ALREADY_EXISTS, INVALID_TOPIC, INVALID_PARTITIONS, INVALID_REPLICATION_FACTOR, INVALID_CONFIGURATION. With a
     topic id also: TOPIC_ALREADY_EXISTS (another topic has it), INVALID_TOPIC (its remote segments were written under another name),
@@ -100,6 +100,17 @@ class ClusterMetadataServiceStub:
     * `FAILED_PRECONDITION` (NOT_LEADER, STALE_LEADER_EPOCH): the caller does not lead it in that epoch.
     * `ABORTED` (CONCURRENT_UPDATE): the partition epoch has changed.
     """
+    AlterPartitions: _grpc.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.AlterPartitionsRequest, _cluster_metadata_service_pb2.AlterPartitionsResponse]
+    """Applies many `AlterPartition` changes in one transaction. Idempotent.
+
+    Errors: none beyond the service's. Each result carries its own reason, as for `AlterPartition`.
+    """
+    ReportReplicas: _grpc.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.ReportReplicasRequest, _cluster_metadata_service_pb2.ReportReplicasResponse]
+    """Records the state of a broker's replicas and holds the elections that follow from it. Outdated reports are ignored. Idempotent.
+
+    Errors:
+    * `FAILED_PRECONDITION` (STALE_BROKER_EPOCH): the registration has ended.
+    """
     ElectLeaders: _grpc.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.ElectLeadersRequest, _cluster_metadata_service_pb2.ElectLeadersResponse]
     """Moves leadership of partitions to their preferred, or any live, in-sync replica.
 
@@ -108,12 +119,11 @@ class ClusterMetadataServiceStub:
     * `FAILED_PRECONDITION` (NOT_LEADER): no live in-sync replica.
     """
     ReassignPartitions: _grpc.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.ReassignPartitionsRequest, _cluster_metadata_service_pb2.ReassignPartitionsResponse]
-    """Sets other replicas for partitions. As long as brokers do not replicate, only a change to the same brokers is accepted: on
-    another broker the partition would begin empty.
+    """Moves partitions to other replicas. The old replicas stay until the new ones are in sync.
 
     Errors:
     * `NOT_FOUND` (PARTITION_NOT_FOUND): no such partition.
-    * `INVALID_ARGUMENT` (INVALID_REPLICATION_FACTOR): unknown brokers, none, too many, or other ones than now.
+    * `INVALID_ARGUMENT` (INVALID_REPLICATION_FACTOR): the brokers are unknown, repeated, too many, or cannot replicate.
     """
     WatchClusterMetadata: _grpc.UnaryStreamMultiCallable[_cluster_metadata_service_pb2.WatchClusterMetadataRequest, _cluster_metadata_service_pb2.WatchClusterMetadataResponse]
     """Streams the state of the cluster, until cancelled: first a snapshot when `from_version` is 0 or too old, then every change in
@@ -176,8 +186,8 @@ class ClusterMetadataServiceAsyncStub(ClusterMetadataServiceStub):
 
     def __init__(self, channel: _aio.Channel) -> None: ...
     RegisterBroker: _aio.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.RegisterBrokerRequest, _cluster_metadata_service_pb2.RegisterBrokerResponse]  # type: ignore[assignment]
-    """Registers an incarnation of a broker and gives it a lease. Partitions whose replica it is and that have no leader, or that it
-    led in an earlier incarnation, get it as leader with a higher leader epoch. Idempotent for one incarnation.
+    """Registers an incarnation of a broker and gives it a lease. Unless it proves a clean stop, a new incarnation leaves the in-sync
+    replicas of every partition that has other replicas. Idempotent for one incarnation.
 
     Errors:
     * `FAILED_PRECONDITION` (STALE_BROKER_EPOCH): another incarnation of this broker id holds a live lease and is not older.
@@ -196,7 +206,7 @@ class ClusterMetadataServiceAsyncStub(ClusterMetadataServiceStub):
     """
     CreateTopics: _aio.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.CreateTopicsRequest, _cluster_metadata_service_pb2.CreateTopicsResponse]  # type: ignore[assignment]
     """Creates topics; partitions are spread over the live brokers. More replicas than `max_replication_factor` of the service are
-    refused with INVALID_REPLICATION_FACTOR: 1 as long as brokers do not replicate.
+    refused with INVALID_REPLICATION_FACTOR.
 
     Reasons per topic: TOPIC_ALREADY_EXISTS, INVALID_TOPIC, INVALID_PARTITIONS, INVALID_REPLICATION_FACTOR, INVALID_CONFIGURATION. With a
     topic id also: TOPIC_ALREADY_EXISTS (another topic has it), INVALID_TOPIC (its remote segments were written under another name),
@@ -234,6 +244,17 @@ class ClusterMetadataServiceAsyncStub(ClusterMetadataServiceStub):
     * `FAILED_PRECONDITION` (NOT_LEADER, STALE_LEADER_EPOCH): the caller does not lead it in that epoch.
     * `ABORTED` (CONCURRENT_UPDATE): the partition epoch has changed.
     """
+    AlterPartitions: _aio.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.AlterPartitionsRequest, _cluster_metadata_service_pb2.AlterPartitionsResponse]  # type: ignore[assignment]
+    """Applies many `AlterPartition` changes in one transaction. Idempotent.
+
+    Errors: none beyond the service's. Each result carries its own reason, as for `AlterPartition`.
+    """
+    ReportReplicas: _aio.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.ReportReplicasRequest, _cluster_metadata_service_pb2.ReportReplicasResponse]  # type: ignore[assignment]
+    """Records the state of a broker's replicas and holds the elections that follow from it. Outdated reports are ignored. Idempotent.
+
+    Errors:
+    * `FAILED_PRECONDITION` (STALE_BROKER_EPOCH): the registration has ended.
+    """
     ElectLeaders: _aio.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.ElectLeadersRequest, _cluster_metadata_service_pb2.ElectLeadersResponse]  # type: ignore[assignment]
     """Moves leadership of partitions to their preferred, or any live, in-sync replica.
 
@@ -242,12 +263,11 @@ class ClusterMetadataServiceAsyncStub(ClusterMetadataServiceStub):
     * `FAILED_PRECONDITION` (NOT_LEADER): no live in-sync replica.
     """
     ReassignPartitions: _aio.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.ReassignPartitionsRequest, _cluster_metadata_service_pb2.ReassignPartitionsResponse]  # type: ignore[assignment]
-    """Sets other replicas for partitions. As long as brokers do not replicate, only a change to the same brokers is accepted: on
-    another broker the partition would begin empty.
+    """Moves partitions to other replicas. The old replicas stay until the new ones are in sync.
 
     Errors:
     * `NOT_FOUND` (PARTITION_NOT_FOUND): no such partition.
-    * `INVALID_ARGUMENT` (INVALID_REPLICATION_FACTOR): unknown brokers, none, too many, or other ones than now.
+    * `INVALID_ARGUMENT` (INVALID_REPLICATION_FACTOR): the brokers are unknown, repeated, too many, or cannot replicate.
     """
     WatchClusterMetadata: _aio.UnaryStreamMultiCallable[_cluster_metadata_service_pb2.WatchClusterMetadataRequest, _cluster_metadata_service_pb2.WatchClusterMetadataResponse]  # type: ignore[assignment]
     """Streams the state of the cluster, until cancelled: first a snapshot when `from_version` is 0 or too old, then every change in
@@ -313,8 +333,8 @@ class ClusterMetadataServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _cluster_metadata_service_pb2.RegisterBrokerRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_cluster_metadata_service_pb2.RegisterBrokerResponse, _abc.Awaitable[_cluster_metadata_service_pb2.RegisterBrokerResponse]]:
-        """Registers an incarnation of a broker and gives it a lease. Partitions whose replica it is and that have no leader, or that it
-        led in an earlier incarnation, get it as leader with a higher leader epoch. Idempotent for one incarnation.
+        """Registers an incarnation of a broker and gives it a lease. Unless it proves a clean stop, a new incarnation leaves the in-sync
+        replicas of every partition that has other replicas. Idempotent for one incarnation.
 
         Errors:
         * `FAILED_PRECONDITION` (STALE_BROKER_EPOCH): another incarnation of this broker id holds a live lease and is not older.
@@ -351,7 +371,7 @@ class ClusterMetadataServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_cluster_metadata_service_pb2.CreateTopicsResponse, _abc.Awaitable[_cluster_metadata_service_pb2.CreateTopicsResponse]]:
         """Creates topics; partitions are spread over the live brokers. More replicas than `max_replication_factor` of the service are
-        refused with INVALID_REPLICATION_FACTOR: 1 as long as brokers do not replicate.
+        refused with INVALID_REPLICATION_FACTOR.
 
         Reasons per topic: TOPIC_ALREADY_EXISTS, INVALID_TOPIC, INVALID_PARTITIONS, INVALID_REPLICATION_FACTOR, INVALID_CONFIGURATION. With a
         topic id also: TOPIC_ALREADY_EXISTS (another topic has it), INVALID_TOPIC (its remote segments were written under another name),
@@ -421,6 +441,29 @@ class ClusterMetadataServiceServicer(metaclass=_abc_1.ABCMeta):
         """
 
     @_abc_1.abstractmethod
+    def AlterPartitions(
+        self,
+        request: _cluster_metadata_service_pb2.AlterPartitionsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_metadata_service_pb2.AlterPartitionsResponse, _abc.Awaitable[_cluster_metadata_service_pb2.AlterPartitionsResponse]]:
+        """Applies many `AlterPartition` changes in one transaction. Idempotent.
+
+        Errors: none beyond the service's. Each result carries its own reason, as for `AlterPartition`.
+        """
+
+    @_abc_1.abstractmethod
+    def ReportReplicas(
+        self,
+        request: _cluster_metadata_service_pb2.ReportReplicasRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_metadata_service_pb2.ReportReplicasResponse, _abc.Awaitable[_cluster_metadata_service_pb2.ReportReplicasResponse]]:
+        """Records the state of a broker's replicas and holds the elections that follow from it. Outdated reports are ignored. Idempotent.
+
+        Errors:
+        * `FAILED_PRECONDITION` (STALE_BROKER_EPOCH): the registration has ended.
+        """
+
+    @_abc_1.abstractmethod
     def ElectLeaders(
         self,
         request: _cluster_metadata_service_pb2.ElectLeadersRequest,
@@ -439,12 +482,11 @@ class ClusterMetadataServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _cluster_metadata_service_pb2.ReassignPartitionsRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_cluster_metadata_service_pb2.ReassignPartitionsResponse, _abc.Awaitable[_cluster_metadata_service_pb2.ReassignPartitionsResponse]]:
-        """Sets other replicas for partitions. As long as brokers do not replicate, only a change to the same brokers is accepted: on
-        another broker the partition would begin empty.
+        """Moves partitions to other replicas. The old replicas stay until the new ones are in sync.
 
         Errors:
         * `NOT_FOUND` (PARTITION_NOT_FOUND): no such partition.
-        * `INVALID_ARGUMENT` (INVALID_REPLICATION_FACTOR): unknown brokers, none, too many, or other ones than now.
+        * `INVALID_ARGUMENT` (INVALID_REPLICATION_FACTOR): the brokers are unknown, repeated, too many, or cannot replicate.
         """
 
     @_abc_1.abstractmethod

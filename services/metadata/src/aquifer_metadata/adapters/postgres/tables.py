@@ -178,6 +178,7 @@ broker = Table(
     Column("log_dirs", ARRAY(Text), nullable=False),
     Column("alive", Boolean, nullable=False),
     Column("lease_expires_at", DateTime(timezone=True), nullable=False),
+    Column("features", ARRAY(Text), nullable=False, server_default="{}"),
     Index("broker_alive_by_lease", "lease_expires_at", postgresql_where=text("alive")),
 )
 
@@ -201,6 +202,10 @@ topic_partition = Table(
     Column("leader_epoch", Integer, nullable=False),
     Column("partition_epoch", Integer, nullable=False),
     Column("target_replicas", ARRAY(Integer), nullable=False),
+    Column("original_replicas", ARRAY(Integer), nullable=False, server_default="{}"),
+    Column("offline_replicas", ARRAY(Integer), nullable=False, server_default="{}"),
+    Column("last_known_isr", ARRAY(Integer), nullable=False, server_default="{}"),
+    Column("log_ends", JSONB, nullable=False, server_default="{}"),
     Index("topic_partition_by_leader", "leader"),
     Index("topic_partition_by_replica", "replicas", postgresql_using="gin"),
 )

@@ -1,24 +1,21 @@
 """Brokers, their leases, and the leadership that comes and goes with them."""
 
-import uuid
 from collections.abc import Collection, Sequence
 from datetime import timedelta
+from functools import partial
 from typing import Any
 
-from aquifer_core.cluster import NO_LEADER, BrokerInfo, Lease, PartitionInfo
+from aquifer_core.cluster import BrokerInfo, Lease
 from aquifer_core.errors import ErrorReason, PreconditionError, RemoteResourceNotFoundError
 from sqlalchemy import Row, func, or_, select, text, update
 from sqlalchemy.dialects.postgresql import insert
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.cluster import change_log as cluster_log
+from aquifer_metadata.adapters.postgres.cluster.partitions import apply_transition
 from aquifer_metadata.adapters.postgres.cluster.rows import (
-    PartitionKey,
     broker_from_row,
     broker_values,
-    live_broker_ids,
-    load_partitions,
-    update_partitions,
 )
 from aquifer_metadata.adapters.postgres.engine.change_signal import CLUSTER, ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database
@@ -173,7 +170,15 @@ class SqlBrokerStore:
             .on_conflict_do_update(index_elements=[broker.c.broker_id], set_=values)
         )
         changes.broker_ids.add(said.broker_id)
-        await _claim_partitions(changes, said.broker_id)
+        intact = found is not None and (
+            found.incarnation == said.incarnation
+            or found.broker_epoch == said.previous_broker_epoch
+        )
+        await apply_transition(
+            changes,
+            topic_partition.c.replicas.contains([said.broker_id]),
+            partial(leadership.registered, broker_id=said.broker_id, intact=intact),
+        )
         await changes.finish()
         return self._registration(changes, broker_epoch)
 
@@ -183,21 +188,6 @@ class SqlBrokerStore:
         )
 
 
-async def _claim_partitions(changes: cluster_log.ClusterTransaction, broker_id: int) -> None:
-    candidates = await load_partitions(
-        changes.connection,
-        topic_partition.c.leader.in_([broker_id, NO_LEADER]),
-        topic_partition.c.replicas.contains([broker_id]),
-    )
-    await _write_changed(
-        changes,
-        [
-            (key, leadership.claimed(partition, broker_id, unclean=unclean))
-            for key, partition, unclean in candidates
-        ],
-    )
-
-
 async def _end_leases(changes: cluster_log.ClusterTransaction, gone: Collection[int]) -> None:
     if not gone:
         return
@@ -205,28 +195,11 @@ async def _end_leases(changes: cluster_log.ClusterTransaction, gone: Collection[
         update(broker).where(broker.c.broker_id.in_(gone)).values(alive=False)
     )
     changes.broker_ids.update(gone)
-    live = await live_broker_ids(changes.connection)
-    concerned = await load_partitions(
-        changes.connection,
-        or_(topic_partition.c.leader.in_(gone), topic_partition.c.replicas.overlap(list(gone))),
-    )
-    await _write_changed(
+    await apply_transition(
         changes,
-        [
-            (key, leadership.abandoned(partition, gone, live, unclean=unclean))
-            for key, partition, unclean in concerned
-        ],
+        topic_partition.c.replicas.overlap(list(gone)),
+        partial(leadership.fenced, broker_ids=gone),
     )
-
-
-async def _write_changed(
-    changes: cluster_log.ClusterTransaction,
-    outcomes: Sequence[tuple[PartitionKey, PartitionInfo | None]],
-) -> None:
-    changed = [(key, partition) for key, partition in outcomes if partition is not None]
-    await update_partitions(changes.connection, changed)
-    topic_ids: set[uuid.UUID] = {topic_id for (topic_id, _), _ in changed}
-    changes.topic_ids.update(topic_ids)
 
 
 def _refuse_older(found: Row[Any], said: BrokerInfo) -> None:

@@ -13,13 +13,16 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 from aquifer_metadata.adapters.postgres.cluster import change_log as cluster_log
 from aquifer_metadata.adapters.postgres.cluster import tiering_switch
 from aquifer_metadata.adapters.postgres.cluster.change_log import ClusterTransaction
+from aquifer_metadata.adapters.postgres.cluster.partitions import apply_transition
 from aquifer_metadata.adapters.postgres.engine.change_signal import CLUSTER, ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.remote_log.deletions import mark_topic
 from aquifer_metadata.adapters.postgres.tables import broker_config, topic
+from aquifer_metadata.domain import leadership
 from aquifer_metadata.domain.cluster import ConfigResource, ConfigResourceType
 from aquifer_metadata.domain.topic_config import (
     REMOTE_STORAGE_ENABLE,
+    UNCLEAN_ELECTION,
     apply_changes,
     check_topic_configs,
     is_true,
@@ -68,6 +71,10 @@ class SqlConfigStore:
                 )
             if not validate_only and configs != before:
                 await _write(transaction, resource, configs)
+                if resource.type is ConfigResourceType.TOPIC and is_true(configs, UNCLEAN_ELECTION):
+                    await apply_transition(
+                        transaction, topic.c.name == resource.name, leadership.reconfigured
+                    )
             return configs, await transaction.finish()
 
         altered = await self._database.write(work)

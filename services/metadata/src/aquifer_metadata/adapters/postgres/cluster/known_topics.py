@@ -20,6 +20,7 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 from aquifer_metadata.adapters.postgres.cluster.rows import to_uuid
 from aquifer_metadata.adapters.postgres.remote_log.rows import Columns
 from aquifer_metadata.adapters.postgres.tables import topic
+from aquifer_metadata.domain import leadership
 
 _MARKED: Final = RemotePartitionDeleteState.DELETE_PARTITION_MARKED
 _RESERVED: Final = 100
@@ -65,7 +66,7 @@ async def attached(
     epochs = {row["partition"]: row["leader_epoch"] for row in rows}
     return tuple(
         replace(each, leader_epoch=max(each.leader_epoch, epochs.get(each.partition, -1) + 1))
-        for each in partitions
+        for each in map(leadership.recovering, partitions)
     )
 
 

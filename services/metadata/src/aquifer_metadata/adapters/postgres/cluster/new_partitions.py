@@ -3,14 +3,14 @@
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from aquifer_core.cluster import NO_LEADER, NewPartitions, NewTopic, PartitionInfo, TopicInfo
+from aquifer_core.cluster import NewPartitions, NewTopic, PartitionInfo, TopicInfo
 from aquifer_core.errors import ErrorReason, InvalidRequestError
 from sqlalchemy import func, select
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.cluster.rows import load_brokers
 from aquifer_metadata.adapters.postgres.tables import topic_partition
-from aquifer_metadata.domain import placement
+from aquifer_metadata.domain import leadership, placement
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -19,13 +19,13 @@ class TopicDefaults:
 
     Attributes:
         max_partitions: most partitions of one topic.
-        max_replication_factor: most replicas of a partition, see `placement.MAX_REPLICATION_FACTOR`.
+        max_replication_factor: most replicas of a partition; None for no limit.
     """
 
     num_partitions: int = 1
     replication_factor: int = 1
     max_partitions: int = 10_000
-    max_replication_factor: int = placement.MAX_REPLICATION_FACTOR
+    max_replication_factor: int | None = None
 
 
 class PartitionFactory:
@@ -40,7 +40,7 @@ class PartitionFactory:
         Raises:
             InvalidRequestError: they cannot be (INVALID_PARTITIONS, INVALID_REPLICATION_FACTOR).
         """
-        return await _led(connection, await self._replicas_of_new(connection, new))
+        return await self._placed(connection, await self._replicas_of_new(connection, new))
 
     async def of_grown(
         self, connection: AsyncConnection, found: TopicInfo, new: NewPartitions
@@ -50,7 +50,18 @@ class PartitionFactory:
         Raises:
             InvalidRequestError: they cannot be (INVALID_PARTITIONS, INVALID_REPLICATION_FACTOR).
         """
-        return await _led(connection, await self._replicas_of_grown(connection, found, new))
+        return await self._placed(connection, await self._replicas_of_grown(connection, found, new))
+
+    async def _placed(
+        self, connection: AsyncConnection, replicas: Mapping[int, tuple[int, ...]]
+    ) -> tuple[PartitionInfo, ...]:
+        brokers = await load_brokers(connection)
+        for each in set(replicas.values()):
+            placement.check_can_replicate(each, brokers, self._defaults.max_replication_factor)
+        live = {broker.broker_id for broker in brokers if broker.alive}
+        return tuple(
+            leadership.created(number, replicas[number], live) for number in sorted(replicas)
+        )
 
     async def _replicas_of_new(
         self, connection: AsyncConnection, new: NewTopic
@@ -90,7 +101,7 @@ class PartitionFactory:
                 f"{new.total_count} is not between {present + 1} and {self._defaults.max_partitions}",
             )
         if not new.assignments:
-            factor = len(found.partitions[0].replicas)
+            factor = found.partitions[0].replication_factor
             return await self._spread(
                 connection, first_partition=present, count=count, factor=factor
             )
@@ -126,21 +137,3 @@ class PartitionFactory:
             reason=ErrorReason.INVALID_PARTITIONS,
             metadata={"topic": name},
         )
-
-
-async def _led(
-    connection: AsyncConnection, replicas: Mapping[int, tuple[int, ...]]
-) -> tuple[PartitionInfo, ...]:
-    live = frozenset(known.broker_id for known in await load_brokers(connection) if known.alive)
-    return tuple(_new_partition(number, replicas[number], live) for number in sorted(replicas))
-
-
-def _new_partition(number: int, replicas: tuple[int, ...], live: frozenset[int]) -> PartitionInfo:
-    """Replicas that live are in sync from the start; when none does, the first live one will be."""
-    isr = tuple(member for member in replicas if member in live)
-    return PartitionInfo(
-        partition=number,
-        replicas=replicas,
-        isr=isr or replicas,
-        leader=isr[0] if isr else NO_LEADER,
-    )

@@ -1,22 +1,32 @@
-"""Leaders, in-sync replicas and replicas of partitions."""
+"""Applies the election rules to stored partitions, one transaction per batch."""
 
-from collections.abc import Mapping, Sequence
-from typing import Final
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from typing import Protocol, TypeVar
 
-from aquifer_core.cluster import IsrChange, PartitionInfo, TopicPartition
+from aquifer_core.cluster import (
+    IsrChange,
+    PartitionInfo,
+    PartitionResult,
+    ReplicaReport,
+    TopicPartition,
+)
 from aquifer_core.errors import (
     AquiferError,
     ErrorReason,
-    NotLeaderError,
+    PreconditionError,
     RemoteResourceNotFoundError,
 )
+from sqlalchemy import ColumnElement, Integer, any_, literal
+from sqlalchemy.dialects.postgresql import ARRAY
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.cluster import change_log as cluster_log
 from aquifer_metadata.adapters.postgres.cluster.change_log import ClusterTransaction
 from aquifer_metadata.adapters.postgres.cluster.rows import (
     PartitionKey,
-    live_broker_ids,
+    StoredPartition,
+    has_id_of,
+    live_broker_epochs,
     load_brokers,
     load_partitions,
     names_one_of,
@@ -28,126 +38,209 @@ from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.tables import topic, topic_partition
 from aquifer_metadata.domain import leadership, placement
 
-_NAMES_TOLD: Final = 100
-"""An error travels in headers, which are limited."""
+_Request = TypeVar("_Request", bound=IsrChange | ReplicaReport | TopicPartition)
 
-_Changed = list[tuple[PartitionKey, PartitionInfo]]
+
+class Transition(Protocol):
+    """An election rule that cannot fail."""
+
+    def __call__(
+        self, partition: PartitionInfo, *, live: Mapping[int, int], unclean: bool
+    ) -> PartitionInfo:
+        """The next state."""
+        ...
+
+
+async def apply_transition(
+    changes: ClusterTransaction, condition: ColumnElement[bool], transition: Transition
+) -> None:
+    """Applies a rule to every partition that meets a condition."""
+    live = await live_broker_epochs(changes.connection)
+    changed = {
+        each.key: after
+        for each in await load_partitions(changes.connection, condition)
+        if (after := transition(each.state, live=live, unclean=each.unclean)) != each.state
+    }
+    await _store(changes, changed)
 
 
 class SqlPartitionStore:
     """Implements `PartitionStore`."""
 
     def __init__(
-        self,
-        database: Database,
-        signal: ChangeSignal,
-        *,
-        max_replication_factor: int = placement.MAX_REPLICATION_FACTOR,
+        self, database: Database, signal: ChangeSignal, *, max_replication_factor: int | None = None
     ) -> None:
         self._database = database
         self._signal = signal
         self._max_replication_factor = max_replication_factor
 
-    async def change_isr(self, change: IsrChange) -> PartitionInfo:
-        """See `PartitionStore.change_isr`."""
-        name = f"{change.topic_id}-{change.partition}"
+    async def change_isrs(self, requests: Sequence[IsrChange]) -> list[PartitionResult]:
+        """See `PartitionStore.change_isrs`."""
 
-        async def work(connection: AsyncConnection) -> PartitionInfo:
-            changes = await cluster_log.begin(connection)
-            key, partition = _only(
-                await load_partitions(
-                    connection,
-                    topic_partition.c.topic_id == to_uuid(change.topic_id),
-                    topic_partition.c.partition == change.partition,
-                ),
-                name,
+        async def work(changes: ClusterTransaction) -> list[PartitionResult]:
+            live = await live_broker_epochs(changes.connection)
+            return await _apply_each(
+                changes,
+                zip(requests, await _by_id(changes.connection, requests), strict=True),
+                lambda request, stored: leadership.with_isr(stored.state, request, live),
             )
-            changed = leadership.with_isr(partition, change, await live_broker_ids(connection))
-            if changed is None:
-                return partition
-            await _finish(changes, [(key, changed)])
-            return changed
 
-        partition = await self._database.write(work)
-        self._signal.changed(CLUSTER)
-        return partition
+        results, _ = await self._write(work)
+        return results
 
-    async def elect_leaders(self, partitions: Sequence[TopicPartition], *, unclean: bool) -> int:
+    async def report_replicas(
+        self, broker_id: int, broker_epoch: int, reports: Sequence[ReplicaReport]
+    ) -> None:
+        """See `PartitionStore.report_replicas`."""
+
+        async def work(changes: ClusterTransaction) -> list[PartitionResult]:
+            live = await live_broker_epochs(changes.connection)
+            if live.get(broker_id) != broker_epoch:
+                raise PreconditionError(
+                    f"broker {broker_id} is not registered with epoch {broker_epoch}",
+                    reason=ErrorReason.STALE_BROKER_EPOCH,
+                    metadata={"brokerId": str(broker_id)},
+                )
+            return await _apply_each(
+                changes,
+                zip(reports, await _by_id(changes.connection, reports), strict=True),
+                lambda report, stored: leadership.reported(
+                    stored.state, broker_id, report, live, unclean=stored.unclean
+                ),
+            )
+
+        await self._write(work)
+
+    async def elect_leaders(
+        self, partitions: Sequence[TopicPartition], *, unclean: bool, per_partition: bool = False
+    ) -> tuple[list[PartitionResult], int]:
         """See `PartitionStore.elect_leaders`."""
+        elect = leadership.elected_by_type if per_partition else leadership.elected
 
-        async def work(connection: AsyncConnection) -> int:
-            changes = await cluster_log.begin(connection)
-            live = await live_broker_ids(connection)
-            found = await _named(connection, partitions)
-            changed: _Changed = []
-            for key, partition in found:
-                try:
-                    outcome = leadership.elected(partition, live, unclean=unclean)
-                except NotLeaderError:
-                    if partitions:
-                        raise
-                    continue
-                if outcome is not None:
-                    changed.append((key, outcome))
-            return await _finish(changes, changed)
+        async def work(changes: ClusterTransaction) -> list[PartitionResult]:
+            live = await live_broker_epochs(changes.connection)
+            found = await _by_name(
+                changes.connection, partitions if partitions or per_partition else None
+            )
+            return await _apply_each(
+                changes,
+                [(name, found.get(name)) for name in partitions or found],
+                lambda _, stored: elect(stored.state, live, unclean=unclean),
+            )
 
-        version = await self._database.write(work)
-        self._signal.changed(CLUSTER)
-        return version
+        return await self._write(work, atomic=bool(partitions) and not per_partition)
 
-    async def reassign(self, targets: Mapping[TopicPartition, tuple[int, ...]]) -> int:
+    async def reassign(
+        self,
+        targets: Sequence[tuple[TopicPartition, tuple[int, ...]]],
+        *,
+        per_partition: bool = False,
+    ) -> tuple[list[PartitionResult], int]:
         """See `PartitionStore.reassign`."""
         most = self._max_replication_factor
+        target_of = dict(targets)
 
-        async def work(connection: AsyncConnection) -> int:
-            changes = await cluster_log.begin(connection)
-            brokers = await load_brokers(connection)
+        async def work(changes: ClusterTransaction) -> list[PartitionResult]:
+            brokers = await load_brokers(changes.connection)
             known = frozenset(broker.broker_id for broker in brokers)
             live = frozenset(broker.broker_id for broker in brokers if broker.alive)
-            changed: _Changed = []
-            for named, target in targets.items():
+
+            def move(name: TopicPartition, stored: StoredPartition) -> PartitionInfo:
+                target = target_of[name]
+                if per_partition and not target:
+                    return leadership.reassignment_cancelled(stored.state, live)
                 placement.check_replica_count(len(target), most)
-                placement.check_replicas(named.partition, target, known)
-                [(key, partition)] = await _named(connection, [named])
-                placement.check_move(named.partition, partition.replicas, target, most)
-                changed.append((key, leadership.reassigned(partition, target, live)))
-            return await _finish(changes, changed)
+                placement.check_replicas(name.partition, target, known)
+                placement.check_can_replicate({*target, *stored.state.replicas}, brokers, most)
+                return leadership.reassigned(stored.state, target, live)
 
-        version = await self._database.write(work)
+            found = await _by_name(changes.connection, list(target_of))
+            return await _apply_each(
+                changes, [(name, found.get(name)) for name, _ in targets], move
+            )
+
+        return await self._write(work, atomic=not per_partition)
+
+    async def _write(
+        self,
+        work: Callable[[ClusterTransaction], Awaitable[list[PartitionResult]]],
+        *,
+        atomic: bool = False,
+    ) -> tuple[list[PartitionResult], int]:
+        async def transaction(connection: AsyncConnection) -> tuple[list[PartitionResult], int]:
+            changes = await cluster_log.begin(connection)
+            results = await work(changes)
+            for result in results:
+                if atomic and result.error is not None:
+                    raise result.error
+            return results, await changes.finish()
+
+        outcome = await self._database.write(transaction)
         self._signal.changed(CLUSTER)
-        return version
+        return outcome
 
 
-async def _finish(changes: ClusterTransaction, changed: _Changed) -> int:
-    await update_partitions(changes.connection, changed)
-    changes.topic_ids.update(topic_id for (topic_id, _), _ in changed)
-    return await changes.finish()
+async def _apply_each(
+    changes: ClusterTransaction,
+    requests: Iterable[tuple[_Request, StoredPartition | None]],
+    rule: Callable[[_Request, StoredPartition], PartitionInfo],
+) -> list[PartitionResult]:
+    changed: dict[PartitionKey, PartitionInfo] = {}
+    results = []
+    for request, stored in requests:
+        if stored is None:
+            results.append(PartitionResult(partition=None, error=_not_found(request)))
+            continue
+        before = changed.get(stored.key, stored.state)
+        try:
+            after = rule(request, stored._replace(state=before))
+        except AquiferError as error:
+            results.append(PartitionResult(partition=before, error=error))
+            continue
+        if after != before:
+            changed[stored.key] = after
+        results.append(PartitionResult(partition=after, changed=after != before))
+    await _store(changes, changed)
+    return results
 
 
-async def _named(connection: AsyncConnection, partitions: Sequence[TopicPartition]) -> _Changed:
-    """The partitions named, all of them when none is.
-
-    Raises:
-        RemoteResourceNotFoundError: one does not exist.
-    """
-    named = names_one_of(topic.c.name, topic_partition.c.partition, partitions)
-    found = await load_partitions(connection, *([named] if partitions else []))
-    if len(found) < len(set(partitions)):
-        names = ", ".join(f"{named.topic}-{named.partition}" for named in partitions[:_NAMES_TOLD])
-        raise _no_partition(names if len(partitions) <= _NAMES_TOLD else f"{names} or another")
-    return [(key, partition) for key, partition, _ in found]
+async def _store(
+    changes: ClusterTransaction, changed: Mapping[PartitionKey, PartitionInfo]
+) -> None:
+    await update_partitions(changes.connection, changed.items())
+    changes.topic_ids.update(topic_id for topic_id, _ in changed)
 
 
-def _only(
-    found: list[tuple[PartitionKey, PartitionInfo, bool]], name: str
-) -> tuple[PartitionKey, PartitionInfo]:
-    if not found:
-        raise _no_partition(name)
-    key, partition, _ = found[0]
-    return key, partition
+async def _by_id(
+    connection: AsyncConnection, requests: Sequence[IsrChange | ReplicaReport]
+) -> list[StoredPartition | None]:
+    keys = [(to_uuid(each.topic_id), each.partition) for each in requests]
+    numbers = literal(list({number for _, number in keys}), ARRAY(Integer))
+    stored = await load_partitions(
+        connection,
+        has_id_of(topic_partition.c.topic_id, {topic_id for topic_id, _ in keys}),
+        topic_partition.c.partition == any_(numbers),
+    )
+    found = {each.key: each for each in stored}
+    return [found.get(key) for key in keys]
 
 
-def _no_partition(name: str) -> AquiferError:
+async def _by_name(
+    connection: AsyncConnection, names: Sequence[TopicPartition] | None
+) -> dict[TopicPartition, StoredPartition]:
+    """The named partitions that exist; all for None."""
+    conditions = (
+        [] if names is None else [names_one_of(topic.c.name, topic_partition.c.partition, names)]
+    )
+    return {
+        TopicPartition(topic=each.topic, partition=each.state.partition): each
+        for each in await load_partitions(connection, *conditions)
+    }
+
+
+def _not_found(request: IsrChange | ReplicaReport | TopicPartition) -> AquiferError:
+    of_topic = request.topic if isinstance(request, TopicPartition) else request.topic_id
+    name = f"{of_topic}-{request.partition}"
     return RemoteResourceNotFoundError(
         f"partition {name} does not exist",
         reason=ErrorReason.PARTITION_NOT_FOUND,

@@ -3,9 +3,17 @@
 import uuid
 from collections import defaultdict
 from collections.abc import Collection, Iterable
-from typing import Any
+from dataclasses import asdict
+from typing import Any, NamedTuple
 
-from aquifer_core.cluster import BrokerInfo, Endpoint, PartitionInfo, TopicInfo, TopicPartition
+from aquifer_core.cluster import (
+    BrokerInfo,
+    Endpoint,
+    LogEnd,
+    PartitionInfo,
+    TopicInfo,
+    TopicPartition,
+)
 from aquifer_core.ids import KafkaUuid
 from sqlalchemy import (
     ColumnElement,
@@ -31,6 +39,15 @@ PartitionKey = tuple[uuid.UUID, int]
 
 _FEW_TOPICS = 10
 _ROWS_OF_A_STEP = 1_000
+
+
+class StoredPartition(NamedTuple):
+    """A partition, its topic's name, and whether the topic allows unclean elections."""
+
+    key: PartitionKey
+    topic: str
+    state: PartitionInfo
+    unclean: bool
 
 
 def to_uuid(value: KafkaUuid) -> uuid.UUID:
@@ -68,6 +85,7 @@ def broker_from_row(row: Row[Any]) -> BrokerInfo:
         rack=row.rack,
         broker_log_address=row.broker_log_address,
         log_dirs=tuple(row.log_dirs),
+        features=tuple(row.features),
         broker_epoch=row.broker_epoch,
         alive=row.alive,
     )
@@ -85,6 +103,7 @@ def broker_values(value: BrokerInfo) -> dict[str, Any]:
         "rack": value.rack,
         "broker_log_address": value.broker_log_address,
         "log_dirs": list(value.log_dirs),
+        "features": list(value.features),
     }
 
 
@@ -98,6 +117,10 @@ def partition_from_row(row: Row[Any]) -> PartitionInfo:
         leader_epoch=row.leader_epoch,
         partition_epoch=row.partition_epoch,
         target_replicas=tuple(row.target_replicas),
+        original_replicas=tuple(row.original_replicas),
+        offline_replicas=tuple(row.offline_replicas),
+        last_known_isr=tuple(row.last_known_isr),
+        log_ends={int(broker_id): LogEnd(**end) for broker_id, end in row.log_ends.items()},
     )
 
 
@@ -112,6 +135,10 @@ def partition_values(topic_id: uuid.UUID, value: PartitionInfo) -> dict[str, Any
         "leader_epoch": value.leader_epoch,
         "partition_epoch": value.partition_epoch,
         "target_replicas": list(value.target_replicas),
+        "original_replicas": list(value.original_replicas),
+        "offline_replicas": list(value.offline_replicas),
+        "last_known_isr": list(value.last_known_isr),
+        "log_ends": {str(broker_id): asdict(end) for broker_id, end in value.log_ends.items()},
     }
 
 
@@ -123,9 +150,10 @@ async def load_brokers(
     return tuple(broker_from_row(row) for row in rows)
 
 
-async def live_broker_ids(connection: AsyncConnection) -> frozenset[int]:
-    """Ids of the brokers that hold a lease."""
-    return frozenset(await connection.scalars(select(broker.c.broker_id).where(broker.c.alive)))
+async def live_broker_epochs(connection: AsyncConnection) -> dict[int, int]:
+    """Epochs of the brokers that hold a lease, by id."""
+    query = select(broker.c.broker_id, broker.c.broker_epoch).where(broker.c.alive)
+    return {row.broker_id: row.broker_epoch for row in await connection.execute(query)}
 
 
 async def load_topics(
@@ -164,19 +192,22 @@ async def load_topics(
 
 async def load_partitions(
     connection: AsyncConnection, *conditions: ColumnElement[bool]
-) -> list[tuple[PartitionKey, PartitionInfo, bool]]:
-    """Partitions that meet conditions, each with its key and whether its topic allows unclean elections."""
+) -> list[StoredPartition]:
+    """Partitions that meet conditions."""
+    # After a database rebuild, a replica that has yet to register is not known to be dead.
+    registered = set(await connection.scalars(select(broker.c.broker_id)))
     query = (
-        select(topic_partition, topic.c.configs)
+        select(topic_partition, topic.c.name, topic.c.configs)
         .join(topic, topic.c.topic_id == topic_partition.c.topic_id)
         .where(*conditions)
         .order_by(topic_partition.c.topic_id, topic_partition.c.partition)
     )
     return [
-        (
+        StoredPartition(
             (row.topic_id, row.partition),
+            row.name,
             partition_from_row(row),
-            is_true(row.configs, UNCLEAN_ELECTION),
+            is_true(row.configs, UNCLEAN_ELECTION) and registered.issuperset(row.replicas),
         )
         for row in await connection.execute(query)
     ]
@@ -205,15 +236,9 @@ async def update_partitions(
         )
         .values(
             {
-                name: bindparam(f"new_{name}")
-                for name in (
-                    "replicas",
-                    "isr",
-                    "leader",
-                    "leader_epoch",
-                    "partition_epoch",
-                    "target_replicas",
-                )
+                column.name: bindparam(f"new_{column.name}")
+                for column in topic_partition.columns
+                if not column.primary_key
             }
         )
     )
