@@ -39,6 +39,12 @@ class TestSql(RemoteLogMetadataManagerContract):
         await manager.close()
 
 
+class TestSqlThroughPgBouncer(TestSql):
+    @pytest.fixture
+    def metadata_dsn(self, metadata_dsn, through_pgbouncer):
+        return through_pgbouncer(metadata_dsn)
+
+
 class TestSqlInSmallSteps(RemoteLogMetadataManagerContract):
     """Pages and batches of a few rows, so that every border is crossed."""
 

@@ -1,6 +1,6 @@
 """Settings of the metadata service; variables begin with `AQUIFER_METADATA_`."""
 
-from typing import Final, Self
+from typing import Final, Literal, Self
 
 from aquifer_rpc.settings import Group, ServiceSettings
 from pydantic import Field, NonNegativeFloat, PositiveFloat, PositiveInt, SecretStr, model_validator
@@ -12,7 +12,9 @@ class DatabaseSettings(Group):
     """How PostgreSQL is used."""
 
     dsn: SecretStr = SecretStr("postgresql://aquifer@127.0.0.1:5432/aquifer")
-    """Address as libpq takes it: postgresql://user:password@host:port/database?option=value."""
+    """libpq connection string: postgresql://user:password@host:port/database?option=value, or key=value pairs."""
+    pooling: Literal["auto", "session", "transaction"] = "auto"
+    """`transaction` keeps no state in server sessions, as a transaction pooler requires; `auto` chooses it when it detects a pooler."""
     pool_size: PositiveInt = 16
     """Most connections for statements; one more listens for notifications."""
     pool_wait_s: PositiveFloat = 5.0

@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping
 from contextlib import AsyncExitStack
-from typing import Any, NoReturn
+from typing import Any, NoReturn, cast, get_args
 
 from aquifer_core.clock import SystemClock
 from aquifer_core.errors import InvalidConfigurationError
@@ -10,6 +10,7 @@ from opentelemetry import trace
 
 from aquifer_metadata.adapters.postgres.engine.change_signal import ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database, DatabaseOptions
+from aquifer_metadata.adapters.postgres.engine.session import Pooling
 from aquifer_metadata.adapters.postgres.engine.tracing import trace_statements
 from aquifer_metadata.adapters.postgres.remote_log.manager import (
     PostgresRemoteLogMetadataManager,
@@ -24,7 +25,7 @@ _NUMBERS = {
     "lock.timeout.ms": "lock_timeout_ms",
     "retry.after.ms": "retry_after_ms",
 }
-_KNOWN = frozenset({"dsn", "auto.migrate", *_NUMBERS})
+_KNOWN = frozenset({"dsn", "auto.migrate", "pooling", *_NUMBERS})
 
 
 def current_trace_id() -> str:
@@ -36,7 +37,7 @@ def current_trace_id() -> str:
 class SqlRemoteLogMetadataManager(PostgresRemoteLogMetadataManager):
     """Facts about remote segments in PostgreSQL, without a service in between.
 
-    Properties: `dsn` (as libpq takes it), `auto.migrate` (true), `pool.size` (10), `statement.timeout.ms` (10000),
+    Properties: `dsn` (as libpq takes it), `auto.migrate` (true), `pooling` (auto), `pool.size` (10), `statement.timeout.ms` (10000),
     `lock.timeout.ms` (5000), `retry.after.ms` (500).
     """
 
@@ -89,7 +90,10 @@ def _options(configs: Mapping[str, str]) -> tuple[DatabaseOptions, bool]:
     auto_migrate = configs.get("auto.migrate", "true").lower()
     if auto_migrate not in ("true", "false"):
         raise _refused("auto.migrate", f"auto.migrate={auto_migrate} is neither true nor false")
-    return DatabaseOptions(dsn=configs["dsn"], **numbers), auto_migrate == "true"
+    pooling = cast(Pooling, configs.get("pooling", "auto"))
+    if pooling not in get_args(Pooling):
+        raise _refused("pooling", f"pooling={pooling} is invalid; use auto, session or transaction")
+    return DatabaseOptions(dsn=configs["dsn"], pooling=pooling, **numbers), auto_migrate == "true"
 
 
 def _positive(key: str, text: str) -> int:

@@ -1,6 +1,8 @@
 """Bringing the database schema to the version of this service, and refusing any other."""
 
 import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Final
 
@@ -9,21 +11,26 @@ from alembic import command
 from alembic.config import Config
 from alembic.runtime.migration import MigrationContext
 from alembic.script import ScriptDirectory
+from alembic.script.revision import RevisionError
+from alembic.util import CommandError
 from aquifer_core.errors import (
     ErrorReason,
+    InvalidConfigurationError,
     PreconditionError,
     RemoteStorageUnavailableError,
 )
-from sqlalchemy import Connection, text
-from sqlalchemy.exc import OperationalError, PendingRollbackError
-from sqlalchemy.ext.asyncio import AsyncConnection, create_async_engine
+from sqlalchemy import Connection, event, text
+from sqlalchemy.exc import DBAPIError, OperationalError, PendingRollbackError
+from sqlalchemy.ext.asyncio import AsyncConnection
 from sqlalchemy.pool import NullPool
 
-from aquifer_metadata.adapters.postgres.engine.database import (
-    Database,
-    DatabaseOptions,
-    connect_arguments,
-    sqlalchemy_url,
+from aquifer_metadata.adapters.postgres.engine.database import Database, DatabaseOptions
+from aquifer_metadata.adapters.postgres.engine.error_text import describe
+from aquifer_metadata.adapters.postgres.engine.session import (
+    SEARCH_PATH_MARK,
+    apply_local_settings,
+    create_engine,
+    is_pooled,
 )
 from aquifer_metadata.adapters.postgres.tables import metadata
 
@@ -31,7 +38,6 @@ logger = structlog.get_logger(__name__)
 
 _MIGRATION_LOCK = 4_919_405_001
 """Key of the advisory lock that lets one replica migrate while the others wait."""
-_TRY_MIGRATION_LOCK: Final = text("SELECT pg_try_advisory_lock(:key)")
 _LOCK_POLL_S: Final = 0.1
 
 _GAVE_WAY = frozenset({"55P03", "40P01"})
@@ -75,16 +81,35 @@ async def migrate(
         RemoteStorageUnavailableError: PostgreSQL does not answer, or the connection broke; a repeat goes on.
     """
     async with Database(options) as database:
-        await database.read(_wait_until_reachable)
-    engine = create_async_engine(
-        sqlalchemy_url(options.dsn), poolclass=NullPool, connect_args=_arguments(options)
+        found = await database.read(lambda connection: connection.run_sync(_current_revision))
+    if revision == "head" and found == head_revision():
+        logger.info("schema_migrated", revision=revision)
+        return
+    engine = create_engine(
+        database.parameters,
+        options.pooling,
+        defaults={"lock_timeout": options.lock_timeout_ms},
+        # A migration may take long; only its waits for locks are bounded.
+        overrides={"statement_timeout": 0, "idle_in_transaction_session_timeout": 0},
+        poolclass=NullPool,
     )
+    event.listen(engine.sync_engine, "begin", _on_begin)
     try:
-        async with engine.connect() as connection:
-            await _take_migration_lock(connection, lock_wait_s)
+        async with engine.connect() as connection, _migration_lock(connection, lock_wait_s):
             await connection.run_sync(_refuse_newer)
             await connection.rollback()
             await _run_giving_way(connection, revision, index_wait_s)
+    except DBAPIError as error:
+        message = f"cannot migrate the database schema: {describe(error.orig)}"
+        if isinstance(error, OperationalError):
+            raise RemoteStorageUnavailableError(
+                message, reason=ErrorReason.DATABASE_UNAVAILABLE
+            ) from error
+        raise _mismatch(found, message) from error
+    except (CommandError, RevisionError) as error:
+        raise InvalidConfigurationError(
+            f"cannot migrate to {revision!r}: {error}; use head, base or a revision up to {head_revision()}"
+        ) from error
     finally:
         await engine.dispose()
     logger.info("schema_migrated", revision=revision)
@@ -118,11 +143,9 @@ def head_revision() -> str:
     return head
 
 
-def _arguments(options: DatabaseOptions) -> dict[str, object]:
-    arguments = connect_arguments(options)
-    # A migration may take long, whatever the user's default; only its waits for locks are bounded.
-    arguments["options"] = f"-c statement_timeout=0 -c lock_timeout={options.lock_timeout_ms}"
-    return arguments
+def _on_begin(connection: Connection) -> None:
+    if is_pooled(connection):
+        apply_local_settings(connection)
 
 
 def _configuration() -> Config:
@@ -136,18 +159,28 @@ def _scripts() -> ScriptDirectory:
     return ScriptDirectory.from_config(_configuration())
 
 
-async def _wait_until_reachable(connection: AsyncConnection) -> None:
-    await connection.execute(text("SELECT 1"))
+@asynccontextmanager
+async def _migration_lock(connection: AsyncConnection, wait_s: float) -> AsyncIterator[None]:
+    """Hold the lock in the migrating session or, behind a pooler, in an open transaction of a second connection."""
+    if is_pooled(connection):
+        async with connection.engine.connect() as holder:
+            await holder.execution_options(isolation_level="READ COMMITTED")
+            await _acquire(holder, "pg_try_advisory_xact_lock", wait_s)
+            yield
+    else:
+        await _acquire(connection, "pg_try_advisory_lock", wait_s)
+        await connection.commit()
+        yield
 
 
-async def _take_migration_lock(connection: AsyncConnection, wait_s: float) -> None:
-    """Takes the lock for as long as the connection that migrates is open, so that both end together.
+async def _acquire(connection: AsyncConnection, function: str, wait_s: float) -> None:
+    """Poll for the lock without keeping a snapshot, which a concurrent index build would wait for.
 
-    It is asked for again and again: a statement that waits keeps a snapshot, and the building of an index waits for all snapshots to end.
+    A blocking call keeps one, and so does the portal of a statement with bound parameters.
     """
     loop = asyncio.get_running_loop()
     deadline_s = loop.time() + wait_s
-    while not await connection.scalar(_TRY_MIGRATION_LOCK, {"key": _MIGRATION_LOCK}):
+    while not await connection.scalar(text(f"SELECT {function}({_MIGRATION_LOCK})")):
         await connection.rollback()
         if loop.time() >= deadline_s:
             raise PreconditionError(
@@ -155,7 +188,6 @@ async def _take_migration_lock(connection: AsyncConnection, wait_s: float) -> No
                 reason=ErrorReason.SCHEMA_MISMATCH,
             )
         await asyncio.sleep(_LOCK_POLL_S)
-    await connection.commit()
 
 
 async def _run_giving_way(connection: AsyncConnection, revision: str, index_wait_s: float) -> None:
@@ -166,7 +198,7 @@ async def _run_giving_way(connection: AsyncConnection, revision: str, index_wait
         cause = _first_cause(error)
         if connection.invalidated:
             raise RemoteStorageUnavailableError(
-                f"the database connection broke while the schema was migrated: {cause}; a repeat goes on from there",
+                f"the database connection broke while the schema was migrated: {describe(getattr(cause, 'orig', cause))}; a repeat goes on from there",
                 reason=ErrorReason.DATABASE_UNAVAILABLE,
             ) from cause
         if getattr(getattr(cause, "orig", None), "sqlstate", None) not in _GAVE_WAY:
@@ -221,13 +253,16 @@ def _run(connection: Connection, revision: str, index_wait_s: float) -> None:
     configuration = _configuration()
     configuration.attributes["connection"] = connection
     configuration.attributes["index_wait_s"] = index_wait_s
-    back = _is_back(revision, _current_revision(connection))
+    current = _current_revision(connection)
+    back = _is_back(revision, current)
     # Inside a transaction the steps would not have one each.
     connection.rollback()
     if back:
         command.downgrade(configuration, revision)
     else:
         command.upgrade(configuration, revision)
+        if current is None:
+            connection.execute(text(f"COMMENT ON TABLE alembic_version IS '{SEARCH_PATH_MARK}'"))
 
 
 def _is_back(revision: str, current: str | None) -> bool:

@@ -19,7 +19,9 @@ from aquifer_core.ids import TopicIdPartition
 from aquifer_rpc.process.supervised import SupervisedLoop
 from psycopg import sql
 
-from aquifer_metadata.adapters.postgres.engine.database import Database, connect_arguments
+from aquifer_metadata.adapters.postgres.engine.database import Database
+from aquifer_metadata.adapters.postgres.engine.error_text import describe
+from aquifer_metadata.adapters.postgres.engine.session import detect_pooler
 
 logger = structlog.get_logger(__name__)
 
@@ -127,11 +129,17 @@ class ChangeSignal:
             await self._follow_notifications()
         except psycopg.OperationalError as error:
             raise RemoteStorageUnavailableError(
-                f"the database does not answer: {error}", reason=ErrorReason.DATABASE_UNAVAILABLE
+                f"the database is unavailable: {describe(error)}",
+                reason=ErrorReason.DATABASE_UNAVAILABLE,
             ) from error
 
     async def _follow_notifications(self) -> None:
         async with await self._connected() as connection:
+            if await detect_pooler(connection, self._database.options.pooling):
+                # LISTEN would stay on a server connection that other clients reuse.
+                logger.info("transaction_pooling", changes_of_other_replicas="polled")
+                await connection.close()
+                await asyncio.Event().wait()
             await connection.execute(sql.SQL("LISTEN {}").format(sql.Identifier(_CHANNEL)))
             # Whatever was sent while nobody listened is lost.
             self._wake([_ANY])
@@ -139,10 +147,9 @@ class ChangeSignal:
                 self._wake(notification.payload.split())
 
     async def _connected(self) -> psycopg.AsyncConnection[Any]:
-        options = self._database.options
         try:
             return await psycopg.AsyncConnection.connect(
-                options.dsn, autocommit=True, **connect_arguments(options)
+                autocommit=True, **self._database.parameters
             )
         except asyncio.CancelledError as cancelled:
             # Frames in a traceback would keep the socket open, and the server waiting for an answer, until they are collected.

@@ -19,10 +19,18 @@ from aquifer_core.errors import (
 from sqlalchemy import text
 from sqlalchemy.exc import DataError, DBAPIError, InterfaceError, OperationalError
 from sqlalchemy.exc import TimeoutError as PoolTimeoutError
-from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine, create_async_engine
+from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine
 
+from aquifer_metadata.adapters.postgres.engine.dsn import connection_parameters
+from aquifer_metadata.adapters.postgres.engine.error_text import describe
 from aquifer_metadata.adapters.postgres.engine.idle_connections import ping_idle_connections
 from aquifer_metadata.adapters.postgres.engine.pool_metrics import POOLS, PoolMetrics
+from aquifer_metadata.adapters.postgres.engine.session import (
+    Pooling,
+    apply_local_settings,
+    create_engine,
+    is_pooled,
+)
 
 logger = structlog.get_logger(__name__)
 
@@ -40,6 +48,8 @@ _UNSTORABLE = frozenset({"22021", "22P05", "54000"})
 _SCHEMA = frozenset({"42P01", "42703"})
 """undefined_table, undefined_column."""
 _BACKOFF: Final = Backoff.between(0.04, 5.0, jitter=0.8)
+_SETUP = frozenset({"42501", "42P05", "26000"})
+"""insufficient_privilege, and prepared statements behind an undetected pooler."""
 _WRITE: Final[Mapping[str, Any]] = {"isolation_level": "READ COMMITTED"}
 _SNAPSHOT: Final[Mapping[str, Any]] = {
     "isolation_level": "REPEATABLE READ",
@@ -57,6 +67,7 @@ class DatabaseOptions:
 
     Attributes:
         dsn: `postgresql://user:password@host:port/name?...`, as libpq takes it.
+        pooling: `transaction` behind a transaction pooler, `session` otherwise; `auto` detects a pooler.
         pool_size: most connections for statements.
         pool_wait_s: longest wait for a free one.
         connect_timeout_s: longest time to connect.
@@ -67,6 +78,7 @@ class DatabaseOptions:
     """
 
     dsn: str = field(repr=False)
+    pooling: Pooling = "auto"
     pool_size: int = 10
     pool_wait_s: float = 5.0
     connect_timeout_s: int = 3
@@ -88,8 +100,16 @@ class Database:
 
     def __init__(self, options: DatabaseOptions, pools: PoolMetrics = POOLS) -> None:
         self.options = options
-        self.engine: AsyncEngine = create_async_engine(
-            sqlalchemy_url(options.dsn),
+        self.parameters = connection_parameters(options.dsn, options.connect_timeout_s)
+        self.engine: AsyncEngine = create_engine(
+            self.parameters,
+            options.pooling,
+            defaults={
+                "statement_timeout": options.statement_timeout_ms,
+                "lock_timeout": options.lock_timeout_ms,
+                "idle_in_transaction_session_timeout": options.statement_timeout_ms,
+                "timezone": "UTC",
+            },
             pool_size=options.pool_size,
             max_overflow=0,
             pool_timeout=options.pool_wait_s,
@@ -98,7 +118,6 @@ class Database:
             isolation_level="AUTOCOMMIT",
             skip_autocommit_rollback=True,
             hide_parameters=True,
-            connect_args=connect_arguments(options),
         )
         ping_idle_connections(self.engine.sync_engine)
         self._pool = pools.record_of(self.engine.sync_engine)
@@ -172,13 +191,17 @@ class Database:
                 with self._pool.wait():
                     connection = await _connected(self.engine)
                 stack.push_async_callback(self._give_back, connection)
-                if transaction is not None:
-                    await _set_apart(connection, transaction)
+                # Behind a pooler even one statement needs a transaction, which carries the timeouts.
+                pooled = is_pooled(connection)
+                if pooled or transaction is not None:
+                    await _set_apart(connection, transaction or _WRITE)
+                if pooled:
+                    await connection.run_sync(apply_local_settings)
                 committing = commits
                 async with _left_when_read_only(connection):
                     result = await work(connection)
-                    if transaction is not None:
-                        committing = True
+                    if pooled or transaction is not None:
+                        committing = commits or transaction is not None
                         await connection.commit()
                     return result
         except PoolTimeoutError as error:
@@ -211,18 +234,19 @@ class Database:
             )
         if state in _SCHEMA:
             return PreconditionError(
-                f"the database schema does not fit this service: {error.orig}",
+                f"the database schema does not fit this service: {describe(error.orig)}",
                 reason=ErrorReason.SCHEMA_MISMATCH,
             )
         if state in _UNSTORABLE or (state is None and isinstance(error, DataError)):
             return InvalidRequestError(
                 f"the database cannot hold a text of the request: {error.orig}"
             )
-        if state in _BUSY:
-            return self._unavailable(f"the database is too slow: {error.orig}")
+        if state in _BUSY | _SETUP:
+            problem = "is too slow" if state in _BUSY else "rejected a statement"
+            return self._unavailable(f"the database {problem}: {describe(error.orig)}")
         if not _is_outage(error, state):
             return error
-        unavailable = self._unavailable(f"the database does not answer: {error.orig}")
+        unavailable = self._unavailable(f"the database is unavailable: {describe(error.orig)}")
         # After a lost COMMIT nobody knows whether it happened: the caller repeats, idempotently.
         lost = committing and state != _READ_ONLY
         return unavailable if lost else _RepeatableError(unavailable)
@@ -280,29 +304,3 @@ def _is_outage(error: DBAPIError, state: str | None) -> bool:
     if state is None:
         return isinstance(error, OperationalError | InterfaceError)
     return state.startswith(_OUTAGE_CLASSES)
-
-
-def sqlalchemy_url(dsn: str) -> str:
-    """The libpq address as SQLAlchemy wants it."""
-    for scheme in ("postgresql://", "postgres://"):
-        if dsn.startswith(scheme):
-            return "postgresql+psycopg://" + dsn.removeprefix(scheme)
-    return dsn
-
-
-def connect_arguments(options: DatabaseOptions) -> dict[str, Any]:
-    """What each connection is opened with: timeouts on both sides, and probes of a silent peer."""
-    return {
-        "connect_timeout": options.connect_timeout_s,
-        "application_name": "aquifer-metadata",
-        "keepalives_idle": 10,
-        "keepalives_interval": 3,
-        "keepalives_count": 3,
-        "tcp_user_timeout": 15_000,
-        "options": (
-            f"-c statement_timeout={options.statement_timeout_ms}"
-            f" -c lock_timeout={options.lock_timeout_ms}"
-            f" -c idle_in_transaction_session_timeout={options.statement_timeout_ms}"
-            " -c timezone=UTC"
-        ),
-    }

@@ -11,6 +11,8 @@ import structlog
 from alembic import context, op
 from sqlalchemy import Connection, text
 
+from aquifer_metadata.adapters.postgres.engine.session import is_pooled
+
 __all__ = ["build_index", "drop_index"]
 
 logger = structlog.get_logger(__name__)
@@ -57,6 +59,9 @@ def _outside_of_transactions() -> Iterator[Connection]:
     wait_ms = round(context.config.attributes["index_wait_s"] * 1000)
     with op.get_context().autocommit_block():
         connection = op.get_bind()
+        if is_pooled(connection):  # a session setting would leak to other clients
+            yield connection
+            return
         before = connection.scalar(text("SHOW lock_timeout"))
         connection.execute(_SET_LOCK_TIMEOUT, {"wait": str(wait_ms)})
         yield connection

@@ -1,0 +1,84 @@
+"""Parses a DSN into libpq connection parameters."""
+
+import re
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Any, Final
+
+import psycopg
+from aquifer_core.errors import InvalidConfigurationError
+from psycopg.conninfo import conninfo_to_dict, make_conninfo
+from sqlalchemy import URL, make_url
+from sqlalchemy.exc import ArgumentError
+
+_DRIVER: Final = "postgresql+psycopg"
+_KEEPALIVE: Final = {
+    "keepalives_idle": 10,
+    "keepalives_interval": 3,
+    "keepalives_count": 3,
+    "tcp_user_timeout": 15_000,
+}
+
+
+def connection_parameters(dsn: str, connect_timeout_s: int) -> dict[str, Any]:
+    """Return the DSN's parameters, plus defaults for those that neither it nor a `PG*` variable sets.
+
+    Raises:
+        InvalidConfigurationError: the DSN is malformed. The message never quotes it.
+    """
+    given = _parse(dsn.strip())
+    defaults: dict[str, Any] = {
+        "connect_timeout": connect_timeout_s,
+        "fallback_application_name": "aquifer-metadata",
+    }
+    if "service" not in given:  # they would override the service file
+        defaults |= _KEEPALIVE
+    for option in psycopg.pq.Conninfo.get_defaults():
+        if option.val and option.keyword.decode() in defaults:
+            defaults[option.keyword.decode()] = option.val.decode()
+    return defaults | given
+
+
+def engine_url(parameters: Mapping[str, Any]) -> URL:
+    """Return the URL that labels an engine in telemetry; `parameters` override it when connecting."""
+    port = parameters.get("port", "").partition(",")[0].strip()
+    return URL.create(
+        _DRIVER,
+        host=parameters.get("host", "").partition(",")[0] or None,
+        port=int(port) if port else None,
+        database=parameters.get("dbname"),
+    )
+
+
+def _parse(dsn: str) -> dict[str, Any]:
+    try:
+        return _parse_libpq(dsn)
+    except (psycopg.ProgrammingError, ValueError) as error:
+        cause = str(error).strip()
+    with suppress(ArgumentError, psycopg.ProgrammingError, ValueError):
+        return _parse_sqlalchemy(dsn)
+    if not cause.startswith("invalid URI query parameter"):
+        cause = re.sub(r'(?<= )"(?!=").*"', '"..."', cause, flags=re.DOTALL)  # may be the password
+    raise InvalidConfigurationError(
+        f"the database DSN is invalid: {cause}; use postgresql://user:password@host:port/database with special"
+        " characters percent-encoded, or host=... dbname=... user=...",
+        metadata={"key": "dsn"},
+    )
+
+
+def _parse_libpq(dsn: str) -> dict[str, Any]:
+    parameters: dict[str, Any] = conninfo_to_dict(dsn)
+    if not re.fullmatch(r" *\d* *(, *\d* *)*", parameters.get("port", "")):
+        raise ValueError("the port is not a number")
+    if re.fullmatch(r"[\w.-]+:\d+|[^/@]+@.*", parameters.get("host", "")):
+        raise ValueError("the host contains ':' or '@'")
+    return parameters
+
+
+def _parse_sqlalchemy(dsn: str) -> dict[str, Any]:
+    """Accept the spellings that only SQLAlchemy knows, such as `?host=a:5432&host=b:5432`."""
+    url = make_url(dsn)
+    if url.drivername not in ("postgres", "postgresql", _DRIVER):
+        raise ValueError("not a PostgreSQL URL")
+    _, parameters = url.set(drivername=_DRIVER).get_dialect()().create_connect_args(url)
+    return _parse_libpq(make_conninfo(**parameters))

@@ -1,0 +1,35 @@
+"""One-line descriptions of PostgreSQL errors, with a remedy for common setup mistakes."""
+
+from typing import Final
+
+_BY_STATE: Final = {
+    "42501": "the role must own Aquifer's tables and needs GRANT USAGE, CREATE ON SCHEMA <schema> TO <role>",
+    "3F000": "create the schema named in search_path and GRANT USAGE, CREATE on it to the role",
+    "25006": "connect to the primary, or list all hosts with target_session_attrs=read-write",
+    "42P07": "give Aquifer a database or schema of its own",
+    "42P05": "behind a transaction pooler, set pooling to transaction",
+    "26000": "behind a transaction pooler, set pooling to transaction",
+}
+# libpq reports no SQLSTATE for a failed login.
+_BY_LOGIN_TEXT: Final = {
+    "authentication failed": "check the user and password in the DSN",
+    "no password supplied": "put the password in the DSN, PGPASSWORD or PGPASSFILE",
+    "certificate": "check sslmode, sslrootcert, sslcert and sslkey in the DSN",
+    "does not exist": "create it, or correct the DSN",
+    "pg_hba.conf": "allow this host and role in pg_hba.conf, or change sslmode",
+    "permission denied": "GRANT CONNECT ON DATABASE <database> TO <role>",
+    "unsupported startup parameter": "remove options from the DSN and use ALTER ROLE <role> SET",
+    "Connection refused": "start PostgreSQL, or correct the host and port in the DSN",
+    "failed to resolve host": "check the host in the DSN",
+}
+
+
+def describe(error: BaseException | None) -> str:
+    """Return a driver error's message on one line, followed by the remedy if one is known."""
+    message = getattr(getattr(error, "diag", None), "message_primary", None) or str(error)
+    message = " ".join(message.split())
+    if state := getattr(error, "sqlstate", None):
+        remedy = _BY_STATE.get(state)
+    else:
+        remedy = next((each for text, each in _BY_LOGIN_TEXT.items() if text in message), None)
+    return message if remedy is None else f"{message}; {remedy}"

@@ -1,0 +1,131 @@
+"""Applies timeouts and the search path to a connection, directly or through a transaction pooler.
+
+A transaction pooler rejects startup options and may run each transaction on a different server connection. Behind one, nothing may
+outlive a transaction: no setting, prepared statement, advisory lock or LISTEN.
+"""
+
+from collections.abc import Mapping
+from typing import Any, Final, Literal
+
+import psycopg
+import structlog
+from psycopg import sql
+from sqlalchemy import Connection, event
+from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine, create_async_engine
+from sqlalchemy.pool import ConnectionPoolEntry
+
+from aquifer_metadata.adapters.postgres.engine.dsn import engine_url
+
+logger = structlog.get_logger(__name__)
+
+Pooling = Literal["auto", "session", "transaction"]
+
+SEARCH_PATH_MARK: Final = "Aquifer: created with the options of the DSN in effect"
+"""Comment on `alembic_version`. Tables without it come from the first release, which ignored the DSN's `options`."""
+
+_SET_LOCAL: Final = "aquifer_set_local"
+_SESSION: Final = """
+SELECT to_regclass('remote_log_segment') IS NOT NULL, ARRAY(SELECT lower(name) FROM pg_settings WHERE source = 'client')
+"""
+_UNMARKED_SCHEMA: Final = """
+SELECT relnamespace::regnamespace::text FROM pg_class
+WHERE oid = to_regclass('remote_log_segment') AND obj_description(to_regclass('alembic_version'), 'pg_class') IS DISTINCT FROM %s
+"""
+
+
+def create_engine(
+    parameters: Mapping[str, Any],
+    pooling: Pooling,
+    *,
+    defaults: Mapping[str, object],
+    overrides: Mapping[str, object] | None = None,
+    **engine_options: Any,
+) -> AsyncEngine:
+    """Create an engine whose transactions run with the given server settings.
+
+    Args:
+        parameters: libpq connection parameters.
+        pooling: whether a transaction pooler is in between.
+        defaults: server settings that apply unless the DSN's `options` set them.
+        overrides: server settings that always apply.
+        **engine_options: passed to SQLAlchemy.
+    """
+    engine = create_async_engine(
+        engine_url(parameters), connect_args=dict(parameters), **engine_options
+    )
+
+    async def configure(connection: psycopg.AsyncConnection[Any], info: dict[str, Any]) -> None:
+        try:
+            pooled = await detect_pooler(connection, pooling)
+            settings = await _settings(connection, parameters, defaults) | dict(overrides or {})
+            statement = sql.SQL("SELECT ") + sql.SQL(", ").join(
+                sql.SQL("set_config({}, {}, {})").format(name, str(value), pooled)
+                for name, value in settings.items()
+            )
+            if pooled:
+                connection.prepare_threshold = None
+                info[_SET_LOCAL] = statement.as_string(connection)
+            else:
+                await connection.execute(statement)
+            await connection.commit()
+        except BaseException:
+            await connection.close()
+            raise
+
+    def on_connect(adapted: Any, entry: ConnectionPoolEntry) -> None:
+        adapted.run_async(lambda connection: configure(connection, entry.info))
+
+    # First, because SQLAlchemy's own listener reads the current schema.
+    event.listen(engine.sync_engine, "connect", on_connect, insert=True)
+    return engine
+
+
+async def detect_pooler(connection: psycopg.AsyncConnection[Any], pooling: Pooling) -> bool:
+    """Return whether to assume transaction pooling. A pooler announces a process id of its own at login."""
+    if pooling != "auto":
+        return pooling == "transaction"
+    cursor = await connection.execute("SELECT pg_backend_pid()")
+    return await cursor.fetchone() != (connection.info.backend_pid,)
+
+
+def is_pooled(connection: Connection | AsyncConnection) -> bool:
+    """Return whether a connection of `create_engine` goes through a transaction pooler."""
+    return _SET_LOCAL in connection.info
+
+
+def apply_local_settings(connection: Connection) -> None:
+    """Apply a pooled connection's server settings to the current transaction."""
+    connection.exec_driver_sql(
+        connection.info[_SET_LOCAL], execution_options={"no_parameters": True}
+    )
+
+
+async def _settings(
+    connection: psycopg.AsyncConnection[Any],
+    parameters: Mapping[str, Any],
+    defaults: Mapping[str, object],
+) -> dict[str, object]:
+    if not connection.info.options:
+        return dict(defaults)
+    [(has_tables, set_by_dsn)] = await (await connection.execute(_SESSION)).fetchall()
+    await connection.commit()
+    settings = {name: value for name, value in defaults.items() if name not in set_by_dsn}
+    if not has_tables and (schema := await _first_release_schema(parameters)):
+        # Starting with empty tables would orphan every remote segment.
+        logger.warning("search_path_overridden_by_existing_tables", schema=schema)
+        settings["search_path"] = schema
+    return settings
+
+
+async def _first_release_schema(parameters: Mapping[str, Any]) -> str | None:
+    """Return the schema in which the first release created tables for this DSN, if it did."""
+    without_options: dict[str, Any] = {**parameters, "options": ""}
+    try:
+        connection = await psycopg.AsyncConnection.connect(**without_options)
+    except psycopg.OperationalError as error:
+        if "options" in str(error):  # a proxy that routes by them; the first release failed too
+            return None
+        raise
+    async with connection:
+        row = await (await connection.execute(_UNMARKED_SCHEMA, [SEARCH_PATH_MARK])).fetchone()
+    return None if row is None else str(row[0])
