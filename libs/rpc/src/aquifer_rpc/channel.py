@@ -3,20 +3,20 @@
 import asyncio
 from collections.abc import Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any, Final
 
 import grpc
 import grpc.aio
 
 from aquifer_rpc.client.calls import Method
-from aquifer_rpc.client.endpoints import Endpoint, Endpoints
+from aquifer_rpc.client.resolver import Resolver
 from aquifer_rpc.client.retry import RetryPolicy
 from aquifer_rpc.flow_control import window_options
 from aquifer_rpc.settings import GrpcClientSettings
 from aquifer_rpc.tls.files import client_files
 from aquifer_rpc.tls.renewed_channel import ReloadingChannel
 
-_ROUND_ROBIN: Final = '{"loadBalancingConfig": [{"round_robin": {}}]}'
 _CONNECTED_S: Final = 3.0
 
 
@@ -53,10 +53,8 @@ class Channel(grpc.aio.Channel):
 
     def __init__(self, targets: Sequence[str], settings: GrpcClientSettings) -> None:
         self._settings = settings
-        self._members = [
-            Endpoint(target=target, channel=_raw_channel(target, settings)) for target in targets
-        ]
-        self._endpoints = Endpoints(self._members, down_s=settings.down_s)
+        self._resolver = Resolver(targets, settings, partial(_raw_channel, settings))
+        self._endpoints = self._resolver.endpoints
         self._policy = RetryPolicy.of(settings)
 
     async def __aenter__(self) -> "Channel":
@@ -67,25 +65,30 @@ class Channel(grpc.aio.Channel):
 
     async def close(self, grace: float | None = None) -> None:
         """Closes every connection; calls under way fail with `UnavailableError` after the grace."""
-        await asyncio.gather(*(member.channel.close(grace) for member in self._members))
+        await self._resolver.close(grace)
 
     def get_state(self, try_to_connect: bool = False) -> grpc.ChannelConnectivity:
         """State of the first address."""
-        return self._members[0].channel.get_state(try_to_connect)
+        return next(iter(self._endpoints)).channel.get_state(try_to_connect)
 
     async def wait_for_state_change(self, last_observed_state: grpc.ChannelConnectivity) -> None:
         """Waits for the first address."""
-        await self._members[0].channel.wait_for_state_change(last_observed_state)
+        await next(iter(self._endpoints)).channel.wait_for_state_change(last_observed_state)
 
     async def channel_ready(self) -> None:
         """Waits until one of the addresses is connected; give it a deadline."""
-        waits = [asyncio.create_task(member.channel.channel_ready()) for member in self._members]
-        try:
-            await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
-        finally:
-            for wait in waits:
-                wait.cancel()
-            await asyncio.wait(waits)
+        ready: set[asyncio.Task[None]] = set()
+        while not ready:  # the addresses may change meanwhile
+            await self._resolver.refresh()
+            waits = [asyncio.create_task(each.channel.channel_ready()) for each in self._endpoints]
+            try:
+                ready, _ = await asyncio.wait(
+                    waits, timeout=self._settings.dns_refresh_s, return_when=asyncio.FIRST_COMPLETED
+                )
+            finally:
+                for wait in waits:
+                    wait.cancel()
+                await asyncio.gather(*waits, return_exceptions=True)
 
     async def until_connected(self) -> None:
         """Waits for a connection, 3 s at most; for calls that may be made only once.
@@ -118,11 +121,8 @@ class Channel(grpc.aio.Channel):
         request, _, response = shape.partition("_")
         return Method(
             name=method,
-            inner={
-                member.target: getattr(member.channel, shape)(method, *args, **kwargs)
-                for member in self._members
-            },
-            endpoints=self._endpoints,
+            bind=lambda channel: getattr(channel, shape)(method, *args, **kwargs),
+            resolver=self._resolver,
             policy=self._policy,
             default_deadline_s=self._settings.deadline_s,
             request_streaming=request == "stream",
@@ -130,8 +130,17 @@ class Channel(grpc.aio.Channel):
         )
 
 
-def _raw_channel(target: str, settings: GrpcClientSettings) -> grpc.aio.Channel:
+def _raw_channel(
+    settings: GrpcClientSettings, target: str, authority: str | None
+) -> grpc.aio.Channel:
     options = _options(settings)
+    if authority is not None:
+        # `no_proxy` and certificates list the name, not its addresses.
+        options.append(("grpc.enable_http_proxy", 0))
+        if settings.tls is None:
+            options.append(("grpc.default_authority", authority))
+        elif settings.tls.server_name is None:
+            options.append(("grpc.ssl_target_name_override", authority))
     if settings.tls is None:
         return grpc.aio.insecure_channel(target, options=options)
     return ReloadingChannel(
@@ -157,8 +166,6 @@ def _options(settings: GrpcClientSettings) -> list[tuple[str, Any]]:
         ("grpc.enable_retries", 0),
         ("grpc.use_local_subchannel_pool", int(settings.private_connection)),
     ]
-    if settings.round_robin:
-        options.append(("grpc.service_config", _ROUND_ROBIN))
     if settings.tls is not None and settings.tls.server_name is not None:
         options.append(("grpc.ssl_target_name_override", settings.tls.server_name))
     return options

@@ -133,8 +133,10 @@ class GrpcClientSettings(Group):
     """Longest pause between retries, unless the server asks for more."""
     down_s: PositiveFloat = 1.0
     """With several endpoints: how long one that did not answer is asked last."""
-    round_robin: bool = False
-    """Spreads calls over all addresses that a DNS name has, instead of staying with the first that answers."""
+    round_robin: bool = True
+    """Treats each address of a DNS name as an endpoint; false uses only the first address that connects."""
+    dns_refresh_s: PositiveFloat = 10.0
+    """Interval between lookups of a DNS name; at most one second while an endpoint is unavailable."""
     private_connection: bool = False
     """Own connection instead of one shared with other channels of this process to the same address."""
 
@@ -143,7 +145,7 @@ class TelemetrySettings(Group):
     """Traces and metrics over OTLP."""
 
     otlp_endpoint: str | None = None
-    """Collector as http://host:port (gRPC), or https://host:port for TLS; unset: nothing is exported."""
+    """OTLP/gRPC collector as http://host:port, or https://host:port for TLS; unset: the `OTEL_*` variables decide."""
     sample_ratio: float = Field(default=1.0, ge=0, le=1)
     """Share of traces begun here that are recorded; traces begun elsewhere follow their parent."""
     metrics_interval_s: PositiveFloat = 15.0
@@ -195,7 +197,8 @@ class ServiceSettings(BaseSettings):
 
     grpc: GrpcServerSettings = GrpcServerSettings()
     """How the service listens."""
-    telemetry: TelemetrySettings = TelemetrySettings()
+    # With a default instance every field would count as set, and override its OTEL_* variable.
+    telemetry: TelemetrySettings = Field(default_factory=TelemetrySettings)
     """Traces and metrics."""
     log: LogSettings = LogSettings()
     """Logging."""

@@ -9,7 +9,8 @@ import grpc.aio
 from aquifer_core.errors import AquiferError, DeadlineExceededError, ErrorReason
 
 from aquifer_rpc.client.call_record import CallRecord
-from aquifer_rpc.client.endpoints import Endpoint, Endpoints
+from aquifer_rpc.client.endpoints import Endpoint
+from aquifer_rpc.client.resolver import Resolver
 from aquifer_rpc.client.retry import RetryPolicy
 from aquifer_rpc.errors import from_cancellation, from_rpc_error
 
@@ -41,9 +42,10 @@ class Attempts:
     """Hands out endpoints one after the other until the call succeeds or cannot be repeated."""
 
     def __init__(
-        self, endpoints: Endpoints, policy: RetryPolicy, options: CallOptions, record: CallRecord
+        self, resolver: Resolver, policy: RetryPolicy, options: CallOptions, record: CallRecord
     ) -> None:
-        self._endpoints = endpoints
+        self._resolver = resolver
+        self._endpoints = resolver.endpoints
         self._policy = policy
         self._options = options
         self._record = record
@@ -51,13 +53,15 @@ class Attempts:
         self._attempt = 0
         self._queue: list[Endpoint] = []
 
-    def next(self) -> tuple[Endpoint, float | None]:
+    async def next(self) -> tuple[Endpoint, float | None]:
         """The endpoint to ask now, and the time left.
 
         Raises:
             DeadlineExceededError: no time is left.
         """
         self._attempt += 1
+        await self._resolver.refresh(self._remaining_s())
+        self._queue = [each for each in self._queue if each in self._endpoints]
         if not self._queue:
             self._queue = self._endpoints.order(self._options.affinity)
         endpoint = self._queue.pop(0)

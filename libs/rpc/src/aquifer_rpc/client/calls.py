@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, AsyncIterable
-from dataclasses import dataclass
+from collections.abc import AsyncGenerator, AsyncIterable, Callable
+from dataclasses import dataclass, field
 from typing import Any, Final, TypeVar
+from weakref import WeakKeyDictionary
 
 import grpc
 import grpc.aio
 
 from aquifer_rpc.client.attempts import CALL_FAILURES, Attempts, CallOptions
 from aquifer_rpc.client.call_record import CallRecord
-from aquifer_rpc.client.endpoints import Endpoint, Endpoints
+from aquifer_rpc.client.endpoints import Endpoint
+from aquifer_rpc.client.resolver import Resolver
 from aquifer_rpc.client.retry import RetryPolicy
 from aquifer_rpc.client.sender import Sender
 
@@ -101,8 +103,9 @@ class Method:
     """
 
     name: str
-    inner: dict[str, Any]
-    endpoints: Endpoints
+    bind: Callable[[grpc.aio.Channel], Any]
+    bound: WeakKeyDictionary[Endpoint, Any] = field(default_factory=WeakKeyDictionary)
+    resolver: Resolver
     policy: RetryPolicy
     default_deadline_s: float
     request_streaming: bool
@@ -123,7 +126,7 @@ class Method:
         with CallRecord(self.name) as record:
             attempts = self._attempts(deadline_s, retry, affinity, record)
             while True:
-                endpoint, timeout_s = attempts.next()
+                endpoint, timeout_s = await attempts.next()
                 try:
                     answer = await self._start(endpoint, record, timeout_s, request)
                 except CALL_FAILURES as error:
@@ -139,7 +142,7 @@ class Method:
         with CallRecord(self.name) as record:
             attempts = self._attempts(deadline_s, retry, affinity, record)
             while True:
-                endpoint, timeout_s = attempts.next()
+                endpoint, timeout_s = await attempts.next()
                 started, call = False, None
                 try:
                     call = self._start(endpoint, record, timeout_s, request)
@@ -163,7 +166,7 @@ class Method:
         with CallRecord(self.name) as record:
             attempts = self._attempts(deadline_s, True, affinity, record)
             while True:
-                endpoint, timeout_s = attempts.next()
+                endpoint, timeout_s = await attempts.next()
                 call = sender = None
                 try:
                     call = self._start(endpoint, record, timeout_s)
@@ -192,13 +195,19 @@ class Method:
         options = CallOptions(
             deadline_s=None if chosen_s == FOREVER else chosen_s, retry=retry, affinity=affinity
         )
-        return Attempts(self.endpoints, self.policy, options, record)
+        return Attempts(self.resolver, self.policy, options, record)
 
     def _start(
         self, endpoint: Endpoint, record: CallRecord, timeout_s: float | None, *request: Any
     ) -> Any:
-        inner = self.inner[endpoint.target]
-        return inner(*request, timeout=timeout_s, metadata=record.metadata)
+        if self.resolver.is_closed:  # gRPC must not bind a method on a closed channel
+            raise grpc.aio.UsageError("Channel is closed.")
+        inner = self.bound.get(endpoint)
+        if inner is None:
+            inner = self.bound[endpoint] = self.bind(endpoint.channel)
+        call = inner(*request, timeout=timeout_s, metadata=record.metadata)
+        endpoint.track(call)
+        return call
 
 
 def _ours(method: Any) -> Method:

@@ -2,19 +2,31 @@
 
 import hashlib
 import time
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
+from typing import Any
 
 import grpc.aio
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True, weakref_slot=True, kw_only=True, eq=False)
 class Endpoint:
     """One address; `down_until_s` is in the past while it answers."""
 
     target: str
     channel: grpc.aio.Channel = field(repr=False)
     down_until_s: float = 0.0
+    _calls: set[Any] = field(default_factory=set, repr=False)
+
+    @property
+    def in_flight(self) -> int:
+        """Number of calls that have not ended."""
+        return len(self._calls)
+
+    def track(self, call: Any) -> None:
+        """Count a call as in flight until it ends."""
+        self._calls.add(call)
+        call.add_done_callback(self._calls.discard)
 
 
 class Endpoints:
@@ -31,6 +43,13 @@ class Endpoints:
 
     def __len__(self) -> int:
         return len(self._endpoints)
+
+    def __iter__(self) -> Iterator[Endpoint]:
+        return iter(self._endpoints)
+
+    def replace(self, endpoints: Sequence[Endpoint]) -> None:
+        """Choose among these endpoints from now on."""
+        self._endpoints = tuple(endpoints)
 
     def order(self, affinity: bytes | None = None) -> list[Endpoint]:
         """Every endpoint once, in the order to try."""

@@ -1,0 +1,164 @@
+"""Keeps a channel's endpoints in step with the addresses of its DNS names."""
+
+import asyncio
+import contextvars
+import ipaddress
+import re
+import socket
+import time
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from typing import Final
+from urllib.parse import urlsplit
+
+import grpc.aio
+import structlog
+
+from aquifer_rpc.client.endpoints import Endpoint, Endpoints
+from aquifer_rpc.settings import GrpcClientSettings
+
+logger = structlog.get_logger(__name__)
+
+_NAME: Final = re.compile(r"(?:dns:(?://(?P<server>[^/]*)/)?)?(?P<host>[\w.-]+):(?P<port>\d+)")
+_LOOKUP_TIMEOUT_S: Final = 10.0
+_RETRY_S: Final = 1.0
+
+
+@dataclass(slots=True, kw_only=True)
+class _Name:
+    target: str
+    host: str
+    port: str
+    server: str | None
+    addresses: tuple[str, ...] = ()
+    is_failing: bool = False
+
+
+class Resolver:
+    """Makes each address of a name an endpoint, so that calls are spread and affinity holds per replica.
+
+    A name with one address, or none yet, is left to gRPC. Calls trigger the lookups, so an idle channel makes none. A failed lookup
+    keeps the last addresses.
+    """
+
+    def __init__(
+        self,
+        targets: Sequence[str],
+        settings: GrpcClientSettings,
+        open_channel: Callable[[str, str | None], grpc.aio.Channel],
+    ) -> None:
+        """`open_channel` takes a target and, if that is a resolved address, the `host:port` it came from."""
+        self._settings = settings
+        self._open = open_channel
+        self._by_target = {target: [self._endpoint(target, None)] for target in targets}
+        self._names = [name for name in map(_parse, targets) if name and settings.round_robin]
+        self._retired: list[Endpoint] = []
+        self._lookup: asyncio.Task[None] | None = None
+        self._started_s = self._wait_until_s = float("-inf")
+        self.is_closed = False
+        self.endpoints = Endpoints(self._current(), down_s=settings.down_s)
+
+    async def refresh(self, remaining_s: float | None = None) -> None:
+        """Start a lookup if one is due. Wait for it, briefly, only on first use and after an idle period."""
+        if not self._names or self.is_closed:
+            return
+        now_s, interval_s = time.monotonic(), self._settings.dns_refresh_s
+        if self._lookup is None or self._lookup.done():
+            age_s = now_s - self._started_s
+            has_failed = any(each.down_until_s > self._started_s for each in self.endpoints)
+            if age_s < (min(interval_s, _RETRY_S) if has_failed else interval_s):
+                return
+            if age_s > 2 * interval_s:
+                self._wait_until_s = now_s + self._settings.connect_timeout_s
+            self._started_s = now_s
+            self._lookup = asyncio.create_task(self._update_all(), context=contextvars.Context())
+        wait_s = self._wait_until_s - now_s
+        if remaining_s is not None:
+            wait_s = min(wait_s, remaining_s / 2)
+        if wait_s > 0:
+            await asyncio.wait([self._lookup], timeout=wait_s)
+
+    async def close(self, grace: float | None) -> None:
+        """Stop looking up and close every connection."""
+        self.is_closed = True
+        if self._lookup is not None:
+            self._lookup.cancel()
+            await asyncio.wait([self._lookup])
+        await asyncio.gather(
+            *(each.channel.close(grace) for each in (*self.endpoints, *self._retired))
+        )
+
+    async def _update_all(self) -> None:
+        for endpoint in [each for each in self._retired if not each.in_flight]:
+            await endpoint.channel.close()
+            self._retired.remove(endpoint)
+        await asyncio.gather(*map(self._update, self._names))
+
+    async def _update(self, name: _Name) -> None:
+        try:
+            async with asyncio.timeout(_LOOKUP_TIMEOUT_S):
+                addresses = await _addresses(name)
+        except (OSError, ValueError) as error:
+            if name.addresses and not name.is_failing:
+                logger.warning("dns_lookup_failed", target=name.target, error=repr(error))
+            name.is_failing = True
+            return
+        previous, name.addresses, name.is_failing = name.addresses, addresses, False
+        if addresses == previous or (not previous and len(addresses) == 1):
+            return
+        old = {each.target: each for each in self._by_target[name.target]}
+        if len(addresses) == 1:
+            new = [self._endpoint(name.target, None)]
+        else:
+            authority = f"{name.host}:{name.port}"
+            new = [old.pop(each, None) or self._endpoint(each, authority) for each in addresses]
+        self._by_target[name.target] = new
+        self._retired += old.values()
+        self.endpoints.replace(self._current())
+        if previous:
+            logger.info("dns_addresses_changed", target=name.target, addresses=addresses)
+
+    def _endpoint(self, target: str, authority: str | None) -> Endpoint:
+        return Endpoint(target=target, channel=self._open(target, authority))
+
+    def _current(self) -> list[Endpoint]:
+        return [each for group in self._by_target.values() for each in group]
+
+
+def _parse(target: str) -> _Name | None:
+    match = _NAME.fullmatch(target)
+    if match is None:
+        return None
+    try:
+        ipaddress.ip_address(match["host"])
+    except ValueError:
+        return _Name(target=target, host=match["host"], port=match["port"], server=match["server"])
+    return None
+
+
+async def _addresses(name: _Name) -> tuple[str, ...]:
+    """Return the addresses of one family, IPv4 first: a dual-stack replica must count once."""
+    if name.server:
+        hosts = await _query(name.server, name.host)
+    else:
+        found = await asyncio.get_running_loop().getaddrinfo(
+            name.host, None, type=socket.SOCK_STREAM
+        )
+        hosts = {str(each[4][0]) for each in found}
+    chosen = [host for host in hosts if ":" not in host] or [f"[{host}]" for host in hosts]
+    return tuple(sorted(f"{host}:{name.port}" for host in chosen))
+
+
+async def _query(server: str, host: str) -> set[str]:
+    """Query the name server of a `dns://server/host:port` target."""
+    import dns.asyncresolver  # noqa: PLC0415 - rarely used, and slow to import
+    import dns.exception  # noqa: PLC0415
+
+    address = urlsplit(f"//{server}")
+    resolver = dns.asyncresolver.Resolver(configure=False)
+    resolver.port = address.port or 53
+    resolver.nameservers = [address.hostname or ""]
+    try:
+        return set((await resolver.resolve_name(host)).addresses())
+    except dns.exception.DNSException as error:
+        raise OSError(str(error)) from error
