@@ -8,12 +8,13 @@ from typing import Final
 
 from opentelemetry import trace
 from opentelemetry.context import Context
+from opentelemetry.propagators.textmap import TextMapPropagator
 from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 
 REQUEST_ID_KEY: Final = "x-request-id"
 REQUEST_ID: Final[ContextVar[str]] = ContextVar("aquifer_request_id", default="")
 
-_PROPAGATOR: Final = TraceContextTextMapPropagator()
+_propagator: TextMapPropagator = TraceContextTextMapPropagator()
 _LEGAL_ID = re.compile(r"[!-~]{1,128}")
 
 
@@ -35,13 +36,13 @@ def text_metadata(metadata: Iterable[tuple[str, str | bytes]] | None) -> dict[st
 
 def incoming_trace(metadata: Mapping[str, str]) -> Context:
     """The W3C trace context of the caller, empty when there is none."""
-    return _PROPAGATOR.extract(metadata, context=Context())
+    return _propagator.extract(metadata, context=Context())
 
 
 def outgoing_metadata(span: trace.Span) -> list[tuple[str, str]]:
     """Metadata for a call: the trace context of its span and the current (or a new) request id."""
     carrier: dict[str, str] = {REQUEST_ID_KEY: REQUEST_ID.get() or new_request_id()}
-    _PROPAGATOR.inject(carrier, context=trace.set_span_in_context(span))
+    _propagator.inject(carrier, context=trace.set_span_in_context(span))
     return list(carrier.items())
 
 
@@ -49,3 +50,9 @@ def current_trace_id() -> str:
     """Hex trace id of the current span, empty when there is none."""
     context = trace.get_current_span().get_span_context()
     return trace.format_trace_id(context.trace_id) if context.is_valid else ""
+
+
+def use_propagator(propagator: TextMapPropagator) -> None:
+    """Replace W3C Trace Context as the format in which this process passes traces on."""
+    global _propagator  # noqa: PLW0603 - process-wide, like OpenTelemetry's providers
+    _propagator = propagator

@@ -1,6 +1,5 @@
 """Exporters of traces and metrics that connect to the collector anew when its TLS files have changed."""
 
-import os
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any, Final, Generic, TypeVar
@@ -12,15 +11,12 @@ from opentelemetry.sdk.metrics.export import MetricExporter, MetricExportResult,
 from opentelemetry.sdk.trace import ReadableSpan
 from opentelemetry.sdk.trace.export import SpanExporter, SpanExportResult
 
+from aquifer_rpc.telemetry.variables import Destination, otlp_name, variable
 from aquifer_rpc.tls.credentials import client_credentials
 from aquifer_rpc.tls.files import TlsFiles
 
 __all__ = ["metric_exporter", "span_exporter"]
 
-# OpenTelemetry's own variables for these files.
-_AUTHORITIES: Final = "OTEL_EXPORTER_OTLP_CERTIFICATE"
-_CERTIFICATES: Final = "OTEL_EXPORTER_OTLP_CLIENT_CERTIFICATE"
-_KEY: Final = "OTEL_EXPORTER_OTLP_CLIENT_KEY"
 _INTERVAL_S: Final = 5.0
 # A message is refused by collectors above 4 MiB; a point of a histogram takes some 400 bytes.
 _MAX_POINTS: Final = 4_000
@@ -28,62 +24,61 @@ _MAX_POINTS: Final = 4_000
 E = TypeVar("E", bound=SpanExporter | MetricExporter)
 
 
-def span_exporter(endpoint: str, *, timeout_s: float) -> SpanExporter:
-    """Sends spans to a collector.
-
-    Args:
-        endpoint: `http://host:port`, or `https://host:port` for TLS.
-        timeout_s: longest time for one export.
+def span_exporter(to: Destination) -> SpanExporter:
+    """Create an OTLP span exporter. It reads the variables for headers and compression itself.
 
     Raises:
-        InvalidConfigurationError: a TLS file cannot be read, or the files do not fit together.
+        InvalidConfigurationError: a TLS file is unreadable, or the files do not match.
     """
+    files = _files(to)
+    if not to.is_grpc:
+        from opentelemetry.exporter.otlp.proto.http import trace_exporter  # noqa: PLC0415 - slow
+
+        return trace_exporter.OTLPSpanExporter(endpoint=to.url, timeout=to.timeout_s)
 
     def make(credentials: grpc.ChannelCredentials | None) -> SpanExporter:
         return OTLPSpanExporter(
-            endpoint=endpoint,
-            insecure=_is_plain(endpoint),
-            credentials=credentials,
-            timeout=timeout_s,
+            endpoint=to.url, insecure=_is_plain(to), credentials=credentials, timeout=to.timeout_s
         )
 
-    files = _files(endpoint)
     return make(None) if files is None else _Spans(_Renewed(make, files))
 
 
-def metric_exporter(endpoint: str, *, timeout_s: float) -> MetricExporter:
-    """Sends metrics to a collector; see `span_exporter`."""
+def metric_exporter(to: Destination) -> MetricExporter:
+    """Create an OTLP metric exporter; see `span_exporter`."""
+    files = _files(to)
+    if not to.is_grpc:
+        from opentelemetry.exporter.otlp.proto.http import metric_exporter  # noqa: PLC0415 - slow
+
+        return metric_exporter.OTLPMetricExporter(endpoint=to.url, timeout=to.timeout_s)
 
     def make(credentials: grpc.ChannelCredentials | None) -> MetricExporter:
         return OTLPMetricExporter(
-            endpoint=endpoint,
-            insecure=_is_plain(endpoint),
+            endpoint=to.url,
+            insecure=_is_plain(to),
             credentials=credentials,
-            timeout=timeout_s,
+            timeout=to.timeout_s,
             max_export_batch_size=_MAX_POINTS,
         )
 
-    files = _files(endpoint)
     return make(None) if files is None else _Metrics(_Renewed(make, files))
 
 
-def _is_plain(endpoint: str) -> bool:
-    return endpoint.startswith("http://")
+def _is_plain(to: Destination) -> bool:
+    return to.url.startswith("http://")
 
 
-def _files(endpoint: str) -> TlsFiles | None:
-    """None without TLS, or where gRPC's built-in authorities are good enough."""
-    authorities, certificates, key = map(_path, (_AUTHORITIES, _CERTIFICATES, _KEY))
-    if authorities is None or _is_plain(endpoint):
+def _files(to: Destination) -> TlsFiles | None:
+    """Return the configured TLS files; None without TLS or without files."""
+    authorities, certificates, key = (
+        Path(path) if (path := variable(otlp_name(to.signal, option))) else None
+        for option in ("CERTIFICATE", "CLIENT_CERTIFICATE", "CLIENT_KEY")
+    )
+    if _is_plain(to) or not (authorities or certificates):
         return None
     return TlsFiles(
         authorities=authorities, certificates=certificates, key=key, interval_s=_INTERVAL_S
     )
-
-
-def _path(variable: str) -> Path | None:
-    given = os.environ.get(variable)
-    return Path(given) if given else None
 
 
 class _Renewed(Generic[E]):
@@ -123,7 +118,9 @@ class _Spans(SpanExporter):
 
 class _Metrics(MetricExporter):
     def __init__(self, renewed: _Renewed[MetricExporter]) -> None:
-        super().__init__()
+        # The reader takes these from the outermost exporter, and the SDK has no public accessor.
+        inner = renewed.newest
+        super().__init__(inner._preferred_temporality, inner._preferred_aggregation)
         self._renewed = renewed
 
     def export(

@@ -8,25 +8,33 @@ import os
 import socket
 import threading
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
-from urllib.parse import urlsplit
+from contextlib import ExitStack, contextmanager
+from importlib.metadata import entry_points
+from typing import TypeVar
 
 import structlog
 from aquifer_core import __version__
-from aquifer_core.errors import InvalidConfigurationError
-from opentelemetry import metrics, propagate, trace
+from opentelemetry import metrics, trace
+from opentelemetry.propagators.composite import CompositePropagator
 from opentelemetry.sdk.metrics import MeterProvider
-from opentelemetry.sdk.metrics.export import PeriodicExportingMetricReader
-from opentelemetry.sdk.resources import Resource
+from opentelemetry.sdk.metrics.export import (
+    ConsoleMetricExporter,
+    MetricExporter,
+    PeriodicExportingMetricReader,
+)
+from opentelemetry.sdk.resources import OTELResourceDetector, Resource
 from opentelemetry.sdk.trace import TracerProvider
-from opentelemetry.sdk.trace.export import BatchSpanProcessor
+from opentelemetry.sdk.trace.export import BatchSpanProcessor, ConsoleSpanExporter, SpanExporter
 from opentelemetry.sdk.trace.sampling import ParentBased, TraceIdRatioBased
-from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 
+from aquifer_rpc.request_context import use_propagator
 from aquifer_rpc.settings import TelemetrySettings
+from aquifer_rpc.telemetry import variables
 from aquifer_rpc.telemetry.otlp_exporters import metric_exporter, span_exporter
 
 logger = structlog.get_logger(__name__)
+
+E = TypeVar("E")
 
 _MAX_BATCH_SPANS = 512
 _SPAN_DELAY_MS = 1000
@@ -42,83 +50,100 @@ def telemetry(settings: TelemetrySettings, service_name: str) -> Iterator[None]:
     Raises:
         InvalidConfigurationError: the endpoint is no address, or a TLS file for it cannot be read.
     """
-    propagate.set_global_textmap(TraceContextTextMapPropagator())
-    if settings.otlp_endpoint is None:
+    _configure_propagators()
+    with ExitStack() as stack:
+        timeout_s = settings.export_timeout_s
+        span_sinks = _exporters(settings, "TRACES", span_exporter, ConsoleSpanExporter)
+        metric_sinks = _exporters(settings, "METRICS", metric_exporter, ConsoleMetricExporter)
+        if metric_sinks:
+            meters = _meter_provider(settings, metric_sinks, _resource(settings, service_name))
+            metrics.set_meter_provider(meters)
+            stack.callback(
+                _bounded, lambda: meters.shutdown(timeout_s * 1000), timeout_s, "metrics"
+            )
+        if span_sinks:
+            traces = _tracer_provider(settings, span_sinks, _resource(settings, service_name))
+            trace.set_tracer_provider(traces)
+            stack.callback(_bounded, traces.shutdown, timeout_s, "traces")
         yield
+
+
+def _configure_propagators() -> None:
+    """Apply OTEL_PROPAGATORS. `opentelemetry.propagate` would fail on import for one that is not installed."""
+    chosen = variables.variable("OTEL_PROPAGATORS").lower().replace(",", " ").split()
+    if not chosen:
         return
-    _check_endpoint(settings.otlp_endpoint)
-    resource = _resource(settings, service_name)
-    traces = _tracer_provider(settings, settings.otlp_endpoint, resource)
-    meters = _meter_provider(settings, settings.otlp_endpoint, resource)
-    trace.set_tracer_provider(traces)
-    metrics.set_meter_provider(meters)
-    try:
-        yield
-    finally:
-        _bounded(traces.shutdown, settings.export_timeout_s, "traces")
-        _bounded(
-            lambda: meters.shutdown(timeout_millis=settings.export_timeout_s * 1000),
-            settings.export_timeout_s,
-            "metrics",
-        )
+    installed = entry_points(group="opentelemetry_propagator")
+    if set(chosen) - installed.names - {"none"}:
+        variables.ignore("OTEL_PROPAGATORS", ", ".join([*sorted(installed.names), "none"]))
+    found = [installed[name].load()() for name in dict.fromkeys(chosen) if name in installed.names]
+    if found or "none" in chosen:
+        use_propagator(CompositePropagator(found))
 
 
-def _check_endpoint(endpoint: str) -> None:
-    """OpenTelemetry would take what is no address for something else, and nothing would arrive anywhere."""
-    try:
-        parts = urlsplit(endpoint)
-        whole = parts.scheme in ("http", "https") and parts.hostname and parts.port
-    except ValueError:
-        whole = False
-    if not whole:
-        raise InvalidConfigurationError(
-            f"{endpoint!r} is no address of a collector; give http://host:port, or https://host:port for TLS",
-            metadata={"key": "telemetry.otlp_endpoint"},
-        )
+def _exporters(
+    settings: TelemetrySettings,
+    signal: variables.Signal,
+    otlp: Callable[[variables.Destination], E],
+    console: Callable[[], E],
+) -> list[E]:
+    chosen = variables.exporters(settings, signal)
+    found = [console()] if "console" in chosen else []
+    if "otlp" in chosen and (destination := variables.destination(settings, signal)):
+        found.append(otlp(destination))
+    return found
 
 
 def _resource(settings: TelemetrySettings, service_name: str) -> Resource:
-    return Resource.create(
-        {
-            "service.name": service_name,
-            "service.namespace": "aquifer",
-            "service.version": __version__,
-            "service.instance.id": settings.instance_id or f"{socket.gethostname()}-{os.getpid()}",
-        }
-    )
+    attributes = {
+        "service.name": service_name,
+        "service.namespace": "aquifer",
+        "service.version": __version__,
+        "service.instance.id": f"{socket.gethostname()}-{os.getpid()}",
+        **OTELResourceDetector().detect().attributes,
+    }
+    if settings.instance_id:
+        attributes["service.instance.id"] = settings.instance_id
+    return Resource.create(attributes)
 
 
 def _tracer_provider(
-    settings: TelemetrySettings, endpoint: str, resource: Resource
+    settings: TelemetrySettings, exporters: list[SpanExporter], resource: Resource
 ) -> TracerProvider:
-    provider = TracerProvider(
-        resource=resource,
-        sampler=ParentBased(TraceIdRatioBased(settings.sample_ratio)),
-        shutdown_on_exit=False,
+    sampler = None  # the SDK then reads OTEL_TRACES_SAMPLER
+    if "sample_ratio" in settings.model_fields_set or not variables.variable("OTEL_TRACES_SAMPLER"):
+        sampler = ParentBased(TraceIdRatioBased(settings.sample_ratio))
+    provider = TracerProvider(resource=resource, sampler=sampler, shutdown_on_exit=False)
+    queue = variables.setting(settings, "max_queue_spans", "OTEL_BSP_MAX_QUEUE_SIZE")
+    batch = variables.number("OTEL_BSP_MAX_EXPORT_BATCH_SIZE", _MAX_BATCH_SPANS)
+    delay_ms = variables.number("OTEL_BSP_SCHEDULE_DELAY", _SPAN_DELAY_MS)
+    timeout_ms = variables.setting(
+        settings, "export_timeout_s", "OTEL_BSP_EXPORT_TIMEOUT", scale=1000
     )
-    exporter = span_exporter(endpoint, timeout_s=settings.export_timeout_s)
-    provider.add_span_processor(
-        BatchSpanProcessor(
-            exporter,
-            max_queue_size=settings.max_queue_spans,
-            schedule_delay_millis=_SPAN_DELAY_MS,
-            max_export_batch_size=min(_MAX_BATCH_SPANS, settings.max_queue_spans),
-            export_timeout_millis=settings.export_timeout_s * 1000,
+    for exporter in exporters:
+        provider.add_span_processor(
+            BatchSpanProcessor(
+                exporter,
+                max_queue_size=int(queue),
+                schedule_delay_millis=delay_ms,
+                max_export_batch_size=int(min(batch, queue)),
+                export_timeout_millis=timeout_ms,
+            )
         )
-    )
     return provider
 
 
 def _meter_provider(
-    settings: TelemetrySettings, endpoint: str, resource: Resource
+    settings: TelemetrySettings, exporters: list[MetricExporter], resource: Resource
 ) -> MeterProvider:
-    exporter = metric_exporter(endpoint, timeout_s=settings.export_timeout_s)
-    reader = PeriodicExportingMetricReader(
-        exporter,
-        export_interval_millis=settings.metrics_interval_s * 1000,
-        export_timeout_millis=settings.export_timeout_s * 1000,
+    interval_ms = variables.setting(
+        settings, "metrics_interval_s", "OTEL_METRIC_EXPORT_INTERVAL", scale=1000
     )
-    return MeterProvider(resource=resource, metric_readers=[reader], shutdown_on_exit=False)
+    timeout_ms = variables.setting(
+        settings, "export_timeout_s", "OTEL_METRIC_EXPORT_TIMEOUT", scale=1000
+    )
+    readers = [PeriodicExportingMetricReader(each, interval_ms, timeout_ms) for each in exporters]
+    return MeterProvider(resource=resource, metric_readers=readers, shutdown_on_exit=False)
 
 
 def _bounded(action: Callable[[], None], timeout_s: float, what: str) -> None:
