@@ -16,6 +16,7 @@ from aquifer_core.segment import LogSegmentData
 from aquifer_broker.log.append.appender import append_records
 from aquifer_broker.log.append.flush import flush_log, save_leader_epochs
 from aquifer_broker.log.append.roll import roll_log
+from aquifer_broker.log.atomic_file import fsync_directory
 from aquifer_broker.log.config import LogConfig
 from aquifer_broker.log.dirs.guard import LogGuard
 from aquifer_broker.log.dirs.log_copy import LogCopy
@@ -23,11 +24,11 @@ from aquifer_broker.log.dirs.log_dir import LogDir
 from aquifer_broker.log.dirs.move_completion import install_copy
 from aquifer_broker.log.disk_work import on_disk
 from aquifer_broker.log.producers.snapshots import write_snapshot
-from aquifer_broker.log.reader import local_aborted_transactions, read_log
+from aquifer_broker.log.reader import local_aborted_transactions, read_log, size_between
 from aquifer_broker.log.recovery.epoch_rebuild import add_older_entries
 from aquifer_broker.log.recovery.loader import LogCheckpoints, load_log
 from aquifer_broker.log.recovery.remote_check import remove_check
-from aquifer_broker.log.recovery.truncation import restart_log, truncate_log
+from aquifer_broker.log.recovery.truncation import batch_start, restart_log, truncate_log
 from aquifer_broker.log.resources import LogResources
 from aquifer_broker.log.retention.enforcement import delete_expired_segments
 from aquifer_broker.log.retention.policy import RetentionReason
@@ -52,12 +53,19 @@ __all__ = ["PartitionLog"]
 logger = structlog.get_logger(__name__)
 
 
+def _always() -> None:
+    """Admits every change."""
+
+
 class PartitionLog:
     """The local log of one partition. Made by `LogManager`; lives in the event loop's thread.
 
     An append is one vectored write to the page cache in the event loop; whatever may wait for the disk runs in a thread.
     Every method that touches the disk raises `LogStorageError` when the log dir is offline.
     Only this class moves the log start offset.
+
+    A change may have to wait for another one. Its `admit` callback runs after that wait, in the same step as the change begins, and
+    raises to prevent it: that is where leadership is checked.
     """
 
     def __init__(self, state: LogState, resources: LogResources) -> None:
@@ -217,6 +225,25 @@ class PartitionLog:
         latest = self._state.leader_epochs.latest
         return None if latest is None else latest.epoch
 
+    @property
+    def is_online(self) -> bool:
+        """Whether the log exists and its log dir works."""
+        return self._guard.online
+
+    @property
+    def is_restructuring(self) -> bool:
+        """Whether a truncation, restart or move is in progress, so that the end offset cannot be relied on."""
+        return self._restructuring.locked()
+
+    def upper_bound(self, isolation: FetchIsolation) -> int:
+        """The offset, exclusive, up to which a read with this isolation goes."""
+        return self._state.upper_bound(isolation)
+
+    def size_between(self, start_offset: int, end_offset: int) -> int:
+        """Bytes of the local batches from one offset up to another, exclusive."""
+        with self._guard:
+            return size_between(self._state, start_offset, end_offset)
+
     def end_offset_for_epoch(self, epoch: int) -> tuple[int, int]:
         """(epoch, end offset) as OffsetForLeaderEpoch answers; (-1, -1) when unknown."""
         return self._state.leader_epochs.end_offset_for(epoch, self._state.log_end_offset)
@@ -318,7 +345,12 @@ class PartitionLog:
         return export_segment(self._state, base_offset, self._guard)
 
     async def append(
-        self, records: Buffer, *, leader_epoch: int, origin: AppendOrigin = AppendOrigin.CLIENT
+        self,
+        records: Buffer,
+        *,
+        leader_epoch: int,
+        origin: AppendOrigin = AppendOrigin.CLIENT,
+        admit: Callable[[], None] = _always,
     ) -> AppendInfo:
         """Checks and appends record batches. Offsets and leader epoch are set, except with origin REPLICATION.
 
@@ -333,9 +365,9 @@ class PartitionLog:
             TransactionCoordinatorFencedError, OffsetsOutOfOrderError: see `log_errors`; each has `kafka_error_code`.
         """
         self._guard.check()
-        while self._restructuring.locked():
-            async with self._restructuring:
-                pass
+        if self._restructuring.locked():
+            await self.wait_restructured()
+        admit()
         with self._guard:
             info = append_records(self._state, self._resources, records, leader_epoch, origin)
         self._moved()
@@ -343,6 +375,12 @@ class PartitionLog:
         if state.log_end_offset - state.recovery_point >= state.config.flush_messages:
             await self.flush()
         return info
+
+    async def wait_restructured(self) -> None:
+        """Returns when `is_restructuring` is false."""
+        while self._restructuring.locked():
+            async with self._restructuring:
+                pass
 
     def set_replicated(self, replicated: bool) -> None:
         """Says whether the high watermark is moved by replication, or is the end offset."""
@@ -391,26 +429,34 @@ class PartitionLog:
         self._waiters.wake()
         return True
 
-    async def truncate_to(self, offset: int) -> bool:
-        """Drops records at and after `offset` (followers); True when something was dropped."""
+    async def truncate_to(self, offset: int, *, admit: Callable[[], None] = _always) -> bool:
+        """Durably drops the batches from the one that holds `offset` on; True when something was dropped."""
         async with self._restructuring:
+            admit()
             with self._guard:
                 state = self._state
+                offset = batch_start(state, offset)
                 start = min(state.log_start_offset, offset)
                 if offset < state.segments.first.base_offset:
                     await self._restart(offset, start)
                     dropped = True
                 else:
                     state.log_start_offset = start
+                    state.first_local_offset = min(state.first_local_offset, offset)
                     dropped = await truncate_log(state, offset)
         self._waiters.wake()
         return dropped
 
     async def truncate_fully_and_start_at(
-        self, offset: int, *, log_start_offset: int | None = None
+        self,
+        offset: int,
+        *,
+        log_start_offset: int | None = None,
+        admit: Callable[[], None] = _always,
     ) -> None:
         """Empties the log; the next record gets `offset`. `log_start_offset` may be lower (tiered bootstrap, Kafka's TierStateMachine)."""
         async with self._restructuring:
+            admit()
             with self._guard:
                 await self._restart(
                     offset, offset if log_start_offset is None else log_start_offset
@@ -424,6 +470,7 @@ class PartitionLog:
         log_start_offset: int,
         epochs: Iterable[LeaderEpochEntry],
         producer_snapshot: bytes | None,
+        admit: Callable[[], None] = _always,
     ) -> None:
         """As `truncate_fully_and_start_at`, with leader epochs and producer state from remote storage (Kafka's TierStateMachine).
 
@@ -431,6 +478,7 @@ class PartitionLog:
             CorruptIndexError: The snapshot is damaged; nothing was changed.
         """
         async with self._restructuring:
+            admit()
             with self._guard:
                 await self._restart(offset, log_start_offset, epochs, producer_snapshot)
         self._waiters.wake()
@@ -458,6 +506,21 @@ class PartitionLog:
             self._state.epochs_saved = False
         with self._guard:
             await save_leader_epochs(self._state)
+
+    def begin_epoch(self, epoch: int) -> None:
+        """Starts a leader epoch at the log end unless it is known already; `save_leader_epochs` or a flush makes that durable.
+
+        Appends need not wait for it: crash recovery reads the epochs of unflushed batches from their headers.
+        """
+        if self.latest_epoch is None or self.latest_epoch < epoch:
+            self._state.leader_epochs.assign(epoch, self._state.log_end_offset)
+            self._state.epochs_saved = False
+
+    async def save_leader_epochs(self) -> None:
+        """Writes the leader epoch checkpoint if it is outdated."""
+        if not self._state.epochs_saved:
+            with self._guard:
+                await save_leader_epochs(self._state)
 
     def remove_expired_producers(self, expiration_ms: int) -> int:
         """Forgets producers that were silent for longer; returns how many."""
@@ -598,6 +661,7 @@ class PartitionLog:
         )
         state.log_start_offset = log_start_offset
         state.first_local_offset = offset
+        await on_disk(fsync_directory, state.directory)
 
     def _release(self) -> None:
         for segment in self._state.segments:

@@ -9,7 +9,7 @@ from aquifer_broker.log.segments.segment import LogSegment
 from aquifer_broker.log.state import LogState
 from aquifer_broker.log.values import FetchIsolation, LogRead
 
-__all__ = ["local_aborted_transactions", "read_log"]
+__all__ = ["local_aborted_transactions", "read_log", "size_between"]
 
 
 async def read_log(
@@ -49,6 +49,15 @@ async def read_log(
         aborted = _aborted(state, segment, fetch_offset, position, size)
     records = await segment.log_file.read(position, size)
     return LogRead(records=records, offsets=offsets, aborted_transactions=aborted)
+
+
+def size_between(state: LogState, start_offset: int, end_offset: int) -> int:
+    """Bytes of the local batches from one offset up to another, exclusive."""
+    return sum(
+        _end_position(state, segment, end_offset) - _end_position(state, segment, start_offset)
+        for segment in state.segments.from_offset(start_offset)
+        if segment.base_offset < end_offset
+    )
 
 
 def check_in_local_log(state: LogState, offset: int) -> None:

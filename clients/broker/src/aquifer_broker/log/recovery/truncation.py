@@ -1,7 +1,9 @@
 """Cutting the end of a log off, or all of it (followers)."""
 
+import os
 from collections.abc import Iterable, Sequence
 from contextlib import ExitStack
+from pathlib import Path
 
 import structlog
 from aquifer_core.formats.leader_epoch_checkpoint import format_leader_epochs
@@ -9,7 +11,7 @@ from aquifer_core.formats.segment_files import LEADER_EPOCH_CHECKPOINT_NAME
 from aquifer_core.leader_epoch import LeaderEpochCache, LeaderEpochEntry
 
 from aquifer_broker.log.append.flush import save_leader_epochs
-from aquifer_broker.log.atomic_file import write_atomically
+from aquifer_broker.log.atomic_file import fsync_directory, write_atomically
 from aquifer_broker.log.disk_work import on_disk
 from aquifer_broker.log.producers.snapshots import (
     rebuild_producer_state,
@@ -22,28 +24,47 @@ from aquifer_broker.log.resources import LogResources
 from aquifer_broker.log.segments.segment import LogSegment
 from aquifer_broker.log.state import LogState
 
-__all__ = ["restart_log", "truncate_log"]
+__all__ = ["batch_start", "restart_log", "truncate_log"]
 
 logger = structlog.get_logger(__name__)
 
 
+def batch_start(state: LogState, offset: int) -> int:
+    """The base offset of the batch that holds an offset, or the offset itself if none does."""
+    segment = state.segments.floor(offset)
+    batch = segment.find(offset) if segment is not None else None
+    return offset if batch is None else min(offset, batch.base_offset)
+
+
 async def truncate_log(state: LogState, offset: int) -> bool:
-    """Drops records at and after an offset of the local log; returns whether there were any. The caller blocks appends.
+    """Durably drops records at and after an offset of the local log; returns whether there were any. The caller blocks appends.
 
     Raises:
         OSError: The disk failed.
     """
-    if state.leader_epochs.truncate_from_end(offset):
-        state.epochs_saved = False
-    if offset >= state.log_end_offset:
-        return False
+    has_records = offset < state.log_end_offset
+    # A concurrent flush must neither raise the recovery point again nor save the epochs before the records are gone.
+    async with state.flushing:
+        if has_records:
+            _drop_tail(state, offset, await _rebuild_producers(state, offset))
+        if state.leader_epochs.truncate_from_end(offset):
+            state.epochs_saved = False
+        if has_records:
+            with state.segments.active.log_file.pinned() as descriptor:
+                await on_disk(_fsync_tail, state.directory, descriptor)
+    await save_leader_epochs(state)
+    return has_records
+
+
+def _drop_tail(state: LogState, offset: int, producers: ProducerState) -> None:
     logger.info(
         "log_truncated",
         partition=str(state.topic_id_partition),
         before=state.log_end_offset,
         after=offset,
     )
-    for segment in state.segments:
+    # Newest first, so that a crash leaves no gap.
+    for segment in reversed(list(state.segments)):
         if segment.base_offset > offset:
             _remove_now(state, segment)
     active = state.segments.active
@@ -52,11 +73,15 @@ async def truncate_log(state: LogState, offset: int) -> bool:
     state.log_end_offset = offset
     state.high_watermark = min(state.high_watermark, offset)
     state.recovery_point = min(state.recovery_point, offset)
+    state.highest_offset_in_remote_storage = min(state.highest_offset_in_remote_storage, offset - 1)
+    state.producers = producers
+    producers.on_high_watermark(state.high_watermark)
     remove_snapshots_above(state.directory, offset)
-    state.producers = await _rebuild_producers(state, offset)
-    state.producers.on_high_watermark(state.high_watermark)
-    await save_leader_epochs(state)
-    return True
+
+
+def _fsync_tail(directory: Path, descriptor: int) -> None:
+    fsync_directory(directory)
+    os.fdatasync(descriptor)
 
 
 async def _rebuild_producers(state: LogState, offset: int) -> ProducerState:
@@ -104,6 +129,7 @@ async def restart_log(
     for entry in new_epochs:
         state.leader_epochs.assign(entry.epoch, entry.start_offset)
     state.log_end_offset = state.high_watermark = state.recovery_point = offset
+    state.highest_offset_in_remote_storage = min(state.highest_offset_in_remote_storage, offset - 1)
     state.epochs_saved = True
 
 
