@@ -1,9 +1,13 @@
 """The other end of a connection, and what is sent to it."""
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
+from typing import Generic, TypeVar
 
-__all__ = ["Client", "Reply"]
+__all__ = ["Client", "Deferred", "Reply"]
+
+T = TypeVar("T")
+U = TypeVar("U")
 
 
 class Client:
@@ -12,16 +16,27 @@ class Client:
     Attributes:
         gone: the connection ended; nobody waits for the answer.
         hurried: a long poll should be answered now, because the client is gone or the broker stops.
+        is_broker: another broker has authenticated itself on this connection.
         remote_until_s: until when its reads of local records are taken for the rest of a remote one.
     """
 
-    __slots__ = ("_on_hurry", "gone", "host", "hurried", "listener", "port", "remote_until_s")
+    __slots__ = (
+        "_on_hurry",
+        "gone",
+        "host",
+        "hurried",
+        "is_broker",
+        "listener",
+        "port",
+        "remote_until_s",
+    )
 
     def __init__(self, *, host: str, port: int, listener: str) -> None:
         self.host = host
         self.port = port
         self.listener = listener
         self.gone = False
+        self.is_broker = False
         self.hurried = False
         self.remote_until_s = float("-inf")
         self._on_hurry: set[Callable[[], None]] = set()
@@ -41,6 +56,24 @@ class Client:
         """The connection ended."""
         self.gone = True
         self.hurry()
+
+
+@dataclass(frozen=True, slots=True)
+class Deferred(Generic[T]):
+    """The result of a request whose ordered part is done, so that the connection's next request of the same API may start.
+
+    `complete` is awaited once all earlier responses are sent. It must only wait for work that is already running, and have a deadline.
+    """
+
+    complete: Callable[[], Awaitable[T]]
+
+    def then(self, convert: Callable[[T], U]) -> "Deferred[U]":
+        """The same wait, with its result converted."""
+
+        async def converted() -> U:
+            return convert(await self.complete())
+
+        return Deferred(converted)
 
 
 @dataclass(frozen=True, slots=True)

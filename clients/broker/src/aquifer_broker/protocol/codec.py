@@ -2,7 +2,7 @@
 
 import functools
 import struct
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -20,7 +20,15 @@ from aquifer_broker.protocol.request_shape import (
 )
 from aquifer_broker.protocol.versions import SUPPORTED, ApiKey
 
-__all__ = ["BufferChain", "MalformedRequestError", "Request", "decode", "encode"]
+__all__ = [
+    "BufferChain",
+    "MalformedRequestError",
+    "Request",
+    "decode",
+    "decode_response",
+    "encode",
+    "encode_request",
+]
 
 _REFERENCE_FROM_BYTES: Final = 4096
 """Buffers of this size and above are handed on by reference, smaller ones are copied together."""
@@ -176,3 +184,44 @@ def encode(
     write_header(sink, header_schema(correlation_id=correlation_id))
     write_body(sink, build(schema, answer))
     return sink.finish()
+
+
+@functools.cache
+def _request_writers(
+    api_key: ApiKey, version: int
+) -> tuple[Any, Any, Callable[..., None], Callable[..., None]]:
+    schema = load_request_schema(api_key, version)
+    header: Any = schema.__header_schema__
+    return header, schema, entity_writer(header), entity_writer(schema)
+
+
+@functools.cache
+def _response_readers(
+    api_key: ApiKey, version: int
+) -> tuple[Callable[..., Any], Callable[..., Any]]:
+    schema = load_response_schema(api_key, version)
+    return entity_reader(schema.__header_schema__), entity_reader(schema)
+
+
+def encode_request(
+    api_key: ApiKey, version: int, correlation_id: int, client_id: str, values: Mapping[str, Any]
+) -> list[bytes | bytearray | memoryview]:
+    """Writes a request frame for another broker."""
+    header_schema, schema, write_header, write_body = _request_writers(api_key, version)
+    header = header_schema(
+        request_api_key=api_key,
+        request_api_version=version,
+        correlation_id=correlation_id,
+        client_id=client_id,
+    )
+    sink = _FrameSink()
+    write_header(sink, header)
+    write_body(sink, build(schema, values))
+    return sink.finish()
+
+
+def decode_response(api_key: ApiKey, version: int, frame: memoryview) -> Any:
+    """Reads another broker's response frame (without its size) as a kio entity."""
+    read_header, read_body = _response_readers(api_key, version)
+    _, header_size = read_header(frame, 0)
+    return read_body(frame, header_size)[0]

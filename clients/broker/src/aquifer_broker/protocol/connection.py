@@ -17,10 +17,10 @@ _MAX_QUEUED_BYTES: Final = 4 * 1024 * 1024
 class ConnectionState:
     """Frames received and not answered yet, in order.
 
-    As in Kafka one request of a connection is worked on at a time, which keeps responses and appends in order; the
+    The requests of a connection start one at a time, which keeps appends in order; the
     next ones wait here, few enough to be bounded, many enough that the socket is read while a request is
     processed. Every frame is accounted in the shared `WeightedSemaphore` from the moment its size is known until it was
-    answered.
+    answered or deferred.
     """
 
     __slots__ = (

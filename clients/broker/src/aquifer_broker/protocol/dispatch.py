@@ -4,12 +4,13 @@ import asyncio
 import time
 from collections.abc import Awaitable, Mapping
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, Final, Protocol
 
 from kio.schema.errors import ErrorCode
 
 from aquifer_broker.protocol.budget import ResponseBudget
-from aquifer_broker.protocol.client import Client, Reply
+from aquifer_broker.protocol.client import Client, Deferred, Reply
 from aquifer_broker.protocol.codec import Request, UnsupportedVersionError, decode, encode
 from aquifer_broker.protocol.traffic_metrics import request_served
 from aquifer_broker.protocol.versions import SUPPORTED, ApiKey
@@ -43,7 +44,7 @@ class Call:
 class Handler(Protocol):
     """Answers the requests of one API; None only for Produce with acks=0."""
 
-    def __call__(self, call: Call) -> Awaitable[Answer | None]:
+    def __call__(self, call: Call) -> Awaitable[Answer | Deferred[Answer] | None]:
         """Must not raise for anything that the protocol has an error code for."""
         ...
 
@@ -65,7 +66,7 @@ class Dispatcher:
         self._handlers = dict(handlers)
         self._response_budget = response_budget
 
-    async def __call__(self, frame: memoryview, client: Client) -> Reply | None:
+    async def __call__(self, frame: memoryview, client: Client) -> Reply | Deferred[Reply] | None:
         """Decodes, handles, encodes."""
         try:
             request = decode(frame)
@@ -78,15 +79,24 @@ class Dispatcher:
         del frame
         started_s = time.perf_counter()
         answer = await self._handlers[request.api_key](Call(request, client))
+        if isinstance(answer, Deferred):
+            # Only the header is kept: the request's records must not stay in memory.
+            header = (request.api_key, request.api_version, request.correlation_id)
+            return answer.then(partial(_completed, header, started_s))
         request_served(request.api_key, time.perf_counter() - started_s)
         if answer is None:
             return None
         buffers = await _encoded(request, answer)
-        if request.api_key is not ApiKey.FETCH:
+        if request.api_key is not ApiKey.FETCH or client.is_broker:
             return Reply(buffers)
         size_bytes = sum(map(len, buffers))
         self._response_budget.hold(size_bytes)
         return Reply(buffers, lambda: self._response_budget.release(size_bytes))
+
+
+def _completed(header: tuple[ApiKey, int, int], started_s: float, answer: Answer) -> Reply:
+    request_served(header[0], time.perf_counter() - started_s)
+    return Reply(encode(*header, answer))
 
 
 async def _encoded(request: Request, answer: Answer) -> list[bytes | bytearray | memoryview]:

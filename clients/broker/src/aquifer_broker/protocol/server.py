@@ -2,6 +2,7 @@
 
 import asyncio
 import ssl
+from collections import deque
 from collections.abc import Awaitable
 from contextlib import suppress
 from typing import Final, Protocol, Self, cast
@@ -10,7 +11,7 @@ import structlog
 from aquifer_core.errors import AquiferError
 from aquifer_core.limits import WeightedSemaphore
 
-from aquifer_broker.protocol.client import Client, Reply
+from aquifer_broker.protocol.client import Client, Deferred, Reply
 from aquifer_broker.protocol.connection import ConnectionState
 from aquifer_broker.protocol.framing import FrameTooLargeError
 from aquifer_broker.protocol.traffic_metrics import connections_changed
@@ -22,6 +23,7 @@ logger = structlog.get_logger(__name__)
 
 _WRITE_HIGH_WATER_BYTES: Final = 1024 * 1024
 _LARGE_REPLY_BYTES: Final = 256 * 1024
+_MAX_PENDING_REPLIES: Final = 64
 _STALL_S: Final = 30.0
 """Silence in the middle of a request, when others wait for its room. Clients that are alive repeat what was lost on the way much sooner."""
 _SLICE_BYTES: Final = 1024 * 1024 + 64 * 1024
@@ -31,7 +33,9 @@ _SLICE_BYTES: Final = 1024 * 1024 + 64 * 1024
 class Dispatch(Protocol):
     """Answers one frame."""
 
-    def __call__(self, frame: memoryview, client: Client) -> Awaitable[Reply | None]:
+    def __call__(
+        self, frame: memoryview, client: Client
+    ) -> Awaitable[Reply | Deferred[Reply] | None]:
         """None: no answer is sent (Produce with acks=0). `AquiferError`: the connection is closed."""
         ...
 
@@ -48,7 +52,11 @@ class _KafkaConnection(asyncio.BufferedProtocol):
         self._drained = asyncio.Event()
         self._drained.set()
         self._paused = False
-        self.busy = False
+        self._dispatching = False
+        self._pending: deque[Reply | Deferred[Reply]] = deque()
+        self._pending_api = b""
+        self._pending_sent = asyncio.Event()
+        self._sender: asyncio.Task[None] | None = None
         self._transport: asyncio.Transport
         self._client: Client
         self._last_active_s = 0.0
@@ -57,6 +65,11 @@ class _KafkaConnection(asyncio.BufferedProtocol):
     def host(self) -> str:
         """Where the client is."""
         return self._client.host
+
+    @property
+    def busy(self) -> bool:
+        """Whether a request is in flight."""
+        return self._dispatching or bool(self._pending)
 
     def is_idle_since(self, oldest_s: float) -> bool:
         """No traffic since then, and neither a request in work nor one whose answer the client still takes."""
@@ -116,7 +129,17 @@ class _KafkaConnection(asyncio.BufferedProtocol):
         self._transport.abort()
 
     async def serve(self) -> None:
-        """Answers requests one after the other, those too that arrived before the client left."""
+        """Starts requests in order, including those that arrived before the client left, and responds in the same order."""
+        try:
+            await self._serve_requests()
+            await self._wait_for_pending(0)
+        finally:
+            if self._sender is not None:
+                self._sender.cancel()
+            self._transport.close()
+            self._state.close()
+
+    async def _serve_requests(self) -> None:
         try:
             while not self._server.draining:
                 frame = self._state.next_frame()
@@ -131,22 +154,47 @@ class _KafkaConnection(asyncio.BufferedProtocol):
             logger.info("connection_closed", client=self._client.host, reason=str(error))
         except Exception:
             logger.exception("request_failed", client=self._client.host)
-        finally:
-            self._transport.close()
-            self._state.close()
 
     async def _answer(self, frame: memoryview) -> None:
-        self.busy = True
-        frame_bytes = len(frame)
+        self._dispatching = True
+        frame_bytes, api = len(frame), bytes(frame[:2])
         try:
+            if self._pending:
+                # A request of another API sees the completed effect of those before it, as in Kafka.
+                await self._wait_for_pending(
+                    _MAX_PENDING_REPLIES - 1 if api == self._pending_api else 0
+                )
             reply = await self._server.dispatch(frame, self._client)
             del frame
-            if reply is not None:
+            if isinstance(reply, Reply) and not self._pending:
                 await self._send(reply)
+            elif reply is not None:
+                if not self._pending:
+                    self._sender = asyncio.create_task(self._send_pending())
+                self._pending.append(reply)
+                self._pending_api = api
         finally:
-            self.busy = False
+            self._dispatching = False
             self._touch()
             self._state.done(frame_bytes)
+
+    async def _wait_for_pending(self, at_most: int) -> None:
+        while len(self._pending) > at_most:
+            self._pending_sent.clear()
+            await self._pending_sent.wait()
+
+    async def _send_pending(self) -> None:
+        while self._pending:
+            reply = self._pending[0]
+            try:
+                await self._send(reply if isinstance(reply, Reply) else await reply.complete())
+            except Exception:
+                logger.exception("request_failed", client=self._client.host)
+                self._client.leave()
+                self._transport.abort()
+            self._pending.popleft()
+            self._pending_sent.set()
+            self._touch()
 
     async def _send(self, reply: Reply) -> None:
         try:

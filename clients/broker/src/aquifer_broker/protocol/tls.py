@@ -42,6 +42,7 @@ class ListenerTls:
         """
         self.interval_s = interval_s
         self._keystore = Path(_needed(_KEYSTORE, value(_KEYSTORE)))
+        self._checks_host_name = value("ssl.endpoint.identification.algorithm") != ""
         self._password = value("ssl.key.password")
         self._verify_mode = _MODES[value(_CLIENT_AUTH) or "none"]
         self._truststore = _truststore(value(_TRUSTSTORE), self._verify_mode)
@@ -54,7 +55,7 @@ class ListenerTls:
                 interval_s=interval_s,
             )
             self._made_of = self._files.material
-            self._newest = self._made()
+            self._newest, self._newest_client = self._made(), self._make_client_context()
         except (InvalidConfigurationError, OSError, ValueError) as error:
             raise InvalidConfigurationError(
                 f"the files of the SSL listener cannot be used: {error}",
@@ -63,6 +64,10 @@ class ListenerTls:
         self._refused = False
         self.context: ssl.SSLContext = _ReloadingContext(lambda: self._newest)
 
+    def client_context(self) -> ssl.SSLContext:
+        """The context for a new connection to another broker: the same certificate, and the truststore or else the system's CAs."""
+        return self._newest_client
+
     async def look(self) -> None:
         """Looks at the files; those that changed count from the next connection on. Never fails."""
         self._files.look()
@@ -70,7 +75,7 @@ class ListenerTls:
         if material is self._made_of:
             return
         try:
-            self._newest = self._made()
+            self._newest, self._newest_client = self._made(), self._make_client_context()
         except (OSError, ValueError) as error:
             # Replaced again since they were read, or too weak for this side; the next look tries once more.
             if not self._refused:
@@ -79,6 +84,12 @@ class ListenerTls:
             return
         self._made_of = material
         self._refused = False
+
+    def _make_client_context(self) -> ssl.SSLContext:
+        context = ssl.create_default_context(cafile=self._truststore)
+        context.load_cert_chain(self._keystore, password=self._password or "")
+        context.check_hostname = self._checks_host_name
+        return context
 
     def _made(self) -> ssl.SSLContext:
         context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)

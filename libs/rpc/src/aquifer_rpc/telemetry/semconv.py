@@ -369,6 +369,36 @@ KAFKA_FETCH_BYTES: Final = Metric(
     doc="Bytes of record batches sent to clients, local and remote ones.",
     attributes=(TOPIC,),
 )
+REPLICATION_BYTES: Final = Metric(
+    name="aquifer.replication.bytes",
+    unit="By",
+    kind=InstrumentKind.COUNTER,
+    doc="Record bytes that this broker fetched from leaders.",
+)
+REPLICATION_ISR_EXPANDS: Final = Metric(
+    name="aquifer.replication.isr.expands",
+    unit="{replica}",
+    kind=InstrumentKind.COUNTER,
+    doc="Replicas that joined the ISR of a partition that this broker leads.",
+)
+REPLICATION_ISR_SHRINKS: Final = Metric(
+    name="aquifer.replication.isr.shrinks",
+    unit="{replica}",
+    kind=InstrumentKind.COUNTER,
+    doc="Replicas that left the ISR of a partition that this broker leads.",
+)
+REPLICATION_MAX_LAG: Final = Metric(
+    name="aquifer.replication.max_lag",
+    unit="{record}",
+    kind=InstrumentKind.GAUGE,
+    doc="Most records by which a follower trails a partition that this broker leads.",
+)
+REPLICATION_FAILED_PARTITIONS: Final = Metric(
+    name="aquifer.replication.failed_partitions",
+    unit="{partition}",
+    kind=InstrumentKind.GAUGE,
+    doc="Partitions that this broker follows and repeatedly fails to replicate.",
+)
 KAFKA_CONNECTIONS: Final = Metric(
     name="aquifer.kafka.connections",
     unit="{connection}",

@@ -116,10 +116,14 @@ class BrokerLogs:
         Raises:
             StaleLeaderEpochError: Another epoch is current.
             RemoteResourceNotFoundError: Not hosted.
-            OffsetOutOfRangeError: The log start would pass the high watermark.
+            OffsetOutOfRangeError: The leader's log start would pass the high watermark.
         """
-        log = self._current(topic_id_partition, leader_epoch).log
+        hosted = self._current(topic_id_partition, leader_epoch)
+        log = hosted.log
         if log_start_offset is not None:
+            if not hosted.is_leader:
+                # A lagging follower catches up with the rest through its fetches.
+                log_start_offset = min(log_start_offset, log.high_watermark)
             await log.increase_log_start_offset(log_start_offset, reason="remote retention")
         if highest_remote_offset is not None and log.tiering_enabled:
             # What is remote is below the last stable offset; a higher claim is of another lineage.
