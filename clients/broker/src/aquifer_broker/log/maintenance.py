@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Final, Self
 
 import structlog
-from aquifer_core.errors import AquiferError
+from aquifer_core.errors import AquiferError, NotLeaderError
 from aquifer_core.ids import TopicIdPartition
 from aquifer_rpc.process.supervised import SupervisedLoop
 
@@ -161,5 +161,8 @@ class LogMaintenance:
 
     @staticmethod
     def _report(log: PartitionLog, error: AquiferError) -> None:
-        level = logger.debug if isinstance(error, LogStorageError) else logger.error
+        # An offline directory is reported when it fails, and a log may be deleted during a pass.
+        level = (
+            logger.debug if isinstance(error, LogStorageError | NotLeaderError) else logger.error
+        )
         level("log_maintenance_failed", partition=str(log.topic_id_partition), error=str(error))

@@ -11,7 +11,6 @@ from aquifer_broker.log.retention.policy import (
     SegmentSummary,
     decide_local_retention,
 )
-from aquifer_broker.log.segments.collection import LogSegments
 from aquifer_broker.log.state import LogState
 
 __all__ = ["delete_expired_segments"]
@@ -26,7 +25,7 @@ def delete_expired_segments(
         OSError: The disk failed.
     """
     decision = decide_local_retention(
-        _facts(state.segments), _policy(state), reason, resources.clock.now_ms()
+        _facts(state), _policy(state), reason, resources.clock.now_ms()
     )
     doomed = list(islice(state.segments.oldest_first(), decision.segments))
     if decision.roll or len(doomed) == len(state.segments):
@@ -38,15 +37,20 @@ def delete_expired_segments(
     return len(doomed)
 
 
-def _facts(segments: LogSegments) -> Iterator[SegmentSummary]:
+def _facts(state: LogState) -> Iterator[SegmentSummary]:
     """Made as they are looked at: nearly always the oldest segment stays, and a log may have ten thousand."""
-    for segment, following in pairwise(chain(segments.oldest_first(), [None])):
+    for segment, following in pairwise(chain(state.segments.oldest_first(), [None])):
         assert segment is not None
+        timestamp_ms = segment.largest_timestamp_ms
+        if state.config.copied_to_remote:
+            # A future timestamp must not pin this segment, and all later ones, on disk. Only the
+            # local copy is at stake: total retention still follows the records' timestamps.
+            timestamp_ms = min(timestamp_ms, segment.last_modified_ms)
         yield SegmentSummary(
             segment.base_offset,
             None if following is None else following.base_offset,
             segment.size_bytes,
-            segment.largest_timestamp_ms,
+            timestamp_ms,
         )
 
 

@@ -103,6 +103,11 @@ class LogSegment:
         """Largest record timestamp; the file's modification time when no record has one."""
         if self.max_timestamp_ms >= 0:
             return self.max_timestamp_ms
+        return self.last_modified_ms
+
+    @property
+    def last_modified_ms(self) -> int:
+        """Modification time of the log file."""
         return os.stat(self.log_file.path).st_mtime_ns // 1_000_000
 
     @property
