@@ -1,5 +1,6 @@
 """Errors of the local log that the core tree has no name for; each knows its Kafka error code."""
 
+from collections.abc import Sequence
 from typing import ClassVar
 
 from aquifer_core.errors import (
@@ -26,12 +27,21 @@ class InvalidTimestampError(InvalidRequestError):
     """A timestamp is further from now than the topic allows (INVALID_TIMESTAMP)."""
 
     kafka_error_code: ClassVar[int] = 32
+    record_errors: Sequence[tuple[int, str]] = ()
 
 
 class InvalidRecordError(InvalidRequestError):
     """A batch has a valid checksum but content that a client may not write (INVALID_RECORD)."""
 
     kafka_error_code: ClassVar[int] = 87
+    record_errors: Sequence[tuple[int, str]] = ()
+    """Index in the batch and cause, for each invalid record (KIP-467)."""
+
+
+class UnsupportedCompressionError(InvalidRequestError):
+    """The request's version predates the batch's codec (UNSUPPORTED_COMPRESSION_TYPE)."""
+
+    kafka_error_code: ClassVar[int] = 76
 
 
 class PolicyViolationError(InvalidRequestError):

@@ -10,7 +10,7 @@ from aquifer_core.formats.record_batch import CompressionCodec, RecordBatch
 from aquifer_core.formats.records import Record, decode_records
 from aquifer_core.formats.snappy_framing import iter_snappy_blocks
 
-__all__ = ["open_batch"]
+__all__ = ["decompress_records", "open_batch"]
 
 _LIMIT_BYTES: Final = 128 << 20
 """What the records of a batch may grow to; a client may send kilobytes that would fill any memory."""
@@ -29,30 +29,47 @@ def open_batch(batch: RecordBatch) -> Iterator[Record]:
     Raises:
         CorruptRecordError: The batch cannot be opened, or not within 128 MiB.
     """
-    return decode_records(batch, _decompress)
+    return decode_records(batch, decompress_records)
 
 
-def _decompress(codec: CompressionCodec, data: memoryview) -> bytes:
-    if codec is CompressionCodec.SNAPPY:
-        return _decompress_snappy(data)
-    into = _DECOMPRESS_INTO.get(codec)
-    if into is None:
-        raise CorruptRecordError(f"codec {codec!r} compresses nothing")
-    size = max(_FIRST_BYTES, 4 * len(data))
+def decompress_records(
+    codec: CompressionCodec, data: memoryview, limit_bytes: int = _LIMIT_BYTES
+) -> bytes:
+    """Returns the encoded records of a batch of any codec.
+
+    Raises:
+        CorruptRecordError: The data is damaged or expands beyond the limit.
+    """
+    if codec is CompressionCodec.NONE:
+        return bytes(data)
+    try:
+        if codec is CompressionCodec.SNAPPY:
+            return _decompress_snappy(data, limit_bytes)
+        return _decompress_stream(codec, data, limit_bytes)
+    except cramjam.DecompressionError as error:
+        raise CorruptRecordError(
+            f"{codec.name.lower()} data is damaged or expands beyond {limit_bytes} bytes: {error}"
+        ) from error
+
+
+def _decompress_stream(codec: CompressionCodec, data: memoryview, limit_bytes: int) -> bytes:
+    size = max(_FIRST_BYTES, 8 * len(data))
     while True:
-        buffer = bytearray(min(size, _LIMIT_BYTES))
+        buffer = bytearray(min(size, limit_bytes))
         try:
-            return bytes(memoryview(buffer)[: into(data, buffer)])
+            return bytes(memoryview(buffer)[: _DECOMPRESS_INTO[codec](data, buffer)])
         except cramjam.DecompressionError:
-            # Damaged, or too large: that cannot be told apart.
-            if size >= _LIMIT_BYTES:
+            # Damaged data and a full buffer raise the same error.
+            if size >= limit_bytes:
                 raise
             size *= 8
 
 
-def _decompress_snappy(data: memoryview) -> bytes:
+def _decompress_snappy(data: memoryview, limit_bytes: int) -> bytes:
     blocks = list(iter_snappy_blocks(data))
     size_bytes = sum(cramjam.snappy.decompress_raw_len(block) for block in blocks)
-    if size_bytes > _LIMIT_BYTES:
-        raise CorruptRecordError(f"{size_bytes} bytes of records in one batch")
+    if size_bytes > limit_bytes:
+        raise CorruptRecordError(
+            f"{size_bytes} bytes of records in one batch; the limit is {limit_bytes}"
+        )
     return b"".join(bytes(cramjam.snappy.decompress_raw(block)) for block in blocks)

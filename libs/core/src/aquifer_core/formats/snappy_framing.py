@@ -1,13 +1,13 @@
 """The framing that Java clients put around snappy blocks; other clients send one bare block."""
 
 import struct
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Final
 
 from aquifer_core.errors import CorruptRecordError
 from aquifer_core.formats.checksum import Buffer
 
-__all__ = ["iter_snappy_blocks"]
+__all__ = ["frame_snappy_blocks", "iter_snappy_blocks"]
 
 _MAGIC: Final = b"\x82SNAPPY\x00"
 _HEADER_BYTES: Final = 16  # the magic, the version and the lowest compatible version
@@ -34,3 +34,9 @@ def iter_snappy_blocks(data: Buffer) -> Iterator[memoryview]:
             raise CorruptRecordError(f"snappy block of {length} bytes at byte {position}")
         yield view[start : start + length]
         position = start + length
+
+
+def frame_snappy_blocks(blocks: Iterable[bytes]) -> bytes:
+    """Frame raw snappy blocks as Java clients do."""
+    header = _MAGIC + struct.pack(">ii", 1, 1)
+    return header + b"".join(_LENGTH.pack(len(block)) + block for block in blocks)

@@ -21,7 +21,7 @@ __all__ = ["append_records"]
 def append_records(
     state: LogState,
     resources: LogResources,
-    records: Buffer,
+    records: Buffer | RecordBatch,
     leader_epoch: int,
     origin: AppendOrigin,
 ) -> AppendInfo:

@@ -1,0 +1,207 @@
+"""Validation and recompression of a producer's batch (Kafka's `LogValidator`).
+
+Needs only the topic's configuration, not a log. Rules run in Kafka's order, so a batch with several
+faults gets the same error code. Producer sequences and offsets are the caller's concern.
+"""
+
+import asyncio
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from itertools import islice
+from typing import Final
+
+from aquifer_core.errors import CorruptRecordError
+from aquifer_core.formats.batch_layout import (
+    BATCH_HEADER,
+    BATCH_HEADER_BYTES,
+    BATCH_PREFIX,
+    CODEC_MASK,
+    LOG_OVERHEAD_BYTES,
+    MAGIC,
+    CompressionCodec,
+    TimestampType,
+)
+from aquifer_core.formats.checksum import Buffer
+from aquifer_core.formats.record_batch import (
+    RecordBatch,
+    iter_batches,
+    patch_max_timestamp_and_type,
+    validate_crc,
+)
+from aquifer_core.formats.record_compression import compress_records
+from aquifer_core.formats.record_decompression import decompress_records
+from aquifer_core.formats.record_scan import renumber_records, scan_records
+from aquifer_core.formats.records import decode_records
+
+from aquifer_broker.log.config import LogConfig
+from aquifer_broker.log.errors import (
+    InvalidRecordError,
+    InvalidTimestampError,
+    RecordTooLargeError,
+    UnsupportedCompressionError,
+)
+
+__all__ = ["check_batch_size", "validate_client_batch", "validate_client_batch_async"]
+
+_NO_TIMESTAMP: Final = -1
+_MAX_RECORD_ERRORS: Final = 1000
+_INLINE_BYTES: Final = 2 << 20
+_INLINE_RECORDS: Final = 10_000
+# Separate from the disk threads; its size bounds the memory held by decompressed batches.
+_WORKERS: Final = ThreadPoolExecutor(2, thread_name_prefix="validate")
+
+
+def validate_client_batch(records: Buffer, config: LogConfig, now_ms: int) -> RecordBatch:
+    """Returns the batch to store, with base offset 0.
+
+    It is a view of `records` unless the max timestamp, offset deltas or codec had to change.
+    LogAppendTime is left to the caller.
+
+    Raises:
+        CorruptRecordError: The checksum or the batch length is wrong.
+        RecordTooLargeError: The batch exceeds `max.message.bytes`, as sent or as stored.
+        InvalidRecordError: The header or a record is malformed, or a required key is missing.
+        InvalidTimestampError: A timestamp is outside the topic's limits.
+    """
+    return _validate_records(_validate_header(records, config), config, now_ms)
+
+
+async def validate_client_batch_async(
+    records: Buffer, config: LogConfig, now_ms: int, *, allow_zstd: bool = True
+) -> RecordBatch:
+    """Like `validate_client_batch`, but moves recompression and large batches to a thread.
+
+    Raises:
+        UnsupportedCompressionError: The batch uses zstd and `allow_zstd` is false.
+    """
+    batch = _validate_header(records, config)
+    if batch.codec is CompressionCodec.ZSTD and not allow_zstd:
+        raise UnsupportedCompressionError("zstd requires Produce version 7 or later")
+    small = batch.record_count <= _INLINE_RECORDS and batch.size_bytes <= _INLINE_BYTES
+    if small and _target_codec(batch, config) is batch.codec:
+        with suppress(CorruptRecordError):  # The thread retries with the full size limit.
+            data = decompress_records(batch.codec, batch.records_data, _INLINE_BYTES)
+            return _validate_records(batch, config, now_ms, data)
+    loop = asyncio.get_running_loop()
+    return await loop.run_in_executor(_WORKERS, _validate_records, batch, config, now_ms)
+
+
+def check_batch_size(batch: RecordBatch, config: LogConfig) -> None:
+    """Raises `RecordTooLargeError` if the batch exceeds `max.message.bytes`."""
+    if batch.size_bytes > config.max_message_bytes:
+        raise RecordTooLargeError(
+            f"a record batch has {batch.size_bytes} bytes, max.message.bytes allows {config.max_message_bytes}"
+        )
+
+
+def _validate_header(records: Buffer, config: LogConfig) -> RecordBatch:
+    if len(records) >= BATCH_PREFIX.size:
+        _, length, _, magic = BATCH_PREFIX.unpack_from(records)
+        if length > 0 and 0 <= magic < MAGIC:
+            raise InvalidRecordError(f"message format v{magic} is not supported; use v2")
+    batches = list(islice(iter_batches(records), 2))
+    if len(batches) != 1:
+        raise InvalidRecordError("a client must send exactly one record batch per partition")
+    batch = batches[0]
+    if batch.base_offset != 0:
+        raise InvalidRecordError(f"a client's base offset must be 0, not {batch.base_offset}")
+    check_batch_size(batch, config)
+    validate_crc(batch)
+    if batch.attributes & CODEC_MASK > CompressionCodec.ZSTD:
+        raise InvalidRecordError(f"unknown codec {batch.attributes & CODEC_MASK}")
+    if batch.record_count != batch.last_offset_delta + 1 or batch.record_count < 1:
+        raise InvalidRecordError(
+            f"{batch.record_count} records do not fill the offsets 0..{batch.last_offset_delta}"
+        )
+    if batch.is_control:
+        raise InvalidRecordError("clients may not write control records")
+    if batch.producer_id >= 0 and (batch.base_sequence < 0 or batch.producer_epoch < 0):
+        raise InvalidRecordError(
+            f"producer {batch.producer_id} sent epoch {batch.producer_epoch} and sequence {batch.base_sequence}"
+        )
+    if batch.is_transactional and batch.producer_id < 0:
+        raise InvalidRecordError("a transactional batch must have a producer id")
+    return batch
+
+
+def _validate_records(
+    batch: RecordBatch, config: LogConfig, now_ms: int, data: bytes | None = None
+) -> RecordBatch:
+    try:
+        if data is None:
+            data = decompress_records(batch.codec, batch.records_data)
+        deltas, keyed, sequential = scan_records(data, batch.record_count)
+    except CorruptRecordError as error:
+        # The checksum matched, so a retry, which CORRUPT_MESSAGE invites, cannot help.
+        raise InvalidRecordError(error.message) from error
+    if batch.timestamp_type is not TimestampType.CREATE_TIME:
+        raise InvalidTimestampError("a producer must not set the timestamp type to LogAppendTime")
+    base_ms = batch.base_timestamp_ms
+    deltas.discard(_NO_TIMESTAMP - base_ms)
+    extremes = (base_ms + min(deltas), base_ms + max(deltas)) if deltas else ()
+    allowed = _allowed_timestamps(config, now_ms)
+    if (config.compact and not keyed) or not all(each in allowed for each in extremes):
+        raise _record_errors(batch, data, allowed, keys_required=config.compact)
+    max_timestamp_ms = max((_NO_TIMESTAMP, *extremes))
+    codec = _target_codec(batch, config)
+    if codec is not batch.codec or not sequential:
+        level = getattr(config, f"compression_{codec.name.lower()}_level", None)
+        payload = compress_records(codec, data if sequential else renumber_records(data), level)
+        batch = _rebuild(batch, codec, payload, max_timestamp_ms)
+        check_batch_size(batch, config)
+    elif max_timestamp_ms != batch.max_timestamp_ms:
+        batch = _rebuild(batch, codec, batch.records_data, max_timestamp_ms)
+    return batch
+
+
+def _target_codec(batch: RecordBatch, config: LogConfig) -> CompressionCodec:
+    name = config.compression_type
+    if name == "producer":
+        return batch.codec
+    return CompressionCodec.NONE if name == "uncompressed" else CompressionCodec[name.upper()]
+
+
+def _allowed_timestamps(config: LogConfig, now_ms: int) -> range:
+    if config.message_timestamp_type is TimestampType.LOG_APPEND_TIME:
+        return range(-(2**63), 2**63)
+    return range(
+        now_ms - config.message_timestamp_before_max_ms,
+        min(now_ms + config.message_timestamp_after_max_ms + 1, 2**63),
+    )
+
+
+def _record_errors(
+    batch: RecordBatch, data: bytes, allowed: range, *, keys_required: bool
+) -> InvalidRecordError | InvalidTimestampError:
+    """Names the invalid records (KIP-467). As in Kafka, a timestamp error decides the error code."""
+    kind: type[InvalidRecordError | InvalidTimestampError] = InvalidRecordError
+    errors: list[tuple[int, str]] = []
+    for index, record in enumerate(decode_records(batch, lambda *_: data)):
+        if keys_required and record.key is None:
+            errors.append((index, "a compacted topic requires a key in every record"))
+        elif (timestamp := record.timestamp_ms) != _NO_TIMESTAMP and timestamp not in allowed:
+            kind = InvalidTimestampError
+            side = "before" if timestamp < allowed.start else "after"
+            errors.append(
+                (
+                    index,
+                    f"timestamp {timestamp} is outside [{allowed.start}, {allowed.stop - 1}]; check the producer's clock or raise message.timestamp.{side}.max.ms",
+                )
+            )
+        if len(errors) == _MAX_RECORD_ERRORS:
+            break
+    error = kind(f"record {errors[0][0]}: {errors[0][1]}")
+    error.record_errors = errors
+    return error
+
+
+def _rebuild(
+    batch: RecordBatch, codec: CompressionCodec, payload: Buffer, max_timestamp_ms: int
+) -> RecordBatch:
+    offset, _, epoch, magic, crc, attributes, *rest = BATCH_HEADER.unpack_from(batch.data)
+    length = BATCH_HEADER_BYTES - LOG_OVERHEAD_BYTES + len(payload)
+    attributes = attributes & ~CODEC_MASK | codec
+    buffer = bytearray(BATCH_HEADER.pack(offset, length, epoch, magic, crc, attributes, *rest))
+    buffer += payload
+    patch_max_timestamp_and_type(buffer, 0, max_timestamp_ms, TimestampType.CREATE_TIME)
+    return RecordBatch(buffer)
