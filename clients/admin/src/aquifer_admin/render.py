@@ -46,6 +46,8 @@ class Report:
     document: Document
     body: RenderableType
     exit_code: int = 0
+    errors: Sequence[str] = ()
+    """Failures to print on standard error, one line each."""
 
 
 def as_text(value: Any) -> str:
@@ -180,6 +182,8 @@ def emit(report: Report, *, as_json: bool) -> None:
     try:
         _write(report, as_json=as_json)
         sys.stdout.flush()
+        for text in report.errors:
+            print("aquifer:", text if text.isprintable() else repr(text), file=sys.stderr)
     except BrokenPipeError:
         raise
     except OSError as error:

@@ -43,12 +43,7 @@ _PARTITION = (
     *_SIZES,
 )
 _CONFIGS = Column(key="configs", header="SETTINGS")
-_OUTCOME = (
-    Column(key="topic", header="TOPIC"),
-    Column(key="topic_id", header="TOPIC ID"),
-    Column(key="error_reason", header="ERROR", bad=bool),
-    Column(key="error", header="TEXT", wraps=True),
-)
+_OUTCOME = (Column(key="topic", header="TOPIC"), Column(key="topic_id", header="TOPIC ID"))
 _OPERATIONS = {
     "set": cluster_pb2.CONFIG_OPERATION_SET,
     "append": cluster_pb2.CONFIG_OPERATION_APPEND,
@@ -248,9 +243,17 @@ async def _add_partitions(peer: Peer, topic: str, total: int, validate_only: boo
 
 def _outcomes(title: str, results: Iterable[cluster_pb2.TopicResult]) -> Report:
     rows = [documents.topic_outcome(result) for result in results]
-    failed = any(row["error_reason"] for row in rows)
+    done = [row for row in rows if not row["error_reason"]]
+    errors = [
+        f"{row['topic']}: {row['error']} ({row['error_reason']})"
+        for row in rows
+        if row["error_reason"]
+    ]
     return Report(
-        document={"topics": rows}, body=table(title, _OUTCOME, rows), exit_code=int(failed)
+        document={"topics": rows},
+        body=table(title, _OUTCOME, done) if done else stacked(),
+        exit_code=int(bool(errors)),
+        errors=errors,
     )
 
 
