@@ -9,6 +9,7 @@ import structlog
 from opentelemetry import trace
 
 from aquifer_rpc.settings import LogFormat, LogSettings
+from aquifer_rpc.telemetry.log_limit import FailureLogLimit
 from aquifer_rpc.telemetry.log_stream import LogStream
 
 logger = structlog.get_logger(__name__)
@@ -33,7 +34,7 @@ def configure_logging(settings: LogSettings, service_name: str = "") -> None:
     processors = [*shared, *_renderers(settings.format)]
     stream = LogStream(sys.stderr or sys.stdout, lambda lines: _lines_lost(processors, lines))
     structlog.configure(
-        processors=processors,
+        processors=processors if level == logging.DEBUG else [FailureLogLimit(), *processors],
         wrapper_class=structlog.make_filtering_bound_logger(level),
         logger_factory=structlog.WriteLoggerFactory(file=cast(TextIO, stream)),
         cache_logger_on_first_use=True,

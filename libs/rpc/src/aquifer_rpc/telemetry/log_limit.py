@@ -1,0 +1,47 @@
+"""Rate limit for repeated failure lines, so that an outage does not flood the log."""
+
+import threading
+import time
+from collections.abc import Callable
+from typing import Any, Final
+
+import structlog
+from aquifer_core.limits import TokenBucket
+
+_BURST_LINES: Final = 20
+_INTERVAL_S: Final = 5.0
+_KIND_FIELDS: Final = ("event", "method", "code", "loop")
+
+
+class FailureLogLimit:
+    """A structlog processor that passes a burst of each kind of failure, then one line per interval.
+
+    A failure is a line with `error` or `exc_info`. The next line that passes carries the number
+    dropped in `suppressed`. Other lines, such as records of deletions, are never dropped.
+    """
+
+    def __init__(self, now_s: Callable[[], float] = time.monotonic) -> None:
+        self._now_s = now_s
+        self._lock = threading.Lock()
+        self._buckets: dict[tuple[str, ...], TokenBucket] = {}
+        self._suppressed: dict[tuple[str, ...], int] = {}
+
+    def __call__(
+        self, _logger: Any, level: str, event: structlog.typing.EventDict
+    ) -> structlog.typing.EventDict:
+        """Returns the event, or raises `DropEvent`."""
+        if level == "critical" or not (event.get("error") or event.get("exc_info")):
+            return event
+        kind = tuple(str(event.get(field)) for field in _KIND_FIELDS)
+        with self._lock:
+            if kind not in self._buckets:
+                self._buckets[kind] = TokenBucket(
+                    1 / _INTERVAL_S, burst_s=_BURST_LINES * _INTERVAL_S, now_s=self._now_s
+                )
+            if self._buckets[kind].delay_s():
+                self._suppressed[kind] = self._suppressed.get(kind, 0) + 1
+                raise structlog.DropEvent
+            self._buckets[kind].take(1)
+            if suppressed := self._suppressed.pop(kind, 0):
+                event["suppressed"] = suppressed
+        return event
