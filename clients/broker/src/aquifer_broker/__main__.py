@@ -21,7 +21,7 @@ from aquifer_rpc.telemetry.setup import telemetry
 from aquifer_broker.app import BrokerNode
 from aquifer_broker.config.broker_config import BrokerConfig
 from aquifer_broker.config.plugins import check_plugins
-from aquifer_broker.config.properties import load_properties, parse_override
+from aquifer_broker.config.properties import load_broker_config
 
 __all__ = ["main"]
 
@@ -36,7 +36,7 @@ def main(argv: Sequence[str] | None = None) -> NoReturn:
     arguments = _parser().parse_args(argv)
     keep_freed_memory()
     try:
-        config = _load(arguments.properties, arguments.override)
+        config = load_broker_config(arguments.properties, arguments.override)
         check_plugins(config)
         configure_logging(
             LogSettings(
@@ -75,12 +75,6 @@ def _parser() -> argparse.ArgumentParser:
     )
     parser.add_argument("--version", action="version", version=f"{_NAME} {__version__}")
     return parser
-
-
-def _load(path: Path, overrides: Sequence[str]) -> BrokerConfig:
-    properties = load_properties(path)
-    properties.update(map(parse_override, overrides))
-    return BrokerConfig.parse(properties)
 
 
 async def _serve(config: BrokerConfig) -> None:

@@ -20,7 +20,7 @@ from aquifer_broker.config.remote_keys import METADATA_PREFIX, STORAGE_PREFIX
 from aquifer_broker.config.suite_tls import check_tls
 from aquifer_broker.log.config import LogConfig, parse_server_defaults
 
-__all__ = ["BrokerConfig"]
+__all__ = ["BrokerConfig", "is_known_key"]
 
 _EVERYWHERE: Final = ("0.0.0.0", "::")
 
@@ -89,12 +89,12 @@ class BrokerConfig:
         _check_groups(values)
         _check_remote(values)
         check_tls(values)
-        listeners = parse_listeners("listeners", values["listeners"])
+        listeners = _broker_listeners("listeners", values)
         return cls(
             node_id=values["node.id"],
             values=values,
             properties=dict(properties),
-            unknown_keys=_unknown(properties),
+            unknown_keys=tuple(key for key in properties if not is_known_key(key)),
             keys_without_effect={
                 each.name: each.counts_elsewhere
                 for each in BROKER_DEFINITIONS
@@ -155,18 +155,24 @@ class BrokerConfig:
         }
 
 
-def _unknown(properties: Mapping[str, str]) -> tuple[str, ...]:
-    return tuple(
-        key
-        for key in properties
-        if key not in DEFINITIONS_BY_NAME and not key.startswith((STORAGE_PREFIX, METADATA_PREFIX))
-    )
+def is_known_key(key: str) -> bool:
+    """Whether the broker or one of its plugins reads a property."""
+    return key in DEFINITIONS_BY_NAME or key.startswith((STORAGE_PREFIX, METADATA_PREFIX))
+
+
+def _broker_listeners(key: str, values: Mapping[str, Any]) -> tuple[Listener, ...]:
+    """Listeners without those of Kafka's controller, whose job the metadata service does."""
+    controller = {name.upper() for name in values["controller.listener.names"]}
+    found = tuple(each for each in parse_listeners(key, values[key]) if each.name not in controller)
+    if key == "listeners" and not found:
+        raise refusal(key, ",".join(values[key]), "add a listener that is not a controller's")
+    return found
 
 
 def _advertised(values: Mapping[str, Any], listeners: tuple[Listener, ...]) -> tuple[Listener, ...]:
     """Advertised listeners; one that is not given is advertised as it listens."""
     key = "advertised.listeners"
-    advertised = {each.name: each for each in parse_listeners(key, values[key])}
+    advertised = {each.name: each for each in _broker_listeners(key, values)}
     unknown = advertised.keys() - {listener.name for listener in listeners}
     if unknown:
         raise refusal(

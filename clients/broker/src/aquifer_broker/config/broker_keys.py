@@ -63,6 +63,12 @@ _NODE: Final = (
         "NAME:PROTOCOL pairs; a listener named PLAINTEXT or SSL needs none.",
     ),
     define(
+        "controller.listener.names",
+        _LIST,
+        (),
+        "Listeners of Kafka's KRaft controller. The broker neither opens nor advertises them.",
+    ),
+    define(
         "ssl.keystore.location",
         _S,
         None,

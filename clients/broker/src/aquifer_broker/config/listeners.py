@@ -52,12 +52,13 @@ def parse_protocol_map(
     """Security protocol by listener name; names of a protocol mean that protocol.
 
     Raises:
-        InvalidConfigurationError: malformed, a protocol that is not supported, or a listener without one.
+        InvalidConfigurationError: An entry is malformed, or a listener has no supported protocol.
     """
     protocols = {name: name for name in _PROTOCOLS}
     for text in texts:
-        name, separator, protocol = text.partition(":")
-        if not separator or protocol.upper() not in _PROTOCOLS:
+        name, separator, protocol = map(str.strip, text.partition(":"))
+        in_use = any(listener.name == name.upper() for listener in listeners)
+        if not separator or (in_use and protocol.upper() not in _PROTOCOLS):
             raise refusal(key, text, f"give NAME:PROTOCOL with one of {', '.join(_PROTOCOLS)}")
         protocols[name.upper()] = protocol.upper()
     for listener in listeners:

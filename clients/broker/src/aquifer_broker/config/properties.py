@@ -1,23 +1,45 @@
-"""Reads and writes the syntax of `java.util.Properties`."""
+"""Loads `server.properties` and command-line overrides."""
 
+import re
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 
+from aquifer_core.config.text import decode_edited_text, find_quotes_or_comment
 from aquifer_core.errors import InvalidConfigurationError
 from aquifer_core.formats.properties import iter_properties
 
-__all__ = ["load_properties", "parse_override"]
+from aquifer_broker.config.broker_config import BrokerConfig, is_known_key
+
+__all__ = ["load_broker_config", "load_properties", "parse_override"]
+
+
+def load_broker_config(path: Path, overrides: Iterable[str] = ()) -> BrokerConfig:
+    """Reads and validates a file, with `key=value` overrides applied.
+
+    Raises:
+        InvalidConfigurationError: Names the cause, and the line if the value came from the file.
+    """
+    entries = list(_read(path))
+    overridden = dict(map(parse_override, overrides))
+    try:
+        return BrokerConfig.parse({key: value for _, key, value in entries} | overridden)
+    except InvalidConfigurationError as error:
+        lines = {key: line for line, key, _ in entries if key not in overridden}
+        line = lines.get(error.metadata.get("key", ""))
+        if line is None:
+            raise
+        raise InvalidConfigurationError(
+            f"{error.message} ({path}: line {line})", metadata=error.metadata
+        ) from error
 
 
 def load_properties(path: Path) -> dict[str, str]:
-    """Reads a file; the last value of a key wins, as in Java.
+    """Reads a file. As in Kafka, values are trimmed and the last value of a key wins.
 
     Raises:
-        InvalidConfigurationError: the file cannot be read or has a malformed escape.
+        InvalidConfigurationError: The file is unreadable, or a line would be misread.
     """
-    try:
-        return {entry.key: entry.value for _, entry in iter_properties(path.read_text("utf-8"))}
-    except (OSError, ValueError) as error:
-        raise InvalidConfigurationError(f"cannot read {path}: {error}") from error
+    return {key: value for _, key, value in _read(path)}
 
 
 def parse_override(text: str) -> tuple[str, str]:
@@ -30,3 +52,31 @@ def parse_override(text: str) -> tuple[str, str]:
     if not separator or not key.strip():
         raise InvalidConfigurationError(f"override {text!r} is not of the form key=value")
     return key.strip(), value.strip()
+
+
+def _read(path: Path) -> Iterator[tuple[int, str, str]]:
+    try:
+        for line, entry in iter_properties(decode_edited_text(path.read_bytes())):
+            if problem := _find_mistake(entry.key, entry.value, entry.source):
+                raise InvalidConfigurationError(f"{path}: line {line}: {problem}")
+            yield line, entry.key, entry.value.strip()
+    except (OSError, ValueError) as error:
+        raise InvalidConfigurationError(f"cannot read {path}: {error}") from error
+
+
+def _find_mistake(key: str, value: str, source: str) -> str | None:
+    """Finds valid Java syntax that does not mean what its author intended. Never quotes a value."""
+    if not is_known_key(key):
+        written = value.partition("=")[0] if key in ("export", "set") else key
+        intended = re.sub(r"""[^!-~]|["']""", "", written).lower()
+        if is_known_key(intended):
+            return f"key {key!a} would be ignored; start the line with {intended}="
+        return None
+    # Escaped characters are deliberate, so hide them.
+    unescaped = re.sub(r"\\.", "_", re.sub(r"\\\n\s*", "", source)).strip()
+    if found := find_quotes_or_comment(re.sub(r"^[^=:\s]*\s*[=:]?", "", unescaped)):
+        return (
+            f"the value of {key} {found}, which would become part of it; remove the quotes or"
+            " comment, or put a backslash before a character that belongs to the value"
+        )
+    return None

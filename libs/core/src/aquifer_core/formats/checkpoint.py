@@ -26,7 +26,7 @@ def decode_text(data: Buffer, name: str) -> str:
         CorruptIndexError: The bytes are not UTF-8; the message starts with the name.
     """
     try:
-        return bytes(data).decode("utf-8")
+        return bytes(data).decode("utf-8-sig").replace("\r\n", "\n")
     except UnicodeDecodeError as error:
         raise CorruptIndexError(f"{name}: not UTF-8 at byte {error.start}") from error
 
@@ -38,8 +38,8 @@ def parse_checkpoint(data: Buffer, name: str, field_count: int) -> Iterator[tupl
         CorruptIndexError: Version, count or the number of fields of a line is wrong; the message
             starts with the name and tells the line.
     """
-    lines = decode_text(data, name).split("\n")
-    if lines[-1] == "":
+    lines = [line.strip() for line in decode_text(data, name).split("\n")]
+    while lines and not lines[-1]:
         lines.pop()
     if len(lines) < 2:
         raise CorruptIndexError(f"{name}: line {len(lines) + 1} is missing")

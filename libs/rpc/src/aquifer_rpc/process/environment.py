@@ -6,8 +6,9 @@ import re
 from collections.abc import Iterator, Mapping
 from typing import Annotated, Any, TypeVar, get_args
 
+from aquifer_core.config.text import find_quotes_or_comment
 from aquifer_core.errors import InvalidConfigurationError
-from pydantic import BaseModel, ValidationError
+from pydantic import BaseModel, SecretStr, ValidationError
 from pydantic_settings import BaseSettings
 from pydantic_settings.exceptions import SettingsError
 
@@ -75,6 +76,19 @@ def _is_service_link(name: str, environ: Mapping[str, str]) -> bool:
     return any(
         name.startswith(each) and _SERVICE_LINK.fullmatch(name, len(each)) for each in services
     )
+
+
+def suspicious_secrets(settings: BaseModel, prefix: str = "") -> Iterator[str]:
+    """Describes secrets that seem to include syntax of an env file, which `docker --env-file` keeps."""
+    for field, value in settings:
+        name = prefix + field.upper()
+        if isinstance(value, BaseModel):
+            yield from suspicious_secrets(value, name + NESTED_DELIMITER)
+        elif isinstance(value, SecretStr):
+            text = value.get_secret_value()
+            padded = "starts or ends with whitespace" if text != text.strip() else None
+            if found := find_quotes_or_comment(text) or padded:
+                yield f"{name} {found}; the value is used exactly as given"
 
 
 def _refused(key: str, message: str) -> InvalidConfigurationError:

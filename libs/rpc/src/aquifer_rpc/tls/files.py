@@ -1,5 +1,6 @@
 """The TLS files of one server or client, read again when they change."""
 
+import codecs
 import ssl
 import time
 from dataclasses import dataclass
@@ -177,9 +178,20 @@ def _bytes(path: Path | None) -> bytes | None:
     if path is None:
         return None
     try:
-        return path.read_bytes()
+        data = path.read_bytes()
     except OSError as error:
         raise _unreadable(path, error) from error
+    if b"\0" in data and b"-----BEGIN" not in data:
+        raise _invalid(f"{path} is UTF-16 or binary (DER, JKS, PKCS#12); save it as PEM in UTF-8")
+    # OpenSSL skips a leading byte order mark, but gRPC's BoringSSL would skip the whole block.
+    data = data.removeprefix(codecs.BOM_UTF8)
+    for number, line in enumerate(data.split(b"\n"), start=1):
+        if line.rfind(b"-----BEGIN") > 0 and not line.startswith(b"#"):
+            raise _invalid(
+                f"{path}: line {number}: -----BEGIN must start a line; remove indentation or a"
+                " byte order mark before it, and end lines with LF or CRLF"
+            )
+    return data
 
 
 def _unreadable(path: Path, error: OSError) -> InvalidConfigurationError:

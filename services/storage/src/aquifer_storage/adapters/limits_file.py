@@ -4,8 +4,9 @@ from pathlib import Path
 from typing import Final
 
 import structlog
+from aquifer_core.config.text import parse_edited_json
 from aquifer_core.errors import InvalidConfigurationError
-from pydantic import BaseModel, ConfigDict, PositiveInt, TypeAdapter, ValidationError
+from pydantic import BaseModel, ConfigDict, PositiveInt, TypeAdapter
 
 from aquifer_storage.domain.limits.work_limits import Work, WorkLimit, WorkLimits
 
@@ -43,8 +44,8 @@ class LimitsFile:
             data = self._path.read_bytes()
             if data == self._applied:
                 return
-            found = _LIMITS.validate_json(data)
-        except (OSError, ValidationError) as error:
+            found = _LIMITS.validate_python(parse_edited_json(data))
+        except (OSError, ValueError) as error:
             text = " ".join(str(error).split())
             raise InvalidConfigurationError(f"limits file {self._path}: {text}") from error
         self._limits.apply(

@@ -1,13 +1,13 @@
 """Key-encryption keys in files, read again when they change."""
 
 import asyncio
-import json
 from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
 import structlog
+from aquifer_core.config.text import parse_edited_json
 from aquifer_core.errors import InvalidConfigurationError
 
 from aquifer_storage.adapters.keys.wrapping_keys import WrappingKey, parse_wrapping_key
@@ -159,10 +159,12 @@ class FileKeyRing:
 def _parse(content: bytes, path: Path) -> tuple[str, dict[str, str]]:
     """Return the id of the active key and the file names by key id."""
     try:
-        document = json.loads(content)
+        document = parse_edited_json(content)
         active, keys = document["active"], document["keys"]
         names = {str(key_id): Path(str(name)).as_posix() for key_id, name in keys.items()}
-    except (ValueError, KeyError, TypeError, AttributeError, RecursionError) as error:
+    except ValueError as error:
+        raise InvalidConfigurationError(f"key ring {path}: {error}") from error
+    except (KeyError, TypeError, AttributeError) as error:
         raise InvalidConfigurationError(
             f'{path} is no key ring: {{"active": id, "keys": {{id: file}}}} is expected'
         ) from error

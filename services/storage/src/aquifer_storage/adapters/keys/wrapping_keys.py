@@ -3,8 +3,10 @@
 import base64
 import binascii
 from abc import ABC, abstractmethod
+from contextlib import suppress
 from typing import Final
 
+from aquifer_core.config.text import decode_edited_text
 from aquifer_core.errors import InvalidConfigurationError
 from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes
@@ -82,6 +84,8 @@ def parse_wrapping_key(content: bytes, where: str) -> WrappingKey:
     Raises:
         InvalidConfigurationError: it is neither; the text never has the content.
     """
+    with suppress(ValueError):  # Binary content is rejected below.
+        content = "\n".join(map(str.strip, decode_edited_text(content).split("\n"))).encode()
     if _PEM in content:
         return RsaWrappingKey(_parse_pem(content, where))
     try:

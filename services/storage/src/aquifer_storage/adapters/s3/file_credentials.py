@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import Final
 
 import structlog
+from aquifer_core.config.text import decode_edited_text, find_quotes_or_comment
 from aquifer_core.errors import InvalidConfigurationError
 from minio.credentials.credentials import Credentials
 from minio.credentials.providers import Provider
@@ -66,14 +67,39 @@ class FileCredentials(Provider):
         return status.st_mtime_ns, status.st_ctime_ns, status.st_ino, status.st_size
 
     def _read(self) -> Credentials:
-        parser = configparser.ConfigParser(interpolation=None)
         try:
-            parser.read_string(self._path.read_text())
-            section = parser[self._profile]
-            return Credentials(section[_ACCESS_KEY], section[_SECRET_KEY], section.get(_TOKEN))
-        except (OSError, ValueError, KeyError, configparser.Error) as error:
-            # The error itself may quote the file.
+            return _parse(decode_edited_text(self._path.read_bytes()), self._profile)
+        except (OSError, ValueError) as error:
             raise InvalidConfigurationError(
-                f"credentials file {self._path} cannot be read, or lacks {_ACCESS_KEY} or {_SECRET_KEY} "
-                f"in [{self._profile}] ({type(error).__name__})"
+                f"credentials file {self._path} cannot be read: {error}"
             ) from None
+
+
+def _parse(text: str, profile: str) -> Credentials:
+    """Raises `ValueError` with a message that never quotes the file."""
+    # configparser would append an indented line to the previous value.
+    lines = [line.strip() for line in text.split("\n")]
+    parser = configparser.ConfigParser(interpolation=None)
+    try:
+        parser.read_file(lines)
+    except (configparser.DuplicateOptionError, configparser.DuplicateSectionError) as error:
+        raise ValueError(f"line {error.lineno}: duplicate key or profile; keep one") from None
+    except configparser.MissingSectionHeaderError as error:
+        raise ValueError(f"line {error.lineno}: expected [{profile}] first") from None
+    except configparser.ParsingError as error:
+        raise ValueError(f"line {error.errors[0][0]}: expected key = value") from None
+    values = {
+        key: parser.get(profile, key, fallback="") for key in (_ACCESS_KEY, _SECRET_KEY, _TOKEN)
+    }
+    for key, value in values.items():
+        if not value and key != _TOKEN:
+            raise ValueError(f"it lacks {key} in [{profile}]")
+        invisible = None if value.isprintable() else "contains an invisible character"
+        if found := find_quotes_or_comment(value) or invisible:
+            number = next(
+                n
+                for n, line in enumerate(lines, 1)
+                if line.lower().startswith(key) and line.endswith(value)
+            )
+            raise ValueError(f"line {number}: the value of {key} {found}; write the value alone")
+    return Credentials(values[_ACCESS_KEY], values[_SECRET_KEY], values[_TOKEN] or None)
