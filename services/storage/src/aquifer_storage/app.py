@@ -1,14 +1,18 @@
 """Assembles the service from its concrete adapters."""
 
+import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from functools import partial
 from typing import Final
 
+import structlog
 from aquifer.storage.v1.remote_storage_service_pb2_grpc import (
     add_RemoteStorageServiceServicer_to_server,
 )
 from aquifer_core.clock import SystemClock
+from aquifer_core.errors import AquiferError, InvalidConfigurationError
+from aquifer_rpc.channel import connect
 from aquifer_rpc.process.supervised import SupervisedLoop
 from aquifer_rpc.server.lifecycle import GrpcServer
 
@@ -17,14 +21,18 @@ from aquifer_storage.adapters.disk_cache.cache import DiskCache
 from aquifer_storage.adapters.filesystem import FilesystemObjectStore
 from aquifer_storage.adapters.keys.file_key_ring import FileKeyRing
 from aquifer_storage.adapters.limits_file import LimitsFile
+from aquifer_storage.adapters.metadata_view import GrpcMetadataView
 from aquifer_storage.adapters.s3.client import S3Options
 from aquifer_storage.adapters.s3.store import S3ObjectStore
 from aquifer_storage.adapters.sweep_record import recorded
 from aquifer_storage.domain.limits.limited_store import LimitedObjectStore
 from aquifer_storage.domain.limits.work_limits import Work, WorkLimits
 from aquifer_storage.domain.maintenance.leftover_sweeper import LeftoverSweeper
+from aquifer_storage.domain.maintenance.metadata_view import MetadataView
+from aquifer_storage.domain.maintenance.stalled_deletions import StalledDeletions
 from aquifer_storage.domain.maintenance.store_check import StoreCheck
 from aquifer_storage.domain.maintenance.store_checks import STORE_CHECKS
+from aquifer_storage.domain.maintenance.store_identity import StoreIdentity
 from aquifer_storage.domain.maintenance.upload_sweeper import UploadSweeper
 from aquifer_storage.domain.object_key import ObjectKeys
 from aquifer_storage.domain.options import StorageOptions, TopicOptions
@@ -35,6 +43,9 @@ from aquifer_storage.servicer import RemoteStorageServicer
 from aquifer_storage.servicer.copy_stream import decode_copy_message
 from aquifer_storage.settings import Backend, S3Settings, StorageSettings
 
+logger = structlog.get_logger(__name__)
+
+_STARTUP_CHECK_S: Final = 10.0
 _COPY: Final = "/aquifer.storage.v1.RemoteStorageService/CopyLogSegmentData"
 _SWEEP_DEADLINE_S: Final = 3600.0
 
@@ -56,6 +67,12 @@ async def running_server(settings: StorageSettings) -> AsyncIterator[GrpcServer]
             await ring.check()
             probes["key ring"] = ring.check
         limits = await work_limits(settings, stack)
+        metadata = await metadata_view(settings, stack)
+        identity = None
+        if metadata is not None:
+            keys = ObjectKeys(settings.key_prefix)
+            identity = StoreIdentity(objects, keys, metadata, store_location(settings))
+            probes["store identity"] = identity.probe
         storage = RemoteStorage(
             objects,
             options=storage_options(settings),
@@ -64,9 +81,14 @@ async def running_server(settings: StorageSettings) -> AsyncIterator[GrpcServer]
             key_ring=ring,
             held_chunks=disk_cache(settings),
             limits=limits,
+            identity=identity,
             claim_uploads=isinstance(objects, S3ObjectStore),
         )
         stack.push_async_callback(storage.close)
+        if metadata is not None and identity is not None:
+            await refuse_wrong_store(identity)
+            for loop in metadata_loops(settings, metadata, identity, storage):
+                await stack.enter_async_context(loop)
         server = GrpcServer(
             settings.grpc,
             name="storage",
@@ -78,6 +100,7 @@ async def running_server(settings: StorageSettings) -> AsyncIterator[GrpcServer]
             RemoteStorageServicer(
                 storage,
                 backend=settings.backend,
+                location=store_location(settings),
                 store_check=StoreCheck(
                     objects,
                     objects,
@@ -87,8 +110,10 @@ async def running_server(settings: StorageSettings) -> AsyncIterator[GrpcServer]
                 ),
             ),
         )
-        await stack.enter_async_context(upload_sweeping(settings, objects))
-        await stack.enter_async_context(leftover_sweeping(settings, objects, limits))
+        await stack.enter_async_context(upload_sweeping(settings, objects, identity))
+        await stack.enter_async_context(
+            leftover_sweeping(settings, objects, limits, identity, metadata)
+        )
         yield await stack.enter_async_context(server)
 
 
@@ -99,8 +124,66 @@ def object_store(settings: StorageSettings) -> S3ObjectStore | FilesystemObjectS
     return S3ObjectStore(s3_options(settings.s3))
 
 
+def store_location(settings: StorageSettings) -> str:
+    """Where the store is. The endpoint is left out: replicas may reach one bucket by different addresses."""
+    if settings.backend is Backend.FILESYSTEM:
+        return f"file://{settings.filesystem.root.absolute()}/{settings.key_prefix}"
+    return f"s3://{settings.s3.bucket}/{settings.key_prefix}"
+
+
+async def metadata_view(settings: StorageSettings, stack: AsyncExitStack) -> MetadataView | None:
+    """The metadata service, if one is configured."""
+    if not settings.metadata.endpoints:
+        logger.warning("store_not_verified", remedy="set AQUIFER_STORAGE_METADATA__ENDPOINTS")
+        return None
+    channel = connect(settings.metadata.endpoints, settings=settings.metadata.client)
+    return GrpcMetadataView(await stack.enter_async_context(channel))
+
+
+async def refuse_wrong_store(identity: StoreIdentity) -> None:
+    """Raise `InvalidConfigurationError` on a mismatch. An outage does not prevent the start: the identity loop retries."""
+    with suppress(AquiferError, TimeoutError):
+        async with asyncio.timeout(_STARTUP_CHECK_S):
+            await identity.refresh()
+    if identity.mismatch is not None:
+        raise InvalidConfigurationError(identity.mismatch)
+
+
+def metadata_loops(
+    settings: StorageSettings,
+    metadata: MetadataView,
+    identity: StoreIdentity,
+    storage: RemoteStorage,
+) -> list[SupervisedLoop]:
+    """The loops that recheck the store's identity and finish stalled deletions."""
+    link = settings.metadata
+    deletions = StalledDeletions(
+        metadata, storage.delete_segment, SystemClock(), min_age_s=link.deletion_stalled_after_s
+    )
+    loop = partial(
+        SupervisedLoop,
+        interval_s=link.interval_s,
+        backoff_min_s=1.0,
+        run_deadline_s=_SWEEP_DEADLINE_S,
+    )
+    return [loop("store identity", identity.refresh), loop("stalled deletions", deletions.finish)]
+
+
+def _guarded(
+    identity: StoreIdentity | None, sweep: Callable[[], Awaitable[int]]
+) -> Callable[[], Awaitable[int]]:
+    async def run() -> int:
+        if identity is not None:
+            await identity.require()
+        return await sweep()
+
+    return run
+
+
 def upload_sweeping(
-    settings: StorageSettings, objects: S3ObjectStore | FilesystemObjectStore
+    settings: StorageSettings,
+    objects: S3ObjectStore | FilesystemObjectStore,
+    identity: StoreIdentity | None,
 ) -> SupervisedLoop:
     """The loop that aborts the uploads of crashed processes."""
     copying = settings.copying
@@ -112,14 +195,18 @@ def upload_sweeping(
         sweep = partial(objects.abort_stale_uploads, copying.sweep_uploads_after_s)
     return SupervisedLoop(
         "upload sweeper",
-        sweep,
+        _guarded(identity, sweep),
         interval_s=copying.sweep_interval_s,
         run_deadline_s=max(copying.sweep_interval_s, _SWEEP_DEADLINE_S),
     )
 
 
 def leftover_sweeping(
-    settings: StorageSettings, objects: S3ObjectStore | FilesystemObjectStore, limits: WorkLimits
+    settings: StorageSettings,
+    objects: S3ObjectStore | FilesystemObjectStore,
+    limits: WorkLimits,
+    identity: StoreIdentity | None = None,
+    metadata: MetadataView | None = None,
 ) -> SupervisedLoop:
     """What deletes objects of failed copies."""
     copying = settings.copying
@@ -128,10 +215,11 @@ def leftover_sweeping(
         objects,
         ObjectKeys(settings.key_prefix),
         older_than_s=copying.sweep_objects_after_s,
+        metadata=metadata,
     )
     return SupervisedLoop(
         "leftover sweeper",
-        recorded(sweeper.sweep, objects.backend),
+        _guarded(identity, recorded(sweeper.sweep, objects.backend)),
         interval_s=copying.sweep_objects_interval_s,
         run_deadline_s=max(copying.sweep_objects_interval_s, _SWEEP_DEADLINE_S),
     )

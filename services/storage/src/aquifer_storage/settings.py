@@ -4,7 +4,7 @@ from enum import StrEnum
 from pathlib import Path
 from typing import Final, Self
 
-from aquifer_rpc.settings import Group, GrpcServerSettings, ServiceSettings
+from aquifer_rpc.settings import Group, GrpcClientSettings, GrpcServerSettings, ServiceSettings
 from pydantic import Field, PositiveFloat, PositiveInt, SecretStr, model_validator
 
 from aquifer_storage.domain.options import MIB
@@ -162,6 +162,19 @@ class EncryptionSettings(Group):
     """JSON file that names the key-encryption keys; set: new segments are encrypted. Read again when it changes."""
 
 
+class MetadataLinkSettings(Group):
+    """The metadata service that describes this store."""
+
+    endpoints: str = ""
+    """Addresses as host:port, separated by commas. Unset: a wrong bucket or prefix is not refused, and stalled deletions are not finished."""
+    client: GrpcClientSettings = GrpcClientSettings(max_attempts=2)
+    """How it is called."""
+    interval_s: PositiveFloat = 5.0
+    """Time between checks of the store's identity, and between searches for stalled deletions."""
+    deletion_stalled_after_s: PositiveFloat = 10.0
+    """Age at which this service finishes a segment deletion that Apache Kafka started."""
+
+
 class StorageSettings(ServiceSettings):
     """Everything that can be set."""
 
@@ -173,6 +186,8 @@ class StorageSettings(ServiceSettings):
     """Kind of store."""
     key_prefix: str = ""
     """Put before every object key."""
+    metadata: MetadataLinkSettings = MetadataLinkSettings()
+    """The metadata service that describes this store."""
     s3: S3Settings = S3Settings()
     """The S3 store."""
     filesystem: FilesystemSettings = FilesystemSettings()

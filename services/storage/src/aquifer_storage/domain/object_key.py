@@ -5,6 +5,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from aquifer_core.errors import ErrorReason, InvalidRequestError
+from aquifer_core.ids import KafkaUuid, RemoteLogSegmentId, TopicIdPartition
 from aquifer_core.segment import RemoteLogSegmentMetadata
 
 LOG_SUFFIX: Final = ".log"
@@ -16,6 +17,7 @@ INTERNAL_FOLDER: Final = "_aquifer/"
 # Kafka's rule for topic names; it also keeps every key one level deep where it says so.
 _TOPIC: Final = re.compile(r"[a-zA-Z0-9._-]{1,249}")
 
+_ID_LENGTH: Final = 22
 _BASE: Final = r"[a-zA-Z0-9._-]{1,249}-[a-zA-Z0-9_-]{22}/[0-9]+/[0-9]{20}-[a-zA-Z0-9_-]{22}"
 _LOG: Final = re.compile(rf"{_BASE}\.log")
 _ANY: Final = re.compile(rf"({_BASE})\.(?:log|indexes|manifest)")
@@ -57,6 +59,15 @@ class ObjectKeys:
             f"{metadata.start_offset:020d}-{metadata.segment_id.id}"
         )
         return keys_of_base(base)
+
+    def segment_id_of(self, keys: SegmentKeys) -> RemoteLogSegmentId:
+        """Return the segment that `of` made these keys for."""
+        folder, partition, name = keys.log.removeprefix(self.prefix).split("/")
+        topic, topic_id = folder[: -_ID_LENGTH - 1], folder[-_ID_LENGTH:]
+        return RemoteLogSegmentId(
+            TopicIdPartition(KafkaUuid.parse(topic_id), topic, int(partition)),
+            KafkaUuid.parse(name.removesuffix(LOG_SUFFIX)[-_ID_LENGTH:]),
+        )
 
     def is_log(self, key: str) -> bool:
         """Whether a key has the form of a log's key. Other plugins use the same form."""

@@ -2,6 +2,7 @@
 
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import aclosing
+from functools import partial
 
 from aquifer_core.errors import RemoteResourceNotFoundError
 from aquifer_core.ports import RemoteStorageManager
@@ -17,8 +18,10 @@ from aquifer_core.segment import (
 from aquifer_storage.domain.concurrency.cpu_threads import CpuThreads
 from aquifer_storage.domain.limits.limited_store import LimitedObjectStore
 from aquifer_storage.domain.limits.work_limits import Work, WorkLimits
+from aquifer_storage.domain.maintenance.key_usage import KeyReference, KeySource, segment_references
 from aquifer_storage.domain.maintenance.rewrapping import Rewrapped
 from aquifer_storage.domain.maintenance.segment_verifier import SegmentVerifier
+from aquifer_storage.domain.maintenance.store_identity import StoreIdentity
 from aquifer_storage.domain.manifest.index_bundle import index_bytes
 from aquifer_storage.domain.manifest.store import ManifestStore
 from aquifer_storage.domain.object_key import ObjectKeys
@@ -53,6 +56,7 @@ class RemoteStorage(RemoteStorageManager):
         held_chunks: HeldChunks | None = None,
         limits: WorkLimits | None = None,
         claim_uploads: bool = False,
+        identity: StoreIdentity | None = None,
     ) -> None:
         keys = ObjectKeys(key_prefix)
         copying, fetching, verifying = (
@@ -64,6 +68,9 @@ class RemoteStorage(RemoteStorageManager):
         self.options = options
         self.writer_version = writer_version
         self._manifests = ManifestStore(objects, keys, options.manifest_cache_bytes)
+        self.identity = identity
+        self.key_sources: list[KeySource] = [partial(segment_references, self._manifests)]
+        """One for each kind of encrypted data in the store."""
         self._threads = CpuThreads(options.cpu_threads)
         self._transforms = SegmentTransforms(key_ring, options)
         opened = OpenedSegments(self._manifests, self._transforms)
@@ -93,6 +100,24 @@ class RemoteStorage(RemoteStorageManager):
         """Encryption of new segments, `none` or the cipher."""
         return self._transforms.encryption
 
+    async def require_identity(self) -> None:
+        """Call before changing the store; see `StoreIdentity.require`."""
+        if self.identity is not None:
+            await self.identity.require()
+
+    async def active_key_id(self) -> str | None:
+        """The key that wraps new data keys; None without encryption."""
+        ring = self._transforms.key_ring
+        return None if ring is None else await ring.active_key_id()
+
+    async def key_references(self) -> AsyncGenerator[KeyReference, None]:
+        """Everything in the store that needs a key; raises if the listing may be incomplete."""
+        await self.require_identity()
+        for source in self.key_sources:
+            async with aclosing(source()) as references:
+                async for reference in references:
+                    yield reference
+
     async def configure(self, configs: Mapping[str, str]) -> None:
         """Nothing is left to configure: everything came with the constructor."""
 
@@ -100,6 +125,7 @@ class RemoteStorage(RemoteStorageManager):
         self, metadata: RemoteLogSegmentMetadata, data: LogSegmentData
     ) -> CopyResult:
         """Copies a segment with its indexes; idempotent for one segment id."""
+        await self.require_identity()
         async with self.writer.room(metadata, index_bytes(data)):
             return await self.writer.copy(metadata, data)
 
@@ -116,6 +142,7 @@ class RemoteStorage(RemoteStorageManager):
             small_bytes: size of all parts besides the log.
             receive: receives these.
         """
+        await self.require_identity()
         async with self.writer.room(metadata, small_bytes):
             return await self.writer.copy(metadata, await receive())
 
@@ -181,12 +208,18 @@ class RemoteStorage(RemoteStorageManager):
 
     async def delete_log_segment_data(self, metadata: RemoteLogSegmentMetadata) -> None:
         """Deletes every object of the segment; idempotent."""
-        await self.writer.delete(metadata)
+        await self.delete_segment(metadata)
+
+    async def delete_segment(self, metadata: RemoteLogSegmentMetadata) -> bool:
+        """Deletes the segment; returns whether the store had objects of it that Aquifer wrote."""
+        await self.require_identity()
+        found = await self.writer.delete(metadata)
         self._manifests.forget(metadata)
         self._tables.forget(metadata)
         self.chunks.forget(metadata)
         if self._held_chunks is not None:
             await self._held_chunks.forget(metadata.segment_id.id)
+        return found
 
     def warm_segment(
         self,
@@ -204,6 +237,7 @@ class RemoteStorage(RemoteStorageManager):
             RemoteResourceNotFoundError: the segment is not in the store.
             PreconditionError: the key that wrapped the data key, or the active one, is not there.
         """
+        await self.require_identity()
         return await self.writer.rewrap(metadata)
 
     async def describe_segment(self, metadata: RemoteLogSegmentMetadata) -> StoredSegment:

@@ -27,7 +27,10 @@ if TYPE_CHECKING:
 class RemoteStorageServicer(RemoteStorageServiceServicer):
     """Serves a RemoteStorage."""
 
-    def __init__(self, storage: RemoteStorage, *, backend: str, store_check: StoreCheck) -> None:
+    def __init__(
+        self, storage: RemoteStorage, *, backend: str, store_check: StoreCheck, location: str = ""
+    ) -> None:
+        self._location = location
         self._storage = storage
         self._store_check = store_check
         self._backend = backend
@@ -152,10 +155,21 @@ class RemoteStorageServicer(RemoteStorageServiceServicer):
             async for result in results:
                 yield check_result_to_pb(result)
 
+    async def ListKeyReferences(
+        self, request: pb.ListKeyReferencesRequest, context: Context
+    ) -> AsyncIterator[pb.ListKeyReferencesResponse]:
+        """See the contract."""
+        async with aclosing(self._storage.key_references()) as references:
+            async for each in references:
+                yield pb.ListKeyReferencesResponse(
+                    key_id=each.key_id, kind=each.kind, object_key=each.object_key
+                )
+
     async def GetCapabilities(
         self, request: pb.GetCapabilitiesRequest, context: Context
     ) -> pb.GetCapabilitiesResponse:
         """Says what the service can do and how it is set."""
+        identity = self._storage.identity
         return pb.GetCapabilitiesResponse(
             max_message_data_bytes=MAX_DATA_BYTES,
             max_segment_bytes=MAX_SEGMENT_BYTES,
@@ -164,4 +178,8 @@ class RemoteStorageServicer(RemoteStorageServiceServicer):
             encryption=self._storage.encryption,
             chunk_size_bytes=self._storage.options.chunk_size_bytes,
             version=__version__,
+            location=self._location,
+            verifies_store=identity is not None,
+            store_mismatch=(identity.mismatch or "") if identity else "",
+            active_key_id=await self._storage.active_key_id() or "",
         )

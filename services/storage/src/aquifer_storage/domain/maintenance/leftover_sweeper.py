@@ -18,6 +18,7 @@ from aquifer_core.errors import (
     RemoteResourceNotFoundError,
 )
 
+from aquifer_storage.domain.maintenance.metadata_view import MetadataView
 from aquifer_storage.domain.manifest.codec import LARGEST_MARK_BYTES
 from aquifer_storage.domain.manifest.store import ManifestStore
 from aquifer_storage.domain.object_key import MANIFEST_SUFFIX, ObjectKeys, SegmentKeys, keys_of_base
@@ -59,6 +60,7 @@ class LeftoverSweeper:
         keys: ObjectKeys,
         *,
         older_than_s: float,
+        metadata: MetadataView | None = None,
     ) -> None:
         """Prepares.
 
@@ -67,7 +69,9 @@ class LeftoverSweeper:
             store_clock: its clock.
             keys: of segments.
             older_than_s: what is older may go; at least twice as long as a copy may take.
+            metadata: protects live segments whose manifest was lost.
         """
+        self._metadata = metadata
         self._objects = objects
         self._store_clock = store_clock
         self._keys = keys
@@ -126,6 +130,9 @@ class LeftoverSweeper:
     async def _sweep(self, group: _Group) -> int:
         keys = group.keys
         if group.manifest_bytes is None:
+            if self._metadata and await self._metadata.is_live(self._keys.segment_id_of(keys)):
+                logger.warning("manifest_missing", key=keys.manifest, kept=group.found)
+                return 0
             if not await self._is_sure(group, self._manifests.abandon(keys, SWEEP_REASON)):
                 return 0
             await self._objects.delete((keys.log, keys.indexes))

@@ -1,0 +1,86 @@
+"""The metadata service over gRPC."""
+
+from collections.abc import AsyncIterator
+from contextlib import aclosing
+from dataclasses import asdict
+from typing import Final
+
+from aquifer.common.v1 import segment_pb2
+from aquifer.metadata.v1 import remote_log_metadata_service_pb2 as log_pb
+from aquifer.metadata.v1 import remote_store_service_pb2 as pb
+from aquifer.metadata.v1.remote_log_metadata_service_pb2_grpc import RemoteLogMetadataServiceStub
+from aquifer.metadata.v1.remote_store_service_pb2_grpc import RemoteStoreServiceStub
+from aquifer_core.errors import AquiferError
+from aquifer_core.ids import RemoteLogSegmentId
+from aquifer_core.segment import RemoteLogSegmentMetadata, RemoteLogSegmentMetadataUpdate
+from aquifer_core.store_binding import StoreBinding
+from aquifer_rpc import convert
+from aquifer_rpc.channel import Channel
+from aquifer_rpc.client.calls import call_stream, call_unary
+from aquifer_rpc.errors import is_unimplemented
+
+from aquifer_storage.domain.maintenance.metadata_view import BindingUnsupportedError
+
+_LISTING_DEADLINE_S: Final = 600.0
+_LIVE: Final = segment_pb2.REMOTE_LOG_SEGMENT_STATE_COPY_SEGMENT_FINISHED
+
+
+class GrpcMetadataView:
+    """Implements `domain.maintenance.metadata_view.MetadataView`."""
+
+    def __init__(self, channel: Channel) -> None:
+        self._store = RemoteStoreServiceStub(channel)
+        self._log = RemoteLogMetadataServiceStub(channel)
+
+    async def binding(self) -> StoreBinding | None:
+        """The store that metadata describes."""
+        try:
+            response = await call_unary(self._store.GetStoreBinding, pb.GetStoreBindingRequest())
+        except AquiferError as error:
+            if is_unimplemented(error):
+                raise BindingUnsupportedError from error
+            raise
+        if not response.HasField("binding"):
+            return None
+        return StoreBinding(store_id=response.binding.store_id, location=response.binding.location)
+
+    async def bind(self, binding: StoreBinding, expected: StoreBinding | None) -> None:
+        """Replace the expected binding."""
+        request = pb.PutStoreBindingRequest(
+            binding=pb.StoreBinding(**asdict(binding)),
+            expected=pb.StoreBinding(**asdict(expected)) if expected else None,
+        )
+        await call_unary(self._store.PutStoreBinding, request)
+
+    async def sample_segments(self) -> list[RemoteLogSegmentMetadata]:
+        """The last finished segments of the most recently written partitions."""
+        response = await call_unary(self._store.SampleSegments, pb.SampleSegmentsRequest())
+        return [convert.segment_metadata_from_pb(each) for each in response.segments]
+
+    async def stalled_deletions(self, min_age_ms: int) -> AsyncIterator[RemoteLogSegmentMetadata]:
+        """Unfinished deletions that no manager is responsible for; none from an older service."""
+        request = pb.ListStalledDeletionsRequest(min_age_ms=min_age_ms)
+        pages = call_stream(
+            self._store.ListStalledDeletions, request, deadline_s=_LISTING_DEADLINE_S
+        )
+        try:
+            async with aclosing(pages):
+                async for page in pages:
+                    for segment in page.segments:
+                        yield convert.segment_metadata_from_pb(segment)
+        except AquiferError as error:
+            if not is_unimplemented(error):
+                raise
+
+    async def update(self, update: RemoteLogSegmentMetadataUpdate) -> None:
+        """Move a segment to another state."""
+        request = log_pb.UpdateRemoteLogSegmentMetadataRequest(
+            update=convert.segment_update_to_pb(update)
+        )
+        await call_unary(self._log.UpdateRemoteLogSegmentMetadata, request)
+
+    async def is_live(self, segment_id: RemoteLogSegmentId) -> bool:
+        """Whether a segment is in COPY_SEGMENT_FINISHED."""
+        request = log_pb.GetSegmentHistoryRequest(segment_id=convert.segment_id_to_pb(segment_id))
+        events = (await call_unary(self._log.GetSegmentHistory, request)).events
+        return bool(events) and events[-1].to_state == _LIVE

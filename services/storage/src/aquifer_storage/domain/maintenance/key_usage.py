@@ -1,0 +1,31 @@
+"""Which stored data needs which key-encryption key."""
+
+from collections.abc import AsyncGenerator, Callable
+from contextlib import aclosing
+from dataclasses import dataclass
+from typing import TypeAlias
+
+from aquifer_storage.domain.manifest.store import ManifestStore
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class KeyReference:
+    """An object that holds a data key wrapped with `key_id`."""
+
+    key_id: str
+    kind: str
+    object_key: str
+
+
+KeySource: TypeAlias = Callable[[], AsyncGenerator[KeyReference, None]]
+"""Lists the references of one kind of data. It must raise if it may have missed one."""
+
+
+async def segment_references(manifests: ManifestStore) -> AsyncGenerator[KeyReference, None]:
+    """The references of all segments in the store."""
+    async with aclosing(manifests.list("")) as listing:
+        async for stored in listing:
+            if (envelope := stored.manifest.encryption) is not None:
+                yield KeyReference(
+                    key_id=envelope.key.key_id, kind="segment", object_key=stored.keys.manifest
+                )

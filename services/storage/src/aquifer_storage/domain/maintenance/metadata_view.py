@@ -1,0 +1,40 @@
+"""What the storage service needs from the metadata service."""
+
+from collections.abc import AsyncIterator
+from typing import Protocol
+
+from aquifer_core.ids import RemoteLogSegmentId
+from aquifer_core.segment import RemoteLogSegmentMetadata, RemoteLogSegmentMetadataUpdate
+from aquifer_core.store_binding import StoreBinding
+
+
+class BindingUnsupportedError(Exception):
+    """The metadata service predates store bindings, as it may during a rolling upgrade."""
+
+
+class MetadataView(Protocol):
+    """See the contract of RemoteStoreService."""
+
+    async def binding(self) -> StoreBinding | None:
+        """The store that metadata describes; may raise `BindingUnsupportedError`."""
+        ...
+
+    async def bind(self, binding: StoreBinding, expected: StoreBinding | None) -> None:
+        """Replace the expected binding, or raise `ConcurrentUpdateError`."""
+        ...
+
+    async def sample_segments(self) -> list[RemoteLogSegmentMetadata]:
+        """The last finished segments of the most recently written partitions."""
+        ...
+
+    def stalled_deletions(self, min_age_ms: int) -> AsyncIterator[RemoteLogSegmentMetadata]:
+        """Unfinished deletions that no manager is responsible for."""
+        ...
+
+    async def update(self, update: RemoteLogSegmentMetadataUpdate) -> None:
+        """Move a segment to another state."""
+        ...
+
+    async def is_live(self, segment_id: RemoteLogSegmentId) -> bool:
+        """Whether a segment is in COPY_SEGMENT_FINISHED."""
+        ...
