@@ -8,7 +8,17 @@ import typer
 from aquifer_core import __version__
 from aquifer_core.errors import AquiferError
 
-from aquifer_admin.commands import metadata, partitions, scrub, segments, status, store, topics, why
+from aquifer_admin.commands import (
+    keys,
+    metadata,
+    partitions,
+    scrub,
+    segments,
+    status,
+    store,
+    topics,
+    why,
+)
 from aquifer_admin.render import OutputError
 
 app = typer.Typer(
@@ -22,6 +32,7 @@ app.add_typer(topics.app, name="topics")
 app.add_typer(segments.app, name="segments")
 app.add_typer(partitions.app, name="partitions")
 app.add_typer(store.app, name="store")
+app.add_typer(keys.app, name="keys")
 app.add_typer(metadata.app, name="metadata")
 status.add_to(app)
 scrub.add_to(app)

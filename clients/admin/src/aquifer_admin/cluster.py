@@ -2,16 +2,25 @@
 
 import asyncio
 from collections.abc import Coroutine, Iterable, Sequence
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from typing import Any, TypeVar
 
 from aquifer.common.v1 import partition_pb2, segment_pb2
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as cluster_pb2
 from aquifer.metadata.v1 import remote_log_metadata_service_pb2 as facts_pb2
+from aquifer.metadata.v1 import remote_store_service_pb2 as store_pb2
 from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadataServiceStub
 from aquifer.metadata.v1.remote_log_metadata_service_pb2_grpc import RemoteLogMetadataServiceStub
-from aquifer_core.errors import ErrorReason, RemoteResourceNotFoundError, UnavailableError
+from aquifer.metadata.v1.remote_store_service_pb2_grpc import RemoteStoreServiceStub
+from aquifer_core.errors import (
+    AquiferError,
+    ErrorReason,
+    InvalidRequestError,
+    RemoteResourceNotFoundError,
+    UnavailableError,
+)
 from aquifer_rpc.cluster_parts import whole_changes
+from aquifer_rpc.errors import is_unimplemented
 
 from aquifer_admin.connection import Peer, Role, Session
 
@@ -32,13 +41,51 @@ async def read_snapshot(peer: Peer) -> cluster_pb2.ClusterSnapshot:
     raise peer.located(UnavailableError("the watch ended before the snapshot"))
 
 
-async def find_topic(peer: Peer, name: str) -> cluster_pb2.Topic:
-    """A topic by name.
+async def find_topic(peer: Peer, name: str, topic_id: str | None = None) -> cluster_pb2.Topic:
+    """A topic of the broker nodes' cluster.
 
     Raises:
         RemoteResourceNotFoundError: there is no such topic.
+        InvalidRequestError: `topic_id` is not its id, or is missing although another cluster uses the name too.
     """
-    return topic_in(await read_snapshot(peer), name)
+    topic = topic_in(await read_snapshot(peer), name)
+    if topic_id is None:
+        remote = await read_remote_partitions(peer, name)
+        others = {each.partition.topic_id for each in remote if each.has_segments} - {
+            topic.topic_id
+        }
+        if others:
+            raise InvalidRequestError(
+                f"several topics are called {name!r}: {topic.topic_id} on the broker nodes, and {', '.join(sorted(others))}"
+                f" elsewhere; this command applies only to the first, so add --topic-id={topic.topic_id}"
+            )
+    elif topic_id != topic.topic_id:
+        raise InvalidRequestError(
+            f"topic {name!r} on the broker nodes has id {topic.topic_id}, not {topic_id};"
+            " manage topics of Apache Kafka with Kafka's tools"
+        )
+    return topic
+
+
+async def require_unambiguous(peer: Peer, name: str, topic_id: str | None) -> None:
+    """Check a name like `find_topic`, but leave a missing topic for the service to report."""
+    with suppress(RemoteResourceNotFoundError):
+        await find_topic(peer, name, topic_id)
+
+
+async def read_remote_partitions(
+    peer: Peer, name: str
+) -> list[store_pb2.ListRemotePartitionsResponse]:
+    """Tiered partitions of all topics with a name (empty: any), in any cluster. An older service lists none."""
+    stub = RemoteStoreServiceStub(peer.channel)
+    request = store_pb2.ListRemotePartitionsRequest(topic=name)
+    try:
+        async with aclosing(peer.read(stub.ListRemotePartitions, request)) as listing:
+            return [each async for each in listing]
+    except AquiferError as error:
+        if isinstance(error.__cause__, AquiferError) and is_unimplemented(error.__cause__):
+            return []
+        raise
 
 
 def topic_in(snapshot: cluster_pb2.ClusterSnapshot, name: str) -> cluster_pb2.Topic:
@@ -80,14 +127,14 @@ def partitions_of(
 
 
 async def find_partition(
-    session: Session, topic: str, partition: int
+    session: Session, topic: str, partition: int, topic_id: str | None = None
 ) -> partition_pb2.TopicIdPartition:
     """A partition by the name of its topic.
 
     Raises:
         RemoteResourceNotFoundError: there is no such topic or partition.
     """
-    found = await find_topic(session.peer(Role.METADATA), topic)
+    found = await find_topic(session.peer(Role.METADATA), topic, topic_id)
     return partitions_of(found, partition)[0]
 
 

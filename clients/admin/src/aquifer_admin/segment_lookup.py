@@ -9,19 +9,17 @@ from aquifer_core.ids import KafkaUuid
 
 from aquifer_admin.cluster import (
     in_parallel,
-    partitions_of,
     read_segments,
     read_segments_of_all,
-    read_snapshot,
 )
 from aquifer_admin.connection import Role, Session
-from aquifer_admin.topic_lookup import locate_topic
+from aquifer_admin.topic_lookup import locate_partitions
 
 FINISHED: Final = segment_pb2.REMOTE_LOG_SEGMENT_STATE_COPY_SEGMENT_FINISHED
 
 
 async def finished_segments(
-    session: Session, topic: str, partition: int | None
+    session: Session, topic: str, partition: int | None, topic_id: str | None = None
 ) -> list[segment_pb2.RemoteLogSegmentMetadata]:
     """Finished segments of a topic, or of one partition of it.
 
@@ -29,8 +27,8 @@ async def finished_segments(
         RemoteResourceNotFoundError: there is no such topic or partition.
     """
     peer = session.peer(Role.METADATA)
-    found = await locate_topic(session, topic)
-    listings = await read_segments_of_all(peer, partitions_of(found, partition))
+    found = await locate_partitions(session, topic, partition, topic_id)
+    listings = await read_segments_of_all(peer, found)
     return [each for listing in listings for each in listing if each.state == FINISHED]
 
 
@@ -68,12 +66,9 @@ async def partitions_to_search(
         RemoteResourceNotFoundError: there is no such topic or partition.
         BadParameter: a partition without topic.
     """
-    if topic is not None:
-        return partitions_of(await locate_topic(session, topic), partition)
-    if partition is not None:
+    if topic is None and partition is not None:
         raise typer.BadParameter("--partition requires --topic")
-    topics = (await read_snapshot(session.peer(Role.METADATA))).topics
-    return [where for each in topics for where in partitions_of(each)]
+    return await locate_partitions(session, topic, partition)
 
 
 def deleted_partition(

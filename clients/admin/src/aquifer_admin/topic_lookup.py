@@ -1,69 +1,80 @@
-"""Resolves topic names, including Apache Kafka topics that are not in the cluster metadata."""
+"""Resolves topic names across all clusters that share the services."""
 
 from contextlib import aclosing
+from typing import Annotated
 
-from aquifer.common.v1 import segment_pb2
-from aquifer.metadata.v1 import cluster_metadata_service_pb2 as cluster_pb2
+import typer
+from aquifer.common.v1 import partition_pb2, segment_pb2
 from aquifer.storage.v1 import remote_storage_service_pb2 as storage_pb2
 from aquifer.storage.v1.remote_storage_service_pb2_grpc import RemoteStorageServiceStub
-from aquifer_core.errors import AquiferError, RemoteResourceNotFoundError
+from aquifer_core.errors import AquiferError, ErrorReason, RemoteResourceNotFoundError
 
-from aquifer_admin.cluster import find_topic
+from aquifer_admin.cluster import partitions_of, read_remote_partitions, read_snapshot, topic_in
 from aquifer_admin.connection import Role, Session
 
-# Listing reads one manifest after the other.
+TopicIdOption = Annotated[
+    str | None,
+    typer.Option("--topic-id", metavar="ID", help="Selects the topic when several have its name."),
+]
+
+# A listing reads every manifest.
 _LISTING_S = 600.0
 
 
-async def locate_topic(session: Session, name: str) -> cluster_pb2.Topic:
-    """A topic by name: of the cluster metadata, or else of what the store holds, as brokers of Apache Kafka left it.
-
-    Of several topics of the name in the store, one deleted and made anew, it is the one that was written to last.
+async def locate_partitions(
+    session: Session, name: str | None, partition: int | None, topic_id: str | None = None
+) -> list[partition_pb2.TopicIdPartition]:
+    """The matching partitions of every topic with a name; None matches everything.
 
     Raises:
-        RemoteResourceNotFoundError: neither knows it.
-        AquiferError: the cluster does not know it, and why the store could not be asked.
+        RemoteResourceNotFoundError: a topic was named, and nothing matches.
     """
-    try:
-        return await find_topic(session.peer(Role.METADATA), name)
-    except RemoteResourceNotFoundError as unknown:
-        try:
-            found = await _stored_topic(session, name)
-        except AquiferError as error:
-            text = f"{unknown.message}; could not check for an Apache Kafka topic of that name: {error.message}"
-            raise type(error)(text, reason=error.reason, metadata=error.metadata) from error
-        if found is None:
-            raise
-        return found
-
-
-async def _stored_topic(session: Session, name: str) -> cluster_pb2.Topic | None:
-    partitions: dict[str, set[int]] = {}
-    written_ms: dict[str, int] = {}
-    for metadata in await _stored_segments(session, name):
-        where = metadata.segment_id.topic_id_partition
-        partitions.setdefault(where.topic_id, set()).add(where.partition)
-        written_ms[where.topic_id] = max(
-            written_ms.get(where.topic_id, 0), metadata.event_timestamp_ms
+    peer = session.peer(Role.METADATA)
+    snapshot = await read_snapshot(peer)
+    found = [where for topic in snapshot.topics for where in partitions_of(topic)]
+    found += [each.partition for each in await read_remote_partitions(peer, name or "")]
+    found = [where for where in found if name in (None, where.topic)]
+    if name is not None and not found:
+        found = await _stored_partitions(session, name) or partitions_of(topic_in(snapshot, name))
+    ids = sorted({where.topic_id for where in found})
+    if topic_id is not None and topic_id not in ids:
+        raise RemoteResourceNotFoundError(
+            f"no topic {name!r} has id {topic_id}; use one of {', '.join(ids)}",
+            reason=ErrorReason.TOPIC_NOT_FOUND,
         )
-    if not partitions:
-        return None
-    topic_id = max(partitions, key=lambda each: written_ms[each])
-    numbers = sorted(partitions[topic_id])
-    return cluster_pb2.Topic(
-        name=name,
-        topic_id=topic_id,
-        partitions=[cluster_pb2.Partition(partition=number) for number in numbers],
-    )
+    unique = {
+        (where.topic_id, where.partition): where
+        for where in found
+        if topic_id in (None, where.topic_id)
+    }
+    matching = [unique[key] for key in sorted(unique) if partition in (None, key[1])]
+    if name is not None and not matching:
+        raise RemoteResourceNotFoundError(
+            f"topic {name!r} has no partition {partition}; the highest is {max(key[1] for key in unique)}",
+            reason=ErrorReason.PARTITION_NOT_FOUND,
+            metadata={"topic": name},
+        )
+    return matching
 
 
-async def _stored_segments(
-    session: Session, name: str
-) -> list[segment_pb2.RemoteLogSegmentMetadata]:
+async def stored_segments(
+    session: Session, prefix: str, timeout_s: float = _LISTING_S
+) -> list[segment_pb2.StoredSegment]:
+    """The segments in the store whose keys start with a prefix."""
     peer = session.peer(Role.STORAGE)
     stub = RemoteStorageServiceStub(peer.channel)
-    request = storage_pb2.ListStoredSegmentsRequest(prefix=f"{name}-")
-    answers = peer.read(stub.ListStoredSegments, request, timeout_s=_LISTING_S)
-    async with aclosing(answers) as listed:
-        found = [answer.segment.metadata async for answer in listed]
-    return [each for each in found if each.segment_id.topic_id_partition.topic == name]
+    request = storage_pb2.ListStoredSegmentsRequest(prefix=prefix)
+    async with aclosing(
+        peer.read(stub.ListStoredSegments, request, timeout_s=timeout_s)
+    ) as listing:
+        return [each.segment async for each in listing]
+
+
+async def _stored_partitions(session: Session, name: str) -> list[partition_pb2.TopicIdPartition]:
+    try:
+        stored = await stored_segments(session, f"{name}-")
+    except AquiferError as error:
+        text = f"there is no topic {name!r} in metadata, and searching the store for an Apache Kafka topic failed: {error.message}"
+        raise type(error)(text, reason=error.reason, metadata=error.metadata) from error
+    found = (each.metadata.segment_id.topic_id_partition for each in stored)
+    return [where for where in found if where.topic == name]

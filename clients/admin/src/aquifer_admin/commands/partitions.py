@@ -15,6 +15,7 @@ from aquifer_admin.commands import pauses
 from aquifer_admin.connection import Session
 from aquifer_admin.managed import find_manager, read_partitions
 from aquifer_admin.render import Column, Report, as_bytes, as_duration, details, stacked, table
+from aquifer_admin.topic_lookup import TopicIdOption
 
 app = typer.Typer(help="Tiering of partitions: offsets, lag, tasks.", no_args_is_help=True)
 
@@ -102,9 +103,14 @@ async def list_partitions(
 
 
 @command(app, "describe")
-async def describe(session: Session, topic: TopicArgument, partition: PartitionArgument) -> Report:
+async def describe(
+    session: Session,
+    topic: TopicArgument,
+    partition: PartitionArgument,
+    topic_id: TopicIdOption = None,
+) -> Report:
     """Show one partition with its tasks."""
-    where = await find_partition(session, topic, partition)
+    where = await find_partition(session, topic, partition, topic_id)
     peer, state = await find_manager(session, where)
     row = documents.partition_state(state, peer.address)
     body = stacked(
@@ -122,6 +128,7 @@ async def run_task(
     partition: PartitionArgument,
     task: Annotated[TaskChoice, typer.Argument(help="Task to run.")],
     *,
+    topic_id: TopicIdOption = None,
     dry_run: Annotated[
         bool, typer.Option("--dry-run", help="Show what would be done (expiration, scrub).")
     ] = False,
@@ -131,7 +138,7 @@ async def run_task(
     ] = _RUN_TIMEOUT_S,
 ) -> Report:
     """Run a task of a partition now and wait for it."""
-    where = await find_partition(session, topic, partition)
+    where = await find_partition(session, topic, partition, topic_id)
     peer, _ = await find_manager(session, where)
     stub = RemoteLogManagerServiceStub(peer.channel)
     request = manager_pb2.RunTaskRequest(

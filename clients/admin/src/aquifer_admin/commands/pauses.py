@@ -24,6 +24,7 @@ from aquifer_admin.connection import Peer, Role, Session
 from aquifer_admin.documents import Document
 from aquifer_admin.managed import read_partitions
 from aquifer_admin.render import Column, Report, as_time, stacked, table
+from aquifer_admin.topic_lookup import TopicIdOption
 
 _SWITCHED = (
     Column(key="topic", header="TOPIC"),
@@ -80,19 +81,23 @@ async def pause(
     topic: TopicArgument,
     partition: OptionalPartition = None,
     *,
+    topic_id: TopicIdOption = None,
     reason: Annotated[str, typer.Option("--reason", help="Reason to record with the pause.")] = "",
 ) -> Report:
     """Pause copying and expiration on all managers until resumed; survives restarts."""
-    change = await _named(session, topic, partition, paused=True, reason=reason)
+    change = await _named(session, topic, partition, topic_id, paused=True, reason=reason)
     return await _switch(session, topic, partition, change)
 
 
 async def resume(
-    session: Session, topic: TopicArgument, partition: OptionalPartition = None
+    session: Session,
+    topic: TopicArgument,
+    partition: OptionalPartition = None,
+    topic_id: TopicIdOption = None,
 ) -> Report:
     """Resume copying and expiration. A topic-wide pause must be resumed for the whole topic."""
     try:
-        change = await _named(session, topic, partition, paused=False)
+        change = await _named(session, topic, partition, topic_id, paused=False)
     except RemoteResourceNotFoundError:
         change = await _left_behind(session, topic, partition)
         if not (change.partitions or change.topics):
@@ -130,9 +135,15 @@ async def _pauses(session: Session) -> list[partition_pb2.TaskPause]:
 
 
 async def _named(
-    session: Session, topic: str, partition: int | None, *, paused: bool, reason: str = ""
+    session: Session,
+    topic: str,
+    partition: int | None,
+    topic_id: str | None,
+    *,
+    paused: bool,
+    reason: str = "",
 ) -> _Change:
-    found = await find_topic(session.peer(Role.METADATA), topic)
+    found = await find_topic(session.peer(Role.METADATA), topic, topic_id)
     return _Change(
         paused=paused,
         partitions=partitions_of(found, partition) if partition is not None else (),

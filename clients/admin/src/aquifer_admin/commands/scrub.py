@@ -74,7 +74,10 @@ async def scrub(
         bool, typer.Option("--shallow", help="Only check that objects exist; read no data.")
     ] = False,
     topic_id: Annotated[
-        str | None, typer.Option(help="Id of a deleted topic; requires PARTITION.")
+        str | None,
+        typer.Option(
+            help="Selects the topic when several have its name. A deleted topic also needs PARTITION."
+        ),
     ] = None,
     run_timeout: Annotated[
         float,
@@ -82,8 +85,8 @@ async def scrub(
     ] = _RUN_TIMEOUT_S,
 ) -> Report:
     """Find missing, extra and corrupt segments. Read-only without --heal. Exits with 1 if problems remain."""
-    if topic_id is None:
-        found = await find_topic(session.peer(Role.METADATA), topic)
+    if topic_id is None or partition is None:
+        found = await find_topic(session.peer(Role.METADATA), topic, topic_id)
         partitions = partitions_of(found, partition)
     else:
         partitions = [deleted_partition(topic, topic_id, partition)]

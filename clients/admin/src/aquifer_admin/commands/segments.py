@@ -12,7 +12,7 @@ from aquifer_core.errors import RemoteResourceNotFoundError
 
 from aquifer_admin import documents
 from aquifer_admin.bounds import MAX_INT32
-from aquifer_admin.cluster import partitions_of, read_segments_of_all
+from aquifer_admin.cluster import read_segments_of_all
 from aquifer_admin.command import command
 from aquifer_admin.connection import Role, Session
 from aquifer_admin.documents import Document
@@ -36,7 +36,7 @@ from aquifer_admin.segment_lookup import (
     partitions_to_search,
     unknown_segment,
 )
-from aquifer_admin.topic_lookup import locate_topic
+from aquifer_admin.topic_lookup import TopicIdOption, locate_partitions
 from aquifer_admin.verification import verify_segments
 from aquifer_admin.warming import warm_segments
 
@@ -104,6 +104,7 @@ async def list_segments(
     session: Session,
     topic: Annotated[str, typer.Argument(metavar="TOPIC", help="Name of the topic.")],
     partition: PartitionOption = None,
+    topic_id: TopicIdOption = None,
     at_ms: Annotated[
         int | None,
         typer.Option(
@@ -113,11 +114,14 @@ async def list_segments(
 ) -> Report:
     """List a topic's remote segments in any state, now or at a past time (--at)."""
     peer = session.peer(Role.METADATA)
-    found = await locate_topic(session, topic)
-    listings = await read_segments_of_all(peer, partitions_of(found, partition), at_ms)
+    found = await locate_partitions(session, topic, partition, topic_id)
+    listings = await read_segments_of_all(peer, found, at_ms)
     rows = [documents.segment(each) for listing in listings for each in listing]
-    document = {"topic": topic, "topic_id": found.topic_id, "segments": rows}
-    return Report(document=document, body=table(f"Segments of {topic}", _SEGMENT, rows))
+    ids = sorted({row["topic_id"] for row in rows} or {where.topic_id for where in found})
+    only_id = ids[0] if len(ids) == 1 else None
+    document = {"topic": topic, "topic_id": only_id, "topic_ids": ids, "segments": rows}
+    columns = _SEGMENT if only_id else (Column(key="topic_id", header="TOPIC ID"), *_SEGMENT)
+    return Report(document=document, body=table(f"Segments of {topic}", columns, rows))
 
 
 @command(app, "describe")
@@ -192,6 +196,7 @@ async def verify(
         list[str] | None, typer.Argument(metavar="[ID...]", help="Remote segment ids.")
     ] = None,
     topic: TopicOption = None,
+    topic_id: TopicIdOption = None,
     partition: PartitionOption = None,
 ) -> Report:
     """Verify every checksum of the given segments, or of all finished segments of a topic."""
@@ -199,10 +204,12 @@ async def verify(
         raise typer.BadParameter(
             "nothing to verify; pass segment ids, or --topic for all of its segments"
         )
+    if segment_ids and topic_id is not None:
+        raise typer.BadParameter("give segment ids or --topic-id, not both")
     chosen = (
         [await find_segment(session, each, topic, partition) for each in segment_ids]
         if segment_ids
-        else await finished_segments(session, str(topic), partition)
+        else await finished_segments(session, str(topic), partition, topic_id)
     )
     return await verify_segments(session, chosen)
 
@@ -212,9 +219,12 @@ async def rewrap(
     session: Session,
     topic: Annotated[str, typer.Argument(metavar="TOPIC", help="Name of the topic.")],
     partition: PartitionOption = None,
+    topic_id: TopicIdOption = None,
 ) -> Report:
     """Rewrap a topic's data keys with the active key, without rewriting data. Run it before retiring a key."""
-    return await rewrap_segments(session, await finished_segments(session, topic, partition))
+    return await rewrap_segments(
+        session, await finished_segments(session, topic, partition, topic_id)
+    )
 
 
 @command(app, "warm")

@@ -1,14 +1,16 @@
 """`aquifer status`: service health and tiering lag."""
 
 import asyncio
-from contextlib import closing
+from contextlib import closing, suppress
 from typing import Any
 
 import typer
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as cluster_pb2
+from aquifer.metadata.v1 import remote_store_service_pb2 as store_pb2
+from aquifer.metadata.v1.remote_store_service_pb2_grpc import RemoteStoreServiceStub
 from aquifer.storage.v1 import remote_storage_service_pb2 as storage_pb2
 from aquifer.storage.v1.remote_storage_service_pb2_grpc import RemoteStorageServiceStub
-from aquifer_core.errors import AquiferError
+from aquifer_core.errors import AquiferError, RemoteResourceNotFoundError
 from aquifer_rpc.client.calls import call_unary
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 from rich.console import RenderableType
@@ -62,7 +64,7 @@ def add_to(app: typer.Typer) -> None:
 async def status(session: Session) -> Report:
     """Check every service and broker; exit code 1 when something is down."""
     replicas = [peer for role in Role for peer in session.replicas(role)]
-    services = await in_parallel(_service(peer) for peer in replicas)
+    services = await in_parallel(_service(session, peer) for peer in replicas)
     try:
         snapshot = await read_snapshot(session.peer(Role.METADATA))
     except AquiferError as error:
@@ -105,7 +107,7 @@ def _report(
     return Report(document=document, body=stacked(*parts), exit_code=int(not ok))
 
 
-async def _service(peer: Peer) -> Document:
+async def _service(session: Session, peer: Peer) -> Document:
     row: Document = {
         "service": peer.name,
         "address": peer.address,
@@ -113,8 +115,8 @@ async def _service(peer: Peer) -> Document:
         "version": None,
         "capabilities": None,
     }
-    if peer.role is Role.STORAGE and row["state"] == "serving":
-        row.update(await _capabilities(peer))
+    if peer.role is Role.STORAGE and row["state"] != "unreachable":
+        row.update(await _capabilities(session, peer))
     return row
 
 
@@ -130,23 +132,50 @@ async def _health(peer: Peer) -> Document:
     return {"state": "serving" if serving else "not serving", "error": None}
 
 
-async def _capabilities(peer: Peer) -> Document:
+async def _capabilities(session: Session, peer: Peer) -> Document:
     stub = RemoteStorageServiceStub(peer.channel)
     try:
-        answer = await peer.ask(stub.GetCapabilities, storage_pb2.GetCapabilitiesRequest())
+        response = await peer.ask(stub.GetCapabilities, storage_pb2.GetCapabilitiesRequest())
     except AquiferError as error:
         return {"error": error.message}
+    mismatch = (
+        response.store_mismatch if response.verifies_store else await _sample_store(session, peer)
+    )
     return {
-        "version": answer.version,
+        "version": response.version,
+        "location": response.location or None,
+        "error": mismatch or None,
         "capabilities": {
-            "backend": answer.backend,
-            "compression": answer.compression,
-            "encryption": answer.encryption,
-            "chunk_size_bytes": answer.chunk_size_bytes,
-            "max_segment_bytes": answer.max_segment_bytes,
-            "max_message_data_bytes": answer.max_message_data_bytes,
+            "backend": response.backend,
+            "compression": response.compression,
+            "encryption": response.encryption,
+            "chunk_size_bytes": response.chunk_size_bytes,
+            "max_segment_bytes": response.max_segment_bytes,
+            "max_message_data_bytes": response.max_message_data_bytes,
         },
     }
+
+
+async def _sample_store(session: Session, storage: Peer) -> str | None:
+    """An error text if a storage service that does not verify its store has none of the newest segments."""
+    metadata = session.peer(Role.METADATA)
+    stub = RemoteStorageServiceStub(storage.channel)
+    try:
+        sample = await metadata.ask(
+            RemoteStoreServiceStub(metadata.channel).SampleSegments,
+            store_pb2.SampleSegmentsRequest(),
+        )
+        for segment in sample.segments:
+            with suppress(RemoteResourceNotFoundError):
+                await storage.ask(
+                    stub.DescribeSegment, storage_pb2.DescribeSegmentRequest(metadata=segment)
+                )
+                return None
+    except AquiferError:
+        return None  # the health checks report outages
+    if not sample.segments:
+        return None
+    return "the store has none of the newest segments in metadata; check its bucket and key prefix"
 
 
 async def _broker(session: Session, broker: cluster_pb2.Broker) -> Document:

@@ -1,8 +1,11 @@
 """`aquifer store`: object store compatibility checks."""
 
 from contextlib import aclosing
+from typing import Annotated
 
 import typer
+from aquifer.metadata.v1 import remote_store_service_pb2 as store_pb2
+from aquifer.metadata.v1.remote_store_service_pb2_grpc import RemoteStoreServiceStub
 from aquifer.storage.v1 import remote_storage_service_pb2 as storage_pb2
 from aquifer.storage.v1.remote_storage_service_pb2_grpc import RemoteStorageServiceStub
 
@@ -12,7 +15,7 @@ from aquifer_admin.connection import Role, Session
 from aquifer_admin.documents import Document
 from aquifer_admin.render import Column, Report, as_duration, progress_by_count, table
 
-app = typer.Typer(help="Check the object store.", no_args_is_help=True)
+app = typer.Typer(help="Check or adopt the object store.", no_args_is_help=True)
 
 # A check may wait for a store that answers late; the whole suite gets this on top of --timeout.
 _SUITE_S = 600.0
@@ -25,9 +28,36 @@ _CHECK = (
 )
 
 
-@app.callback()
-def _group() -> None:
-    """Keep `check` a command of a group; typer takes a single command for the group itself."""
+@command(app, "adopt")
+async def adopt(
+    session: Session,
+    location: Annotated[
+        str,
+        typer.Argument(
+            help="s3://BUCKET/PREFIX or file://ROOT/PREFIX, exactly as the storage service printed it."
+        ),
+    ],
+) -> Report:
+    """Let storage use a store that it refuses as not the one metadata describes.
+
+    Segments that the store lacks stay unreadable, and storage services on any other store stop copying and deleting.
+    """
+    peer = session.peer(Role.METADATA)
+    stub = RemoteStoreServiceStub(peer.channel)
+    current = await peer.ask(stub.GetStoreBinding, store_pb2.GetStoreBindingRequest())
+    previous = current.binding if current.HasField("binding") else None
+    request = store_pb2.PutStoreBindingRequest(
+        binding=store_pb2.StoreBinding(location=location), expected=previous
+    )
+    await peer.ask(stub.PutStoreBinding, request)
+    undo = f" To undo this, adopt {previous.location}." if previous else ""
+    return Report(
+        document={
+            "location": location,
+            "previous_location": previous.location if previous else None,
+        },
+        body=f"Adopted {location}.{undo}",
+    )
 
 
 @command(app, "check")

@@ -13,11 +13,18 @@ from aquifer_core.errors import AquiferError
 
 from aquifer_admin import documents
 from aquifer_admin.bounds import MAX_INT32, MAX_REPLICAS
-from aquifer_admin.cluster import find_topic, partitions_of, read_segments_of_all, read_snapshot
+from aquifer_admin.cluster import (
+    find_topic,
+    partitions_of,
+    read_segments_of_all,
+    read_snapshot,
+    require_unambiguous,
+)
 from aquifer_admin.command import command
 from aquifer_admin.connection import Peer, Role, Session
 from aquifer_admin.documents import REMOTE_STORAGE_ENABLE, Document
 from aquifer_admin.render import Column, Report, as_bytes, details, stacked, table
+from aquifer_admin.topic_lookup import TopicIdOption
 
 app = typer.Typer(help="List, describe, create, change and delete topics.", no_args_is_help=True)
 
@@ -76,10 +83,12 @@ async def list_topics(
 
 
 @command(app, "describe")
-async def describe(session: Session, topic: TopicArgument) -> Report:
+async def describe(
+    session: Session, topic: TopicArgument, topic_id: TopicIdOption = None
+) -> Report:
     """Show a topic: settings, leaders, and what of each partition is remote."""
     peer = session.peer(Role.METADATA)
-    found = await find_topic(peer, topic)
+    found = await find_topic(peer, topic, topic_id)
     row = documents.topic(found)
     ordered = sorted(found.partitions, key=lambda each: each.partition)
     partitions = [documents.topic_partition(each) for each in ordered]
@@ -145,6 +154,7 @@ async def create(
 async def delete(
     session: Session,
     topics: Annotated[list[str], typer.Argument(metavar="TOPIC...", help="Names of topics.")],
+    topic_id: TopicIdOption = None,
     yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask.")] = False,
 ) -> Report:
     """Delete topics with their remote data."""
@@ -152,6 +162,8 @@ async def delete(
         _confirm(f"Delete {', '.join(topics)} with all remote data?")
     peer = session.peer(Role.METADATA)
     stub = ClusterMetadataServiceStub(peer.channel)
+    for topic in topics:
+        await require_unambiguous(peer, topic, topic_id)
     request = cluster_pb2.DeleteTopicsRequest(names=topics)
     answer = await peer.ask(stub.DeleteTopics, request, once=True)
     return _outcomes("Deleted", answer.results)
@@ -162,6 +174,7 @@ async def alter(
     session: Session,
     topic: TopicArgument,
     *,
+    topic_id: TopicIdOption = None,
     assign: Annotated[
         list[str] | None, typer.Option("--set", metavar="KEY=VALUE", help="Set a setting.")
     ] = None,
@@ -196,6 +209,7 @@ async def alter(
             "nothing to change; give --set, --unset, --append, --subtract or --partitions"
         )
     peer = session.peer(Role.METADATA)
+    await require_unambiguous(peer, topic, topic_id)
     if partitions is None:
         return await _set_configs(peer, topic, changes, validate_only)
     if changes and not validate_only:

@@ -15,6 +15,7 @@ from aquifer_admin.connection import Role, Session
 from aquifer_admin.documents import Document
 from aquifer_admin.managed import managers_of
 from aquifer_admin.render import Column, Report, as_duration, table
+from aquifer_admin.topic_lookup import TopicIdOption
 
 _EXPLANATION = (
     Column(key="partition", header="PARTITION", justify="right"),
@@ -44,6 +45,7 @@ async def why(
         ),
     ] = None,
     *,
+    topic_id: TopicIdOption = None,
     offset: Annotated[
         int | None,
         typer.Option(min=0, max=MAX_INT64, help="Explain the segments that contain this offset."),
@@ -57,7 +59,7 @@ async def why(
         raise typer.BadParameter("--offset and --segment require PARTITION")
     if offset is not None and segment is not None:
         raise typer.BadParameter("pass --offset or --segment, not both")
-    found = await find_topic(session.peer(Role.METADATA), topic)
+    found = await find_topic(session.peer(Role.METADATA), topic, topic_id)
     answers = await in_parallel(
         _explain(session, where, offset, segment) for where in partitions_of(found, partition)
     )
