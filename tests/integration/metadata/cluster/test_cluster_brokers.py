@@ -74,7 +74,7 @@ async def test_a_clean_shutdown_moves_leadership_to_an_in_sync_replica_and_the_l
     assert (now.leader, now.leader_epoch, list(now.isr)) == (-1, 2, [follower])
     await register(cluster_stub, leader)
     assert (await partition_of(cluster_stub, "orders")).leader == -1, "it is not in sync"
-    await register(cluster_stub, follower)
+    await register(cluster_stub, follower, previous_broker_epoch=leases[follower].broker_epoch)
     now = await partition_of(cluster_stub, "orders")
     assert (now.leader, now.leader_epoch) == (follower, 3)
 
