@@ -116,7 +116,7 @@ async def test_offsets_by_time_in_both_tiers_through_stock_clients(
 async def test_admin_clients_ask_for_special_offsets(
     suite: RunningSuite, topics: MakeTopic
 ) -> None:
-    """kafka-python knows the tiered ones (Kafka's ListOffsets)."""
+    """kafka-python knows the tiered ones."""
     topic = await topics()
     await asyncio.to_thread(produce, suite.bootstrap, topic.name, records_of(300))
     offsets = await topic.until_cold()
@@ -144,7 +144,7 @@ async def test_admin_clients_ask_for_special_offsets(
 async def test_a_topic_that_is_not_tiered_has_no_remote_offsets(
     suite: RunningSuite, topics: MakeTopic
 ) -> None:
-    """Earliest-local is the log start, the tiered ones are -1 (Kafka's ListOffsets)."""
+    """Earliest-local is the log start, the tiered ones are -1."""
     topic = await topics(remote_storage_enable="false", local_retention_bytes="-2")
     await asyncio.to_thread(produce, suite.bootstrap, topic.name, records_of(200))
     offsets = await topic.offsets()

@@ -1,4 +1,4 @@
-"""Apache Kafka with the plugin: what readers see of transactions in remote storage (TransactionsWithTieredStoreTest, Kafka's TieredStorageTestHarness, Kafka's RemoteLogManager)."""
+"""Apache Kafka with the plugin: what readers see of transactions in remote storage (TransactionsWithTieredStoreTest, Kafka's TieredStorageTestHarness, RemoteLogManager)."""
 
 import asyncio
 import time

@@ -1,4 +1,4 @@
-"""ListOffsets on the wire (Kafka's ListOffsets)."""
+"""ListOffsets on the wire."""
 
 from collections.abc import AsyncIterator
 

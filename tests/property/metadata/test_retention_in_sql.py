@@ -118,7 +118,7 @@ def connection(metadata_dsn: str) -> Iterator[psycopg.Connection[Any]]:
 def test_the_statement_and_the_function_choose_the_same(
     metadata_dsn: str, connection: psycopg.Connection[Any]
 ) -> None:
-    """Kafka's RLMExpirationTask, SR-10, SR-11, SR-17: reasons, order, log start and bytes."""
+    """Reasons, order, log start and bytes (Kafka's RLMExpirationTask, SR-10, SR-11, SR-17)."""
     with asyncio.Runner() as runner:
         database = runner.run(_connected(metadata_dsn))
         walks = [(sizes, RemoteLogRetention(database, sizes)) for sizes in SIZES]

@@ -1,4 +1,4 @@
-"""Checkpoints, property files and file names of a log directory (Kafka's LogFileUtils, Kafka's LeaderEpochFileCache)."""
+"""Checkpoints, property files and file names of a log directory (Kafka's LogFileUtils, LeaderEpochFileCache)."""
 
 import pytest
 from aquifer_core.errors import CorruptIndexError

@@ -1,4 +1,4 @@
-"""Leader epoch cache and lineage, with the reference's vectors (Kafka's RLMCopyTask, Kafka's RLMExpirationTask, Kafka's LeaderEpochFileCache)."""
+"""Leader epoch cache and lineage, with the reference's vectors (Kafka's RLMCopyTask, RLMExpirationTask, LeaderEpochFileCache)."""
 
 import pytest
 from aquifer_core.leader_epoch import (
@@ -200,7 +200,7 @@ LINEAGE = {0: 0, 1: 10, 2: 20, 3: 30, 4: 40, 5: 50, 7: 70}
 def test_segments_of_the_lineage_are_told_from_others(
     end_offset: int, epochs: dict[int, int], expected: bool
 ) -> None:
-    """SR-17, Kafka's RLMExpirationTask: the in-lineage vectors."""
+    """The in-lineage vectors (SR-17, Kafka's RLMExpirationTask)."""
     assert (
         is_segment_within_leader_epochs(
             segment_leader_epochs=epochs, end_offset=end_offset, log_end_offset=90, lineage=LINEAGE
@@ -223,7 +223,7 @@ def test_segments_of_the_lineage_are_told_from_others(
 def test_overlapping_segments_reach_below_the_raised_lineage(
     end_offset: int, epochs: dict[int, int], expected: bool
 ) -> None:
-    """SR-17, Kafka's RLMExpirationTask: the overlap vectors."""
+    """The overlap vectors (SR-17, Kafka's RLMExpirationTask)."""
     assert (
         is_segment_within_leader_epochs(
             segment_leader_epochs=epochs,

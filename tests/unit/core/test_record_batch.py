@@ -1,4 +1,4 @@
-"""The batch view, iteration and in-place patches, on golden bytes (Kafka's DefaultRecordBatch, Kafka's RemoteLogInputStream)."""
+"""The batch view, iteration and in-place patches, on golden bytes (Kafka's DefaultRecordBatch, RemoteLogInputStream)."""
 
 import struct
 

@@ -1,4 +1,4 @@
-"""Settings of topics: values, combinations, changes (Kafka's LogConfig, Kafka's RemoteTopicCrudTest, SR-10, SR-11, SR-12)."""
+"""Settings of topics: values, combinations, changes (Kafka's LogConfig, RemoteTopicCrudTest, SR-10, SR-11, SR-12)."""
 
 import pytest
 from aquifer_core.cluster import ConfigChange, ConfigOperation

@@ -9,4 +9,4 @@ MAX_INT64: Final = 2**63 - 1
 MAX_REPLICAS: Final = 10_000
 """What Kafka's client library takes."""
 MAX_SECONDS: Final = 7 * 86_400
-"""Every call has a deadline: a week is none that somebody waits for."""
+"""Upper bound of a call deadline: one week."""

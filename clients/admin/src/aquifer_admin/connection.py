@@ -82,7 +82,7 @@ class Peer:
             method: of a stub.
             request: the message.
             timeout_s: the deadline; None: that of every call.
-            once: never repeat it: a second try would meet what the first has done, and tell of nothing else.
+            once: never retry: a retry would only report the effect of the first attempt.
 
         Raises:
             AquiferError: of the same class as the service's own, with the service and its address in the text.

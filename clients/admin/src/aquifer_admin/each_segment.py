@@ -32,7 +32,7 @@ class Outcomes:
 
     Attributes:
         rows: documents of those that it was done with, well or badly.
-        deleted: ids of those that retention, or whoever else, has deleted since they were listed.
+        deleted: ids of segments deleted since they were listed.
         errors: those that it was not done with.
     """
 

@@ -14,7 +14,7 @@ async def in_turn(
 ) -> tuple[list[T], list[tuple[S, AquiferError]]]:
     """Does the work for each; a failure with one hides nothing of what was found, or done, with the others.
 
-    Those left are not tried when a service is away, and have failed with that.
+    If a service is unavailable, the remaining items fail with the same error without being tried.
 
     Returns:
         Results, and the subjects without one with the reason.

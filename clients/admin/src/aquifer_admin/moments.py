@@ -9,7 +9,7 @@ def moment_ms(text: str) -> int:
     """A time in ISO 8601 as milliseconds since 1970; UTC where no offset is given.
 
     Raises:
-        BadParameter: it is no such time.
+        BadParameter: the time is invalid.
     """
     try:
         moment = datetime.fromisoformat(text)

@@ -36,7 +36,7 @@ _UNITS = ("B", "KiB", "MiB", "GiB", "TiB", "PiB")
 
 
 class OutputError(Exception):
-    """The answer cannot be written to where it should go; the text says why."""
+    """The response cannot be written to where it should go; the text says why."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -176,7 +176,7 @@ def emit(report: Report, *, as_json: bool) -> None:
     """Writes a report to standard output.
 
     Raises:
-        BrokenPipeError: nobody reads what is piped; the library of commands ends with 1 and is silent about it.
+        BrokenPipeError: the pipe was closed; the CLI framework then exits silently with 1.
         OutputError: it takes no more.
     """
     try:
@@ -202,12 +202,12 @@ def _write(report: Report, *, as_json: bool) -> None:
 
 
 def progress_by_bytes() -> AbstractContextManager[Progress]:
-    """A progress bar on standard error; invisible when that is no terminal."""
+    """Byte progress bar on standard error, shown only on a terminal."""
     return _progress(DownloadColumn(binary_units=True), TransferSpeedColumn())
 
 
 def progress_by_count() -> AbstractContextManager[Progress]:
-    """A progress bar of things done on standard error; invisible when that is no terminal."""
+    """Item progress bar on standard error, shown only on a terminal."""
     return _progress(MofNCompleteColumn())
 
 

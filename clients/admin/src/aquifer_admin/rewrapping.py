@@ -27,7 +27,7 @@ _REWRAPPED = (
 async def rewrap_segments(
     session: Session, segments: Sequence[segment_pb2.RemoteLogSegmentMetadata]
 ) -> Report:
-    """Rewrap segments one after the other, with a progress bar; what cannot be is told and does not stop the others."""
+    """Rewrap segments sequentially; a failure is reported and does not stop the rest."""
     peer = session.peer(Role.STORAGE)
     with progress_by_count() as progress:
         bar = progress.add_task("rewrapping", total=len(segments))

@@ -39,7 +39,7 @@ async def find_segment(
 
     Raises:
         RemoteResourceNotFoundError: it is in none of them.
-        BadParameter: it is no id.
+        BadParameter: the id is invalid.
     """
     check_id(segment_id)
     peer = session.peer(Role.METADATA)
@@ -86,7 +86,7 @@ def deleted_partition(
 
 
 def check_id(segment_id: str) -> None:
-    """Refuses what is no id.
+    """Reject an invalid id.
 
     Raises:
         BadParameter: not 22 characters of URL-safe base64.

@@ -37,7 +37,7 @@ _VERIFIED = (
 async def verify_segments(
     session: Session, segments: Sequence[segment_pb2.RemoteLogSegmentMetadata]
 ) -> Report:
-    """Verify one segment after the other, with a progress bar; what cannot be verified now is told with the findings of the others."""
+    """Verify segments sequentially; those that cannot be verified are reported with the findings."""
     peer = session.peer(Role.STORAGE)
     with progress_by_bytes() as progress:
         bar = progress.add_task("verifying", total=_total_bytes(segments))
@@ -76,7 +76,7 @@ async def _verify(
                 verified = answer.verified_bytes
                 findings.extend(documents.finding(each) for each in answer.findings)
     except (RemoteResourceNotFoundError, PreconditionError, CorruptDataError) as error:
-        # Lost, damaged, or sealed with a key that is gone: nobody can read it, which is what is to be found out.
+        # Missing, corrupt, or encrypted with a lost key: unreadable, so it is a finding.
         text = error.message
         findings.append({"part": "manifest", "chunk": None, "position": None, "message": text})
     return {

@@ -32,7 +32,7 @@ async def warm_segments(
     start_position: int,
     end_position: int | None,
 ) -> Report:
-    """Load a range of positions of each segment, one after the other, with a progress bar; a failure with one does not stop the others."""
+    """Load a range of positions of each segment, sequentially, with a progress bar; a failure with one does not stop the others."""
     peer = session.peer(Role.STORAGE)
     with progress_by_bytes() as progress:
         bar = progress.add_task("warming", total=None)

@@ -99,7 +99,7 @@ async def _serve(config: BrokerConfig) -> None:
     try:
         async with node:
             serving = True
-            # Looking through all that a broker is made of takes tens of milliseconds in which nobody is served.
+            # A full garbage collection blocks all requests for tens of milliseconds.
             gc.collect()
             gc.freeze()
             await node.stopping.wait()

@@ -1,8 +1,8 @@
 """Typed async clients of the Aquifer services.
 
-The two roles, for whoever moves segments: `GrpcRemoteStorageManager`, `GrpcRemoteLogMetadataManager`. The two services around
-them, for programs that look and administer: `RemoteLogManagerClient`, `ClusterMetadataClient`. Errors are those of
-`aquifer_core.errors`, identifiers and segments those of `aquifer_core`.
+`GrpcRemoteStorageManager` and `GrpcRemoteLogMetadataManager` implement the plugin interfaces.
+`RemoteLogManagerClient` and `ClusterMetadataClient` are for inspection and administration. Errors,
+identifiers and segment types come from `aquifer_core`.
 """
 
 from aquifer_client._cluster import ClusterMetadataClient

@@ -8,7 +8,7 @@ from typing import Final
 from aquifer_core.errors import InvalidConfigurationError
 from aquifer_rpc.settings import GrpcClientSettings, TlsClientSettings
 
-# The RemoteLogManager of a node adds these to what stands below the role's prefix.
+# The broker adds these to the plugin's prefixed properties.
 _PASSED_ALONG: Final = frozenset({"broker.id", "cluster.id", "log.dir"})
 _ENDPOINTS: Final = "endpoints"
 _DEADLINE: Final = "deadline.ms"
@@ -38,7 +38,7 @@ _DEFAULT_STREAM_DEADLINE_MS: Final = 600_000
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RemoteRoleConfig:
-    """What a gRPC role implementation needs.
+    """Configuration of a gRPC plugin.
 
     Attributes:
         endpoints: `endpoints`, addresses as host:port, separated by commas.
@@ -56,7 +56,7 @@ class RemoteRoleConfig:
 
     @classmethod
     def parse(cls, configs: Mapping[str, str]) -> "RemoteRoleConfig":
-        """Reads the properties below a role's prefix.
+        """Parse a plugin's properties, without their prefix.
 
         Raises:
             InvalidConfigurationError: a key is unknown, `endpoints` is missing, or a value is refused.

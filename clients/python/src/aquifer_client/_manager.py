@@ -137,7 +137,7 @@ class RemoteLogManagerClient:
         Args:
             partitions: to pause.
             topics: to pause as a whole, by name.
-            paused_by: who asks for it, for people.
+            paused_by: human-readable name of the requester.
             reason: why, for people.
 
         Returns:
@@ -210,7 +210,7 @@ class RemoteLogManagerClient:
             max_bytes: most bytes to return.
             lineage: leader epoch -> start offset, of the leader.
             min_one_batch: return the first batch even when it is larger.
-            isolation: what is seen of transactions; the records of aborted ones are in the bytes all the same.
+            isolation: what is seen of transactions; the records of aborted ones are in the bytes anyway.
 
         Raises:
             OffsetOutOfRangeError: the offset is not remote.

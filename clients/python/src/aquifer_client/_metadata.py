@@ -307,7 +307,7 @@ class GrpcRemoteLogMetadataManager(RemoteLogMetadataManager):
     async def watch_partition(
         self, topic_id_partition: TopicIdPartition, from_version: int = 0
     ) -> AsyncIterator[PartitionChange]:
-        """See `RemoteLogMetadataManager`. A watch that breaks after a change goes on at another replica from there."""
+        """See `RemoteLogMetadataManager`. An interrupted watch resumes on another replica after the last change."""
         version = from_version
         while True:
             moved = False

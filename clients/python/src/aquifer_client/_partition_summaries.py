@@ -12,7 +12,7 @@ from aquifer_rpc import convert
 def summaries_request(
     partitions: Sequence[tuple[TopicIdPartition, int | None]],
 ) -> pb.SummarizePartitionsRequest:
-    """The question."""
+    """Build the request."""
     return pb.SummarizePartitionsRequest(
         partitions=[
             pb.SummarizePartition(topic_id_partition=convert.tip_to_pb(tip), known_version=known)
@@ -24,7 +24,7 @@ def summaries_request(
 def summaries_from_pb(
     answer: pb.SummarizePartitionsResponse, asked: int
 ) -> list[PartitionSummary | None]:
-    """The answer, in the order asked.
+    """The response, in the order asked.
 
     Raises:
         InternalError: it has another number of partitions than were asked for.

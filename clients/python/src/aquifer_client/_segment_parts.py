@@ -54,7 +54,7 @@ async def copy_messages(
     async with AsyncExitStack() as stack:
         chunks = data.log_segment.chunks()
         if isinstance(chunks, AsyncGenerator):
-            # What it reads from is closed when the copy has ended, not when somebody collects it.
+            # Close the source when the copy ends, not on garbage collection.
             await stack.enter_async_context(aclosing(chunks))
         async for read in chunks:
             view = memoryview(read)

@@ -3,9 +3,9 @@
 Executed as a file by a bare interpreter (`-S -E -s`), hence only the standard library and nothing of this package. A
 hook between fork and exec would be simpler and is not safe in a process with threads; this program is single-threaded.
 
-PARENT is the supervisor's process id. UID and GID are -1 to stay who we are. With KEEP = 1 the command keeps, as
-an unprivileged user, root's right to pass folders (capabilities(7), CAP_DAC_OVERRIDE), because the data folder or the
-interpreter's environment may lie under one that only root may enter.
+PARENT is the supervisor's process id. UID and GID are -1 to stay who we are. With KEEP = 1 the command keeps,
+as an unprivileged user, root's right to pass folders (capabilities(7), CAP_DAC_OVERRIDE), because the data
+folder or the interpreter's environment may be under one that only root may enter.
 """
 
 import ctypes

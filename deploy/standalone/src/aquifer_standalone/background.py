@@ -19,7 +19,7 @@ from aquifer_standalone.supervisor import supervisor_pid
 
 _START_S = 120.0
 STOP_S = 180.0
-"""How long `down` waits; longer than all parts may take one after the other."""
+"""How long `down` waits; longer than all parts may take sequentially."""
 _POLL_S = 0.1
 _TAIL_LINES = 15
 

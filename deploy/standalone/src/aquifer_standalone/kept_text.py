@@ -8,7 +8,7 @@ __all__ = ["kept_text", "write_private"]
 
 
 def kept_text(file: Path, make: Callable[[], str]) -> str:
-    """What a file holds, which is made when there is none; nobody but its owner may read it.
+    """Read an owner-only file, creating it if it is missing.
 
     The file appears with all of its content, so a crash leaves none that is empty.
     """
@@ -20,7 +20,7 @@ def kept_text(file: Path, make: Callable[[], str]) -> str:
 
 
 def write_private(file: Path, text: str) -> None:
-    """Writes a file that nobody but its owner may read, in place of one that may be there."""
+    """Write or replace an owner-only file."""
     file.unlink(missing_ok=True)
     with os.fdopen(os.open(file, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w") as handle:
         handle.write(text)

@@ -35,7 +35,7 @@ def launcher_argv(argv: Sequence[str], user: UnprivilegedUser | None) -> list[st
 
 
 class ProcessRun:
-    """A spawned process. Whoever spawned it calls `end`, whatever happens in between."""
+    """A spawned process. The caller must always call `end`."""
 
     def __init__(self, spec: ProcessSpec, process: asyncio.subprocess.Process) -> None:
         self._spec = spec

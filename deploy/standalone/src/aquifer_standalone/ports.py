@@ -16,7 +16,7 @@ _ATTEMPTS = 200
 
 
 class LoopbackPort:
-    """A free TCP port on 127.0.0.1, kept bound so that nobody else is given it before `release`."""
+    """A free TCP port on 127.0.0.1, reserved by binding it until `release`."""
 
     def __init__(self, holder: socket.socket) -> None:
         self._holder: socket.socket | None = holder

@@ -42,8 +42,8 @@ _SETTINGS = {
     "log_checkpoints": "off",
     "jit": "off",
 }
-# Commits still reach the kernel one by one, so that a killed server loses nothing; only a power cut may hurt.
-# A vacuum on its way makes the deletion of a database wait for up to a minute.
+# Commits still reach the kernel, so only a power cut can lose data. A running vacuum can delay dropping a
+# database by up to a minute.
 _SETTINGS_WITHOUT_FSYNC = {"fsync": "off", "autovacuum": "off"}
 
 

@@ -45,7 +45,7 @@ async def run_program(
         argv: the program and its arguments.
         timeout_s: the longest it may take.
         cwd: its directory; None: this process's.
-        output: where its standard output goes; None: into the answer.
+        output: where its standard output goes; None: into the response.
         errors_apart: keeps standard error out of the output.
 
     Raises:

@@ -32,7 +32,7 @@ class S3Target:
     region: str = "us-east-1"
 
     def client(self, *, timeout_s: float = _PROBE_S) -> Minio:
-        """Make a client that never retries and never waits longer than `timeout_s` for an answer."""
+        """Make a client that never retries and never waits longer than `timeout_s` for a response."""
         return Minio(
             self.endpoint,
             access_key=self.access_key,
@@ -46,7 +46,7 @@ class S3Target:
 
 
 async def tcp_open(host: str, port: int) -> bool:
-    """Tell whether something accepts connections at `host:port`."""
+    """Return whether something accepts connections at `host:port`."""
     try:
         async with asyncio.timeout(_CONNECT_S):
             _, writer = await asyncio.open_connection(host, port)
@@ -57,7 +57,7 @@ async def tcp_open(host: str, port: int) -> bool:
 
 
 async def kafka_serving(host: str, port: int) -> bool:
-    """Tell whether a Kafka broker at `host:port` answers ApiVersions, which any client asks first."""
+    """Return whether a Kafka broker at `host:port` answers ApiVersions, which any client asks first."""
     try:
         async with asyncio.timeout(_PROBE_S):
             reader, writer = await asyncio.open_connection(host, port)
@@ -72,7 +72,7 @@ async def kafka_serving(host: str, port: int) -> bool:
 
 
 async def grpc_serving(address: str, service: str = "") -> bool:
-    """Tell whether the gRPC server at `address` (`host:port`) reports SERVING for `service` ("" is the whole server)."""
+    """Return whether the gRPC server at `address` (`host:port`) reports SERVING for `service` ("" is the whole server)."""
     async with grpc.aio.insecure_channel(address) as channel:
         check = channel.unary_unary(
             "/grpc.health.v1.Health/Check",
@@ -87,7 +87,7 @@ async def grpc_serving(address: str, service: str = "") -> bool:
 
 
 async def postgres_ready(dsn: str) -> bool:
-    """Tell whether the database of `dsn` answers `SELECT 1`."""
+    """Return whether the database of `dsn` answers `SELECT 1`."""
     try:
         async with asyncio.timeout(_PROBE_S):
             connection = await psycopg.AsyncConnection.connect(dsn, connect_timeout=2)
@@ -99,7 +99,7 @@ async def postgres_ready(dsn: str) -> bool:
 
 
 async def s3_writable(target: S3Target, bucket: str) -> bool:
-    """Tell whether `target` stores, returns and deletes an object in `bucket`, which is created when absent.
+    """Return whether `target` stores, returns and deletes an object in `bucket`, which is created when absent.
 
     An open port says nothing here: a store restarted on old data accepts connections seconds before it takes writes.
     """

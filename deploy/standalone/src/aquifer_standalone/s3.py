@@ -37,8 +37,8 @@ _OPTIONS = {
     "webdav": "false",
     "admin.ui": "false",
     "master.telemetry": "false",
-    # Data lies in volume files that grow as needed. Each bucket has volumes of its own, so their number is far above
-    # what their size would need; the real limit is the disk, of which one percent is left free.
+    # Data is in volume files that grow as needed. Each bucket has volumes of its own, so their number is far
+    # above what their size would need; the real limit is the disk, of which one percent is left free.
     "master.volumeSizeLimitMB": "4096",
     "volume.max": "2000",
     "volume.preStopSeconds": "0",
@@ -52,8 +52,8 @@ _LONGEST_SOCKET_PATH = 100
 class EmbeddedS3:
     """One S3 server with its data under `root`/s3 and the bucket `bucket` in it.
 
-    `ports` are `PORT_COUNT` free ports of which the first serves S3. Give the same ports on a restart where possible:
-    the server finds its old data under others too, but elects itself anew.
+    `ports` are `PORT_COUNT` free ports of which the first serves S3. Give the same ports on a restart where
+    possible: the server finds its old data under others too, but elects itself again.
     """
 
     def __init__(

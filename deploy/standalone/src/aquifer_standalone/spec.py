@@ -18,7 +18,7 @@ Preparation: TypeAlias = Callable[[], Awaitable[None]]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RestartPolicy:
-    """Back-off between restarts: doubles from `initial_s` to `max_s`, starts anew after `reset_after_s` of life."""
+    """Restart backoff: doubles from `initial_s` to `max_s`, and resets after `reset_after_s` of uptime."""
 
     initial_s: float = 0.2
     max_s: float = 10.0

@@ -15,7 +15,7 @@ _PASSABLE_AND_READABLE = stat.S_IXOTH | stat.S_IROTH
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class UnprivilegedUser:
-    """A user to become; `keep_file_access` when some folder on the way to its files is closed to that user."""
+    """A user to switch to; `keep_file_access` if it cannot enter a parent folder of its files."""
 
     uid: int
     gid: int
@@ -23,7 +23,7 @@ class UnprivilegedUser:
 
 
 def unprivileged_user(data_dir: Path, programs: Iterable[Path]) -> UnprivilegedUser | None:
-    """Choose whom to run `programs` as on `data_dir`, or None when we are not root and stay who we are.
+    """Choose the user that runs `programs` on `data_dir`; None if this process is not root.
 
     An existing data folder keeps its owner. Otherwise it is `nobody`, else any user known to the system that is not
     root (the server looks its own name up).

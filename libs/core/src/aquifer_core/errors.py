@@ -120,7 +120,7 @@ class AquiferError(Exception):
 
 
 class RemoteResourceNotFoundError(AquiferError):
-    """The segment, index, partition or topic does not exist. Never raised when the look-up itself failed."""
+    """The segment, index, partition or topic does not exist. Never raised when the lookup itself failed."""
 
     default_reason = ErrorReason.SEGMENT_NOT_FOUND
 
@@ -180,7 +180,7 @@ class NotLeaderError(PreconditionError):
 
 
 class ConcurrentUpdateError(AquiferError):
-    """Somebody else changed the same thing at the same time; read again, then retry."""
+    """A concurrent update conflicted; read again, then retry."""
 
     default_reason = ErrorReason.CONCURRENT_UPDATE
 
@@ -192,13 +192,13 @@ class QuotaExceededError(AquiferError):
 
 
 class UnavailableError(AquiferError):
-    """A dependency does not answer now; the operation may or may not have happened."""
+    """A dependency does not respond now; the operation may or may not have happened."""
 
     default_reason = ErrorReason.NOT_READY
 
 
 class RemoteStorageUnavailableError(UnavailableError):
-    """The object store, the database or a service does not answer now."""
+    """The object store, the database or a service does not respond now."""
 
     default_reason = ErrorReason.OBJECT_STORE_UNAVAILABLE
 
@@ -232,7 +232,7 @@ class CorruptIndexError(CorruptDataError):
 
 
 class UnauthenticatedError(AquiferError):
-    """The caller did not say who it is."""
+    """The caller is not authenticated."""
 
     default_reason = ErrorReason.UNAUTHENTICATED
 
@@ -244,6 +244,6 @@ class PermissionDeniedError(AquiferError):
 
 
 class InternalError(AquiferError):
-    """Anything that nobody foresaw; details stay in the log of the process that raised it."""
+    """An unexpected error; details are only in the log of the process that raised it."""
 
     default_reason = ErrorReason.INTERNAL

@@ -1,8 +1,8 @@
 """Batches concurrent requests into fewer calls.
 
-A question that meets no others is asked at once, so nobody waits for the sake of others. Under load one request answers many, and
-what a request costs beside its content, much of it in the kernel, is shared. For that a leader lets the event loop take in what has
-already reached the process, as long as more comes of it. Every answer is of a request that began after its question came.
+A lone request is sent immediately. Under load, one call serves many requests and amortizes its overhead: the
+batch leader yields to the event loop for as long as more requests arrive. Every result comes from a call that
+started after its request was submitted.
 """
 
 import asyncio
@@ -18,16 +18,16 @@ A = TypeVar("A")
 _LEAD: Final = object()
 
 _MOST_PATIENCE: Final = 16
-"""Turns of the event loop without a new question; gRPC takes a few for each call that it has received."""
+"""Event loop iterations to wait without a new request; gRPC needs a few per received call."""
 _MOST_TURNS: Final = 128
 
 _Turn: TypeAlias = "asyncio.Future[Any]"
 
 
 class RequestBatcher(Generic[Q, A]):
-    """Asks in the tasks of those who want to know: one of each group leads, the others wait for it.
+    """Runs batches in the callers' tasks: one caller leads each batch and the others wait.
 
-    There is no task of its own, so nothing to close. A leader that is cancelled takes nobody with it: those it led ask again.
+    There is no background task to close. If a leader is cancelled, the rest of its batch retries.
     """
 
     def __init__(
@@ -38,14 +38,14 @@ class RequestBatcher(Generic[Q, A]):
         most_together: int,
         is_of_one: Callable[[Exception], bool],
     ) -> None:
-        """Prepares.
+        """Initialize.
 
         Args:
-            ask: answers several questions in their order; idempotent.
-            most_at_once: requests under way at the same time, at least 1.
-            most_together: questions of a request, at least 1.
-            is_of_one: whether an error may be one question's fault. Then the halves of the group are asked apart, down to the question
-                that is refused; any other error is told to the whole group.
+            ask: returns the results of a batch, in order; idempotent.
+            most_at_once: requests in progress at the same time, at least 1.
+            most_together: maximum batch size, at least 1.
+            is_of_one: whether an error may be caused by a single request. If so, the batch is bisected to
+                isolate it; any other error fails the whole batch.
         """
         self._ask = ask
         self._most_at_once = most_at_once
@@ -69,13 +69,13 @@ class RequestBatcher(Generic[Q, A]):
             self._hand_over()
 
     async def _turn(self, question: Q) -> Any:
-        """Waits for an answer, or for being the next to lead."""
+        """Waits for a response, or for being the next to lead."""
         turn: _Turn = asyncio.get_running_loop().create_future()
         self._waiting.append((question, turn))
         try:
             return await turn
         except asyncio.CancelledError:
-            # Otherwise the turn is cancelled, and passed over where it stands.
+            # Otherwise the future is cancelled and later skipped in the queue.
             if not turn.cancelled() and turn.exception() is None and turn.result() is _LEAD:
                 self._hand_over()
             raise
@@ -92,12 +92,12 @@ class RequestBatcher(Generic[Q, A]):
         except BaseException:
             self._waiting.extendleft(one for one in reversed(group) if not one[1].done())
             if own.done():
-                own.exception()  # asyncio complains of errors that nobody looks at
+                own.exception()  # avoids asyncio's "never retrieved" warning
             raise
         return own.result()  # type: ignore[no-any-return]
 
     async def _let_others_come(self) -> None:
-        """Waits for questions that are on their way; the longer, the more came together lately: one turn when none did."""
+        """Wait for more requests: longer after large batches, one iteration after a lone request."""
         patience = most = 1 + min(self._crowd, _MOST_PATIENCE)
         for _ in range(_MOST_TURNS):
             waiting = len(self._waiting)
@@ -110,7 +110,7 @@ class RequestBatcher(Generic[Q, A]):
                 return
 
     def _group(self) -> list[tuple[Q, _Turn]]:
-        """Takes those who wait, the first first; without those who gave up."""
+        """Take waiting requests in FIFO order, skipping cancelled ones."""
         group: list[tuple[Q, _Turn]] = []
         while self._waiting and len(group) < self._most_together - 1:
             one = self._waiting.popleft()
@@ -119,7 +119,7 @@ class RequestBatcher(Generic[Q, A]):
         return group
 
     async def _settle(self, group: Sequence[tuple[Q, _Turn]]) -> None:
-        """Gives each of a group its answer or its error."""
+        """Gives each of a group its response or its error."""
         try:
             answers = await self._ask([question for question, _ in group])
         except Exception as error:
@@ -137,7 +137,7 @@ class RequestBatcher(Generic[Q, A]):
                     turn.set_result(answer)
 
     def _hand_over(self) -> None:
-        """Lets the first who waits lead; nobody leads in this place when none does."""
+        """Make the first waiter the leader, or free the slot if there is none."""
         while self._waiting:
             _, turn = self._waiting.popleft()
             if not turn.done():

@@ -75,8 +75,8 @@ def murmur2(data: bytes) -> int:
 def metadata_partition(topic: str, partition: int, partition_count: int) -> int:
     """Return the metadata partition of a user partition as the KIP defines it.
 
-    `topic-partition` as Java's `String.hashCode`, then floorMod, because the KIP's plain `%` is
-    negative for half of all names (SR-30).
+    `topic-partition` as Java's `String.hashCode`, then floorMod, because the KIP's plain `%` is negative for
+    half of all names.
     """
     return floor_mod(java_string_hash(f"{topic}-{partition}"), partition_count)
 

@@ -31,14 +31,14 @@ class LeaderEpochEntry:
 class LeaderEpochCache:
     """The leader epochs of one log; epochs and start offsets both increase strictly.
 
-    Mutable, without persistence: whoever owns it writes `entries` to the checkpoint when a changing
-    method answers True. Source: `LeaderEpochFileCache`.
+    Mutable and in memory: the owner checkpoints `entries` when a mutating method returns True. Follows
+    Kafka's `LeaderEpochFileCache`.
     """
 
     __slots__ = ("_entries",)
 
     def __init__(self, entries: Iterable[LeaderEpochEntry] = ()) -> None:
-        """Take over entries, each assigned in turn, so later ones displace what contradicts them."""
+        """Assign the entries in order; later ones replace conflicting earlier ones."""
         self._entries: list[LeaderEpochEntry] = []
         for entry in entries:
             self.assign(entry.epoch, entry.start_offset)
@@ -217,7 +217,7 @@ def is_segment_within_leader_epochs(
     log_end_offset: int,
     lineage: Mapping[int, int],
 ) -> bool:
-    """Tell whether a remote segment was written by the lineage of the current leader (Kafka's RLMExpirationTask).
+    """Return whether a remote segment was written by the lineage of the current leader (Kafka's RLMExpirationTask).
 
     Args:
         segment_leader_epochs: The segment's epoch -> first offset.

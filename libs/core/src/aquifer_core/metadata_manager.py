@@ -37,10 +37,10 @@ class SegmentEvent:
     Attributes:
         sequence: rises with time, with gaps.
         from_state: None: the copy began.
-        leader_epoch: of the leader that asked for the change; None: somebody who was no leader did.
+        leader_epoch: of the leader that requested the change; None if it was not a leader.
         reason: for people; may be empty.
         trace_id: of the call that made the change, 32 hex digits; empty: it was not traced.
-        timestamp_ms: by the clock of whoever keeps the metadata.
+        timestamp_ms: by the metadata store's clock.
     """
 
     sequence: int
@@ -55,15 +55,15 @@ class SegmentEvent:
 
 
 class RemoteLogMetadataManager(ABC):
-    """Facts about remote segments (Kafka's `RemoteLogMetadataManager`, Kafka's RemoteLogMetadataManager and Kafka's RemoteLogMetadataCache).
+    """Metadata of remote segments (Kafka's `RemoteLogMetadataManager`).
 
-    Strongly consistent: when a write returned, every later read by anybody sees it. Every method raises
-    `RemoteStorageUnavailableError` when the facts cannot be had, never an empty answer instead.
+    Strongly consistent: every read sees all completed writes. If the metadata is unavailable, methods raise
+    `RemoteStorageUnavailableError` and never return an empty result.
     """
 
     @abstractmethod
     async def configure(self, configs: Mapping[str, str]) -> None:
-        """Called once, before anything else, with the properties of the role's prefix as given (SR-5)."""
+        """Called once, first, with the plugin's properties unchanged."""
 
     @abstractmethod
     async def add_remote_log_segment_metadata(
@@ -125,7 +125,7 @@ class RemoteLogMetadataManager(ABC):
 
     @abstractmethod
     def list_partition_deletions(self) -> AsyncIterator[RemotePartitionDeleteMetadata]:
-        """Partitions in DELETE_PARTITION_MARKED or _STARTED, by topic id and partition: the work of whoever deletes remote data.
+        """Partitions in DELETE_PARTITION_MARKED or _STARTED, ordered by topic id and partition.
 
         The topic's name is the one that it had; time and broker are those of the last step.
         """
@@ -173,7 +173,7 @@ class RemoteLogMetadataManager(ABC):
 
     @abstractmethod
     async def earliest_log_offset(self, topic_id_partition: TopicIdPartition) -> int | None:
-        """The log start offset that the leader recorded, None when it never did (SR-14, SR-17)."""
+        """The log start offset that the leader recorded, None when it never did."""
 
     @abstractmethod
     async def update_earliest_log_offset(
@@ -189,15 +189,15 @@ class RemoteLogMetadataManager(ABC):
     async def on_partition_leadership_changes(
         self, leaders: Mapping[TopicIdPartition, int], followers: Collection[TopicIdPartition]
     ) -> None:
-        """Tells which partitions this node leads, with their leader epochs (which fence older leaders), and which it follows."""
+        """Report the partitions that this node leads or follows. The leader epochs fence older leaders."""
 
     @abstractmethod
     async def on_stop_partitions(self, partitions: Collection[TopicIdPartition]) -> None:
-        """Tells that this node no longer hosts the partitions."""
+        """Report that this node no longer hosts the partitions."""
 
     @abstractmethod
     async def is_ready(self, topic_id_partition: TopicIdPartition) -> bool:
-        """Whether the partition's facts can be read now."""
+        """Whether the partition's metadata is readable."""
 
     @abstractmethod
     def watch_partition(
@@ -216,5 +216,5 @@ class RemoteLogMetadataManager(ABC):
     async def put_remote_log_segment_data(
         self, metadata: RemoteLogSegmentMetadata, *, leader_epoch: int | None = None
     ) -> None:
-        """The KIP draft's name for `add_remote_log_segment_metadata` (SR-14)."""
+        """The KIP draft's name for `add_remote_log_segment_metadata`."""
         await self.add_remote_log_segment_metadata(metadata, leader_epoch=leader_epoch)

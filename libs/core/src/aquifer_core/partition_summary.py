@@ -10,7 +10,7 @@ from aquifer_core.ids import TopicIdPartition
 __all__ = ["MAX_SUMMARIES", "PartitionSummaries", "PartitionSummary", "SummariesUnsupportedError"]
 
 MAX_SUMMARIES = 1000
-"""Partitions of one question."""
+"""Maximum partitions per request."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -37,12 +37,12 @@ class PartitionSummary:
 
 
 class SummariesUnsupportedError(InternalError):
-    """The service is of a version that has no summaries; other questions must be asked."""
+    """The service version does not support summaries; use individual lookups."""
 
 
 @runtime_checkable
 class PartitionSummaries(Protocol):
-    """Answers for many partitions at once what would otherwise take several questions for each."""
+    """Summarizes many partitions in one call."""
 
     async def partition_summaries(
         self, partitions: Sequence[tuple[TopicIdPartition, int | None]]
@@ -57,7 +57,7 @@ class PartitionSummaries(Protocol):
 
         Raises:
             InvalidRequestError: too many partitions.
-            RemoteStorageUnavailableError: the facts cannot be had.
+            RemoteStorageUnavailableError: the metadata is unavailable.
             SummariesUnsupportedError: the service behind it is too old.
         """
         ...

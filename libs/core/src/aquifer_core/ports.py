@@ -1,7 +1,7 @@
 """Plugin interfaces of tiered storage: RemoteStorageManager and RemoteLogMetadataManager.
 
-Every implementation can stand on either side of the wire: `services/` has the real ones, `clients/python` the gRPC ones,
-`aquifer_core.fakes` the in-memory ones. One contract suite per role runs over all of them.
+`services/` has the real implementations, `clients/python` the gRPC ones and `aquifer_core.fakes` the
+in-memory ones. One contract suite per interface tests them all.
 """
 
 from abc import ABC, abstractmethod
@@ -56,12 +56,12 @@ class Clock(Protocol):
 class RemoteStorageManager(ABC):
     """Segment bytes in remote storage (Kafka's `RemoteStorageManager`, Kafka's RemoteStorageManager).
 
-    Every method may be called concurrently and raises `RemoteStorageUnavailableError` when the store does not answer.
+    Every method may be called concurrently and raises `RemoteStorageUnavailableError` when the store does not respond.
     """
 
     @abstractmethod
     async def configure(self, configs: Mapping[str, str]) -> None:
-        """Called once, before anything else, with the properties of the role's prefix as given (SR-4)."""
+        """Called once, first, with the plugin's properties unchanged."""
 
     @abstractmethod
     async def copy_log_segment_data(
@@ -73,7 +73,7 @@ class RemoteStorageManager(ABC):
         wrote, as far as the store lets it.
 
         Raises:
-            InvalidRequestError: sizes do not match the bytes, or offsets lie outside the segment.
+            InvalidRequestError: sizes do not match the bytes, or offsets are outside the segment.
             CorruptRecordError: the log is not a sequence of whole, sound record batches whose offsets rise.
             CorruptIndexError: an index is malformed.
             ConcurrentUpdateError: an earlier copy of this id failed and is being deleted; copy with a new id.

@@ -30,14 +30,14 @@ def plan_retention(
 ) -> RetentionPlan:
     """Decides what to delete of a partition's remote segments now.
 
-    First, from the oldest segment upwards, what lies below the log start offset, is too old or makes the log too large, until the
-    first valid segment that stays. Then what was written by leaders from before the lineage, and the remains of abandoned copies. At
-    last unfinished deletions, those first that were tried longest ago: however many of them fail again and again, everything else is
-    reached, and so is each of them.
+    Selects, in order: (1) from the oldest up to the first valid retained segment, those below the log start
+    offset or beyond the time or size limit; (2) segments of epochs before the lineage, and abandoned copies;
+    (3) unfinished deletions, least recently attempted first, so that repeated failures starve nothing.
 
-    Beyond Kafka: an offset that several segments hold counts once; copies that are not finished count nothing and go only when
-    abandoned; what goes because of the log start offset lowers the size that is left; what reaches beyond the leader's log end
-    never goes for its lineage, since it is all that is left when a leader begins anew with an empty disk.
+    Unlike in Kafka: overlapping offsets count once; unfinished copies do not count and are deleted only when
+    abandoned; segments below the log start offset reduce the remaining size; and segments beyond the leader's
+    log end are never deleted for their lineage, since they are the only copy when a leader restarts with an
+    empty disk.
 
     Args:
         segments: everything listed for the partition, in any order.
@@ -198,7 +198,7 @@ def _is(segment: RemoteLogSegmentMetadata, state: RemoteLogSegmentState) -> bool
 
 
 def _age_mark_ms(segment: RemoteLogSegmentMetadata) -> int:
-    """Time that decides the age: an unknown newest record is no newer than its segment's last event."""
+    """Timestamp that determines a segment's age; falls back to its last event time."""
     known = segment.max_timestamp_ms >= 0
     return segment.max_timestamp_ms if known else segment.event_timestamp_ms
 

@@ -30,7 +30,7 @@ class RetentionPolicy:
         log_start_offset: segments wholly below it are deleted.
         log_end_offset: of the leader; a segment reaching it or past it is not in the lineage.
         local_only_bytes: bytes of the local log that are not remote; they count towards the size.
-        in_progress: copies under way now; nothing at or after one of them is touched.
+        in_progress: copies in progress now; nothing at or after one of them is touched.
         copy_abandoned_after_ms: a COPY_SEGMENT_STARTED entry older than this, not in progress, is garbage.
     """
 

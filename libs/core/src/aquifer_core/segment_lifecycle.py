@@ -21,7 +21,7 @@ from aquifer_core.state import (
 )
 
 COPY_FAILED: Final = "copy failed"
-"""Reason of whoever deletes a copy because it was not finished."""
+"""Reason given when an unfinished copy is deleted."""
 
 _NEVER_FINISHED: Final = frozenset({COPY_FAILED, RetentionReason.COPY_ABANDONED.value})
 
@@ -88,7 +88,7 @@ def check_transition(
 def check_update(update: RemoteLogSegmentMetadataUpdate, source: RemoteLogSegmentState) -> None:
     """Refuses an update that the state machine forbids, or that deletes as never finished what has been finished meanwhile.
 
-    Whoever takes back a copy of somebody else decides by what it saw before; only here is it known what the copy is by now.
+    A caller that rolls back another's copy acts on possibly stale state, so the current state is checked here.
 
     Raises:
         InvalidStateTransitionError: metadata keys `from`, `to`, `segmentId`.
@@ -185,7 +185,7 @@ def check_partition_delete_transition(
 
 
 def partition_gone(topic_id_partition: TopicIdPartition) -> RemoteResourceNotFoundError:
-    """The refusal to look into a partition whose deletion has finished."""
+    """The rejection to look into a partition whose deletion has finished."""
     return RemoteResourceNotFoundError(
         f"remote data of {topic_id_partition} has been deleted",
         reason=ErrorReason.PARTITION_NOT_FOUND,

@@ -13,7 +13,7 @@ __all__ = ["SegmentListings", "segments_from"]
 
 @runtime_checkable
 class SegmentListings(Protocol):
-    """Lists from an offset on without a look at what lies below it."""
+    """Lists from an offset without scanning earlier segments."""
 
     def list_remote_log_segments_from(
         self, topic_id_partition: TopicIdPartition, start_offset: int

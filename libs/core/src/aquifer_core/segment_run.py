@@ -36,12 +36,12 @@ class SegmentRun:
 
 
 class RunsUnsupportedError(InternalError):
-    """The service is of a version that has no runs; other questions must be asked."""
+    """The service version does not support runs; use individual lookups."""
 
 
 @runtime_checkable
 class SegmentRuns(Protocol):
-    """Answers with one question what a reader that reads on would otherwise ask for each segment."""
+    """Finds the next segments of a sequential reader in one call."""
 
     async def segment_run(
         self, topic_id_partition: TopicIdPartition, leader_epoch: int, offset: int, max_bytes: int
@@ -50,14 +50,14 @@ class SegmentRuns(Protocol):
 
         Args:
             topic_id_partition: partition.
-            leader_epoch: of the offset in the reader's lineage; the run does not go on in another one.
+            leader_epoch: of the offset in the reader's lineage; a run never crosses epochs.
             offset: that the first segment holds, as `RemoteLogMetadataManager.remote_log_segment_metadata` finds it.
             max_bytes: when those found hold about as many from the offset on, no further one is added. There are at most `MAX_RUN_SEGMENTS`,
                 and fewer than this allows only where nothing follows without a gap.
 
         Raises:
             RemoteResourceNotFoundError: the partition's deletion has finished.
-            RemoteStorageUnavailableError: the facts cannot be had.
+            RemoteStorageUnavailableError: the metadata is unavailable.
             RunsUnsupportedError: the service behind it is too old.
         """
         ...

@@ -28,8 +28,8 @@ class TaskPause:
     Attributes:
         target: what is paused.
         since_ms: since when, by the wall clock.
-        paused_by: who asked for it, for people; empty: not told.
-        reason: why, for people; empty: not told.
+        paused_by: human-readable name of the requester, or empty.
+        reason: human-readable reason, or empty.
     """
 
     target: PauseTarget
@@ -49,7 +49,7 @@ class PausesUnsupportedError(InternalError):
 
 @runtime_checkable
 class TaskPauses(Protocol):
-    """Remembers what operators have paused, for whoever works for partitions."""
+    """Stores operator pauses for all managers."""
 
     async def pause_tasks(
         self, targets: Collection[PauseTarget], *, paused_by: str = "", reason: str = ""
@@ -76,7 +76,7 @@ class TaskPauses(Protocol):
         """Everything that is paused, by topic.
 
         Raises:
-            RemoteStorageUnavailableError: the facts cannot be had.
+            RemoteStorageUnavailableError: the metadata is unavailable.
             PausesUnsupportedError: the service behind it is too old.
         """
         ...

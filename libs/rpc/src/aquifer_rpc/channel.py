@@ -64,7 +64,7 @@ class Channel(grpc.aio.Channel):
         await self.close()
 
     async def close(self, grace: float | None = None) -> None:
-        """Closes every connection; calls under way fail with `UnavailableError` after the grace."""
+        """Closes every connection; calls in progress fail with `UnavailableError` after the grace."""
         await self._resolver.close(grace)
 
     def get_state(self, try_to_connect: bool = False) -> grpc.ChannelConnectivity:

@@ -1,7 +1,7 @@
 """Domain errors on the wire: `AquiferError` <-> `google.rpc.Status`, in one table.
 
-The code and the reason choose the class on the other side. Where they do not, because somebody raised a class with a reason of
-another one, the metadata key `kind` names the class out of the closed list below, so that nothing is lost.
+The code and reason determine the exception class. If a class was raised with another class's reason, the
+metadata key `kind` names it, from the fixed list below.
 """
 
 import asyncio
@@ -78,7 +78,7 @@ _BY_CODE: Final[dict[StatusCode, type[AquiferError]]] = {
     StatusCode.FAILED_PRECONDITION: core.PreconditionError,
     StatusCode.ABORTED: core.ConcurrentUpdateError,
     StatusCode.RESOURCE_EXHAUSTED: core.QuotaExceededError,
-    # The roles promise this class for whatever does not answer, so it stands for its base as well.
+    # The plugin interfaces promise this class for any unavailability, so it also represents its base.
     StatusCode.UNAVAILABLE: core.RemoteStorageUnavailableError,
     StatusCode.DEADLINE_EXCEEDED: core.DeadlineExceededError,
     StatusCode.DATA_LOSS: core.CorruptDataError,
@@ -87,7 +87,7 @@ _BY_CODE: Final[dict[StatusCode, type[AquiferError]]] = {
     StatusCode.INTERNAL: core.InternalError,
 }
 
-# What they say of data only our own services can know: from a proxy, or from a stranger at the address, it is no answer.
+# Only Aquifer services can make these claims about data; they are not trusted from a proxy or another server.
 _OURS_TO_SAY: Final = frozenset(
     {
         StatusCode.NOT_FOUND,
@@ -167,7 +167,7 @@ def from_status(status: status_pb2.Status) -> AquiferError:
 def from_rpc_error(error: grpc.aio.AioRpcError) -> AquiferError:
     """Decodes a failed call: from the status in the trailers, else from the bare code that gRPC itself gave.
 
-    Details that cannot be read, since they are somebody else's or were cut on their way, count as none.
+    Foreign or truncated details are ignored.
     """
     for key, value in error.trailing_metadata() or ():
         if key == STATUS_DETAILS_KEY and isinstance(value, bytes):
@@ -188,7 +188,7 @@ def is_made_up(code: StatusCode, message: str) -> bool:
 
 
 def from_cancellation(error: BaseException) -> AquiferError | asyncio.CancelledError:
-    """Tells our own cancellation (returned as it is) from a call that was cut under us, by a closed channel for one."""
+    """Distinguish the caller's cancellation (returned unchanged) from an aborted call, such as on a closed channel."""
     task = asyncio.current_task()
     if isinstance(error, asyncio.CancelledError) and task is not None and task.cancelling() > 0:
         return error
@@ -252,7 +252,7 @@ def _first_pairs(metadata: dict[str, str]) -> list[tuple[str, str]]:
 
 
 def _cut(text: str, limit_bytes: int) -> str:
-    """Cuts to so many bytes; what is no Unicode text (names of files, for one) is replaced."""
+    """Truncate to a byte limit, replacing invalid Unicode (as in file names)."""
     encoded = text.encode("utf-8", "replace")
     if len(encoded) > limit_bytes:
         return encoded[: limit_bytes - 3].decode("utf-8", "ignore") + "..."

@@ -8,8 +8,8 @@ _FRAME_BYTES: Final = 1024 * 1024
 def window_options(stream_window_bytes: int) -> list[tuple[str, int]]:
     """Options of a server or channel that fix the window of a stream.
 
-    gRPC's own probing (BDP) would grow the window to whatever the link takes: read-ahead that nobody budgeted for, and that is
-    thrown away when a reader closes early. A fixed one is a little slower on loopback.
+    gRPC's BDP probing would grow the window to the link's capacity, buffering unbudgeted data that is
+    discarded when a reader closes early. A fixed window is slightly slower on loopback.
     """
     return [
         ("grpc.http2.lookahead_bytes", stream_window_bytes),

@@ -1,7 +1,8 @@
 """Serializes messages with up to 1 MiB of payload, avoiding protobuf's copies.
 
-Protobuf copies the bytes into a message, out of it, and again each time they are looked at. Here they are written once, straight into the
-encoded message, which `GrpcServer` sends as it is, and read where they lie. What is on the wire is what protobuf would have made.
+Protobuf copies a payload into a message, out of it, and on every access. Here it is written once into the
+encoded message, which `GrpcServer` sends unchanged, and is read in place. The wire format is identical to
+protobuf's.
 """
 
 from __future__ import annotations
@@ -44,7 +45,7 @@ _Response = TypeVar("_Response", bound=Message)
 
 
 class WirePiece(NamedTuple):
-    """A piece of a stream of bytes; `data` lies in the message that came."""
+    """A piece of a byte stream; `data` is a view of the received message."""
 
     position: int
     data: memoryview
@@ -52,7 +53,7 @@ class WirePiece(NamedTuple):
 
 
 class WireChunk(NamedTuple):
-    """A chunk of one of the parts of a segment that is copied; `data` of one that came lies in its message."""
+    """A chunk of a segment part; when received, `data` is a view of the message."""
 
     part: int
     position: int
@@ -102,7 +103,7 @@ def decode_piece(wire: bytes) -> WirePiece:
 def encode_chunk_or(
     encode: Callable[[_Response], bytes], field: int
 ) -> Callable[[_Response | WireChunk], bytes]:
-    """An encoder of messages with `part = 1`, `position = 2`, `data = 3` and `crc32c = 4` in a field of another; others as told."""
+    """Encoder for a nested message with `part = 1`, `position = 2`, `data = 3` and `crc32c = 4`; other messages use the fallback."""
 
     def encoded(message: _Response | WireChunk) -> bytes:
         if not isinstance(message, WireChunk):
@@ -125,7 +126,7 @@ def encode_chunk_or(
 def decode_chunk_or(
     decode: Callable[[bytes], _Response], field: int
 ) -> Callable[[bytes], _Response | WireChunk]:
-    """A decoder of what `encode_chunk_or` encodes; it decodes other messages as told."""
+    """Decoder matching `encode_chunk_or`; other messages use the fallback."""
     content = _only_field(field)
 
     def decoded(wire: bytes) -> _Response | WireChunk:
@@ -138,7 +139,7 @@ def decode_chunk_or(
 def large_bytes_or(
     decode: Callable[[bytes], _Response], field: int
 ) -> Callable[[bytes], _Response | memoryview]:
-    """A decoder that gives the bytes of messages with nothing but one bytes field, and decodes others as told."""
+    """Decoder that returns the payload of messages with a single bytes field; others use the fallback."""
     content = _only_field(field)
 
     def decoded(wire: bytes) -> _Response | memoryview:

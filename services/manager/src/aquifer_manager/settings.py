@@ -14,12 +14,12 @@ _INT32_MAX = 2**31 - 1
 
 _GRPC_STORAGE = "aquifer_client.GrpcRemoteStorageManager"
 _GRPC_METADATA = "aquifer_client.GrpcRemoteLogMetadataManager"
-# Reads and tasks have their own back-off, and a reader is to be told what failed before its time is up.
+# Reads and tasks have their own backoff, and a reader must get the error before its deadline.
 _FEW_ATTEMPTS = {"max.attempts": "2"}
 
 
 class RoleSettings(Group):
-    """Which implementation of a role is used, and its properties."""
+    """A plugin's class and properties."""
 
     class_name: str
     """Dotted Python path of the implementation."""
@@ -30,7 +30,7 @@ class RoleSettings(Group):
 
     @property
     def is_grpc(self) -> bool:
-        """Whether the role is one of Aquifer's services."""
+        """Whether the plugin is a client of an Aquifer service."""
         return self.class_name in (_GRPC_STORAGE, _GRPC_METADATA)
 
     def configs(self) -> dict[str, str]:

@@ -1,4 +1,4 @@
-"""Tiered reads (SR-8, SR-9, SR-19, SR-23, Kafka's RemoteLogReader, Kafka's RemoteLogManager)."""
+"""Tiered reads (SR-8, SR-9, SR-19, SR-23, Kafka's RemoteLogReader, RemoteLogManager)."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -285,7 +285,7 @@ async def test_the_search_ends_with_an_entry_whose_stable_offset_covers_the_rang
 
 
 async def test_the_search_crosses_leader_epochs(reads: Reads) -> None:
-    """Kafka's RemoteLogManager vector: epochs 0@10, 1@100, 2@200; only epoch 2 has an index."""
+    """Epochs 0@10, 1@100, 2@200; only epoch 2 has an index (Kafka's RemoteLogManager vector)."""
     await reads.put(*(batch(n) for n in range(10, 100)), epochs={0: 10})
     await reads.put(*(batch(n) for n in range(100, 200)), epochs={1: 100})
     await reads.put(

@@ -1,4 +1,4 @@
-"""The expiration task (SR-10, SR-11, SR-17, Kafka's RemoteLogManager, Kafka's RLMExpirationTask)."""
+"""The expiration task (SR-10, SR-11, SR-17, Kafka's RemoteLogManager, RLMExpirationTask)."""
 
 from contextlib import suppress
 
@@ -83,7 +83,7 @@ async def test_size_retention_deletes_exactly_the_oldest_in_excess(
 async def test_zero_retention_deletes_everything_remote_and_raises_the_log_start(
     world: TaskWorld, config: TopicConfig
 ) -> None:
-    """Kafka's RLMExpirationTask vector: 2 segments of 100 records -> both deleted, log start 200."""
+    """2 segments of 100 records -> both deleted, log start 200 (Kafka's RLMExpirationTask vector)."""
     log = await copied(world, 2, config)
     await world.clock.sleep(1)
     outcome = await world.expire()

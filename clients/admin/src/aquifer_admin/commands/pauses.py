@@ -169,7 +169,7 @@ async def _left_behind(session: Session, topic: str, partition: int | None) -> _
 
 
 async def _switch(session: Session, topic: str, partition: int | None, change: _Change) -> Report:
-    """Tells every manager; what one of them has made durable reaches those that could not be told."""
+    """Notify every manager. Unreachable ones learn of the change once another has persisted it."""
     answers = await in_parallel(_told(peer, change) for peer in session.replicas(Role.MANAGER))
     failed = [(peer, error) for peer, _, error in answers if error is not None]
     reached = [(peer, durable) for peer, durable, error in answers if error is None]
@@ -204,7 +204,7 @@ async def _switch(session: Session, topic: str, partition: int | None, change: _
 
 
 async def _told(peer: Peer, change: _Change) -> tuple[Peer, bool, AquiferError | None]:
-    """A manager with whether metadata has it now, or with what kept it from being told."""
+    """Notify one manager; return whether the change is durable, or the error."""
     stub = RemoteLogManagerServiceStub(peer.channel)
     try:
         if change.paused:
@@ -224,7 +224,7 @@ async def _told(peer: Peer, change: _Change) -> tuple[Peer, bool, AquiferError |
 
 
 def _who() -> str:
-    """Who runs the command, for people."""
+    """Human-readable identity of the user running the command."""
     try:
         user = getpass.getuser()
     except (OSError, KeyError):  # no name for the user's number, as in some containers

@@ -142,7 +142,7 @@ async def describe(
         answer = await peer.ask(stub.DescribeSegment, request)
         stored = documents.stored_segment(answer.segment)
     except RemoteResourceNotFoundError:
-        # A fact, not a failure to look: metadata and store disagree, or the copy is not complete.
+        # A finding, not a lookup failure: metadata and store disagree, or the copy is incomplete.
         stored = None
     missing = stored is None and metadata.state == FINISHED
     body = stacked(

@@ -213,7 +213,7 @@ async def alter(
     if partitions is None:
         return await _set_configs(peer, topic, changes, validate_only)
     if changes and not validate_only:
-        # New partitions cannot be taken back: they are not made when the settings will be refused.
+        # Adding partitions cannot be undone, so validate the settings first.
         await _set_configs(peer, topic, changes, validate_only=True)
     extended = await _add_partitions(peer, topic, partitions, validate_only)
     if extended.exit_code or not changes:
@@ -293,7 +293,7 @@ def _pair(option: str, text: str) -> tuple[str, str]:
 def _confirm(question: str) -> None:
     if not sys.stdin.isatty():
         raise typer.BadParameter("nobody is there to confirm; give --yes")
-    # The event loop would take an interrupt for later, and nothing happen until the question is answered.
+    # The event loop would defer an interrupt until the prompt is answered.
     before = signal.signal(signal.SIGINT, signal.default_int_handler)
     try:
         typer.confirm(question, abort=True, err=True)

@@ -54,7 +54,7 @@ _KINDS: Final[Mapping[int, _Kind]] = {
 
 @contextmanager
 def told(bootstrap: str) -> Iterator[None]:
-    """Turns failures of the client library inside into errors of ours."""
+    """Translate client library errors raised in the block."""
     where = f"the Kafka cluster at {bootstrap}"
     try:
         yield

@@ -36,7 +36,7 @@ class Action(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReplayedMetadata:
-    """What records come to: the last state of each segment, deleted ones included, and whose copy was finished once."""
+    """Result of a replay: the last state of each segment, even deleted ones, and which copies ever finished."""
 
     segments: dict[SegmentKey, Segment]
     finished: set[SegmentKey]
@@ -44,7 +44,7 @@ class ReplayedMetadata:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Move:
-    """A segment, and the states to write for it, one after the other."""
+    """A segment, and the states to write for it, sequentially."""
 
     segment: Segment
     action: Action
@@ -69,7 +69,7 @@ def segment_key(segment_id: segment_pb2.RemoteLogSegmentId) -> SegmentKey:
 
 
 def fold(records: Iterable[Record]) -> ReplayedMetadata:
-    """What records come to; those of a partition must be in their order.
+    """Replay records, which must be in order within each partition.
 
     As in Kafka, a change of an unknown segment is dropped, and so is a step back; nothing is remembered of a deleted partition.
     """
@@ -99,7 +99,7 @@ def plan(
     Args:
         wanted: last states on this side, deleted ones included.
         present: last states on the other side.
-        peaks: those that are or will be gone, and whose finished copy the other side must have seen all the same.
+        peaks: those that are or will be gone, and whose finished copy the other side must have seen anyway.
     """
     planned: dict[PartitionKey, list[Move]] = {}
     for key, segment in sorted(wanted.items(), key=lambda item: item[1].start_offset):

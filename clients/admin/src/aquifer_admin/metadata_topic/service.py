@@ -72,7 +72,7 @@ async def higher_peaks(peer: Peer, peaks: Sequence[EpochHighestOffset]) -> set[S
 async def write_moves(
     peer: Peer, planned: Mapping[PartitionKey, Sequence[Move]], done: Callable[[], None]
 ) -> dict[str, str]:
-    """Tell metadata; returns the refusals by segment id. May be repeated after it was interrupted."""
+    """Write to metadata and return rejections by segment id. Safe to repeat after an interruption."""
     refused: dict[str, str] = {}
 
     async def write_partition(moves: Sequence[Move]) -> None:

@@ -43,7 +43,7 @@ _MESSAGES_AT_ONCE: Final = 1_000
 
 
 class MetadataTopic:
-    """Blocking, for a thread of its own; what the cluster fails with is told by every method.
+    """Blocking client, to be run in a thread. Every method translates cluster errors.
 
     Args:
         properties: of librdkafka, `bootstrap.servers` among them.

@@ -13,7 +13,7 @@ __all__ = ["AwaitedLog", "AwaitedLogs"]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AwaitedLog:
-    """A log on this broker that nobody may use before it was compared with remote storage."""
+    """A log that stays offline until it has been compared with remote storage."""
 
     topic_id_partition: TopicIdPartition
     log: PartitionLog

@@ -140,7 +140,7 @@ class BrokerLease:
         try:
             if not self._is_lost and await self._is_renewed(self._lease):
                 return
-            # As long as it has no answer it may have happened: the epoch of before would be taken for that of a broker replaced.
+            # As long as it has no response it may have happened: the epoch of before would be taken for that of a broker replaced.
             self._is_lost = True
             self._lease = await self._register()
             self._is_lost = False

@@ -138,11 +138,11 @@ class BrokerConfig:
         return replace(self.parse({**self.properties, **dynamic}), properties=self.properties)
 
     def storage_manager_configs(self, cluster_id: str) -> dict[str, str]:
-        """What the RemoteStorageManager's `configure` gets (SR-4)."""
+        """What the RemoteStorageManager's `configure` gets."""
         return self._plugin_configs(STORAGE_PREFIX, cluster_id)
 
     def metadata_manager_configs(self, cluster_id: str) -> dict[str, str]:
-        """What the RemoteLogMetadataManager's `configure` gets (SR-5)."""
+        """What the RemoteLogMetadataManager's `configure` gets."""
         return self._plugin_configs(METADATA_PREFIX, cluster_id)
 
     def _plugin_configs(self, prefix: str, cluster_id: str) -> dict[str, str]:

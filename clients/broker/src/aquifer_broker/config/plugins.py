@@ -14,10 +14,10 @@ Plugins = tuple[type[RemoteStorageManager], type[RemoteLogMetadataManager]]
 
 
 def check_plugins(config: BrokerConfig) -> Plugins | None:
-    """The plugin classes; None: remote storage is disabled, and nothing was imported (SR-1).
+    """The plugin classes; None: remote storage is disabled, and nothing was imported.
 
     Raises:
-        InvalidConfigurationError: one is missing, cannot be imported or has another type (SR-2).
+        InvalidConfigurationError: one is missing, cannot be imported or has another type.
     """
     if not config.remote_storage_enabled:
         return None

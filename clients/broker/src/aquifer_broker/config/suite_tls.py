@@ -53,7 +53,7 @@ def server_tls(values: Mapping[str, Any]) -> TlsServerSettings | None:
 
 
 def role_tls(values: Mapping[str, Any]) -> dict[str, str]:
-    """The same as properties of a gRPC role, without the role's prefix."""
+    """The same TLS settings as gRPC plugin properties, without the prefix."""
     return {
         key.removeprefix(_PREFIX): values[key]
         for key in (_CA, _CERTIFICATE, _KEY, _NAME)

@@ -1,7 +1,7 @@
 """The state machine of a consumer group (Kafka's classic group protocol), without I/O and clock.
 
-Time is an argument in milliseconds of a monotonic clock; answers that have to wait are given through the `reply` of the
-request. `next_deadline_ms` says when `tick` has to be called.
+Time is an argument in milliseconds of a monotonic clock; returns that have to wait are given through the
+`reply` of the request. `next_deadline_ms` says when `tick` has to be called.
 """
 
 import secrets
@@ -142,7 +142,7 @@ class Group:
     def _replace_static(
         self, member: Member, member_id: str, request: JoinRequest, now_ms: int, reply: JoinReply
     ) -> None:
-        """A static member restarted: its old incarnation is fenced, its place kept (KIP-345)."""
+        """Fence the old incarnation of a restarted static member and keep its membership (KIP-345)."""
         fenced = ErrorCode.fenced_instance_id
         member.answer_join(JoinResult(error=fenced, member_id=member.member_id))
         member.answer_sync(SyncResult(error=fenced))
@@ -158,12 +158,12 @@ class Group:
         self._prepare_rebalance(now_ms)
 
     def _returned_static(self, member: Member, request: JoinRequest) -> JoinResult:
-        """The generation goes on; a leader is told not to assign again, if it understands that (KIP-814)."""
+        """Keep the generation; a leader skips assignment if its version supports that (KIP-814)."""
         is_leader = member.member_id == self.members.leader_id
         result = self._current_generation(member)
         if not is_leader:
             return result
-        # An old client that believed to lead would assign, and nobody would take it over.
+        # An old client that saw itself as leader would compute an assignment that is never applied.
         return replace(
             result,
             leader_id=result.leader_id if request.can_skip_assignment else "",
@@ -183,7 +183,7 @@ class Group:
             member.join_reply = reply
 
     def sync(self, request: SyncRequest, now_ms: int, reply: SyncReply) -> None:
-        """A member asks for its assignment; the leader brings everybody's."""
+        """Handle SyncGroup; the leader's request carries all assignments."""
         error = self._refuse_sync(request)
         if error is not ErrorCode.none:
             reply(SyncResult(error=error))
@@ -240,7 +240,7 @@ class Group:
         )
 
     def heartbeat(self, identity: MemberIdentity, generation_id: int, now_ms: int) -> ErrorCode:
-        """A member says that it lives; the answer tells it when it has to join again."""
+        """Handle a heartbeat; the result indicates whether the member must rejoin."""
         error = self._check_member(identity, generation_id)
         if error is not ErrorCode.none:
             return error
@@ -314,7 +314,7 @@ class Group:
         self._complete_join_if_all_here(now_ms)
 
     def _complete_join_if_all_here(self, now_ms: int) -> None:
-        """A new group waits out its initial delay even so; more members are probably on their way."""
+        """A new group still waits out its initial delay, since more members are likely to join."""
         if self._initial_remaining_ms is None and self.members.all_joined:
             self._complete_join(now_ms)
 
@@ -328,7 +328,7 @@ class Group:
             self._complete_join(now_ms)
 
     def _complete_join(self, now_ms: int) -> None:
-        """Ends the join phase: who has not joined is out, except static members, who may come back."""
+        """End the join phase and remove dynamic members that have not joined."""
         for member in self.members:
             if member.join_reply is None and member.group_instance_id is None:
                 self.members.remove(member)

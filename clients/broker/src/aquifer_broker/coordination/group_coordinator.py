@@ -51,7 +51,7 @@ class GroupCoordinator:
         self._placement.on_moved(self._drop_moved)
 
     def registered_as(self, broker_epoch: int) -> None:
-        """This broker has a new lease; groups of the one before begin anew."""
+        """Reset the groups after this broker obtained a new lease."""
         self._placement.registered_as(broker_epoch)
 
     def on_moved(self, listener: Callable[[Moved], None]) -> None:
@@ -189,7 +189,7 @@ class GroupCoordinator:
                 return ErrorCode.non_empty_group
             if not known:
                 return ErrorCode.group_id_not_found
-            # Before the offsets: who joins from here on is in a group of its own, and commits after the deletion.
+            # Before the offsets: a member that joins now starts a new group and commits after the deletion.
             self._drop(group_id, ErrorCode.group_id_not_found)
             await self.delete_offsets(group_id, None, coordination)
             return ErrorCode.none
@@ -219,7 +219,7 @@ class GroupCoordinator:
         return self._turns.of(group_id, partitions)
 
     def forget_empty(self, group_id: str) -> None:
-        """Forgets a group that nobody is in, nor about to join; its offsets are another matter."""
+        """Remove a group with no current or pending members; its offsets are kept."""
         group = self._groups.get(group_id)
         if group is not None and group.state is GroupState.EMPTY and not group.members.pending:
             self._drop(group_id, ErrorCode.group_id_not_found)

@@ -39,7 +39,7 @@ class GroupMembers:
         return self._static.get(group_instance_id) if group_instance_id is not None else None
 
     def check(self, identity: MemberIdentity) -> ErrorCode:
-        """Whether a member is who it says (Kafka's `validateMember`)."""
+        """Validate a member's identity (Kafka's `validateMember`)."""
         known_id = self.static_id(identity.group_instance_id)
         if identity.group_instance_id is not None and known_id is None:
             return ErrorCode.unknown_member_id
@@ -68,7 +68,7 @@ class GroupMembers:
             self.leader_id = next(iter(self._members), None)
 
     def rename(self, member: Member, member_id: str) -> None:
-        """Gives a static member that came back its new id, keeping its place."""
+        """Give a returning static member its new id, keeping its position."""
         del self._members[member.member_id]
         was_leader = self.leader_id == member.member_id
         member.member_id = member_id
@@ -84,7 +84,7 @@ class GroupMembers:
 
     @property
     def all_joined(self) -> bool:
-        """Whether nobody is waited for."""
+        """Whether all members have joined."""
         return not self.pending and all(member.join_reply is not None for member in self)
 
     def elect_joined_leader(self) -> bool:

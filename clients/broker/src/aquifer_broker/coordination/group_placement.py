@@ -43,7 +43,7 @@ class GroupPlacement:
         self._listeners.append(listener)
 
     def registered_as(self, broker_epoch: int) -> None:
-        """This broker has a new lease: between that and the one before anybody may have coordinated its groups."""
+        """Record a new lease; another broker may have coordinated the groups since the previous one."""
         self._broker_epoch = broker_epoch
         self._tell(lambda _: True)
 

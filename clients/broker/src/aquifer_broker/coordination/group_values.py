@@ -67,7 +67,7 @@ class JoinRequest:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class JoinedMember:
-    """A member as the leader is told of it."""
+    """A member as reported to the group leader."""
 
     member_id: str
     group_instance_id: str | None
@@ -116,7 +116,7 @@ class Member:
     Attributes:
         is_new: has not been through a rebalance yet.
         must_sync: has not asked for its assignment in this generation yet.
-        join_reply, sync_reply: set while it waits for an answer.
+        join_reply, sync_reply: set while it waits for a response.
     """
 
     member_id: str
@@ -139,18 +139,18 @@ class Member:
         return next((data for name, data in self.protocols if name == protocol_name), b"")
 
     def answer_join(self, result: JoinResult) -> None:
-        """Answers a waiting JoinGroup, if there is one."""
+        """Returns a waiting JoinGroup, if there is one."""
         reply, self.join_reply = self.join_reply, None
         if reply is not None:
             reply(result)
 
     def answer_sync(self, result: SyncResult) -> None:
-        """Answers a waiting SyncGroup, if there is one."""
+        """Returns a waiting SyncGroup, if there is one."""
         reply, self.sync_reply = self.sync_reply, None
         if reply is not None:
             reply(result)
 
     @property
     def may_expire(self) -> bool:
-        """A member that waits for an answer cannot send heartbeats; a new one is not waited for without end."""
+        """A member that waits for a response cannot send heartbeats; a new one is not waited for without end."""
         return self.is_new or (self.join_reply is None and self.sync_reply is None)

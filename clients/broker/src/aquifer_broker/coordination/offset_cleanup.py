@@ -28,9 +28,9 @@ class _Empty(NamedTuple):
 class OffsetCleanup:
     """One pass over the groups that this broker coordinates, to be repeated by a supervised loop.
 
-    A group's offsets go when none of them was committed within the retention and the group was empty for as long (KIP-211).
-    A consumer of a quiet topic commits nothing, so age alone says little. When a group became empty is known here only: after
-    a restart, or when another broker coordinated it before, the time begins anew.
+    Offsets expire when none was committed within the retention time and the group was empty for as long
+    (KIP-211); age alone is not enough, since consumers of a quiet topic do not commit. The empty-since time
+    is kept in memory and resets on a restart or coordinator change.
     """
 
     def __init__(
@@ -58,7 +58,7 @@ class OffsetCleanup:
         """One pass.
 
         Raises:
-            UnavailableError: the metadata service does not answer; what was not cleaned is, next time.
+            UnavailableError: the metadata service does not respond; what was not cleaned is, next time.
         """
         deleted_topics = dict(self._deleted_topics)
         stored = await self._groups.offsets.list_groups()

@@ -24,7 +24,7 @@ class ProducerIdAllocator:
         """A new id.
 
         Raises:
-            UnavailableError: the block is used up and no other can be had.
+            UnavailableError: the block is exhausted and a new one cannot be allocated.
         """
         async with self._lock:
             if self._next_id >= self._end_id:

@@ -50,7 +50,7 @@ class ConfigAlteration:
             self._check_topic(before, after)
             kind = ConfigResource.TOPIC
         else:
-            # What a broker of another version stored can be taken back by any.
+            # Any broker can remove a key stored by another version.
             _check_dynamic(
                 [change for change in changes if change.operation is not ConfigOperation.DELETE]
             )

@@ -101,7 +101,7 @@ def _topic_layers(
     for synonym in synonyms:
         if synonym in config.properties:
             text = config.properties[synonym]
-            # Hours and minutes of a synonym are told in the topic config's own unit.
+            # Synonyms in hours or minutes are reported in the topic config's unit.
             value = getattr(parse_server_defaults({synonym: text}), name.replace(".", "_"), text)
             layers.append((_Source.STATIC_BROKER, synonym, config_text(value)))
             break

@@ -42,7 +42,7 @@ def dynamic_of(services: BrokerServices) -> Dynamic:
 
 
 def no_topic(name: str) -> RemoteResourceNotFoundError:
-    """The refusal of a topic that is not there."""
+    """The rejection of a topic that is not there."""
     return RemoteResourceNotFoundError(
         f"topic {name!r} does not exist", reason=ErrorReason.TOPIC_NOT_FOUND
     )

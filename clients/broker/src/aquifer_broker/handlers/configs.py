@@ -29,7 +29,7 @@ _Work = Callable[[], Awaitable[Mapping[str, Any]]]
 
 
 async def _outcome(resource: Any, work: _Work) -> dict[str, Any]:
-    """One resource's part of an answer, errors included."""
+    """One resource's part of a response, errors included."""
     base = {
         "error_code": ErrorCode.none,
         "error_message": None,
@@ -48,7 +48,7 @@ async def _outcome(resource: Any, work: _Work) -> dict[str, Any]:
 async def _alter_each(
     resources: Sequence[Any], work: Callable[[Any], _Work]
 ) -> list[dict[str, Any]]:
-    """Alters resources one after the other; which of two changes of the same thing would count is nobody's guess."""
+    """Alter resources sequentially; duplicate changes are rejected as ambiguous."""
     counts = Counter((each.resource_type, each.resource_name) for each in resources)
     outcomes = []
     for resource in resources:
@@ -68,7 +68,7 @@ def _named_twice(configs: Sequence[Any]) -> str | None:
 
 
 class DescribeConfigsHandler:
-    """Answers DescribeConfigs v1 to v4."""
+    """Returns DescribeConfigs v1 to v4."""
 
     def __init__(self, services: BrokerServices) -> None:
         self._services = services
@@ -111,7 +111,7 @@ class DescribeConfigsHandler:
 
 
 class IncrementalAlterConfigsHandler:
-    """Answers IncrementalAlterConfigs v0 and v1."""
+    """Returns IncrementalAlterConfigs v0 and v1."""
 
     def __init__(self, services: BrokerServices) -> None:
         self._alteration = ConfigAlteration(services)
@@ -132,7 +132,7 @@ class IncrementalAlterConfigsHandler:
 
 
 class AlterConfigsHandler:
-    """Answers AlterConfigs v0 to v2: what is not named goes back to its default."""
+    """Returns AlterConfigs v0 to v2: what is not named goes back to its default."""
 
     def __init__(self, services: BrokerServices) -> None:
         self._alteration = ConfigAlteration(services)

@@ -27,8 +27,8 @@ _DEFAULT_THROTTLE_MS: Final = 100
 async def read_remote(services: BrokerServices, reads: Sequence[PartitionRead]) -> int:
     """Fills in what is remote; returns the time in ms that the client is to be throttled.
 
-    A read that is not done in `remote.fetch.max.wait.ms` leaves its partition empty without an error, or, when no read has been answered for
-    long, with KAFKA_STORAGE_ERROR: a slow store is waited for, of one that hangs the client is told.
+    A read that exceeds `remote.fetch.max.wait.ms` leaves its partition empty without an error. If reads have
+    stalled, the partition gets KAFKA_STORAGE_ERROR instead.
     """
     remote = [read for read in reads if read.remote is not None]
     if not remote:

@@ -19,7 +19,7 @@ _TYPE = "classic"
 
 
 class DescribeGroupsHandler:
-    """Answers DescribeGroups v0 to v6."""
+    """Returns DescribeGroups v0 to v6."""
 
     def __init__(self, services: BrokerServices) -> None:
         self._services = services
@@ -54,7 +54,7 @@ class DescribeGroupsHandler:
 
 
 class ListGroupsHandler:
-    """Answers ListGroups v0 to v5."""
+    """Returns ListGroups v0 to v5."""
 
     def __init__(self, services: BrokerServices) -> None:
         self._services = services
@@ -89,7 +89,7 @@ class ListGroupsHandler:
 
 
 class DeleteGroupsHandler:
-    """Answers DeleteGroups v0 to v2."""
+    """Returns DeleteGroups v0 to v2."""
 
     def __init__(self, services: BrokerServices) -> None:
         self._services = services

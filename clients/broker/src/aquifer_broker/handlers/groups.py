@@ -27,7 +27,7 @@ class _KeyType(IntEnum):
 
 
 class FindCoordinatorHandler:
-    """Answers FindCoordinator v0 to v6."""
+    """Returns FindCoordinator v0 to v6."""
 
     def __init__(self, services: BrokerServices) -> None:
         self._services = services
@@ -66,7 +66,7 @@ class FindCoordinatorHandler:
 
 
 class JoinGroupHandler:
-    """Answers JoinGroup v0 to v9."""
+    """Returns JoinGroup v0 to v9."""
 
     def __init__(self, services: BrokerServices) -> None:
         self._services = services
@@ -115,7 +115,7 @@ class JoinGroupHandler:
 
 
 class SyncGroupHandler:
-    """Answers SyncGroup v0 to v5."""
+    """Returns SyncGroup v0 to v5."""
 
     def __init__(self, services: BrokerServices) -> None:
         self._services = services
@@ -145,7 +145,7 @@ class SyncGroupHandler:
 
 
 class HeartbeatHandler:
-    """Answers Heartbeat v0 to v4."""
+    """Returns Heartbeat v0 to v4."""
 
     def __init__(self, services: BrokerServices) -> None:
         self._services = services
@@ -161,7 +161,7 @@ class HeartbeatHandler:
 
 
 class LeaveGroupHandler:
-    """Answers LeaveGroup v0 to v5."""
+    """Returns LeaveGroup v0 to v5."""
 
     def __init__(self, services: BrokerServices) -> None:
         self._services = services

@@ -34,5 +34,5 @@ class HotTraffic:
             self.seen()
 
     def is_within(self, seconds: float) -> bool:
-        """Whether there was any in so many seconds."""
+        """Whether there was traffic within the given time."""
         return self._now_s() - self._last_s <= seconds

@@ -23,7 +23,7 @@ _BROKERS_ENDPOINT: Final = 1
 
 
 class ApiVersionsHandler:
-    """Answers ApiVersions v0 to v4 with exactly what is implemented."""
+    """Returns ApiVersions v0 to v4 with exactly what is implemented."""
 
     async def __call__(self, call: Call) -> Answer:
         """Lists the version table."""
@@ -46,7 +46,7 @@ class ApiVersionsHandler:
 
 
 class MetadataHandler:
-    """Answers Metadata v0 to v13."""
+    """Returns Metadata v0 to v13."""
 
     def __init__(self, services: BrokerServices, creation: TopicCreation) -> None:
         self._services = services
@@ -128,7 +128,7 @@ class MetadataHandler:
 
 
 class DescribeClusterHandler:
-    """Answers DescribeCluster v0 to v2."""
+    """Returns DescribeCluster v0 to v2."""
 
     def __init__(self, services: BrokerServices) -> None:
         self._services = services

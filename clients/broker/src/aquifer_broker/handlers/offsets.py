@@ -19,7 +19,7 @@ logger = structlog.get_logger(__name__)
 
 
 class OffsetCommitHandler:
-    """Answers OffsetCommit v2 to v10."""
+    """Returns OffsetCommit v2 to v10."""
 
     def __init__(self, services: BrokerServices) -> None:
         self._services = services
@@ -85,7 +85,7 @@ class OffsetCommitHandler:
 
 
 class OffsetFetchHandler:
-    """Answers OffsetFetch v1 to v10."""
+    """Returns OffsetFetch v1 to v10."""
 
     def __init__(self, services: BrokerServices) -> None:
         self._services = services
@@ -157,14 +157,14 @@ class OffsetFetchHandler:
         topics = []
         for name, partitions in by_topic.items():
             topic = self._services.view.topic(name)
-            # Offsets of a deleted topic are of no use to anybody.
+            # Offsets of a deleted topic are useless.
             if topic is not None:
                 topics.append({"name": name, "topic_id": topic.topic_id, "partitions": partitions})
         return topics
 
 
 class OffsetDeleteHandler:
-    """Answers OffsetDelete v0 (KIP-496)."""
+    """Returns OffsetDelete v0 (KIP-496)."""
 
     def __init__(self, services: BrokerServices) -> None:
         self._services = services

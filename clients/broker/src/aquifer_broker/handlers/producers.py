@@ -13,7 +13,7 @@ logger = structlog.get_logger(__name__)
 
 
 class InitProducerIdHandler:
-    """Answers InitProducerId v0 to v5; transactions are refused by the coordinator look-up before."""
+    """Returns InitProducerId v0 to v5; transactions are refused by the coordinator lookup before."""
 
     def __init__(self, services: BrokerServices) -> None:
         self._services = services

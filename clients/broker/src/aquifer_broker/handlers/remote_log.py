@@ -17,7 +17,7 @@ __all__ = ["RemoteLog", "RemoteRead", "RemoteReadRequest"]
 class RemoteReadRequest:
     """A fetch offset that is below the local log and not below the log start.
 
-    `reader` is who asks, compared by identity: what can be read at once is shared out between readers.
+    `reader` identifies the client, by identity, for fair sharing of concurrent reads.
     """
 
     log: PartitionLog
@@ -41,10 +41,10 @@ class RemoteLog(Protocol):
     """Remote part of the logs this broker leads."""
 
     async def read(self, request: RemoteReadRequest) -> RemoteRead:
-        """Reads; when the caller gives up, the read goes on and fills the cache.
+        """Read remote records. If the caller is cancelled, the read continues and fills the cache.
 
         Raises:
-            QuotaExceededError: queue full or quota spent; `retry_after_ms` is the throttle time (SR-9).
+            QuotaExceededError: queue full or quota spent; `retry_after_ms` is the throttle time.
             UnavailableError: manager, metadata or store do not answer.
             OffsetOutOfRangeError, RemoteResourceNotFoundError: not there, or deleted meanwhile.
         """
@@ -57,9 +57,9 @@ class RemoteLog(Protocol):
     async def offset_for_timestamp(
         self, log: PartitionLog, timestamp_ms: int
     ) -> TimestampAndOffset | None:
-        """First remote record at or after a time, below the local log; None: look locally (SR-26)."""
+        """First remote record at or after a time, below the local log; None: look locally."""
         ...
 
     def log_start_raised(self, log: PartitionLog, leader_epoch: int) -> None:
-        """DeleteRecords moved the log start: remote cleaning is scheduled, nothing waits for it (SR-25)."""
+        """DeleteRecords moved the log start: remote cleaning is scheduled, nothing waits for it."""
         ...

@@ -33,7 +33,7 @@ def check_topic_name(name: str) -> str | None:
 
 
 class TopicCreation:
-    """Creates topics, on request and by asking for their metadata; an async context manager, which ends what is under way."""
+    """Creates topics, on request and by asking for their metadata; an async context manager, which ends what is in progress."""
 
     def __init__(self, services: BrokerServices) -> None:
         self._services = services
@@ -54,7 +54,7 @@ class TopicCreation:
         """Outcomes in the order given; waits a little until this broker has opened what it leads of them.
 
         Raises:
-            UnavailableError: the metadata service does not answer.
+            UnavailableError: the metadata service does not respond.
         """
         refused = [self._refuse(topic) for topic in topics]
         good = [topic for topic, no in zip(topics, refused, strict=True) if no is None]
@@ -72,7 +72,8 @@ class TopicCreation:
     async def create_automatically(self, names: Sequence[str]) -> dict[str, ErrorCode]:
         """Creates topics with the broker's defaults; what to answer for those that are not there yet.
 
-        Who asks is not kept for long: its connection, producing included, waits behind the answer. The creation goes on.
+        Waits only briefly, because the connection's other requests queue behind this one; creation continues
+        in the background.
         """
         new = [name for name in dict.fromkeys(names) if name not in self._automatic]
         if new:
@@ -121,7 +122,7 @@ class TopicCreation:
         """Checks the configs of a new topic.
 
         Raises:
-            InvalidConfigurationError: one is refused (SR-12).
+            InvalidConfigurationError: one is refused.
         """
         validate_topic_configs(
             configs,

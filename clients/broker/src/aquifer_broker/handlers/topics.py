@@ -30,7 +30,7 @@ _CREATED_CONFIG: Final = ("name", "value", "read_only", "config_source", "is_sen
 
 
 class CreateTopicsHandler:
-    """Answers CreateTopics v2 to v7."""
+    """Returns CreateTopics v2 to v7."""
 
     def __init__(self, services: BrokerServices, creation: TopicCreation) -> None:
         self._services = services
@@ -87,7 +87,7 @@ class CreateTopicsHandler:
 
 
 class DeleteTopicsHandler:
-    """Answers DeleteTopics v1 to v6."""
+    """Returns DeleteTopics v1 to v6."""
 
     def __init__(self, services: BrokerServices) -> None:
         self._services = services
@@ -146,7 +146,7 @@ class DeleteTopicsHandler:
 
 
 class CreatePartitionsHandler:
-    """Answers CreatePartitions v0 to v3."""
+    """Returns CreatePartitions v0 to v3."""
 
     def __init__(self, services: BrokerServices) -> None:
         self._services = services

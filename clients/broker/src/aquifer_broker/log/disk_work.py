@@ -17,8 +17,8 @@ async def on_disk(work: Callable[..., _T], *args: object) -> _T:
 
     Raises:
         OSError: What the work raised.
-        CancelledError: The caller was cancelled. If the work failed, that is the cause, which guards look at: nobody else
-            learns of it, and a disk tells of a failed write once.
+        CancelledError: The caller was cancelled. A failure of the work is attached as the cause for guards to
+            inspect, because a disk reports a failed write only once.
     """
     future = asyncio.get_running_loop().run_in_executor(None, partial(work, *args))
     try:

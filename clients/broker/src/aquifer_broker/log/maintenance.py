@@ -98,7 +98,7 @@ class LogMaintenance:
         self._listeners.append(listener)
 
     def rolled(self, topic_id_partition: TopicIdPartition) -> None:
-        """Takes note of a roll: the finished segment is flushed soon, then listeners are told."""
+        """Schedule a rolled segment to be flushed; listeners are notified afterwards."""
         self._rolled.add(topic_id_partition)
         self._flush_loop.wake()
 
@@ -107,7 +107,7 @@ class LogMaintenance:
         return {loop.name: loop.seconds_since_success() for loop in self._loops}
 
     async def flush_rolled(self) -> None:
-        """Makes segments durable that were rolled since the last run, and tells of them."""
+        """Flush the segments rolled since the last run and notify listeners."""
         rolled, self._rolled = self._rolled, set()
         logs = [log for log in self._logs() if log.topic_id_partition in rolled]
         slots = asyncio.Semaphore(_FLUSHED_AT_ONCE)

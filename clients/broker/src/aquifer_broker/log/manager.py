@@ -53,7 +53,7 @@ class LogManager:
         clock: Clock | None = None,
         lost_log_dirs: Collection[KafkaUuid] = (),
     ) -> None:
-        """Prepares; nothing is touched before the context is entered.
+        """Nothing is touched before the context is entered.
 
         Args:
             log_dirs: `log.dirs`.
@@ -62,7 +62,7 @@ class LogManager:
             default_config: Of logs opened without one.
             settings: Of the periodic work.
             clock: The time.
-            lost_log_dirs: Directory ids of dirs that never come back; what only they had may be begun anew.
+            lost_log_dirs: Ids of permanently lost dirs; their partitions may be recreated.
         """
         self._clock = clock or SystemClock()
         self._default_config = default_config or LogConfig()
@@ -92,7 +92,7 @@ class LogManager:
         """Opens the log dirs.
 
         Raises:
-            InvalidConfigurationError: A dir belongs to somebody else, or none can be used.
+            InvalidConfigurationError: A dir belongs to another broker, or no dir is usable.
         """
         raise_open_files_limit()
         await on_disk(self._dirs.open)
@@ -209,7 +209,7 @@ class LogManager:
         return strays
 
     async def move_log(self, topic: str, partition: int, log_dir: Path) -> None:
-        """Begins to move a log to another log dir; it serves on meanwhile (AlterReplicaLogDirs, SR-28). Idempotent.
+        """Begins to move a log to another log dir; it serves on meanwhile (AlterReplicaLogDirs). Idempotent.
 
         Raises:
             RemoteResourceNotFoundError: (PARTITION_NOT_FOUND) the log is not open here.
@@ -227,11 +227,11 @@ class LogManager:
             await self._moves.start(log, target)
 
     def future_logs(self) -> Sequence[FutureLog]:
-        """Moves under way, for DescribeLogDirs."""
+        """Moves in progress, for DescribeLogDirs."""
         return self._moves.future_logs()
 
     async def wait_for_move(self, topic: str, partition: int) -> None:
-        """Returns when no move of a log is under way."""
+        """Returns when no move of a log is in progress."""
         await self._moves.wait((topic, partition))
 
     def update_topic_config(self, topic: str, config: LogConfig) -> None:
@@ -283,7 +283,7 @@ class LogManager:
         home = self._dirs.choose(topic_id_partition, wanted, is_new=is_new)
         if not is_stored and not is_new:
             self._may_have_lost_records = True
-            # Nobody knows whether it ever had records: the topic may be older than this start without having been led here.
+            # It may have had records: the topic may predate this start without having been led here.
             logger.warning("log_in_no_log_dir_begun", partition=str(topic_id_partition))
         return home
 

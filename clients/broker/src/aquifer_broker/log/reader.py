@@ -84,7 +84,7 @@ def _locate(state: LogState, offset: int) -> tuple[LogSegment, int, int] | None:
 
 
 def _end_position(state: LogState, segment: LogSegment, bound: int) -> int:
-    """Position behind the last batch of a segment that lies wholly below an offset."""
+    """Position after the segment's last batch that is entirely below an offset."""
     if bound >= state.end_of(segment):
         return segment.size_bytes
     place = segment.find(bound)

@@ -23,7 +23,7 @@ class LogResources:
     Attributes:
         guard: of the log dir.
         cleaner: removes files of deleted segments.
-        on_rolled: told in the event loop of every roll; must not block.
+        on_rolled: called in the event loop on every roll; must not block.
         log_dir_id: directory id of the log dir.
     """
 

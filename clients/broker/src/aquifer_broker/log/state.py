@@ -55,7 +55,7 @@ class LogState:
 
     @property
     def local_log_start_offset(self) -> int:
-        """First offset of the local log; the log start when the topic is not tiered (Kafka's ListOffsets)."""
+        """First offset of the local log; the log start when the topic is not tiered."""
         if self.config.tiered:
             return max(self.first_local_offset, self.log_start_offset)
         return self.log_start_offset
@@ -81,7 +81,7 @@ class LogState:
         return min(self.recovery_point, *(segment.base_offset for segment in unfinished))
 
     def segments_in_step(self, offset: int = 0) -> Iterator[LogSegment]:
-        """Segments from the one that may hold an offset on, each the next one at the time: for those who wait in between.
+        """Iterate from the segment that may hold an offset, tolerating changes while the caller awaits.
 
         What retention deletes meanwhile is left out, and after a move the files are those in the new directory.
         """

@@ -11,7 +11,7 @@ from aquifer_core.formats.transaction_index import AbortedTransaction
 
 
 class AppendOrigin(IntEnum):
-    """Who appends, which decides how strictly a batch is judged (Kafka's `AppendOrigin`)."""
+    """Origin of an append, which determines how strictly it is validated (Kafka's `AppendOrigin`)."""
 
     REPLICATION = 0
     COORDINATOR = 1
@@ -57,7 +57,7 @@ class AppendedBatch(NamedTuple):
 
     @classmethod
     def of(cls, batch: RecordBatch) -> "AppendedBatch":
-        """The facts of a batch that has its final offsets."""
+        """Describe a batch that has its final offsets."""
         return cls(batch.base_offset, batch.last_offset, batch.size_bytes, batch.max_timestamp_ms)
 
 

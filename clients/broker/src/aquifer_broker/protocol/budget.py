@@ -22,7 +22,7 @@ class ResponseBudget:
         return min(wanted_bytes, max(floor_bytes, self._limit_bytes - self.used_bytes))
 
     def hold(self, size_bytes: int) -> None:
-        """Counts bytes that are on their way to a client."""
+        """Count bytes queued for a client."""
         self.used_bytes += size_bytes
 
     def release(self, size_bytes: int) -> None:

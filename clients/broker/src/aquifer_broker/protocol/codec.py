@@ -178,7 +178,7 @@ def _read(api_key: ApiKey, version: int, frame: memoryview) -> tuple[Any, Any]:
 def encode(
     api_key: ApiKey, version: int, correlation_id: int, answer: dict[str, Any]
 ) -> list[bytes | bytearray | memoryview]:
-    """Writes a response frame as buffers to send one after the other; records stay where they are."""
+    """Writes a response frame as buffers to send sequentially; records stay where they are."""
     header_schema, schema, write_header, write_body = _response_writers(api_key, version)
     sink = _FrameSink()
     write_header(sink, header_schema(correlation_id=correlation_id))

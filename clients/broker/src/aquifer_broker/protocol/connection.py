@@ -36,7 +36,7 @@ class ConnectionState:
     def __init__(
         self, *, max_request_bytes: int, budget: WeightedSemaphore, resume: Callable[[], None]
     ) -> None:
-        """`resume` is called when reading may go on after `wants_bytes` was False."""
+        """`resume` is called when reading may continue after `wants_bytes` was False."""
         self._decoder = FrameDecoder(max_request_bytes)
         self._budget = budget
         self._resume = resume

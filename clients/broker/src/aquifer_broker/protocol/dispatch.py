@@ -42,7 +42,7 @@ class Call:
 
 
 class Handler(Protocol):
-    """Answers the requests of one API; None only for Produce with acks=0."""
+    """Returns the requests of one API; None only for Produce with acks=0."""
 
     def __call__(self, call: Call) -> Awaitable[Answer | Deferred[Answer] | None]:
         """Must not raise for anything that the protocol has an error code for."""
@@ -100,7 +100,7 @@ def _completed(header: tuple[ApiKey, int, int], started_s: float, answer: Answer
 
 
 async def _encoded(request: Request, answer: Answer) -> list[bytes | bytearray | memoryview]:
-    """Encodes; a description of many topics in a thread, so that it does not hold up everybody else."""
+    """Encode a response; those with many topics in a thread, to keep the event loop responsive."""
     arguments = (request.api_key, request.api_version, request.correlation_id, answer)
     if request.api_key is ApiKey.METADATA and len(answer["topics"]) > _MANY_TOPICS:
         return await asyncio.to_thread(encode, *arguments)

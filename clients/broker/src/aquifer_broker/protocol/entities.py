@@ -1,8 +1,8 @@
 """Builds kio responses of any version from one version-independent description.
 
-kio has one set of dataclasses per version of an API. A handler describes its answer once, as nested mappings in
-the newest version's field names; `build` makes the entity of the version asked for, leaves out what
-that version does not have and converts milliseconds, uuids and datetimes to what kio wants.
+kio has one set of dataclasses per version of an API. A handler describes its response once, as nested
+mappings in the newest version's field names; `build` makes the entity of the version asked for, leaves out
+what that version does not have and converts milliseconds, uuids and datetimes to what kio wants.
 """
 
 import dataclasses
@@ -113,7 +113,7 @@ def _from_ms(value: int) -> datetime.timedelta:
 
 
 def _timestamp(value: int) -> datetime.datetime | None:
-    """None, which is written as -1, also for what a producer wrote that lies behind the last day of the calendar."""
+    """Return None (written as -1) also for timestamps beyond the range of `datetime`."""
     if not 0 <= value <= _LAST_MS:
         return None
     return datetime.datetime.fromtimestamp(value / 1000, tz=datetime.UTC)

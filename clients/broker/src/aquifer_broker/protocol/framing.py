@@ -18,10 +18,10 @@ class FrameTooLargeError(InvalidRequestError):
 class FrameDecoder:
     """Incremental decoder without I/O.
 
-    The caller writes received bytes into `buffer()` and calls `advance`. Small frames are cut out of one
-    reused chunk; a frame that is not complete there gets a buffer of its exact size, so that a large
-    request is received straight into place. That buffer is made when it is first asked for: who announces a large
-    frame costs no memory before the caller wants to read it.
+    The caller writes received bytes into `buffer()` and calls `advance`. Small frames are sliced from one
+    reused chunk. An incomplete frame gets a buffer of its exact size, so large requests are received without
+    copying. That buffer is allocated lazily: declaring a large frame costs no memory until the caller reads
+    it.
     """
 
     __slots__ = (
@@ -102,7 +102,7 @@ class FrameDecoder:
         return size
 
     def _begin_frame(self) -> bytearray:
-        """Goes on in a buffer of its own with what the chunk has of the frame."""
+        """Move a partial frame into its own buffer."""
         frame = self._frame = bytearray(self._partial_bytes)
         frame[: self._filled] = self._chunk[: self._filled]
         self._frame_filled, self._filled = self._filled, 0

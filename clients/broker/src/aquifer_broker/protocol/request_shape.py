@@ -1,7 +1,7 @@
 """Checks the structure of a request before kio's native reader parses it.
 
-It makes room for as many elements as an array announces before it reads one, and an allocation that fails ends the process: forty bytes
-from anybody would do. And it refuses tagged fields it does not know, which receivers have to ignore (KIP-482).
+The reader preallocates arrays by their declared length, and a failed allocation aborts the process: a 40-byte
+request would suffice. It also rejects unknown tagged fields, which receivers must ignore (KIP-482).
 """
 
 import dataclasses
@@ -45,7 +45,7 @@ class ArrayTooLongError(InvalidRequestError):
 
 
 class _Shape(NamedTuple):
-    """How a field or an entity lies in a frame; `fixed_bytes` is None when its size depends on what is in it."""
+    """Wire layout of a field or entity; `fixed_bytes` is None for variable sizes."""
 
     skip: Skip
     least_bytes: int
@@ -173,7 +173,7 @@ def _array(element: _Shape, flexible: bool) -> _Shape:
 
 
 def _sequence(shapes: Sequence[_Shape]) -> _Shape:
-    """Fields one after the other; neighbours of fixed size are passed over in one step."""
+    """Fields sequentially; neighbours of fixed size are passed over in one step."""
     steps: list[tuple[int, Skip | None]] = []
     run_bytes = 0
     for shape in shapes:

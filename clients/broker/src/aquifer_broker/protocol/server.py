@@ -25,18 +25,18 @@ _WRITE_HIGH_WATER_BYTES: Final = 1024 * 1024
 _LARGE_REPLY_BYTES: Final = 256 * 1024
 _MAX_PENDING_REPLIES: Final = 64
 _STALL_S: Final = 30.0
-"""Silence in the middle of a request, when others wait for its room. Clients that are alive repeat what was lost on the way much sooner."""
+"""Timeout for a partial request while others wait for its memory. Live clients retransmit much sooner."""
 _SLICE_BYTES: Final = 1024 * 1024 + 64 * 1024
 """What clients ask of a partition by default, with what goes around it: a third of a millisecond. Smaller slices cost readers more."""
 
 
 class Dispatch(Protocol):
-    """Answers one frame."""
+    """Returns one frame."""
 
     def __call__(
         self, frame: memoryview, client: Client
     ) -> Awaitable[Reply | Deferred[Reply] | None]:
-        """None: no answer is sent (Produce with acks=0). `AquiferError`: the connection is closed."""
+        """None: no response is sent (Produce with acks=0). `AquiferError`: the connection is closed."""
         ...
 
 
@@ -121,7 +121,7 @@ class _KafkaConnection(asyncio.BufferedProtocol):
         self._drained.clear()
 
     def resume_writing(self) -> None:
-        # A slow reader of a large answer reads all the same.
+        # A slow reader of a large answer reads anyway.
         self._touch()
         self._drained.set()
 
@@ -225,7 +225,7 @@ class _KafkaConnection(asyncio.BufferedProtocol):
 
     def _resume_reading(self) -> None:
         if self._paused and not self._client.gone:
-            # It was the broker that was silent.
+            # The delay was the broker's.
             self._touch()
             self._paused = False
             self._transport.resume_reading()
@@ -284,7 +284,7 @@ class KafkaServer:
 
     @property
     def worker_count(self) -> int:
-        """Connections that are served, those too whose client left before its answer."""
+        """Connections that are served, those too whose client left before its response."""
         return len(self._workers)
 
     @property

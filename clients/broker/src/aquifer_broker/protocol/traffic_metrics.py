@@ -56,6 +56,6 @@ class _OpenConnections:
 
 
 def connections_changed(by: int) -> None:
-    """So many more connections are open now."""
+    """Adjust the number of open connections."""
     _OpenConnections.count += by
     _CONNECTIONS.set(_OpenConnections.count)

@@ -10,9 +10,9 @@ Buffer = bytes | bytearray | memoryview
 
 
 class WriteScheduler:
-    """Who takes a turn may write once; the next turn is given in the next pass of the event loop, in order of asking.
+    """Grants one write per event loop iteration, in FIFO order.
 
-    Between two turns the loop looks at its sockets, so a small request waits for one slice and not for the answers of all readers.
+    The loop polls its sockets between writes, so a small request waits for one slice instead of all large responses.
     """
 
     def __init__(self) -> None:
@@ -20,7 +20,7 @@ class WriteScheduler:
         self._taken = False
 
     async def next(self) -> None:
-        """Waits for a turn; at once when nobody else has had one in this pass."""
+        """Wait for permission to write; immediate if no write happened in this iteration."""
         loop = asyncio.get_running_loop()
         if self._taken:
             turn: asyncio.Future[None] = loop.create_future()
@@ -33,7 +33,7 @@ class WriteScheduler:
     def _pass_on(self) -> None:
         while self._waiting:
             turn = self._waiting.popleft()
-            # Whoever was cancelled meanwhile has no use for it.
+            # Skip cancelled waiters.
             if not turn.done():
                 turn.set_result(None)
                 asyncio.get_running_loop().call_soon(self._pass_on)
@@ -42,7 +42,7 @@ class WriteScheduler:
 
 
 def slices_of(buffers: Sequence[Buffer], max_bytes: int) -> Iterator[list[Buffer]]:
-    """Cuts buffers into slices of at most so many bytes together, in order and without copying."""
+    """Split buffers into slices of bounded total size, in order and without copying."""
     taken: list[Buffer] = []
     left = max_bytes
     for buffer in buffers:

@@ -17,7 +17,7 @@ _BROKER = 1
 
 
 class KafkaTierWatch(TierWatch):
-    """Reads a topic whose partitions all lie on broker 1 of a cluster."""
+    """Reads a topic whose partitions all are on broker 1 of a cluster."""
 
     def __init__(
         self,

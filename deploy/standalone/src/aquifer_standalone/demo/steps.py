@@ -111,7 +111,7 @@ async def produce_lines(
     base_ms: int,
     min_bytes: int,
 ) -> Outcome:
-    """Produces the lines again and again until there are so many bytes, and prints the rate."""
+    """Produce the lines repeatedly up to the given size, and print the rate."""
     with _bar() as bar:
         task = bar.add_task("produce (librdkafka, idempotent)", total=min_bytes)
         outcome = await asyncio.to_thread(

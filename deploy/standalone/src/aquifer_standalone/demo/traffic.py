@@ -128,7 +128,7 @@ def consume(
 
     Args:
         until: partition -> log end offset.
-        progress: told the bytes consumed so far.
+        progress: called with the bytes consumed so far.
         cold_below: partition -> first offset on a broker's disk; bytes of records below count as cold.
 
     Raises:

@@ -70,7 +70,7 @@ class KafkaCluster:
         self._controller = hold_ports(1)[0]
         self._jar = self._root / "aquifer-kafka-plugin.jar"
         if settings.plugin is not None:
-            # A copy: brokers go on reading theirs while somebody builds a new one.
+            # Copy the jar, so that a rebuild does not affect running brokers.
             shutil.copyfile(settings.plugin, self._jar)
         self._cluster_id = kept_text(
             self._root / "kafka-cluster.id", lambda: str(KafkaUuid.random())

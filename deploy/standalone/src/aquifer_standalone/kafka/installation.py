@@ -72,7 +72,7 @@ async def install(version: str = NEWEST) -> KafkaInstallation:
     Idempotent, and safe when several processes ask at once.
 
     Raises:
-        KafkaUnavailableError: there is no Java 17, no Maven, or the jars cannot be had.
+        KafkaUnavailableError: Java 17, Maven or the jars are unavailable.
     """
     if not (FILES / "pom.xml").is_file():
         raise KafkaUnavailableError(
@@ -151,7 +151,7 @@ async def _run_to_end(*argv: str) -> tuple[int, str]:
 
 @asynccontextmanager
 async def locked(file: Path) -> AsyncIterator[None]:
-    """Hold a lock file, waiting for whoever has it."""
+    """Hold a lock file, waiting if necessary."""
     file.parent.mkdir(parents=True, exist_ok=True)
     handle = os.open(file, os.O_RDWR | os.O_CREAT, 0o600)
     try:

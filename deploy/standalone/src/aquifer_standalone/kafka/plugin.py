@@ -57,7 +57,7 @@ def _is_whole(jar: Path) -> bool:
 
 
 async def _build() -> None:
-    """In a folder of its own; the jar takes its place when it is complete, and is as old as what it was made of."""
+    """Build in a separate folder, then move the complete jar into place with the timestamp of its sources."""
     started = time.time()
     with tempfile.TemporaryDirectory(dir=_BUILT, prefix="plugin-") as folder:
         await maven(_FOLDER / "pom.xml", "package", "-DskipTests", f"-Dbuild.folder={folder}")

@@ -28,7 +28,7 @@ class KafkaTools:
         timeout_s: float = 120.0,
         output: IO[bytes] | None = None,
     ) -> bytes:
-        """Consume so many records from offset 0 and return what was printed: a line a record, with tabs between its fields.
+        """Consume records from offset 0 and return the output: one line per record, with tab-separated fields.
 
         Args:
             shown: what precedes the value: timestamp, partition, offset, key; printed in this order.

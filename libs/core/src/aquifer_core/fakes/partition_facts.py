@@ -27,7 +27,7 @@ class KnownSegment:
 
 @dataclass(slots=True, kw_only=True)
 class PartitionFacts:
-    """Everything about one partition, and who is to be told of changes.
+    """State and watchers of one partition.
 
     Attributes:
         segments: by id; those whose deletion has finished are gone.
@@ -48,7 +48,7 @@ class PartitionFacts:
 
     @property
     def delete_state(self) -> RemotePartitionDeleteState | None:
-        """How far the partition's deletion is; None: nobody deletes it."""
+        """State of the partition's deletion; None if it is not being deleted."""
         return None if self.deletion is None else self.deletion.state
 
     @property

@@ -38,7 +38,7 @@ _Key = tuple[KafkaUuid, int]
 
 
 class InMemoryRemoteLogMetadataManager(RemoteLogMetadataManager):
-    """Facts about remote segments, kept in memory: for tests and single-process trials."""
+    """In-memory segment metadata, for tests and single-process trials."""
 
     def __init__(
         self, *, clock: Clock | None = None, trace_id: Callable[[], str] = lambda: ""
@@ -301,7 +301,7 @@ class InMemoryRemoteLogMetadataManager(RemoteLogMetadataManager):
             self._of(tip).see_epoch(leader_epoch)
 
     async def on_stop_partitions(self, partitions: Collection[TopicIdPartition]) -> None:
-        """Changes nothing: facts stay."""
+        """Do nothing: the metadata is kept."""
 
     async def is_ready(self, topic_id_partition: TopicIdPartition) -> bool:
         """Always: memory has no start-up."""

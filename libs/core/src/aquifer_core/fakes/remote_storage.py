@@ -66,7 +66,7 @@ class _Stored:
 
 
 class InMemoryRemoteStorageManager(RemoteStorageManager):
-    """Keeps segments in a dictionary and holds to the role's contract.
+    """Keeps segments in a dictionary.
 
     Attributes:
         failures: errors to raise, by method name, one for each call from the first on; an entry None lets its call through.

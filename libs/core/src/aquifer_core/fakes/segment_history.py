@@ -14,7 +14,7 @@ class SegmentHistory:
     """Events in the order in which they happened; segments that are gone keep theirs."""
 
     def __init__(self, clock: Clock, trace_id: Callable[[], str]) -> None:
-        """Prepares; `trace_id` gives that of the call under way, or an empty text."""
+        """`trace_id` gives that of the call in progress, or an empty text."""
         self._clock = clock
         self._trace_id = trace_id
         self._events: list[SegmentEvent] = []

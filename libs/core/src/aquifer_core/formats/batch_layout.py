@@ -58,7 +58,7 @@ class CompressionCodec(IntEnum):
 
 
 class TimestampType(IntEnum):
-    """Who set the timestamps of a batch; the values are Kafka's."""
+    """Timestamp type of a batch, with Kafka's values."""
 
     CREATE_TIME = 0
     LOG_APPEND_TIME = 1

@@ -35,8 +35,8 @@ def parse_checkpoint(data: Buffer, name: str, field_count: int) -> Iterator[tupl
     """Yield where each entry stands, for messages, and its fields.
 
     Raises:
-        CorruptIndexError: Version, count or the number of fields of a line is wrong; the message
-            starts with the name and tells the line.
+        CorruptIndexError: The version, count or number of fields is wrong; the message names the file and
+            line.
     """
     lines = [line.strip() for line in decode_text(data, name).split("\n")]
     while lines and not lines[-1]:

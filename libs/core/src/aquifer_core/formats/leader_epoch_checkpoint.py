@@ -21,7 +21,7 @@ def parse_leader_epochs(data: Buffer) -> tuple[LeaderEpochEntry, ...]:
     """Parse the text of a checkpoint; entries come in file order.
 
     Raises:
-        CorruptIndexError: The text is malformed; the message tells the line.
+        CorruptIndexError: The text is malformed; the message names the line.
     """
     entries = []
     for where, (epoch_text, offset_text) in parse_checkpoint(data, _NAME, 2):

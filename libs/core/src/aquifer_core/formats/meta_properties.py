@@ -17,7 +17,7 @@ _VERSION: Final = "1"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MetaProperties:
-    """Who a log directory belongs to.
+    """The owner of a log directory.
 
     Attributes:
         cluster_id: The cluster.

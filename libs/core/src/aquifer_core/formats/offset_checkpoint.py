@@ -20,8 +20,7 @@ def parse_offsets(data: Buffer) -> dict[tuple[str, int], int]:
     """Parse the text of a checkpoint into (topic, partition) -> offset.
 
     Raises:
-        CorruptIndexError: The text is malformed or names a partition twice; the message tells
-            the line.
+        CorruptIndexError: The text is malformed or lists a partition twice; the message names the line.
     """
     offsets: dict[tuple[str, int], int] = {}
     for where, (topic, partition_text, offset_text) in parse_checkpoint(data, _NAME, 3):

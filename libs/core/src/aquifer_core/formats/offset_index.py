@@ -62,8 +62,8 @@ class OffsetIndex(EntryIndex[OffsetPosition]):
         """Check what Kafka checks when it opens an index.
 
         Raises:
-            CorruptIndexError: The size is not a multiple of the entry size, or the last offset
-                lies below the base offset.
+            CorruptIndexError: The size is not a multiple of the entry size, or the last offset is below the
+                base offset.
         """
         self._check_size()
         self._check_last_offset(self.last_entry.offset)

@@ -137,7 +137,7 @@ class RecordBatch:
 
     @property
     def timestamp_type(self) -> TimestampType:
-        """Who set the timestamps."""
+        """CreateTime or LogAppendTime."""
         if self._header[5] & TIMESTAMP_TYPE_MASK:
             return TimestampType.LOG_APPEND_TIME
         return TimestampType.CREATE_TIME
@@ -304,7 +304,7 @@ def patch_header(
 ) -> None:
     """Set base offset and leader epoch of the batch at a position, in place.
 
-    Both lie outside the CRC, which stays valid. Views made before keep the old values.
+    Both are outside the CRC, which stays valid. Views made before keep the old values.
     """
     _LONG.pack_into(buffer, position, base_offset)
     _INT.pack_into(buffer, position + LEADER_EPOCH_POSITION, partition_leader_epoch)

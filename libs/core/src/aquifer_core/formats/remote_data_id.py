@@ -20,7 +20,7 @@ REMOTE_DATA_ID_BYTES: Final = _LAYOUT.size
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RemoteDataId:
-    """Where a chunk's stored bytes lie; the object itself is found from the segment's metadata.
+    """Where a chunk's stored bytes are; the object itself is found from the segment's metadata.
 
     Attributes:
         segment_id: Id of the remote log segment.

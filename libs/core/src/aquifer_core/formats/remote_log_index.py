@@ -39,7 +39,7 @@ class RemoteLogIndexEntry:
         first_timestamp_ms: Base timestamp of the first batch.
         last_timestamp_ms: Largest timestamp of the chunk; -1 when unknown.
         data_length_bytes: Size of the chunk in the original log.
-        data_id: Where the stored bytes lie.
+        data_id: Where the stored bytes are.
     """
 
     first_offset: int
@@ -165,7 +165,7 @@ def decode_entries(data: Buffer, position: int = 0) -> Iterator[tuple[int, Remot
     The entries may be of several segments, as in a leader's rolling file.
 
     Raises:
-        CorruptIndexError: An entry is malformed, cut short or fails its CRC.
+        CorruptIndexError: An entry is malformed, truncated or fails its CRC.
     """
     view = memoryview(data)
     while position < len(view):

@@ -1,4 +1,4 @@
-"""Names of the files and directories of a log (Kafka's LogFileUtils)."""
+"""Names of the files and directories of a log."""
 
 import re
 from typing import Final

@@ -18,7 +18,7 @@ def iter_snappy_blocks(data: Buffer) -> Iterator[memoryview]:
     """Yield the raw snappy blocks of compressed records, framed or not.
 
     Raises:
-        CorruptRecordError: The framing is cut short.
+        CorruptRecordError: The framing is truncated.
     """
     view = memoryview(data)
     if bytes(view[: len(_MAGIC)]) != _MAGIC:

@@ -52,8 +52,8 @@ class TimeIndex(EntryIndex[TimestampOffset]):
         """Check what Kafka checks when it opens an index.
 
         Raises:
-            CorruptIndexError: The size is not a multiple of the entry size, the last timestamp
-                is below the first, or the last offset lies below the base offset.
+            CorruptIndexError: The size is not a multiple of the entry size, the last timestamp is below the
+                first, or the last offset is below the base offset.
         """
         self._check_size()
         if not self._count:

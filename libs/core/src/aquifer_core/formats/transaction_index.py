@@ -28,7 +28,7 @@ class AbortedTransaction:
     """One aborted transaction of a partition.
 
     Attributes:
-        producer_id: Who aborted.
+        producer_id: The aborting producer.
         first_offset: First offset of the transaction.
         last_offset: Offset of the abort marker.
         last_stable_offset: The partition's last stable offset when the marker was appended.

@@ -39,7 +39,7 @@ class CallOptions:
 
 
 class Attempts:
-    """Hands out endpoints one after the other until the call succeeds or cannot be repeated."""
+    """Hands out endpoints sequentially until the call succeeds or cannot be repeated."""
 
     def __init__(
         self, resolver: Resolver, policy: RetryPolicy, options: CallOptions, record: CallRecord
@@ -92,7 +92,7 @@ class Attempts:
         raise self.decode(endpoint, error) from error
 
     def decode(self, endpoint: Endpoint, error: BaseException) -> AquiferError:
-        """The domain error of a failed attempt; marks the endpoint down when it did not answer.
+        """The domain error of a failed attempt; marks the endpoint down when it did not respond.
 
         Raises:
             asyncio.CancelledError: our own task was cancelled.

@@ -79,8 +79,8 @@ async def call_upload(
 ) -> Res:
     """Calls a client-streaming RPC; repeated only until a server is connected, since the requests can be read once.
 
-    An answer before the last request ends the call, and the remaining requests are not read. A failing source of requests
-    cancels the RPC.
+    A response before the last request ends the call, and the remaining requests are not read. A failing
+    source of requests cancels the RPC.
 
     Args:
         method: of a stub made on a `Channel`.
@@ -217,6 +217,6 @@ def _ours(method: Any) -> Method:
 
 
 def _cancel(call: Any | None) -> None:
-    """Ends a call that is still under way, whatever the reason it is left for."""
+    """Ends a call that is still in progress, whatever the reason it is left for."""
     if call is not None:
         call.cancel()

@@ -11,7 +11,7 @@ from aquifer_rpc.settings import GrpcClientSettings
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RetryPolicy:
-    """UNAVAILABLE is repeated with back-off and jitter, RESOURCE_EXHAUSTED when and as `RetryInfo` says, nothing else is.
+    """UNAVAILABLE is repeated with backoff and jitter, RESOURCE_EXHAUSTED when and as `RetryInfo` says, nothing else is.
 
     Every RPC of ours may be repeated. ABORTED is not repeated here: the caller has to read again first.
     """

@@ -12,8 +12,8 @@ from aquifer_rpc.errors import is_made_up
 class Sender:
     """Sends messages until there are no more, or the call ends.
 
-    A message that is on its way when the status comes cannot be sent any more. grpc.aio then ends the call a second time, with a
-    status that it makes up, and who awaits the call gets the later of the two.
+    A message in flight when the status arrives cannot be sent. grpc.aio then ends the call again with a
+    synthetic status, which hides the real one.
     """
 
     def __init__(self, call: Any) -> None:
@@ -27,7 +27,7 @@ class Sender:
     async def send(self, messages: AsyncIterable[Any]) -> None:
         """Sends all, and says that these were all; ends when the call does, whatever is waited for.
 
-        The next message may be far, and a call that its channel cancels in its first moments leaves a writer waiting for ever.
+        The next message may be far, and a call that its channel cancels in its first moments leaves a writer waiting forever.
 
         Raises:
             AioRpcError: there is no peer.

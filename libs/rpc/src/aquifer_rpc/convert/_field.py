@@ -11,7 +11,7 @@ E = TypeVar("E", bound=IntEnum)
 
 
 def missing(field: str) -> InvalidRequestError:
-    """The refusal of an absent field."""
+    """The rejection of an absent field."""
     return InvalidRequestError(f"{field} is missing", metadata={"field": field})
 
 

@@ -13,8 +13,8 @@ _MMAP_BYTES: Final = 8 * 1024 * 1024
 def keep_freed_memory() -> bool:
     """Tells glibc to keep up to 64 MiB of freed memory, and to take messages from the heap. False where there is no glibc.
 
-    With its defaults, streams of 1 MiB messages fault their pages in anew for each message: measured here, that costs two
-    thirds of the processor time and of the throughput. Idempotent; once per process, at its start.
+    With its defaults, streams of 1 MiB messages fault their pages in again for each message: measured here,
+    that costs two thirds of the CPU time and of the throughput. Idempotent; once per process, at its start.
     """
     try:
         mallopt = ctypes.CDLL(None).mallopt

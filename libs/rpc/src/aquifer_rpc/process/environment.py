@@ -31,7 +31,7 @@ def load_settings(
         environ: None takes `os.environ`; only names are checked in another one.
 
     Raises:
-        InvalidConfigurationError: a variable with the prefix is no setting, or a value is refused; one line.
+        InvalidConfigurationError: a prefixed variable is unknown or has an invalid value.
     """
     refuse_unknown_variables(settings_type, prefix, os.environ if environ is None else environ)
     try:

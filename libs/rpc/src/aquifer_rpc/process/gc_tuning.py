@@ -17,8 +17,7 @@ def spare_what_was_loaded() -> None:
 def collect_less_often() -> None:
     """Lets some 20,000 young objects gather before they are looked at, instead of 700.
 
-    For processes whose RPCs are many and small: those in flight hold thousands of objects that reference counts free a moment
-    later, and looking at them anew all the time took a tenth of the processor time. Not for those whose objects hold large
-    buffers: a cycle of such ones would keep its memory for longer. Idempotent.
+    For processes with many small RPCs, where repeatedly scanning short-lived objects took a tenth of the CPU
+    time. Unsuitable if objects hold large buffers, since cycles would keep that memory longer. Idempotent.
     """
     gc.set_threshold(_YOUNG_OBJECTS, *gc.get_threshold()[1:])

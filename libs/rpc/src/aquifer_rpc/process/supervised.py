@@ -44,11 +44,11 @@ _FAILURES: Final = _METER.create_counter(
 
 
 class SupervisedLoop:
-    """Runs `body` again and again while the context is open.
+    """Runs `body` repeatedly while the context is open.
 
-    After a success the next run comes `interval_s` later; after a failure the pause starts at `backoff_min_s`, doubles up to
-    `backoff_max_s`, and is jittered between half and all of it. The loop begins in an empty context: it has no request id, span
-    or deadline of whoever started it. Leaving the context cancels the run under way and waits for it.
+    The next run starts `interval_s` after a success. After a failure the delay doubles from `backoff_min_s`
+    to `backoff_max_s`, jittered to 50-100 %. The loop inherits no request id, span or deadline. Leaving the
+    context cancels the current run and waits for it.
     """
 
     def __init__(
@@ -104,7 +104,7 @@ class SupervisedLoop:
             await asyncio.wait([task])
 
     def wake(self) -> None:
-        """Makes the next run come now; during a run, right after it. Cancels a back-off as well."""
+        """Makes the next run come now; during a run, right after it. Cancels a backoff as well."""
         self._wake.set()
 
     def seconds_since_success(self) -> float:

@@ -34,7 +34,7 @@ class Heartbeat:
         self._handle = handle
 
     async def beat(self) -> None:
-        """Say that the worker lives. Without a parent it stops as if it had been told to."""
+        """Send a heartbeat. If the parent is gone, shut down gracefully."""
         try:
             os.write(self._handle, b".")
         except BlockingIOError:
@@ -45,7 +45,7 @@ class Heartbeat:
 
 @dataclass(slots=True)
 class _Slot:
-    """The place of a worker, and who has it now."""
+    """A worker slot and its current process."""
 
     number: int
     pid: int = 0
@@ -59,8 +59,8 @@ class _Slot:
 class WorkerProcesses:
     """Keeps a number of forked workers alive until SIGTERM or SIGINT, then lets all of them drain.
 
-    A worker that ends is started again, with a back-off while it does not live long; one that is silent too long is killed. Workers that
-    refuse their configuration, or that never come up, end the whole.
+    Exited workers are restarted, with backoff if they were short-lived, and unresponsive ones are killed. A
+    configuration error or a worker that never starts stops the service.
     """
 
     def __init__(self, count: int, *, stop_s: float, silence_s: float = 30.0) -> None:
@@ -159,12 +159,12 @@ class WorkerProcesses:
         slot.pid, slot.beats = pid, beats
         slot.started_s = slot.last_beat_s = time.monotonic()
         logger.info("worker_started", worker=slot.number, pid=pid)
-        if self._stop_by_s is not None:  # told to stop meanwhile
+        if self._stop_by_s is not None:  # a stop was requested meanwhile
             os.kill(pid, signal.SIGTERM)
         return None
 
     def _become_worker(self, beats: int) -> None:
-        # Ctrl-C in a terminal goes to the parent alone, which tells the workers once.
+        # Ctrl-C reaches only the parent, which signals each worker once.
         os.setpgid(0, 0)
         for handle in (beats, *(each.beats for each in self._slots if each.pid)):
             os.close(handle)
@@ -172,7 +172,7 @@ class WorkerProcesses:
             signal.signal(number, signal.SIG_DFL)
 
     def _not_started(self, slot: _Slot, error: OSError) -> None:
-        """The machine is short of something: later, and meanwhile the other workers go on."""
+        """Retry later after a resource shortage; the other workers keep running."""
         pause_s = _pause_after_failure(slot)
         logger.error("worker_not_started", worker=slot.number, error=str(error), retry_in_s=pause_s)
 
@@ -244,7 +244,7 @@ def shared_address(listen: str) -> Iterator[str]:
         The address with its port.
 
     Raises:
-        InvalidConfigurationError: somebody else has it.
+        InvalidConfigurationError: the address is in use.
     """
     host, _, port = listen.rpartition(":")
     with ExitStack() as stack:
@@ -267,7 +267,7 @@ def shared_address(listen: str) -> Iterator[str]:
 
 
 def _forked() -> int | OSError:
-    """Forks; an error of the parent's is not raised, lest one of the child's be taken for it."""
+    """Fork, returning an error instead of raising it, so it cannot be confused with one from the child."""
     try:
         return os.fork()
     except OSError as error:

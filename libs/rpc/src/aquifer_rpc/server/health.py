@@ -22,7 +22,7 @@ Probe = Callable[[], Awaitable[None]]
 
 
 class Readiness:
-    """SERVING while every probe succeeds; NOT_SERVING at first, after a failure, and for good once drained.
+    """SERVING while every probe succeeds; NOT_SERVING at first, after a failure, and permanently once drained.
 
     The overall status (empty name) and that of every service move together: a service that lacks one dependency is not
     ready for any of its RPCs.

@@ -32,8 +32,8 @@ Decoder: TypeAlias = Callable[[bytes], Any]
 class ServedMethods(grpc.GenericRpcHandler):
     """The methods of a server, each in a wrapper of its own that is made when it is called for the first time.
 
-    Generated code adds servicers to it as to a server. It is no interceptor: gRPC would run one more coroutine for every RPC.
-    Endless methods are streams without a deadline of their own; `end_watches` ends them when the server drains.
+    Generated code adds servicers to it as to a server. An interceptor would cost one more coroutine per RPC.
+    Endless methods are streams without a deadline; `end_watches` ends them when the server drains.
     """
 
     def __init__(

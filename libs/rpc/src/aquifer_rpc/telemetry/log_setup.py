@@ -68,7 +68,7 @@ def add_trace_context(
 
 
 def _is_news(record: logging.LogRecord) -> bool:
-    """False for an answer that reached nobody because the client had died: no error here, and the RPC has its own line."""
+    """Filter out failures to respond to a disconnected client; the RPC has its own log line."""
     return not str(record.msg).startswith("ExecuteBatchError raised in core")
 
 

@@ -48,7 +48,7 @@ def telemetry(settings: TelemetrySettings, service_name: str) -> Iterator[None]:
     else. On the way out what is queued is sent, traces and then metrics, in at most `export_timeout_s` each.
 
     Raises:
-        InvalidConfigurationError: the endpoint is no address, or a TLS file for it cannot be read.
+        InvalidConfigurationError: the endpoint is invalid, or one of its TLS files cannot be read.
     """
     _configure_propagators()
     with ExitStack() as stack:

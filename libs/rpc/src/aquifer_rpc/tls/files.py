@@ -54,7 +54,7 @@ class TlsFiles:
         """Reads the files. Certificates and key may be in one file.
 
         Args:
-            authorities: who certificates of the other side must come from.
+            authorities: CAs that the peer's certificate must chain to.
             certificates: the chain of this side.
             key: of the chain's first certificate.
             interval_s: `current` looks at the files at most this often.
@@ -74,7 +74,7 @@ class TlsFiles:
         self._key = key
         given = dict.fromkeys((authorities, certificates, key))
         self._paths = [path for path in given if path is not None]
-        # With one that is wrong anyway nobody is asked for a password at the terminal.
+        # Always pass a password, so that OpenSSL never prompts for one.
         self._password = password or ""
         self._interval_s = interval_s
         self._next_look_s = time.monotonic() + interval_s

@@ -21,7 +21,7 @@ Make = Callable[[grpc.ChannelCredentials], grpc.aio.Channel]
 
 @dataclass(slots=True, kw_only=True, eq=False)
 class _Connection:
-    """One of gRPC's channels, whose credentials are fixed, and the calls under way on it."""
+    """One of gRPC's channels, whose credentials are fixed, and the calls in progress on it."""
 
     channel: grpc.aio.Channel
     calls: int = 0
@@ -41,7 +41,7 @@ class _Connection:
 
 
 class ReloadingChannel(grpc.aio.Channel):
-    """Calls begin with the newest certificates; those under way end on the connection on which they began.
+    """Calls begin with the newest certificates; those in progress end on the connection on which they began.
 
     Files are looked at when a call begins, not more often than the settings say. A connection that no call uses any more
     is closed.
@@ -77,7 +77,7 @@ class ReloadingChannel(grpc.aio.Channel):
         await self.close()
 
     async def close(self, grace: float | None = None) -> None:
-        """Closes every connection; calls under way fail after the grace."""
+        """Closes every connection; calls in progress fail after the grace."""
         self._closed = True
         retired, self._retired = self._retired, {}
         for task in retired:

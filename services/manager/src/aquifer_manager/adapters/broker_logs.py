@@ -52,7 +52,7 @@ class GrpcBrokerLogs:
         self._silence = _Silence()
 
     async def describe_logs(self, queries: Sequence[LogQuery]) -> list[LogDescription | None]:
-        """See `BrokerLogs`. A broker that just did not answer is not asked again for a moment (PEER_UNAVAILABLE)."""
+        """See `BrokerLogs`. A broker that just did not respond is not asked again for a moment (PEER_UNAVAILABLE)."""
         request = pb.DescribeLogsRequest(
             logs=[
                 pb.DescribeLog(
@@ -139,10 +139,10 @@ class GrpcBrokerLogs:
 
 
 class _Silence:
-    """Remembers that a broker did not answer.
+    """Remembers that a broker did not respond.
 
-    Every task begins by describing its log. Without this, the tasks of one frozen broker would wait for it one after the other and
-    keep the slots from the tasks of all others. After a silence one call at a time finds out whether it is over.
+    Every task starts by describing its log, so the tasks of one frozen broker would otherwise occupy all
+    slots. After a timeout, one call at a time probes for recovery.
     """
 
     def __init__(self) -> None:
@@ -154,7 +154,7 @@ class _Silence:
         """Around a call.
 
         Raises:
-            UnavailableError: the broker was silent a moment ago.
+            UnavailableError: the broker was recently unreachable.
         """
         now_s = time.monotonic()
         if self._silent:

@@ -37,8 +37,8 @@ _SUFFIXES: Final = {
 class DiskIndexCache:
     """Fetches whole indexes and keeps them; implements `IndexSource`.
 
-    However many ask for an index at the same time, it is fetched once. A fetch that failed is not remembered. A fetch goes on when
-    those who asked have given up. Eviction only unlinks: who reads a file meanwhile reads on.
+    Concurrent requests for an index share one fetch, which continues if they are cancelled. Failures are not
+    cached. Eviction only unlinks, so open readers are unaffected.
     """
 
     def __init__(
@@ -49,7 +49,7 @@ class DiskIndexCache:
         max_bytes: int,
         max_entries: int | None = None,
     ) -> None:
-        """Prepares.
+        """Initialize.
 
         Args:
             storage: where indexes are fetched from.
@@ -133,7 +133,7 @@ class DiskIndexCache:
     def _loaded(self, name: str, load: asyncio.Task[bytes]) -> None:
         self._loads.pop(name, None)
         if not load.cancelled():
-            # Whoever waits sees it; when nobody waits any more it must not be reported as never retrieved.
+            # Waiters get the error; avoid asyncio's "never retrieved" warning if there are none.
             load.exception()
 
     async def _evict(self) -> None:
@@ -188,7 +188,7 @@ class DiskIndexCache:
             partial.write_bytes(data + crc32c(data).to_bytes(_CRC_BYTES, "big"))
             partial.replace(path)
         except OSError:
-            # What a full disk took of it would fill it for good.
+            # A partial file would keep a full disk full.
             self._unlink([partial.name])
             raise
 

@@ -80,7 +80,7 @@ class GaugeSource(Protocol):
         ...
 
     def readers(self) -> tuple[int, int]:
-        """Remote reads under way, and waiting."""
+        """Remote reads in progress, and waiting."""
         ...
 
     def indexes_behind(self) -> int:

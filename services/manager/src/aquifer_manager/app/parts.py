@@ -63,10 +63,10 @@ def manager_parts(
         settings: of the service.
         storage: configured.
         metadata: configured.
-        brokers: how brokers are reached; told here which questions to expect.
+        brokers: broker connections, configured here with the expected requests.
         failures: deletions that fail.
         facts: metadata of many partitions.
-        indexes: local remote indexes, told what they should cover.
+        indexes: local remote indexes.
         clock: measures and waits.
         telemetry: spans and counters.
     """
@@ -189,7 +189,7 @@ class _Workshop:
         )
 
     def scheduler(self, expiration: ExpirationTask) -> Scheduler:
-        """What runs all tasks; uploads that stand still lend their slots, and brokers are asked ahead for what is due."""
+        """Build the scheduler, with slot lending for stalled uploads and prefetching of describes."""
         runners = {
             TaskType.COPY: self._copy().run,
             TaskType.EXPIRATION: expiration.run,

@@ -36,7 +36,7 @@ async def retry_until(
         backoff: pauses between attempts.
         deadline_s: on the clock's monotonic scale.
         clock: measures and waits.
-        on_failure: told of every failure that is retried.
+        on_failure: called for every retried failure.
 
     Raises:
         AquiferError: the last failure.

@@ -74,7 +74,7 @@ class LogDescription:
     local_segments: int = 0
 
     def epoch_cache(self) -> LeaderEpochCache:
-        """The lineage, to ask questions of."""
+        """The lineage as a queryable cache."""
         return LeaderEpochCache(self.leader_epochs)
 
     def lineage(self) -> dict[int, int]:
@@ -83,7 +83,7 @@ class LogDescription:
 
 
 class BrokerLogs(Protocol):
-    """The local logs of one broker. Every call has a deadline and raises `UnavailableError` when the broker does not answer.
+    """The local logs of one broker. Every call has a deadline and raises `UnavailableError` when the broker does not respond.
 
     Calls with a leader epoch raise `NotLeaderError` or `StaleLeaderEpochError` when it is not the broker's current one.
     """
@@ -104,7 +104,7 @@ class BrokerLogs(Protocol):
         Args:
             metadata: of the copy.
             leader_epoch: must be the broker's current one.
-            on_progress: told how many bytes were sent in all, whenever it becomes more.
+            on_progress: called with the total bytes sent whenever it grows.
         """
         ...
 
@@ -120,7 +120,7 @@ class BrokerLogs(Protocol):
         ...
 
     async def roll_segment(self, topic_id_partition: TopicIdPartition, leader_epoch: int) -> int:
-        """Rolls a non-empty active segment; answers the active segment's base offset."""
+        """Rolls a non-empty active segment; returns the active segment's base offset."""
         ...
 
 

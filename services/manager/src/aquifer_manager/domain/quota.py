@@ -22,7 +22,7 @@ class ByteQuota:
 
         Args:
             bytes_per_second: None: no limit.
-            reason: of the refusal.
+            reason: of the rejection.
             clock: measures and waits.
             window_s: the bucket holds the bytes of this long.
         """
@@ -52,7 +52,7 @@ class ByteQuota:
         return Reservation(self, size_bytes)
 
     def book(self, size_bytes: int) -> float:
-        """Takes bytes out of the bucket at once; answers in how many seconds they may be used. Whoever comes later waits longer."""
+        """Charge the bytes now and return the seconds until they may be used."""
         wait_s = self._bucket.delay_s()
         self._bucket.take(size_bytes)
         return wait_s

@@ -53,7 +53,7 @@ class ManagerParts:
 
 
 class RemoteLogManager:
-    """Answers announcements at once: they register and schedule, and never wait for remote storage (SR-15, SR-36).
+    """Returns announcements at once: they register and schedule, and never wait for remote storage.
 
     Only the deletion of partitions waits for metadata, since it would be lost otherwise.
     """
@@ -107,7 +107,7 @@ class RemoteLogManager:
         led = self._registry.lead(broker_id, leaders)
         changed |= led
         self._reschedule(changed)
-        # A leader that is gone, or a fence, has left its back-off behind.
+        # A leader that is gone, or a fence, has left its backoff behind.
         self._scheduler.due_now(
             TaskKey(tip, kind) for tip in led for kind in (TaskType.COPY, TaskType.EXPIRATION)
         )
@@ -129,10 +129,10 @@ class RemoteLogManager:
     async def stop_partitions(
         self, broker_id: int, partitions: Sequence[TopicIdPartition], *, delete_remote: bool
     ) -> None:
-        """Ends the tasks of partitions; a copy in flight completes first. Deletion is a job that goes on by itself. Idempotent.
+        """Stop the partitions' tasks; a copy in flight completes first. Deletion continues in the background. Idempotent.
 
         Raises:
-            RemoteStorageUnavailableError: metadata could not be told of the deletion; the tasks have ended all the same.
+            RemoteStorageUnavailableError: the deletion could not be recorded in metadata; the tasks are stopped anyway.
         """
         changed = self._registry.stop(broker_id, partitions)
         self._reschedule(changed)
@@ -146,7 +146,7 @@ class RemoteLogManager:
         )
 
     def delete_records(self, tip: TopicIdPartition) -> None:
-        """The log start was raised: cleaning is due at once, and this does not wait for it (SR-25)."""
+        """The log start was raised: cleaning is due at once, and this does not wait for it."""
         self._scheduler.due_now([TaskKey(tip, TaskType.EXPIRATION)])
 
     async def scrub(
@@ -239,13 +239,13 @@ class RemoteLogManager:
         return self._scheduler.all_states()
 
     async def watch_partitions(self, topic: str = "") -> AsyncGenerator[list[PartitionView], None]:
-        """All partitions, or those of one topic, then those whose state changed, without end. Mere passing of time is no change."""
+        """Yield all partitions (or one topic's), then each state change. Elapsed time alone is not a change."""
         seen: dict[TopicIdPartition, PartitionView] = {}
         while True:
             changed = []
             for number, view in enumerate(self.list_partitions(topic), 1):
                 if number % _VIEWS_AT_A_TIME == 0:
-                    await asyncio.sleep(0)  # others have their turn
+                    await asyncio.sleep(0)  # yield to other tasks
                 known = seen.get(view.topic_id_partition)
                 if known is None or known.timeless() != view.timeless():
                     changed.append(view)

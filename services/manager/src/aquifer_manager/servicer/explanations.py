@@ -8,7 +8,7 @@ __all__ = ["explanation_to_pb"]
 
 
 def explanation_to_pb(explanation: Explanation) -> pb.Explanation:
-    """An answer to its message."""
+    """A response to its message."""
     segment_id = explanation.segment_id
     return pb.Explanation(
         question=pb.WhyQuestion.ValueType(explanation.question.value),

@@ -38,7 +38,7 @@ class RemoteLogManagerServicer(pb_grpc.RemoteLogManagerServiceServicer):
         incarnation: str,
         default_timeout_s: float,
     ) -> None:
-        """Prepares.
+        """Initialize.
 
         Args:
             manager: registrations and tasks.
@@ -226,6 +226,6 @@ class RemoteLogManagerServicer(pb_grpc.RemoteLogManagerServiceServicer):
         return pb.ResumeTasksResponse(durable=durable)
 
     def _time_left_s(self, context: Context) -> float:
-        """For retries; the last of them must end in time to tell what it met."""
+        """Time available for retries, leaving enough to report the last error."""
         remaining_s = context.time_remaining()
         return self._default_timeout_s if remaining_s is None else remaining_s * _SHARE_FOR_RETRIES

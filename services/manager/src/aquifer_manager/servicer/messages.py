@@ -118,7 +118,7 @@ def fetch_request_from_pb(message: pb.FetchRequest | pb.PlanFetchRequest) -> Fet
 
 
 def plan_request_from_pb(message: pb.PlanFetchRequest) -> FetchRequest:
-    """A question for a plan from its message."""
+    """Convert a plan request."""
     return replace(
         fetch_request_from_pb(message), reach_bytes=message.reach_bytes, fresh=message.fresh
     )

@@ -35,7 +35,7 @@ def current_trace_id() -> str:
 
 
 class SqlRemoteLogMetadataManager(PostgresRemoteLogMetadataManager):
-    """Facts about remote segments in PostgreSQL, without a service in between.
+    """Segment metadata in PostgreSQL, accessed directly.
 
     Properties: `dsn` (as libpq takes it), `auto.migrate` (true), `pooling` (auto), `pool.size` (10), `statement.timeout.ms` (10000),
     `lock.timeout.ms` (5000), `retry.after.ms` (500).
@@ -51,7 +51,7 @@ class SqlRemoteLogMetadataManager(PostgresRemoteLogMetadataManager):
         Raises:
             InvalidConfigurationError: a property is unknown, missing or refused, or configured already.
             PreconditionError: the schema does not fit.
-            RemoteStorageUnavailableError: PostgreSQL does not answer.
+            RemoteStorageUnavailableError: PostgreSQL does not respond.
         """
         if self._open:
             raise InvalidConfigurationError("configured already; make another one")

@@ -1,8 +1,8 @@
 """Group coordinator fencing.
 
-Brokers find the coordinator themselves, by the brokers that they know to be alive. So it stays who it was as long as its own registration
-lasts and no broker has registered since it looked: brokers that went away were not chosen then, and are not now. Nobody needs
-to know how it is chosen.
+Brokers compute the coordinator from the live brokers that they know. The result stays valid while the
+coordinator's registration lasts and no broker has registered since; the departure of other brokers cannot
+change it. This service need not know the algorithm.
 """
 
 from aquifer_core.cluster import Coordination

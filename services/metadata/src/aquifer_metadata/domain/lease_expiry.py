@@ -6,8 +6,8 @@ from aquifer_core.ports import Clock
 class LeaseExpiryGuard:
     """Says whether overdue leases may be ended.
 
-    Brokers cannot renew leases while this service or its database is away. So after its start, after any gap in its own rounds,
-    and after the clock was set that leases run by, the watchman waits for the length of a lease before it calls anybody dead.
+    Brokers cannot renew leases while this service or its database is down. After startup, a gap between
+    checks or a clock change, expiry therefore waits for one lease duration.
     """
 
     def __init__(self, clock: Clock, *, lease_ms: int) -> None:
@@ -27,7 +27,7 @@ class LeaseExpiryGuard:
         return now_s >= self._fair_from_s
 
     def interrupted(self) -> None:
-        """A round failed: nobody knows how long brokers could not reach the database either."""
+        """Record a failed check: brokers may have been unable to renew too."""
         self._last_round_s = None
 
     def _is_gap(self, since_last_s: float, ahead_s: float) -> bool:

@@ -54,7 +54,7 @@ def spread(
     replication_factor: int,
     start: int,
 ) -> dict[int, tuple[int, ...]]:
-    """Replicas of `count` partitions, leaders in turn over the brokers, followers shifted further each round.
+    """Assign replicas of `count` partitions: leaders round-robin, followers shifted each round.
 
     Each follower goes to a rack that has the fewest of the partition's replicas.
 

@@ -1,7 +1,7 @@
 """What the services need of whoever keeps the cluster's state and the history.
 
-Every method raises `RemoteStorageUnavailableError` when the state cannot be had. All state is shared: any number of
-replicas of the service may stand on it.
+Every method raises `RemoteStorageUnavailableError` if the state is unavailable. All state is shared between
+the replicas of the service.
 """
 
 from collections.abc import AsyncIterator, Mapping, Sequence
@@ -59,7 +59,7 @@ class BrokerStore(Protocol):
     async def expire_leases(self) -> Sequence[int]:
         """Ends overdue leases and moves leadership away; returns the brokers concerned. One replica at a time does it.
 
-        A lease that ends much later than one given now is overdue too: the clock was set back since, and whoever lives has renewed it.
+        A lease that ends much later than a new one also expires: the clock was set back, and live brokers have renewed since.
         """
         ...
 

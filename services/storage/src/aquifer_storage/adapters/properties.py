@@ -5,7 +5,7 @@ from typing import Final
 
 from aquifer_core.errors import InvalidConfigurationError
 
-# A node adds these to the properties of every role.
+# The broker adds these to every plugin's properties.
 _PASSED_ALONG: Final = frozenset({"broker.id", "cluster.id", "log.dir"})
 
 
@@ -28,7 +28,7 @@ class Properties:
         return value
 
     def positive(self, key: str, default: int) -> int:
-        """A whole number above zero."""
+        """An integer above zero."""
         text = self.text(key, str(default)).strip()
         if not text.isdecimal() or int(text) < 1:
             raise refused(key, f"{key} is {text!r}; it must be a whole number above zero")

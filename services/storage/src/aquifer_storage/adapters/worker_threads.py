@@ -28,12 +28,12 @@ class WorkerThreads:
         try:
             return await asyncio.shield(future)
         except asyncio.CancelledError:
-            # Nobody is left to hear what the call fails with.
+            # No caller is left to receive the error.
             future.add_done_callback(lambda done: done.cancelled() or done.exception())
             if not work.cancel():
                 await asyncio.wait([future])
             raise
 
     def close(self) -> None:
-        """Let the calls under way end by themselves and take no more. Idempotent."""
+        """Let the calls in progress end by themselves and take no more. Idempotent."""
         self._pool.shutdown(wait=False, cancel_futures=True)

@@ -22,7 +22,7 @@ class TopicOptions:
     Attributes:
         codec: compression of chunks, `none` or `zstd`.
         zstd_level: of the compression; higher is smaller and slower.
-        chunk_size_bytes: a chunk ends at the first batch border at or after it.
+        chunk_size_bytes: a chunk ends at the first batch boundary at or after it.
     """
 
     codec: str | None = None
@@ -52,7 +52,7 @@ class StorageOptions:
     """Sizes and limits.
 
     Attributes:
-        chunk_size_bytes: a chunk ends at the first batch border at or after it.
+        chunk_size_bytes: a chunk ends at the first batch boundary at or after it.
         codec: compression of chunks, `none` or `zstd`.
         zstd_level: of the compression.
         topics: what differs for topics, by patterns of their names; the first that matches counts.
@@ -65,7 +65,7 @@ class StorageOptions:
         read_ahead_bytes: how far a sequential reader is read ahead; 0 turns that off.
         read_size_bytes: a request to the store reads whole chunks up to the first that reaches it.
         table_cache_chunks: chunk tables kept in memory, counted in chunks.
-        manifest_bundle_max_bytes: index bundles up to this lie in the manifest, larger ones in an object of their own.
+        manifest_bundle_max_bytes: index bundles up to this size are stored inline in the manifest.
         manifest_cache_bytes: memory of the manifests kept, with the bundles in them.
         data_key_cache_entries: data keys kept in memory.
         copy_timeout_s: longest time of a copy; what is to be swept is at least twice as old.
@@ -117,7 +117,7 @@ class StorageOptions:
 
     @property
     def held_bytes(self) -> int:
-        """How much of the upload budget copies may keep beside their buffers; enough is left for the largest buffer."""
+        """Upload budget available for memory other than buffers, leaving room for the largest buffer."""
         largest_bytes = max(self.part_size_bytes, self.single_put_max_bytes)
         return self.upload_budget_bytes - largest_bytes - self.ahead_bytes
 

@@ -40,7 +40,7 @@ from aquifer_storage.domain.write.upload_claims import UploadClaims
 
 
 class RemoteStorage(RemoteStorageManager):
-    """Copies, reads, verifies, lists and deletes segments; see the role for the contracts.
+    """Copies, reads, verifies, lists and deletes segments; see `RemoteStorageManager`.
 
     It owns the object store and closes it. Set `claim_uploads` for a store where other programs can start multipart uploads.
     """

@@ -23,7 +23,7 @@ CopyMessage: TypeAlias = pb.CopyLogSegmentDataRequest | WireChunk
 decode_copy_message: Final = decode_chunk_or(
     pb.CopyLogSegmentDataRequest.FromString, pb.CopyLogSegmentDataRequest.CHUNK_FIELD_NUMBER
 )
-"""Reads a message of a copy; a chunk's bytes stay where they came to lie."""
+"""Decodes a copy message without copying the chunk's bytes."""
 
 
 class CopyStream:
@@ -71,7 +71,7 @@ class CopyStream:
         """Yield the log's bytes, then make sure that the copy was finished."""
         self._position = 0
         while self._position < self.size_bytes:
-            # Not kept here: whoever waits for the next bytes has no use for these.
+            # Drop the reference before waiting for the next bytes.
             yield await self._data(pb.SEGMENT_PART_SEGMENT, self.size_bytes)
         last = await self._next()
         if isinstance(last, WireChunk) or last.WhichOneof("message") != "finish":

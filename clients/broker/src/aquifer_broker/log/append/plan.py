@@ -31,7 +31,7 @@ class AppendPlan:
 
     Attributes:
         pieces: What to write, in order; together `size_bytes`.
-        batches: The final facts of each batch.
+        batches: Final metadata of each batch.
         epochs: Leader epochs that begin with this append.
         log_append_time_ms: -1 when producers set the timestamps.
     """

@@ -18,11 +18,11 @@ logger = structlog.get_logger(__name__)
 def roll_log(state: LogState, resources: LogResources, base_offset: int) -> LogSegment:
     """Ends the active segment and starts one at an offset, with the producer snapshot of that offset.
 
-    Nothing is fsynced here; `LogResources.on_rolled` lets somebody flush. An empty active segment with the same base offset
-    stays.
+    Does not fsync; `LogResources.on_rolled` triggers the flush. An empty active segment with the same base
+    offset is kept.
 
     Raises:
-        TooManyOpenFilesError: The active segment goes on, and may be appended to.
+        TooManyOpenFilesError: The active segment remains writable.
         OSError: The disk failed.
     """
     active = state.segments.active

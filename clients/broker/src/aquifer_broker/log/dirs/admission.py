@@ -47,7 +47,7 @@ def admit_log_dirs(
         lost: Directory ids of dirs that never come back, as the operator says.
 
     Raises:
-        InvalidConfigurationError: A dir belongs to somebody else, two have one id, or one is here that is said to be lost.
+        InvalidConfigurationError: A dir belongs to another broker, two share an id, or one declared lost is present.
     """
     dirs: list[LogDir] = []
     failed: list[Path] = []
@@ -140,7 +140,7 @@ def _missing(
     away: Mapping[KafkaUuid, str],
     known: KnownDirs,
 ) -> list[str]:
-    # A path that cannot be opened is that of a dir known to be away, or nobody knows what it holds.
+    # A path that cannot be opened is either a known missing dir or has unknown contents.
     refused = [
         each.path for each in dirs if not each.guard.online and each.id not in known.given_up
     ]

@@ -73,7 +73,7 @@ class DirCheckpoints:
         self._saving = threading.Lock()
 
     def read(self) -> bool:
-        """Takes over what the files say; answers whether all of them could be read. Blocks.
+        """Takes over what the files say; returns whether all of them could be read. Blocks.
 
         Raises:
             OSError: The disk failed.
@@ -97,7 +97,7 @@ class DirCheckpoints:
         )
 
     def forget(self, key: _Key) -> None:
-        """Drops a partition, so that a later one of the same name starts anew."""
+        """Drop a partition, so that a later one of the same name starts clean."""
         for offsets in self._offsets.values():
             offsets.pop(key, None)
         self._forgotten.add(key)
@@ -110,7 +110,7 @@ class DirCheckpoints:
                 self._offsets[name][key] = offset(log)
 
     def save(self) -> None:
-        """Replaces the files one by one, with what is known when their turn comes. Blocks.
+        """Replace the files one by one, each with the latest state. Blocks.
 
         Raises:
             OSError: The disk failed.

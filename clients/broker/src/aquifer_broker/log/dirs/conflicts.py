@@ -19,10 +19,10 @@ _Key = tuple[str, int]
 
 
 class ConflictingLogs:
-    """Directories that may be a partition's log, until the partition's topic id, or the operator, tells."""
+    """Candidate directories of a partition's log, until the topic id or the operator decides."""
 
     def __init__(self, may_be_behind: Callable[[FoundLog], bool]) -> None:
-        """Prepares; `may_be_behind` says whether a log may have gone on in a dir that cannot be looked into."""
+        """`may_be_behind` returns whether a log may have continued in an offline dir."""
         self._may_be_behind = may_be_behind
         self._found: dict[_Key, list[FoundLog]] = {}
 

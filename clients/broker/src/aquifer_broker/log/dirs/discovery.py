@@ -21,7 +21,7 @@ class FoundLog:
     Attributes:
         topic_id: None: it cannot be read.
         moved_from: Directory id of the log dir that the log has left; None: it was never moved.
-        moving_to: Directory id of the log dir in which the log may have gone on; None: it has not.
+        moving_to: Id of the log dir in which the log may have continued, or None.
         reach: Name and size of the last segment file.
     """
 
@@ -55,8 +55,8 @@ class FoundLog:
 def copies_of_one_move(found: Iterable[FoundLog]) -> tuple[FoundLog, FoundLog] | None:
     """The copy to keep and the one to put aside of two that a crash at the end of a move has left; None: there are none.
 
-    The log goes on in its new directory only when everything is there, and goes on in the old one only when the move has
-    failed: what reaches further is the log.
+    The log continues in the new directory only after a complete copy, and in the old one only after a failed
+    move, so the longer copy is authoritative.
     """
     candidates = list(found)
     for new in candidates:

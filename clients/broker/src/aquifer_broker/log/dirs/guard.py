@@ -19,7 +19,7 @@ logger = structlog.get_logger(__name__)
 class StorageGuard:
     """State of one log dir. As a context manager it turns an `OSError` into an offline dir and a `LogStorageError`.
 
-    Only disk errors count: a full disk, an I/O error, a vanished file. The broker and its other dirs go on.
+    Only disk errors count: a full disk, an I/O error, a vanished file. The broker and its other dirs continue.
     """
 
     __slots__ = ("_on_offline", "error", "path")
@@ -86,7 +86,7 @@ def _disk_failure(error: BaseException | None) -> OSError | None:
 
 
 class LogGuard:
-    """Guard of one log: that of its log dir, and a stop for whoever still holds a log that is gone."""
+    """Extends the log dir's guard to reject access to a removed log."""
 
     __slots__ = ("_dir_guard", "_name", "retired")
 
@@ -96,7 +96,7 @@ class LogGuard:
         self.retired = False
 
     def move_to(self, dir_guard: StorageGuard) -> None:
-        """The log lies in another dir from now on."""
+        """Switch to another log dir."""
         self._dir_guard = dir_guard
 
     @property

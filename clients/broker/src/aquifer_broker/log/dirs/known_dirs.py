@@ -11,7 +11,7 @@ from aquifer_core.ids import KafkaUuid
 __all__ = ["KNOWN_DIRS_NAME", "KnownDirs"]
 
 KNOWN_DIRS_NAME: Final = "known-log-dirs"
-"""Of our own, beside `meta.properties`; Kafka ignores it."""
+"""Aquifer's file next to `meta.properties`; Kafka ignores it."""
 _VERSION: Final = 1
 
 
@@ -21,7 +21,7 @@ class KnownDirs:
 
     Attributes:
         paths: Where each dir was used last, those given up too.
-        given_up: Dirs whose content somebody declared lost; what they held may be begun anew.
+        given_up: Dirs declared lost; their partitions may be recreated.
     """
 
     paths: Mapping[KafkaUuid, str] = field(default_factory=dict)

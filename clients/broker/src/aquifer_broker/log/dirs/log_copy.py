@@ -37,7 +37,7 @@ class LogCopy:
     def __init__(
         self, state: LogState, guard: LogGuard, target: Path, source_id: KafkaUuid
     ) -> None:
-        """Prepares; the guard is the log's, for what fails where it lies now."""
+        """The guard is the source log's and handles failures of the source dir."""
         self._state = state
         self._guard = guard
         self._source_id = source_id
@@ -76,7 +76,7 @@ class LogCopy:
         epochs = format_leader_epochs(self._state.leader_epochs.entries)
         with ExitStack() as pins:
             with self._guard:
-                # As at a clean shutdown: the time index tells the largest timestamp.
+                # As on a clean shutdown, record the largest timestamp in the time index.
                 if segments[-1].prepare_end() and segments[-1] not in self._state.finished:
                     self._state.finished.append(segments[-1])
                 for segment in segments:

@@ -56,7 +56,7 @@ class LogDir:
     """A log dir, locked against other processes while open.
 
     Attributes:
-        id: Directory id, kept in `meta.properties`; zero: nobody has used the dir yet, or it is not the one meant.
+        id: Directory id from `meta.properties`; zero if the dir is unused or not the expected one.
         known: The broker's log dirs as they were when this one was used last.
         was_clean: Whether the last owner closed every log.
         previous_broker_epoch: The broker epoch of that clean shutdown; -1 if unknown.
@@ -200,7 +200,7 @@ class LogDir:
             logger.warning("moved_log_not_withdrawn", path=str(final), error=str(error))
 
     def mark_clean(self, broker_epoch: int) -> None:
-        """Tells the next owner that every log was closed. Blocks."""
+        """Record a clean shutdown. Blocks."""
         content = json.dumps({"version": 0, "brokerEpoch": broker_epoch}, separators=(",", ":"))
         write_atomically(self.path / CLEAN_SHUTDOWN_NAME, content.encode())
 
@@ -227,7 +227,7 @@ class LogDir:
         except FileNotFoundError:
             return
         except CorruptIndexError as error:
-            # As an unreadable disk: whose it is, and what is in it, cannot be told.
+            # Treat it as an unreadable disk: owner and contents are unknown.
             raise OSError(errno.EIO, f"{path} cannot be read: {error}") from error
         owner = self._owner
         if (meta.cluster_id, meta.node_id) != (owner.cluster_id, owner.node_id):

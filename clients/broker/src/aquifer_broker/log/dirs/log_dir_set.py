@@ -42,13 +42,13 @@ class LogDirSet:
         on_offline: Callable[[Path], None],
         lost: Collection[KafkaUuid] = (),
     ) -> None:
-        """Prepares.
+        """Initialize.
 
         Args:
             paths: `log.dirs`.
             broker_id: This broker.
             cluster_id: Its cluster.
-            on_offline: Told of each dir that fails.
+            on_offline: Called for each dir that fails.
             lost: Directory ids of dirs that never come back, as the operator says.
         """
         self._paths = list(dict.fromkeys(path.absolute() for path in paths))
@@ -71,7 +71,7 @@ class LogDirSet:
         """Locks and reads every dir. Blocks.
 
         Raises:
-            InvalidConfigurationError: A dir belongs to somebody else, or no dir can be used.
+            InvalidConfigurationError: A dir belongs to another broker, or no dir is usable.
         """
         admitted = admit_log_dirs(self._paths, self._open_dir, self._lost)
         self._dirs, self._missing = list(admitted.dirs), admitted.missing
@@ -212,7 +212,7 @@ class LogDirSet:
         """Renames a partition's directory and forgets it; None when there is none. Blocks.
 
         Raises:
-            LogStorageError: The dir is offline; the partition is forgotten all the same.
+            LogStorageError: The dir is offline; the partition is forgotten anyway.
             TooManyOpenFilesError: It is renamed, which a power cut may undo.
         """
         home = self._homes.pop(key, None)
@@ -306,6 +306,6 @@ class LogDirSet:
             self._homes[key], self._topic_ids[key] = found.home, found.topic_id
 
     def _may_be_behind(self, found: FoundLog) -> bool:
-        """Whether the log may have gone on in a dir that cannot be looked into."""
+        """Whether the log may have continued in an offline dir."""
         there = {each.id for each in self.online} | self._given_up
         return bool(self._missing) and found.moving_to not in there | {None}

@@ -30,7 +30,7 @@ async def install_copy(
         copy: Of the log, finished.
         guard: Of the log dir where it was.
         final: What the copy's directory is to be called.
-        home: The log dir that it lies in; gets the log's checkpoints.
+        home: The containing log dir, which gets the log's checkpoints.
         resources: Of that new log dir.
 
     Raises:

@@ -22,9 +22,9 @@ logger = structlog.get_logger(__name__)
 
 # Of our own; Kafka ignores them. Each holds a directory id.
 MOVED_FROM_NAME: Final = "moved-from"
-"""In the new directory: proves that it and the old one are copies of one log. It stays, since the old dir may be away."""
+"""Marks the new directory as a copy of the old one. Kept, since the old dir may be offline."""
 MOVING_TO_NAME: Final = "moving-to"
-"""In the old directory before the log goes on in the new one: while the new dir is away, this one may be behind."""
+"""Written to the old directory before the switch: while the new dir is offline, this copy may be stale."""
 
 
 def leave_note(directory: Path, name: str, log_dir_id: KafkaUuid) -> None:

@@ -28,7 +28,7 @@ _ROUNDS: Final = 20
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FutureLog:
-    """A move under way, as DescribeLogDirs tells it."""
+    """A move in progress, as DescribeLogDirs reports it."""
 
     log: PartitionLog
     log_dir: Path
@@ -44,7 +44,7 @@ class _Move:
 
 
 class LogMoves:
-    """Moves under way, at most one a log."""
+    """Moves in progress, at most one a log."""
 
     def __init__(
         self,
@@ -52,18 +52,18 @@ class LogMoves:
         resources_of: Callable[[LogDir], LogResources],
         moved: Callable[[PartitionLog, LogDir, Path], Awaitable[None]],
     ) -> None:
-        """Prepares.
+        """Initialize.
 
         Args:
             resources_of: What a log in a dir gets.
-            moved: Told when a log lies in its new dir, with the directory that it left.
+            moved: Called after a move, with the old directory.
         """
         self._resources_of = resources_of
         self._moved = moved
         self._moves: dict[tuple[str, int], _Move] = {}
 
     def future_logs(self) -> list[FutureLog]:
-        """Every move under way."""
+        """Every move in progress."""
         return [
             FutureLog(log=move.log, log_dir=move.target.path, lag_bytes=move.copy.lag_bytes)
             for move in self._moves.values()
@@ -96,7 +96,7 @@ class LogMoves:
             await asyncio.wait([move.task])
 
     async def wait(self, key: tuple[str, int]) -> None:
-        """Returns when no move of a log is under way."""
+        """Returns when no move of a log is in progress."""
         move = self._moves.get(key)
         if move is not None:
             await asyncio.wait([move.task])

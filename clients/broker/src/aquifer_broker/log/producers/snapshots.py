@@ -60,7 +60,7 @@ def write_missing_snapshot(directory: Path, producers: ProducerState) -> None:
 
 
 def mark_snapshot_deleted(directory: Path, offset: int) -> list[Path]:
-    """Renames a snapshot so that whoever removes it later cannot meet another of the same name; the new path, if there was one."""
+    """Rename a snapshot so its delayed deletion cannot hit a newer one; return the new path, if any."""
     path = snapshot_path(directory, offset)
     try:
         return [path.rename(path.with_name(path.name + DELETED_SUFFIX))]
@@ -87,7 +87,7 @@ def rebuild_producer_state(
 ) -> ProducerState:
     """State for all records below an offset, from the newest usable snapshot and the batches after it. Blocks.
 
-    Snapshots missing at segment borders on the way are written, because a copy of a segment needs the one of the next.
+    Writes missing snapshots at segment boundaries, because copying a segment needs the next segment's snapshot.
     """
     producers = _newest_state(directory, end_offset)
     for segment, following in pairwise((*segments, None)):
@@ -102,7 +102,7 @@ def rebuild_producer_state(
         try:
             _replay(segment, producers, end_offset)
         except CorruptRecordError as error:
-            # Damage to a segment that was flushed; a read will meet it. Producers behind it are known all the same.
+            # Damage to a segment that was flushed; a read will meet it. Producers behind it are known anyway.
             path = str(segment.log_file.path)
             logger.warning("producers_lost_to_damage", path=path, error=str(error))
         if following is not None:

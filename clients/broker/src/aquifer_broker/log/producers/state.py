@@ -162,7 +162,7 @@ class ProducerState:
             }
 
     def remove_expired(self, now_ms: int, expiration_ms: int) -> int:
-        """Forgets producers without an open transaction that were silent too long; returns how many."""
+        """Remove inactive producers without an open transaction; return the count."""
         expired = [
             entry.producer_id
             for entry in self._entries.values()
@@ -173,7 +173,7 @@ class ProducerState:
         return len(expired)
 
     def truncate_start(self, log_start_offset: int) -> None:
-        """Forgets ended transactions that lie below the start of the log."""
+        """Forgets ended transactions that are below the start of the log."""
         self._unreplicated = {
             first: last for first, last in self._unreplicated.items() if last >= log_start_offset
         }

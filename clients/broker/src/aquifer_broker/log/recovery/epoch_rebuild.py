@@ -36,7 +36,7 @@ def scan_leader_epochs(segments: Iterable[LogSegment]) -> LeaderEpochCache:
 
 
 def add_older_entries(epochs: LeaderEpochCache, older: Iterable[LeaderEpochEntry]) -> bool:
-    """Puts entries of the same lineage before the first one known; answers whether anything changed.
+    """Puts entries of the same lineage before the first one known; returns whether anything changed.
 
     An older start of the first epoch known counts too: local segments may begin in the middle of an epoch.
     """

@@ -163,7 +163,7 @@ def _base_offsets(directory: Path) -> list[int]:
 def _may_lack_records(directory: Path, config: LogConfig, *, lost: bool) -> bool:
     """Whether remote storage may have what is not here: all segments are missing, or some were dropped.
 
-    The note is left before a segment is made, so that a log that was begun anew is known for one after a crash, too.
+    The marker is written before a segment is created, so a recreated log is still recognized after a crash.
     """
     if lost and config.tiered:
         require_check(directory)
@@ -217,7 +217,7 @@ def _recover(
     epochs: LeaderEpochCache,
     checkpoints: LogCheckpoints,
 ) -> bool:
-    """Recovers what has to be; answers whether anything was.
+    """Recovers what has to be; returns whether anything was.
 
     Segments behind damage that a crash may have done are dropped, as what follows may be older than what is lost. They stay
     behind damage in what was flushed.
@@ -265,7 +265,7 @@ def _is_sound(segment: LogSegment, *, is_last: bool) -> bool:
 
 
 def _drop(directory: Path, config: LogConfig, segments: list[LogSegment], start: int = 0) -> None:
-    """Removes segments, the last one first. Their loss is noted before: a crash in between leaves nothing else that tells of it."""
+    """Remove segments, newest first. The loss is recorded beforehand, since a crash would leave no other trace of it."""
     if config.tiered and segments[start:]:
         require_check(directory)
     for segment in reversed(segments[start:]):

@@ -101,7 +101,7 @@ async def restart_log(
     epochs: Iterable[LeaderEpochEntry] = (),
     producer_snapshot: bytes | None = None,
 ) -> None:
-    """Empties the log and lets it go on at an offset, with leader epochs and producer state given.
+    """Empty the log and restart it at an offset, with the given leader epochs and producer state.
 
     What belongs to the new log is on the disk before its first segment is made: a crash leaves the old segments, none, or a log
     that lacks nothing.

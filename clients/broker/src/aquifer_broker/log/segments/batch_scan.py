@@ -12,12 +12,12 @@ from aquifer_broker.log.segments.log_file import LogFile
 __all__ = ["BatchLocation", "find_batch", "next_batch", "read_batch"]
 
 _HEADER: Final = struct.Struct(">qiibIhiqqq")
-# One read serves the headers of small batches; index entries lie about 4 KiB apart.
+# One read serves the headers of small batches; index entries are about 4 KiB apart.
 _WINDOW_BYTES: Final = 8192
 
 
 class BatchLocation(NamedTuple):
-    """Where a batch lies in its file."""
+    """Where a batch is in its file."""
 
     position: int
     end_position: int
@@ -29,10 +29,10 @@ class BatchLocation(NamedTuple):
 
 
 def find_batch(file: LogFile, position: int, offset: int) -> BatchLocation | None:
-    """The first batch from a batch border on whose last offset is at or after an offset; None: there is none.
+    """The first batch from a batch boundary on whose last offset is at or after an offset; None: there is none.
 
     Raises:
-        CorruptRecordError: What lies at a border is no batch.
+        CorruptRecordError: No valid batch starts at a batch boundary.
     """
     window, start = b"", position
     while position + BATCH_HEADER_BYTES <= file.size_bytes:
@@ -46,10 +46,10 @@ def find_batch(file: LogFile, position: int, offset: int) -> BatchLocation | Non
 
 
 def next_batch(file: LogFile, position: int) -> BatchLocation | None:
-    """The batch at a batch border; None at the end of the file and for a batch that is cut short.
+    """The batch at a batch boundary; None at the end of the file and for a batch that is truncated.
 
     Raises:
-        CorruptRecordError: What lies there is no batch.
+        CorruptRecordError: No valid batch starts there.
     """
     header = file.read_now(position, BATCH_HEADER_BYTES)
     if len(header) < BATCH_HEADER_BYTES:
@@ -58,7 +58,7 @@ def next_batch(file: LogFile, position: int) -> BatchLocation | None:
 
 
 def read_batch(file: LogFile, place: BatchLocation) -> RecordBatch:
-    """The whole batch at a place.
+    """Read the whole batch at a location.
 
     Raises:
         CorruptRecordError: It is not one.

@@ -26,7 +26,7 @@ class LogSegments:
         return iter(list(self._segments))
 
     def oldest_first(self) -> Iterator[LogSegment]:
-        """As iterating does, without a copy: for those who change nothing and do not wait meanwhile."""
+        """Iterate without copying; the caller must not await or modify the collection."""
         return iter(self._segments)
 
     @property
@@ -62,7 +62,7 @@ class LogSegments:
         return self._segments[index:]
 
     def add(self, segment: LogSegment) -> None:
-        """Puts a segment in its place; one with the same base offset is replaced."""
+        """Insert a segment, replacing one with the same base offset."""
         index = bisect_left(self._bases, segment.base_offset)
         if index < len(self._bases) and self._bases[index] == segment.base_offset:
             self.size_bytes -= self._segments[index].size_bytes

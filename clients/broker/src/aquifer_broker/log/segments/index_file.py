@@ -75,7 +75,7 @@ class IndexFile:
                 self.save()
 
     def save(self) -> bool:
-        """Writes entries that are only in memory, without fsync; answers whether there were any.
+        """Writes entries that are only in memory, without fsync; returns whether there were any.
 
         Raises:
             TooManyOpenFilesError: They stay in memory.

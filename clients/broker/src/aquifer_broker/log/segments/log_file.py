@@ -48,7 +48,7 @@ class LogFile:
         """The open descriptor; only valid until control returns to the event loop unless pinned.
 
         Raises:
-            TooManyOpenFilesError: There is none to be had now.
+            TooManyOpenFilesError: No file descriptor is available.
         """
         if self._descriptor < 0:
             with needs_free_file(self.path):
@@ -68,10 +68,10 @@ class LogFile:
                 self._close_now()
 
     def append(self, pieces: Sequence[Buffer], size_bytes: int) -> int:
-        """Writes pieces one after the other at the end; returns the position of the first byte.
+        """Writes pieces sequentially at the end; returns the position of the first byte.
 
         Raises:
-            OSError: Nothing was appended, as far as the disk lets itself be told.
+            OSError: The append was rolled back, if the disk allowed it.
         """
         position = self.size_bytes
         if len(pieces) > _MAX_PIECES:

@@ -149,7 +149,7 @@ class LogSegment:
     def append(
         self, pieces: Sequence[Buffer], batches: Sequence[AppendedBatch], size_bytes: int
     ) -> None:
-        """Writes batches and indexes them by Kafka's rule (Kafka's index formats).
+        """Writes batches and indexes them by Kafka's rule.
 
         Raises:
             OSError: Nothing was appended.
@@ -175,13 +175,13 @@ class LogSegment:
         self._bytes_since_index_entry += batch.size_bytes
 
     def prepare_end(self) -> bool:
-        """Completes the index files, as if nothing else came; answers whether that changed one. It may grow on all the same."""
+        """Completes the index files, as if nothing else came; returns whether that changed one. It may grow on anyway."""
         self._append_time_entry()
         changed = self.offset_index_file.save()
         return self.time_index_file.save() or changed
 
     def finish(self) -> bool:
-        """Ends growing: the last time index entry, index files complete; answers whether that changed a file."""
+        """Ends growing: the last time index entry, index files complete; returns whether that changed a file."""
         changed = self.prepare_end()
         self.offset_index_file.finish()
         self.time_index_file.finish()
@@ -287,7 +287,7 @@ class LogSegment:
             fsync_path(path)
 
     def mark_deleted(self) -> list[Path]:
-        """Renames the files to `.deleted`; open readers go on. Returns the new paths."""
+        """Renames the files to `.deleted`; open readers continue. Returns the new paths."""
         self.save_indexes()
         moved = []
         for owner in (
@@ -324,7 +324,7 @@ class LogSegment:
             )
 
     def _rescan_timestamps(self) -> None:
-        """Looks at batches behind the last time index entry, whose timestamps no entry tells."""
+        """Scan the batches after the last time index entry."""
         position = self.offset_index.lookup(self.offset_of_max_timestamp).position
         while (place := next_batch(self.log_file, position)) is not None:
             if place.max_timestamp_ms > self.max_timestamp_ms:

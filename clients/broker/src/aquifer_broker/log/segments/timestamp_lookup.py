@@ -85,7 +85,7 @@ def _in_batch(batch: RecordBatch, start_offset: int, timestamp_ms: int) -> tuple
             if record.timestamp_ms >= timestamp_ms and record.offset >= start_offset:
                 return record.timestamp_ms, record.offset
     except CorruptRecordError as error:
-        # Its records are checked by nobody before a consumer; one that is sent here meets all that it asked for.
+        # Its records are unvalidated; a consumer that starts at this batch misses none that it asked for.
         logger.warning("batch_not_opened", base_offset=batch.base_offset, error=error.message)
         return batch.max_timestamp_ms, max(batch.base_offset, start_offset)
     return None

@@ -48,7 +48,7 @@ class TransactionIndexFile:
         self._entries = [*entries, transaction]
 
     def truncate(self, offset: int) -> None:
-        """Drops entries whose marker lies at or after an offset."""
+        """Drops entries whose marker is at or after an offset."""
         kept = [entry for entry in self.entries if entry.last_offset < offset]
         if len(kept) == len(self.entries):
             return
@@ -68,6 +68,6 @@ class TransactionIndexFile:
             sanity_check(self.path.read_bytes(), base_offset)
 
     def reset(self) -> None:
-        """Removes the file, so that recovery can write it anew."""
+        """Removes the file, so that recovery can write it again."""
         self.path.unlink(missing_ok=True)
         self._entries = []

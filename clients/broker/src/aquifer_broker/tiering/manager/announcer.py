@@ -41,7 +41,7 @@ class Announcer:
         hosted: Callable[[], Iterable[PartitionRole]],
         delete_when_stopped: Callable[[PartitionRole], bool],
     ) -> None:
-        """Prepares.
+        """Initialize.
 
         Args:
             manager: Where to announce.
@@ -103,7 +103,7 @@ class Announcer:
         """Registers if need be and sends everything that the manager does not know.
 
         Raises:
-            AquiferError: The manager did not answer or refused; what was not sent is sent by the next run.
+            AquiferError: The manager did not respond or refused; what was not sent is sent by the next run.
         """
         for _ in range(_TRIES):
             try:
@@ -123,7 +123,7 @@ class Announcer:
         if self._registration is not None:
             return
         registration = await self._manager.register(self._broker_log_address())
-        # A manager without a memory of this broker has to be told everything; one with it does not mind.
+        # Announce everything: the manager may not know this broker, and repeats are harmless.
         self._announced.clear()
         self._compare_due_s = 0.0
         self._registration = registration
@@ -137,7 +137,7 @@ class Announcer:
     async def _announce(self) -> None:
         if time.monotonic() < self._compare_due_s:
             return
-        # Set first: a change while the calls below are under way asks for another look.
+        # Set first: a change while the calls below are in progress asks for another look.
         self._compare_due_s = time.monotonic() + _COMPARE_INTERVAL_S
         try:
             await self._send_news()
@@ -155,11 +155,11 @@ class Announcer:
         if news.configs:
             await self._manager.change_configs(dict(news.configs))
             self._note(news.configured)
-        # Last: it fails as long as metadata is away, and nothing else is to wait for that.
+        # Last, because it fails while metadata is unavailable and must not block the rest.
         await self._delete()
 
     def _note(self, roles: Sequence[PartitionRole]) -> None:
-        """These were told, as they were when they were looked at: what changed meanwhile is told next."""
+        """Record the announced snapshot; later changes go into the next announcement."""
         self._announced |= {role.topic_id_partition: role for role in roles}
 
     async def _stop(self, gone: Sequence[PartitionRole]) -> None:
@@ -167,7 +167,7 @@ class Announcer:
             role.topic_id_partition for role in gone if self._delete_when_stopped(role)
         }
         stopped = [role.topic_id_partition for role in gone]
-        # A deletion that is asked for while a mere stop is on its way is still to be told.
+        # A deletion requested while a plain stop is in flight must still be announced.
         rest = [tip for tip in stopped if tip not in self._deletions]
         for start in range(0, len(rest), _ROLES_A_CALL):
             await self._stop_some(rest[start : start + _ROLES_A_CALL], delete_remote=False)
@@ -194,7 +194,7 @@ class Announcer:
     async def _heartbeat(self) -> None:
         if not self._rolled and time.monotonic() < self._heartbeat_due_s:
             return
-        # What is rolled during the call is told by the next one.
+        # Segments rolled during the call are announced by the next one.
         rolled, self._rolled = self._rolled, set()
         try:
             lease_ms = await self._manager.heartbeat(rolled)

@@ -51,7 +51,7 @@ class TieringConfig:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PartitionRole:
-    """A tiered partition of this broker; `leader_epoch` is the leader's, whoever leads."""
+    """A tiered partition of this broker; `leader_epoch` is the current leader's."""
 
     topic_id_partition: TopicIdPartition
     is_leader: bool
@@ -228,7 +228,7 @@ class ManagerClient:
 
         Args:
             request: what is to be read.
-            deadline_s: for the answer.
+            deadline_s: for the response.
             reach_bytes: how far a reusable plan should reach; 0: a plan for one read will do.
             fresh: what an earlier plan named is gone.
 

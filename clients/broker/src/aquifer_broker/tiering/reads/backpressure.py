@@ -38,7 +38,7 @@ _HOT_FOR_S: Final = 1.0
 
 
 async def _loop_delay_s() -> float:
-    """Sleeps for 5 ms; how much later than that the event loop went on."""
+    """Sleep for 5 ms and return the event loop lag."""
     # The loop's own clock is that of the beginning of a pass.
     due_s = time.perf_counter() + _PAUSE_S
     await asyncio.sleep(_PAUSE_S)
@@ -46,9 +46,9 @@ async def _loop_delay_s() -> float:
 
 
 class ReadBackpressure:
-    """Watches the event loop while remote reads are under way, and says how many of them there may be.
+    """Watches the event loop while remote reads are in progress, and says how many of them there may be.
 
-    Lateness is looked at only beside hot traffic; without it, or without remote reads, next to nothing is done.
+    Lag is measured only while there are both local traffic and remote reads.
 
     Attributes:
         places: For the reads.
@@ -64,13 +64,13 @@ class ReadBackpressure:
         delay_s: Callable[[], Awaitable[float]] = _loop_delay_s,
         cheap_bytes_per_s: float = CHEAP_BYTES_PER_S,
     ) -> None:
-        """Prepares.
+        """Initialize.
 
         Args:
             target_s: How late nine of ten wake-ups may be.
             most_reads: Reads at once when nothing is late.
             hot: What reads give way to.
-            delay_s: Waits for a few ms and tells how late it woke up.
+            delay_s: Measures the event loop lag.
             cheap_bytes_per_s: Reads that bring less do not give way.
         """
         self._hot = hot
@@ -85,11 +85,11 @@ class ReadBackpressure:
 
     @property
     def limit(self) -> float:
-        """Reads that may be under way now; infinite without hot traffic."""
+        """Reads that may be in progress now; infinite without hot traffic."""
         return self._limit.value if self._hot.is_within(_HOT_FOR_S) else math.inf
 
     def brought(self, size_bytes: int) -> None:
-        """A remote read brought so much."""
+        """Count the bytes of a remote read."""
         self._brought_bytes += size_bytes
 
     def _woken(self) -> None:

@@ -125,7 +125,7 @@ class DirectFetchPath:
     ) -> tuple[FetchPlan, list[bytes | memoryview]]:
         """A segment with little more than asked for is read to its end: the next read would cost as much as this one.
 
-        Not by a plan for one read alone: the aborted transactions that it names, and the quota that it takes, are those of so many bytes.
+        Not for single-use plans: their aborted transactions and quota cover only the planned bytes.
         """
         if plan.reusable and bytes_left(segment, plan.fetch_offset) <= request.rest_bytes:
             plan = replace(plan, max_bytes=request.most_bytes)
@@ -156,7 +156,7 @@ class DirectFetchPath:
     async def _is_hole(
         self, segment: RemoteLogSegmentMetadata, plan: FetchPlan, request: RemoteFetch
     ) -> bool:
-        """Tells "no batch is left in the segment" from "the first batch is larger than allowed"."""
+        """Distinguish "no batch is left in the segment" from "the first batch is larger than allowed"."""
         if request.min_one_batch:
             return True
         return not await self._records(segment, replace(plan, max_bytes=1), True)

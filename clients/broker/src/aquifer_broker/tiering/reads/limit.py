@@ -10,7 +10,7 @@ _PERCENT: Final = 90
 _CALM_WINDOWS: Final = 5
 _FORGET_AFTER_S: Final = 60.0
 CHEAP_BYTES_PER_S: Final = 16 << 20
-"""Reads that bring less cost next to no processor time."""
+"""Reads that bring less cost next to no CPU time."""
 
 _SMOOTHING: Final = 0.2
 
@@ -22,7 +22,7 @@ class Window:
     Attributes:
         seconds: How long it was.
         late_s: How late the event loop woke up, each time.
-        most_reads: The most places for reads that were in use at once.
+        most_reads: Peak number of read permits in use.
         brought_bytes: What remote reads brought.
     """
 
@@ -41,18 +41,18 @@ class Window:
 class ReadLimit:
     """A limit that is halved while the event loop is late and raised by one a second while it is not.
 
-    Halving begins at what is in use, as nothing else would help soon. Reads that bring less than 16 MiB/s cost next to no processor time,
-    so lateness beside them has other causes: the limit is then raised in each window, and readers of a slow or distant store are not
-    held up. It is kept for a minute without hot traffic or reads, for those that come and go.
+    Halving starts from the permits in use, to take effect quickly. Reads below 16 MiB/s use almost no CPU, so
+    lag then has another cause and the limit is raised each window; this avoids throttling readers of a slow
+    store. The limit survives a minute of inactivity, for intermittent clients.
 
     Attributes:
-        value: Reads that may be under way beside hot traffic.
+        value: Maximum concurrent reads while there is local traffic.
     """
 
     def __init__(
         self, *, most: int, target_s: float, cheap_bytes_per_s: float = CHEAP_BYTES_PER_S
     ) -> None:
-        """Prepares.
+        """Initialize.
 
         Args:
             most: Reads at once when nothing is late, at least 1.
@@ -73,7 +73,7 @@ class ReadLimit:
         return self.value < self._most
 
     def seen(self, window: Window) -> None:
-        """There were reads beside hot traffic."""
+        """Record a window with both remote reads and local traffic."""
         self._quiet_s = 0.0
         rate = window.brought_bytes / window.seconds
         self._bytes_per_s += _SMOOTHING * (rate - self._bytes_per_s)
@@ -88,7 +88,7 @@ class ReadLimit:
             self._calm_windows = 0
 
     def quiet(self, seconds: float) -> None:
-        """So much time without hot traffic, or without reads."""
+        """Record time without local traffic or without remote reads."""
         self._quiet_s += seconds
         if self._quiet_s >= _FORGET_AFTER_S:
             self.value = self._most

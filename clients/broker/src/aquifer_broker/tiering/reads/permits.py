@@ -13,10 +13,10 @@ _LINGER_S: Final = 0.02
 
 
 class Permit:
-    """What a read has while it is under way and while its reader takes what it brought.
+    """What a read has while it is in progress and while its reader takes what it brought.
 
-    Who reads a large piece and hands it out in parts keeps readers from working all at once only if the place is held until the last part
-    is out. A reader that does not come for the next part for 20 ms has other things to do, and somebody else gets the place.
+    A large read is returned in parts, so the permit limits concurrent work only if held until the last part.
+    It is released if the reader does not fetch the next part within 20 ms.
     """
 
     __slots__ = ("_expiry", "_last_taken_s", "_places", "held", "reader")
@@ -29,12 +29,12 @@ class Permit:
         self._last_taken_s = 0.0
 
     async def take(self) -> None:
-        """Waits for the turn of the reader. Cancelled, it leaves nothing behind."""
+        """Acquire the permit. A cancelled call holds nothing."""
         await self._places.acquire(key=self.reader)
         self.held = True
 
     def taken_from(self) -> None:
-        """Some of what was read was just handed out, or has just come: the place is held a little longer."""
+        """Extend the permit after data arrived or was returned to the reader."""
         if not self.held:
             return
         self._last_taken_s = asyncio.get_running_loop().time()
@@ -42,7 +42,7 @@ class Permit:
             self._expire_at(self._last_taken_s + self._places.linger_s)
 
     def give_back(self) -> None:
-        """Ends holding the place; idempotent."""
+        """Release the permit; idempotent."""
         if self._expiry is not None:
             self._expiry.cancel()
             self._expiry = None
@@ -63,12 +63,12 @@ class Permit:
 
 
 class ReadPermits(WeightedSemaphore):
-    """As many places as the limit says now; waiting readers take turns, reads of one reader come in order of asking.
+    """Permits up to an adaptive limit: round-robin across readers, FIFO within one reader.
 
-    A limit that was lowered takes no place away.
+    Lowering the limit does not revoke permits.
 
     Attributes:
-        used: Places that are held.
+        used: Permits held.
         most_used: The most that were held since `reset_most_used`.
     """
 
@@ -79,12 +79,12 @@ class ReadPermits(WeightedSemaphore):
         on_used: Callable[[], None] = lambda: None,
         linger_s: float = _LINGER_S,
     ) -> None:
-        """Prepares.
+        """Initialize.
 
         Args:
-            limit: Places there are now, at least 1.
-            on_used: Called whenever a place is taken.
-            linger_s: How long a place is held for a reader that does not come.
+            limit: Returns the current number of permits, at least 1.
+            on_used: Called whenever a permit is acquired.
+            linger_s: How long a permit is kept for an idle reader.
         """
         super().__init__(math.inf)  # `_fits` applies the adaptive limit
         self.linger_s = linger_s
@@ -93,11 +93,11 @@ class ReadPermits(WeightedSemaphore):
         self._on_used = on_used
 
     def place(self, reader: Hashable) -> Permit:
-        """A place to be taken, once."""
+        """Create a single-use permit, not yet acquired."""
         return Permit(self, reader)
 
     def reset_most_used(self) -> None:
-        """Begins to look anew for the most."""
+        """Reset the peak usage."""
         self.most_used = self.used
 
     def _fits(self, weight: int) -> bool:

@@ -68,10 +68,10 @@ class _Run:
 class PlannedRuns:
     """Reusable plans of the last few seconds.
 
-    A plan says which segments follow each other, and that nothing was aborted in them. Both hold for reads with the lineage and the local
-    log start that the question came with. What was below that log start was remote when metadata was asked, so an abort marker there
-    was seen; whatever is not below it is still local when a read is done, if the log start is the same then, and is looked up there
-    (`TieredRemoteLog`). A segment may be deleted meanwhile: who does not find one forgets the partition's plans and asks again.
+    A plan lists consecutive segments without aborted transactions. It is valid for reads with the same
+    lineage and local log start as the original request. Abort markers below that start were remote when
+    metadata was queried; later ones are still local if the start is unchanged, and `TieredRemoteLog` looks
+    them up there. If a segment has since been deleted, the reader drops the partition's plans and retries.
     """
 
     def __init__(
@@ -83,7 +83,7 @@ class PlannedRuns:
 
     @staticmethod
     def reach_bytes(request: RemoteFetch) -> int:
-        """How far a plan should reach: a reader whose reads become larger will go on for longer."""
+        """How many bytes a plan should cover; readers with larger reads tend to read further."""
         return max(_MIN_REACH_BYTES, min(_REACH_READS * request.max_bytes, _MAX_REACH_BYTES))
 
     def plan(self, request: RemoteFetch) -> FetchPlan | None:
@@ -97,11 +97,11 @@ class PlannedRuns:
         return None
 
     def begin(self) -> float:
-        """When what is planned now has to be planned anew; to be asked before the manager is."""
+        """Expiry time of a new plan; call it before asking the manager."""
         return self._now_s() + self._ttl_s
 
     def keep(self, request: RemoteFetch, plan: FetchPlan, until_s: float) -> None:
-        """Remembers an answer, if it is of use to more than the one read."""
+        """Remembers a response, if it is of use to more than the one read."""
         if not plan.reusable or plan.segment is None:
             return
         spans = tuple(_spans(request.leader_epoch, plan.segment, *plan.following))

@@ -68,21 +68,22 @@ class _Read:
         if not self.task.done():
             return fetch_offset == start
         if self.task.cancelled() or self.task.exception() is not None:
-            # About to be forgotten: its failure is nobody's who comes now.
+            # About to be removed: a new caller must not get its failure.
             return False
         return fetch_offset == start or start < fetch_offset < self.task.result().run.end_offset
 
 
 class RemoteReads:
-    """Reads under way, reads done whose asker had gone, and what was read ahead.
+    """Reads in progress, reads done whose asker had gone, and what was read ahead.
 
-    A consumer whose fetch expired asks for the same offset again; it then joins the read under way, or gets what that had
-    brought. So a store slower than `remote.fetch.max.wait.ms` delays consumers and does not starve them.
+    A consumer whose fetch expired asks for the same offset again; it then joins the read in progress, or gets
+    what that had brought. So a store slower than `remote.fetch.max.wait.ms` delays consumers and does not
+    starve them.
 
-    A consumer that reads on is read ahead of: one large read costs much less than the many small ones that its fetches ask for, and the
-    next one is begun while it takes what the last one brought. Bytes that reads may bring or have brought come from one budget, of which
-    reading ahead takes at most half; beyond it, and beyond `max_reads`, new reads are refused, and of a reader who has its share (see
-    `ReadShares`) already before. Beside hot traffic there may be fewer places than reads: a read then waits for its own.
+    Sequential consumers get read-ahead: one large read is much cheaper than many small ones, and the next
+    starts while the previous is consumed. All reads share one byte budget, at most half of it for read-ahead.
+    New reads are rejected beyond the budget, `max_reads` or the reader's share (see `ReadShares`). With local
+    traffic, a read may also wait for a permit.
     """
 
     def __init__(
@@ -153,7 +154,7 @@ class RemoteReads:
         return next((read for read in self._reads if read.serves(request)), None)
 
     def _start_demanded(self, request: RemoteFetch, reader: object | None) -> _Read:
-        """Begins a read that somebody waits for, of as much as its reader is worth while there is plenty of room."""
+        """Start a read for a waiting fetch, enlarged to the reader's window if the budget allows."""
         window = self._pace.window_bytes(_place(request, request.fetch_offset))
         if window > request.max_bytes and self._has_plenty(reader, window):
             return self._start(replace(request, max_bytes=window), reader)
@@ -233,7 +234,7 @@ class RemoteReads:
             self._start(replace(ahead, max_bytes=window, min_one_batch=True), reader)
 
     def _done(self, read: _Read) -> None:
-        """Settles the budget; a failure that nobody waited for is logged and forgotten."""
+        """Settle the budget; a failure without waiters is logged and dropped."""
         if self._closed or read not in self._reads:
             return
         error = None if read.task.cancelled() else read.task.exception()
@@ -257,7 +258,7 @@ class RemoteReads:
         """Drops kept results until a read of this size fits: the oldest of the reader first, then the oldest.
 
         Raises:
-            QuotaExceededError: reads under way leave no room, or none for this reader.
+            QuotaExceededError: reads in progress leave no room, or none for this reader.
         """
         kept = [read for read in self._reads if read.task.done() and not read.waiting]
         shares = self._shares
@@ -277,7 +278,7 @@ class RemoteReads:
             )
 
     def _has_plenty(self, reader: object | None, wanted_bytes: int) -> bool:
-        """Whether reading ahead leaves enough to those who wait."""
+        """Whether read-ahead leaves enough budget for waiting fetches."""
         return not self._closed and self._shares.has_plenty(reader, wanted_bytes)
 
     def _forget(self, read: _Read) -> None:

@@ -15,7 +15,7 @@ _SLOW_S: Final = 4.0
 
 
 class ReaderPosition(NamedTuple):
-    """Where a reader will go on."""
+    """A reader's next position."""
 
     topic_id_partition: TopicIdPartition
     isolation: IsolationLevel
@@ -25,8 +25,8 @@ class ReaderPosition(NamedTuple):
 class ReadSizer:
     """Knows readers by the offset that they will ask for next.
 
-    Every read that a reader goes on from makes the next one four times as large, while they are quick; reads that a slow store needs
-    long for stay as small as the consumer asks for, so that each is done within its time.
+    Each fast sequential read makes the next four times larger. Slow reads stay at the size the consumer
+    requested, so that they finish within their deadline.
     """
 
     def __init__(self, max_window_bytes: int) -> None:
@@ -38,13 +38,13 @@ class ReadSizer:
         return self._windows.get(place, 0)
 
     def is_slow(self, place: ReaderPosition) -> bool:
-        """Whether the last read of a reader that goes on here took long, or one here failed."""
+        """Whether the last read for this position was slow or failed."""
         return self._windows.get(place) == 0
 
     def went_on(
         self, before: ReaderPosition, place: ReaderPosition, size_bytes: int, took_s: float
     ) -> None:
-        """A reader was given so many bytes, from a read that took so long, and will go on behind them."""
+        """Record a completed read and the reader's next position."""
         window = self._windows.pop(before, 0)
         if took_s < _QUICK_S:
             window = min(_GROWTH * max(window, size_bytes), self._max_window_bytes)

@@ -87,7 +87,7 @@ class RecordRun:
         return position
 
     def _walk(self, position: int) -> Iterator[tuple[int, int]]:
-        """Offset behind each batch from a border on, and its end."""
+        """Offset behind each batch from a boundary on, and its end."""
         size_bytes, unpack = self.size_bytes, _HEADER.unpack_from
         number = bisect_right(self._starts, position) - 1
         while position < size_bytes:

@@ -37,7 +37,7 @@ class RemoteFetch:
 
 
 def following(request: RemoteFetch, offset: int) -> RemoteFetch | None:
-    """The read that goes on at an offset behind one; None where the remote log ends."""
+    """The next sequential read; None at the end of the remote log."""
     epochs = LeaderEpochCache([LeaderEpochEntry(*entry) for entry in request.lineage])
     epoch = epochs.epoch_for_offset(offset)
     if offset >= request.local_log_start_offset or epoch is None:

@@ -37,10 +37,10 @@ class TieredRemoteLog:
         self._announcer = announcer
 
     async def read(self, request: RemoteReadRequest) -> RemoteRead:
-        """Reads; when the caller gives up, the read goes on and fills the cache.
+        """Read remote records. If the caller is cancelled, the read continues and fills the cache.
 
         Raises:
-            QuotaExceededError: queue full or quota spent; `retry_after_ms` is the throttle time (SR-9).
+            QuotaExceededError: queue full or quota spent; `retry_after_ms` is the throttle time.
             UnavailableError: manager, metadata or store do not answer.
             OffsetOutOfRangeError, RemoteResourceNotFoundError: not there, or deleted meanwhile.
         """
@@ -58,7 +58,7 @@ class TieredRemoteLog:
         return self._silence.is_stalled(request.log.topic_id_partition)
 
     async def _read_settled(self, request: RemoteReadRequest) -> ReadRecords:
-        """Reads so that what the local log adds to the answer is all that the answer lacks.
+        """Reads so that what the local log adds to the response is all that the response lacks.
 
         What is below the local log was remote before the read, and the read finds it: aborted transactions, and the record behind a
         hole. What is in the local log is looked up after the read. That leaves no gap only if the local log still begins where it
@@ -96,9 +96,9 @@ class TieredRemoteLog:
     async def offset_for_timestamp(
         self, log: PartitionLog, timestamp_ms: int
     ) -> TimestampAndOffset | None:
-        """First remote record at or after a time, below the local log; None: look locally, at once (SR-26).
+        """First remote record at or after a time, below the local log; None: look locally, at once.
 
-        What leaves the local log during the question was not asked for, and will not be found locally: it is asked again.
+        Retries if segments left the local log during the lookup, since neither search would cover them.
         """
         while True:
             local_log_start_offset = log.local_log_start_offset
@@ -114,7 +114,7 @@ class TieredRemoteLog:
                 return found
 
     def log_start_raised(self, log: PartitionLog, leader_epoch: int) -> None:
-        """DeleteRecords moved the log start: remote cleaning is scheduled, nothing waits for it (SR-25)."""
+        """DeleteRecords moved the log start: remote cleaning is scheduled, nothing waits for it."""
         self._announcer.log_start_raised(log.topic_id_partition, leader_epoch, log.log_start_offset)
 
 
@@ -135,8 +135,8 @@ async def _read_behind_hole(request: RemoteReadRequest) -> RemoteRead:
 def _aborted(request: RemoteReadRequest, read: ReadRecords) -> Sequence[AbortedTransaction]:
     """What remote segments know, and what only the local segments after them know (Kafka's RemoteLogManager).
 
-    The read may be of more than this part. A transaction that ended before the part is left out: a consumer would take it for one
-    that is still under way, and skip what its producer wrote next.
+    The read may be of more than this part. A transaction that ended before the part is left out: a consumer
+    would take it for one that is still in progress, and skip what its producer wrote next.
     """
     start, end = request.fetch_offset, read.part.end_offset
     if not read.part.size_bytes:

@@ -9,11 +9,11 @@ _ALPHA: Final = 4
 
 
 class ReadShares:
-    """Keeps part of what is free for those who have less.
+    """Reserves part of the free capacity for readers with a smaller share.
 
-    A reader may have up to four times what nobody has (dynamic thresholds, Choudhury and Hahne 1998): alone four fifths of all, two 44 %
-    each, ten 10 % each. A reader who comes while another has its fill finds the last fifth free, and gets even with it as reads end.
-    Whoever has nothing may have one read, as long as there is room at all.
+    A reader may hold up to four times the free capacity (dynamic thresholds, Choudhury and Hahne 1998): 80 %
+    alone, 44 % each for two, 10 % each for ten. A new reader starts with the free remainder and catches up as
+    reads end. A reader that holds nothing may start one read if there is any capacity.
     """
 
     def __init__(self, *, max_reads: int, budget_bytes: int) -> None:
@@ -31,7 +31,7 @@ class ReadShares:
         self.resize(reader, size_bytes)
 
     def resize(self, reader: Hashable, grown_bytes: int) -> None:
-        """A read turned out to be so much larger than thought."""
+        """Adjust a reservation to the read's actual size."""
         self._held[reader][1] += grown_bytes
         self.reserved_bytes += grown_bytes
 
@@ -45,7 +45,7 @@ class ReadShares:
             del self._held[reader]
 
     def is_full(self, size_bytes: int) -> bool:
-        """Whether nobody may begin a read of this size; the only one may always."""
+        """Whether no reader may start a read of this size; a sole read is always admitted."""
         return self.reads > 0 and (
             self.reads >= self._max_reads or self.reserved_bytes + size_bytes > self._budget_bytes
         )
@@ -59,7 +59,7 @@ class ReadShares:
         )
 
     def has_plenty(self, reader: Hashable, size_bytes: int) -> bool:
-        """Whether reading ahead leaves half of all to those who wait, and is within the reader's share."""
+        """Whether read-ahead leaves half the capacity for waiting fetches and fits the reader's share."""
         return (
             2 * self.reads < self._max_reads
             and 2 * (self.reserved_bytes + size_bytes) <= self._budget_bytes

@@ -17,7 +17,7 @@ __all__ = ["StallDetector", "WatchedFetchPath"]
 
 logger = structlog.get_logger(__name__)
 
-# What a read may end with although nobody has said anything of the records.
+# Errors that mean no response was received.
 _NO_ANSWER: Final = (
     UnavailableError,
     DeadlineExceededError,
@@ -31,8 +31,8 @@ _Key = TopicIdPartition | None
 class StallDetector:
     """Since when reads have brought nothing: those of each partition, and all together (key None).
 
-    Silence begins with a read and ends only with an answer, be it that there are no records: a read that fails because nobody answered
-    does not end it, so that the next one is not waited for in good faith again. A partition is remembered until it is answered.
+    The timer starts with a read and is reset only by a response, even an empty one. A timeout does not reset
+    it, so later reads of a stalled store fail fast. A partition is tracked until it gets a response.
     """
 
     def __init__(
@@ -65,7 +65,7 @@ class StallDetector:
                 self._since_s.pop(key, None)
 
     def is_stalled(self, topic_id_partition: TopicIdPartition) -> bool:
-        """Whether a reader of the partition is to be told that its records cannot be had now."""
+        """Whether fetches of the partition should report a storage error."""
         now_s = self._now_s()
         return any(
             now_s - self._since_s.get(key, now_s) >= self._stalled_after_s
@@ -74,7 +74,7 @@ class StallDetector:
 
 
 class WatchedFetchPath:
-    """A path whose reads are watched for silence."""
+    """A fetch path with stall detection."""
 
     def __init__(self, path: FetchPath, silence: StallDetector) -> None:
         self._path = path

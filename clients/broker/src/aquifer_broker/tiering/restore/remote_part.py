@@ -43,7 +43,7 @@ class RemotePart:
 
     @property
     def is_empty(self) -> bool:
-        """Whether no record of the partition was ever on its way to remote storage, as far as is known."""
+        """Whether no copy of the partition is known to have ever started."""
         return self.newest_epoch < 0 and self.recorded_start is None
 
     @property
@@ -71,7 +71,7 @@ async def find_remote_part(
     """Asks for everything that is listed.
 
     Raises:
-        RemoteStorageUnavailableError: There was no answer in time.
+        RemoteStorageUnavailableError: There was no response in time.
     """
     try:
         async with asyncio.timeout(_ASK_S):
@@ -99,7 +99,7 @@ async def fetch_leader_epochs(
     """The lineage up to the end of a segment: what was stored with it, and before that what metadata says of older segments.
 
     Raises:
-        RemoteStorageUnavailableError: There was no answer in time.
+        RemoteStorageUnavailableError: There was no response in time.
         RemoteResourceNotFoundError: The segment is not there.
     """
     stored = await _fetch(storage, last, IndexType.LEADER_EPOCH)
@@ -128,7 +128,7 @@ async def fetch_producer_snapshot(
     """Producers as of the end of a segment; None: none were stored.
 
     Raises:
-        RemoteStorageUnavailableError: There was no answer in time.
+        RemoteStorageUnavailableError: There was no response in time.
         RemoteResourceNotFoundError: The segment is not there.
     """
     return await _fetch(storage, last, IndexType.PRODUCER_SNAPSHOT)

@@ -1,4 +1,4 @@
-"""Local remote index files of partitions (SR-32, SR-33)."""
+"""Local remote index files of partitions."""
 
 from aquifer_manager.adapters.remote_index.directory import IndexDirectory
 from aquifer_manager.adapters.remote_index.store import IndexStore

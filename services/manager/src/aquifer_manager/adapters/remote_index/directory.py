@@ -1,4 +1,4 @@
-"""The rolling local remote index of one partition (SR-32, SR-33)."""
+"""The rolling local remote index of one partition."""
 
 from bisect import bisect_right
 from collections.abc import Iterator, Sequence
@@ -27,8 +27,9 @@ _MAX_FILE_BYTES: Final = 0x7FFFFFFF
 class IndexDirectory:
     """Implements `RemoteIndex`. Every method blocks, and one at a time may run.
 
-    Files are rolled at `rotate_bytes`, and where the records of a segment are `rotate_ms` younger than the first of the file, so that
-    files built from the store years later are the same. Nothing is flushed: what a power cut damages is found by its CRC and built anew.
+    Files are rolled at `rotate_bytes`, and where the records of a segment are `rotate_ms` younger than the
+    first of the file, so that files built from the store years later are the same. Nothing is flushed: what a
+    power cut damages is found by its CRC and rebuilt.
     """
 
     def __init__(self, path: Path, *, rotate_bytes: int, rotate_ms: int) -> None:
@@ -61,7 +62,7 @@ class IndexDirectory:
             try:
                 last = IndexFile.recover(path, base)
             except CorruptIndexError:
-                # Nothing of it is left, and nothing behind it: it begins anew.
+                # Nothing of it is left, and nothing behind it: it starts over.
                 IndexFile(path, base).delete()
         if last is not None:
             index._files = [*(IndexFile.load(path, base) for base in bases), last]

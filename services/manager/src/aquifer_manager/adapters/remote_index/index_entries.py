@@ -21,7 +21,7 @@ __all__ = ["clipped", "first_reaching", "sound_entries", "sound_records"]
 
 
 def sound_entries(log: bytes) -> tuple[list[tuple[int, RemoteLogIndexEntry]], int]:
-    """Entries before the first one that is damaged or cut short, and where they end."""
+    """Entries before the first one that is damaged or truncated, and where they end."""
     found: list[tuple[int, RemoteLogIndexEntry]] = []
     with suppress(CorruptIndexError):
         for each in decode_entries(log):
@@ -30,7 +30,7 @@ def sound_entries(log: bytes) -> tuple[list[tuple[int, RemoteLogIndexEntry]], in
 
 
 def sound_records(data: bytes) -> Iterator[RecordHead]:
-    """Records before the first one that is damaged or cut short."""
+    """Records before the first one that is damaged or truncated."""
     with suppress(CorruptIndexError):
         for head in record_heads(data):
             decode_record(data, head)

@@ -106,7 +106,7 @@ class IndexFile:
 
     @classmethod
     def recover(cls, directory: Path, base_offset: int, *, below: int | None = None) -> Self:
-        """The file that is appended to, cut behind the last segment that is there as a whole, its companions written anew.
+        """Truncate the active file after its last complete segment and rewrite its companion indexes.
 
         Args:
             directory: of the partition.
@@ -182,7 +182,7 @@ class IndexFile:
         self._note(head._replace(position=position, next_position=position + len(record)))
 
     def takes(self, entries: Sequence[RemoteLogIndexEntry], last_offset: int) -> bool:
-        """Whether the offsets of further chunks can be told relative to the base offset."""
+        """Whether the offsets of further chunks fit relative to the base offset."""
         highest = max([last_offset, *(entry.last_offset for entry in entries)])
         return highest - self.base_offset <= MAX_RELATIVE
 

@@ -1,10 +1,11 @@
 """The `<first offset>.remoteSegments` file, which lists the segments that an index file covers.
 
-A remote log index names segments by their ids alone. What a reader needs besides, their metadata, stands here, a record for each
-segment, in the order of offsets: `length int32, crc int32, segment id 16 bytes, first offset int64, last offset int64, end int32,
-flags int8`, then the metadata as protobuf. `length` counts what follows it, `crc` is the CRC-32C of what follows it, `end` is where the
-segment's entries end in the remote log index, and flag 1 says that the segment may have aborted transactions. A record is written after
-the entries that it covers: what lies behind the last record's `end` was never finished.
+A remote log index names segments by their ids alone. What a reader needs besides, their metadata, stands
+here, a record for each segment, in the order of offsets: `length int32, crc int32, segment id 16 bytes, first
+offset int64, last offset int64, end int32, flags int8`, then the metadata as protobuf. `length` counts what
+follows it, `crc` is the CRC-32C of what follows it, `end` is where the segment's entries end in the remote
+log index, and flag 1 says that the segment may have aborted transactions. A record is written after the
+entries that it covers: what is behind the last record's `end` was never finished.
 """
 
 import struct

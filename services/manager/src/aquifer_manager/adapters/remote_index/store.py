@@ -24,7 +24,7 @@ _DIRECTORY_NAME: Final = "remote-log-index"
 class IndexStore:
     """Implements `RemoteIndexStore`: a directory `<topic id>-<partition>` for each partition. Every method blocks.
 
-    As a context manager it has a place of its own: managers that share a directory each take the first one that is free.
+    Managers that share a directory each claim the first free subdirectory on entering the context.
     """
 
     def __init__(self, directory: Path, *, rotate_bytes: int, rotate_ms: int) -> None:

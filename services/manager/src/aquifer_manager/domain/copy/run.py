@@ -41,11 +41,11 @@ class CopyParts:
     """What copies are made with.
 
     Attributes:
-        registry: says for whom to work.
-        logs: describes leaders' logs, and tells brokers how far remote storage reaches.
+        registry: provides partition assignments.
+        logs: describes leaders' logs and reports the highest remote offset to brokers.
         copies: copies single segments.
         turns: when the quota lets a copy begin.
-        uploads: places of each broker.
+        uploads: per-broker upload slots.
         clock: wall clock.
         telemetry: spans and counters.
         at_once: uploads of one partition at the same time.
@@ -62,7 +62,7 @@ class CopyParts:
 
 
 class _Flight:
-    """A segment on its way: uploaded, then committed when the one before it is."""
+    """A copy in flight: uploaded, then committed after its predecessor."""
 
     def __init__(
         self, segment: RemoteLogSegmentMetadata, before: "_Flight | None", place: UploadSlot
@@ -78,7 +78,7 @@ class _Flight:
         """Committed, given up, or left with an unknown end to the next run."""
 
     def landed(self) -> None:
-        """The upload is over; its place is free."""
+        """Mark the upload as finished and free its slot."""
         self.uploading = False
         self.place.leave()
 
@@ -91,18 +91,18 @@ class _Flight:
 class CopyRun:
     """One run over segments of a partition, oldest first.
 
-    Uploads overlap; commits do not, and follow the order of offsets, so what is finished in metadata never has a hole. When a copy
-    fails no other begins. Older ones are committed; newer ones end their uploads and are taken back, or, when nobody knows whether
-    the failed one is finished, kept with it for the next run to commit in turn. The run fails with the error of the oldest, and the
-    next one tries one at a time until one succeeds.
+    Uploads overlap, but commits are sequential and in offset order, so finished segments never have a gap.
+    After a failure no new copy starts. Older copies are committed; newer ones finish uploading and are rolled
+    back or, if the failed commit's outcome is unknown, kept for the next run. The run fails with the oldest
+    error, and the next run copies one at a time until one succeeds.
     """
 
     def __init__(self, parts: CopyParts, assignment: Assignment, log: LogDescription) -> None:
-        """Prepares.
+        """Initialize.
 
         Args:
             parts: what copies are made with.
-            assignment: for whom.
+            assignment: the leader to work for.
             log: of the leader.
         """
         self._parts = parts
@@ -149,7 +149,7 @@ class CopyRun:
             await self._changed.wait()
 
     def _is_window_open(self) -> bool:
-        """Whether one more may be on its way: so many uploads, and as many again that wait for their commits."""
+        """Whether another copy may start; the window allows as many pending commits as uploads."""
         open_flights = sum(not flight.ended.is_set() for flight in self._flights)
         if self._work.probing:
             return not open_flights
@@ -158,7 +158,7 @@ class CopyRun:
         return uploading < at_once and open_flights < 2 * at_once
 
     def _place(self) -> UploadSlot | None:
-        """The run's own place, or a further one if there is one to spare."""
+        """The run's own slot, or an extra one if available."""
         if self._is_own_place_taken:
             return self._parts.uploads.extra_slot(self._assignment.address)
         self._is_own_place_taken = True
@@ -168,7 +168,7 @@ class CopyRun:
         self._is_own_place_taken = False
 
     async def _is_turn(self, candidate: RolledSegment, place: UploadSlot) -> bool:
-        """Whether the quota lets the copy begin. A long wait is not waited for here: others may use this run's places."""
+        """Whether the quota lets the copy start. Long waits are deferred, to free this run's slots."""
         key = TaskKey(self._assignment.topic_id_partition, TaskType.COPY)
         turns, clock = self._parts.turns, self._parts.clock
         try:
@@ -264,7 +264,7 @@ class CopyRun:
             self._work.probing = True
 
     async def _tell(self) -> None:
-        """Tells the broker how far remote storage reaches by now."""
+        """Report the highest remote offset to the broker."""
         copied = max(each.segment.end_offset for each in self._flights if each.committed)
         if copied > self._told and self._parts.registry.is_current(self._assignment):
             self._work.told_s = self._parts.clock.monotonic_s()
@@ -272,7 +272,7 @@ class CopyRun:
             self._told = max(self._told, copied)
 
     async def _end(self) -> None:
-        """Tells the broker what is committed.
+        """Report the committed offset to the broker.
 
         Raises:
             Exception: of the oldest copy that failed.

@@ -2,10 +2,10 @@
 
 What may have happened is never assumed not to have happened:
 
-* the answer to COPY_SEGMENT_FINISHED got lost: the update is repeated, now or in the next run, and no object is deleted before
-  metadata has refused it for good;
-* the answer of an upload got lost: the copy is taken back, and its objects are deleted once more by the next expiration, because
-  the upload may still have been writing.
+* the response to COPY_SEGMENT_FINISHED was lost: the update is retried, now or in the next run, and no object
+  is deleted until metadata has definitively rejected it;
+* the response to an upload was lost: the copy is rolled back, and the next expiration deletes its objects
+  again, because the upload may still have been writing.
 """
 
 import structlog
@@ -52,7 +52,7 @@ class SegmentCopy:
         backoff: Backoff,
         commit_timeout_s: float = 30.0,
     ) -> None:
-        """Prepares.
+        """Initialize.
 
         Args:
             metadata: where copies are recorded.
@@ -77,7 +77,7 @@ class SegmentCopy:
         """Copies a segment; when this returns it is finished in metadata.
 
         Raises:
-            AquiferError: it is not, and what is left of the attempt is taken back here or by a later run.
+            AquiferError: the copy failed; this or a later run rolls it back.
         """
         await self.commit(assignment.work, await self.store(assignment, broker, segment))
 
@@ -87,7 +87,7 @@ class SegmentCopy:
         """Records a segment and has it uploaded. Its commit, or `leave`, must follow.
 
         Raises:
-            AquiferError: it is not stored, and what is left of the attempt is taken back here or by a later run.
+            AquiferError: the upload failed; this or a later run rolls it back.
         """
         work, segment_id = assignment.work, segment.segment_id.id
         work.in_progress.add(segment_id)
@@ -112,7 +112,8 @@ class SegmentCopy:
         """Finishes a stored segment in metadata; all older ones of the partition must be.
 
         Raises:
-            AquiferError: nobody knows whether it is, and a later run finds out; or it was refused, and its objects go.
+            AquiferError: the outcome is unknown and a later run resolves it, or the commit was rejected and
+                the objects are deleted.
         """
         segment_id = uncommitted.metadata.segment_id.id
         work.stored.pop(segment_id, None)
@@ -135,8 +136,8 @@ class SegmentCopy:
         Args:
             work: of the partition.
             stored: the copy.
-            keep: nobody knows whether the one before is; `settle` finds out, and commits this one after it. Otherwise it is
-                taken back, now or by a later run.
+            keep: the previous commit's outcome is unknown; `settle` resolves it and then commits this copy.
+                If false, the copy is rolled back, now or in a later run.
         """
         segment = stored.metadata
         self.leave(work, stored)
@@ -147,7 +148,7 @@ class SegmentCopy:
             await self._try_to_take_back(work, segment, segment.broker_id, sure=True)
 
     async def settle(self, work: PartitionWork, broker_id: int) -> None:
-        """Ends what earlier runs left open: commits what is stored, takes back what failed.
+        """Finish the work of earlier runs: commit stored copies and roll back failed ones.
 
         Raises:
             AquiferError: something is still open.
@@ -170,7 +171,7 @@ class SegmentCopy:
         except RETRIABLE:
             raise
         except AquiferError:
-            # Refused for good: nothing was recorded and nothing was uploaded.
+            # Definitively rejected: nothing was recorded or uploaded.
             self._forget(assignment.work, segment)
             raise
 
@@ -260,12 +261,12 @@ class SegmentCopy:
 
         One that was taken for abandoned, and has been finished meanwhile, is kept: metadata refuses to mark it for this reason.
 
-        No leader epoch is given: a fenced leader may, and must, clean up its own copy, which nobody else can finish.
+        Sends no leader epoch: a fenced leader must still clean up its own copy, which no other can finish.
 
         Args:
             work: remembers what is open.
             segment: the copy.
-            broker_id: for whom.
+            broker_id: the leader to work for.
             sure: the upload has ended; otherwise the entry is left to the next expiration, which deletes once more.
 
         Raises:
@@ -279,7 +280,7 @@ class SegmentCopy:
             if error.metadata.get("from") == RemoteLogSegmentState.COPY_SEGMENT_FINISHED.name:
                 self._keep(work, segment)
                 return
-            # Never recorded; or deleted by somebody else, perhaps before the upload's last object was written.
+            # Never recorded, or deleted by another manager, possibly before the last object was written.
             logger.debug("failed_copy_is_gone", segment_id=str(segment.segment_id.id), error=error)
             recorded = False
         else:
@@ -295,7 +296,7 @@ class SegmentCopy:
             self._left_over(segment, error)
 
     def _keep(self, work: PartitionWork, segment: RemoteLogSegmentMetadata) -> None:
-        """The copy is finished, by whoever began it: how far remote storage reaches has to be looked up again."""
+        """The copy's owner finished it, so the highest remote offset must be looked up again."""
         logger.info(
             "copy_was_finished",
             topic=segment.topic_id_partition.topic,

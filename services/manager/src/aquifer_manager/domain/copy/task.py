@@ -1,4 +1,4 @@
-"""Copies rolled segments of a partition that a broker leads (SR-16, Kafka's RLMCopyTask)."""
+"""Copies rolled segments of a partition that a broker leads (Kafka's RLMCopyTask)."""
 
 from dataclasses import replace
 
@@ -22,7 +22,7 @@ __all__ = ["CopyTask"]
 class CopyTask:
     """Runs copies: a few segments a run, oldest first, several at once; the first failure ends the run.
 
-    A copy under way completes when leadership moves; metadata's fence decides whether it counts (SR-22).
+    A copy in progress completes when leadership moves; metadata's fence decides whether it counts.
     """
 
     def __init__(
@@ -38,14 +38,14 @@ class CopyTask:
         segments_per_run: int = 16,
         segments_at_once: int = 3,
     ) -> None:
-        """Prepares.
+        """Initialize.
 
         Args:
-            registry: says for whom to work.
+            registry: provides partition assignments.
             logs: describes the leader's log.
             copies: copies single segments.
             turns: when the quota lets a copy begin.
-            uploads: places of each broker.
+            uploads: per-broker upload slots.
             clock: wall clock.
             telemetry: spans and counters.
             segments_per_run: after these the task goes to the end of the queue, due at once.
@@ -69,10 +69,10 @@ class CopyTask:
         )
 
     async def run(self, key: TaskKey) -> TaskOutcome:
-        """One run; deferred when the broker's places are taken, or where the quota says that a copy must wait.
+        """Run once; deferred if the broker has no free slot or the quota is exhausted.
 
         Raises:
-            AquiferError: nothing is lost, the next run goes on from what metadata knows.
+            AquiferError: nothing is lost; the next run resumes from metadata.
         """
         assignment = self._registry.leader(key.topic_id_partition)
         if assignment is None:

@@ -15,17 +15,17 @@ _KEPT_S: Final = 60.0
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Turn:
-    """Bytes taken out of the quota for somebody who may begin at a time on the clock's monotonic scale."""
+    """A quota reservation and its monotonic start time."""
 
     at_s: float
     size_bytes: int
 
 
 class CopyThrottle:
-    """Gives tasks their turns in the order in which they asked.
+    """Reserves quota for tasks in FIFO order.
 
-    A turn takes its bytes out of the quota at once, so whoever asks later waits longer. One that is not used for a minute after its
-    time gives them back.
+    A reservation is charged immediately, delaying later ones. It is refunded if unused a minute after it is
+    due.
     """
 
     def __init__(self, quota: ByteQuota, *, clock: Clock) -> None:
@@ -34,7 +34,7 @@ class CopyThrottle:
         self._turns: dict[TaskKey, _Turn] = {}
 
     def wait_s(self, key: TaskKey, size_bytes: int) -> float:
-        """0: a copy of so many bytes may begin, which uses up the task's turn. Otherwise seconds until the turn comes."""
+        """Return the seconds until the copy may start; 0 consumes the task's reservation."""
         now_s = self._clock.monotonic_s()
         self._drop_unused(now_s)
         turn = self._turns.get(key)

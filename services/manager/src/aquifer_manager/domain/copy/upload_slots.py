@@ -1,8 +1,8 @@
 """Per-broker upload slots and stalled upload detection.
 
-Two rules keep one broker from holding up the copies of all others: so many uploads of one broker at once and no more, and a run
-whose upload stands still lends its slot of the copy lane to somebody else until bytes move again. A third keeps one partition from
-holding up the others of its broker: its run has one place, and further ones only as long as nobody waits for any.
+One broker cannot block the others: its concurrent uploads are limited, and a stalled upload lends its copy
+lane slot to another task until it makes progress. One partition cannot block its broker: its run has one
+slot, and gets more only while no other run is waiting.
 """
 
 import asyncio
@@ -21,7 +21,7 @@ _CALLED_FOR_S: Final = 5.0
 
 
 class Upload:
-    """An upload under way; counts as standing still when nothing was sent for a while."""
+    """An upload in progress; counts as standing still when nothing was sent for a while."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
@@ -30,7 +30,7 @@ class Upload:
         self.stalled = False
 
     def sent(self, sent_bytes: int) -> None:
-        """So many bytes were sent in all."""
+        """Record the total bytes sent."""
         if sent_bytes > self._sent_bytes:
             self._sent_bytes = sent_bytes
             self._moved_s = self._clock.monotonic_s()
@@ -41,34 +41,34 @@ class Upload:
 
 
 class UploadSlot:
-    """A place beside that of a run; `leave` may be called again."""
+    """An extra upload slot of a run."""
 
     def __init__(self, leave: Callable[[], None]) -> None:
         self._leave: Callable[[], None] | None = leave
 
     def leave(self) -> None:
-        """Gives the place away."""
+        """Release the slot; idempotent."""
         leave, self._leave = self._leave, None
         if leave is not None:
             leave()
 
 
 class UploadSlots:
-    """Counts copy runs and further uploads by broker, and uploads that stand still."""
+    """Counts copy runs, extra uploads and stalled uploads."""
 
     def __init__(self, *, per_broker: int, stalled_after_s: float, clock: Clock) -> None:
-        """Prepares.
+        """Initialize.
 
         Args:
             per_broker: copy runs and further uploads of one broker at once.
-            stalled_after_s: an upload that sends nothing for this long stands still.
+            stalled_after_s: time without progress after which an upload counts as stalled.
             clock: measures and waits.
         """
         self._per_broker = per_broker
         self._stalled_after_s = stalled_after_s
         self._clock = clock
         self._active: dict[str, int] = defaultdict(int)
-        # Runs that want a place, in their order, and when they were told that one is free.
+        # Waiting runs in FIFO order, with the time each was offered a slot.
         self._waiting: dict[str, dict[TaskKey, float | None]] = defaultdict(dict)
         self._stalled = 0
         self._further = 0
@@ -83,11 +83,11 @@ class UploadSlots:
         on_lent: Callable[[], None],
         has_room: Callable[[], bool] = lambda: True,
     ) -> None:
-        """Says whom to tell and to ask.
+        """Register the callbacks.
 
         Args:
-            on_free: told of a run that may begin now.
-            on_lent: told when `lent` changes.
+            on_free: called with a run that may start now.
+            on_lent: called when `lent` changes.
             has_room: whether a slot of the lane is free that no task waits for.
         """
         self._on_free = on_free
@@ -95,7 +95,7 @@ class UploadSlots:
         self._has_room = has_room
 
     def stalled(self) -> int:
-        """Uploads that stand still."""
+        """Number of stalled uploads."""
         return self._stalled
 
     def lent(self) -> int:
@@ -104,7 +104,7 @@ class UploadSlots:
 
     @contextmanager
     def run_at(self, address: str, key: TaskKey) -> Iterator[bool]:
-        """Takes a place for a run at a broker. False: all are taken, and `on_free` is called when one may be free."""
+        """Hold a slot of the broker. Yields False if none is free; `on_free` is then called later."""
         if self._active[address] >= self._per_broker:
             self._waiting[address][key] = None
             yield False
@@ -117,7 +117,7 @@ class UploadSlots:
             self._leave(address)
 
     def extra_slot(self, address: str) -> UploadSlot | None:
-        """A place for one more upload of a run, as long as nobody waits for one; None: there is none to spare."""
+        """An extra upload slot, or None if none is free or another run is waiting."""
         if self._active[address] >= self._per_broker or self._is_wanted(address):
             return None
         if not self._has_room():
@@ -159,12 +159,12 @@ class UploadSlots:
                 del self._waiting[address]
 
     def _is_wanted(self, address: str) -> bool:
-        """Whether a run waits for a place, or was told of one and is on its way."""
+        """Whether a run is waiting for a slot or has been offered one."""
         self._drop_absent(address)
         return bool(self._waiting[address])
 
     def _drop_absent(self, address: str) -> None:
-        """Forgets runs that did not come when they were told: the task is gone, or paused."""
+        """Drop runs that did not take an offered slot: the task was removed or paused."""
         before_s = self._clock.monotonic_s() - _CALLED_FOR_S
         waiting = self._waiting[address]
         for key in [key for key, at_s in waiting.items() if at_s is not None and at_s < before_s]:

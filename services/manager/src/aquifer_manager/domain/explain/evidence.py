@@ -32,7 +32,7 @@ _REASONS: Final = {
 
 
 def reason_of_error(error_reason: str, otherwise: WhyReason) -> WhyReason:
-    """The answer that an error's reason stands for."""
+    """The response that an error's reason stands for."""
     return {each.value: reason for each, reason in _REASONS.items()}.get(error_reason, otherwise)
 
 
@@ -44,7 +44,7 @@ def next_run(task: TaskState) -> str:
 
 
 def paused_text(pauses: tuple[TaskPause, ...]) -> str:
-    """Who paused what, since when and why, for people."""
+    """Describe a pause: scope, author, start time and reason."""
     return "copies and expirations are paused: " + "; ".join(map(_said_of_pause, pauses))
 
 

@@ -60,10 +60,10 @@ class Explainer:
         pauses: PausedTasks,
         clock: Clock,
     ) -> None:
-        """Prepares.
+        """Initialize.
 
         Args:
-            registry: says who leads.
+            registry: provides partition leaders.
             scheduler: knows the tasks.
             logs: describes the leader's log.
             metadata: lists segments.

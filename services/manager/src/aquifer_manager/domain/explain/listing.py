@@ -34,7 +34,7 @@ _MOST_UNFINISHED: Final = 20
 _FINISHED: Final = RemoteLogSegmentState.COPY_SEGMENT_FINISHED
 
 Choice = Callable[[RemoteLogSegmentMetadata], bool]
-"""Whether a segment is one that is asked about; they are told by start offset."""
+"""Predicate that selects the segments to explain, which are visited by start offset."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -111,7 +111,7 @@ async def read_listing(
         to_offset: what starts above does not matter; None: all does.
 
     Raises:
-        AquiferError: metadata did not answer.
+        AquiferError: metadata did not respond.
     """
     found = Listing()
     lineage = None if log is None else build_filtered_leader_epoch_map(log.lineage())

@@ -31,7 +31,7 @@ _LACKING: Final = (
 
 
 class ReadExplainer:
-    """Tries what a cold read does: the look-up by leader epoch, then one batch from the store."""
+    """Tries what a cold read does: the lookup by leader epoch, then one batch from the store."""
 
     def __init__(self, storage: RemoteStorageManager, metadata: RemoteLogMetadataManager) -> None:
         self._storage = storage

@@ -71,7 +71,7 @@ class WhyReason(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Explanation:
-    """An answer about offsets, both inclusive; an end below the start stands for no offsets.
+    """A response about offsets, both inclusive; an end below the start stands for no offsets.
 
     Attributes:
         segment_id: of the remote segment that it is about.

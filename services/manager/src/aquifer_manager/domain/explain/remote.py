@@ -168,7 +168,7 @@ def _kept(facts: Evidence, segment: RemoteLogSegmentMetadata) -> Explanation:
 def _stays_first(
     facts: Evidence, segment: RemoteLogSegmentMetadata, retention_ms: int
 ) -> RemoteLogSegmentMetadata | None:
-    """The segment at which time retention stops before it comes to one that is old enough; None: it is not old enough itself."""
+    """The earlier segment that blocks time retention of this one; None if this one has not expired."""
     listing = facts.listing
     if isinstance(facts.log, Unknown) or isinstance(listing, Unknown) or retention_ms < 0:
         return None

@@ -33,9 +33,9 @@ class _Search:
 class AbortedTransactions:
     """Collects what a READ_COMMITTED answer must carry from the transaction indexes of remote segments.
 
-    A transaction's entry lies in the segment with its abort marker, which may be far behind the range read. The search goes from
-    segment to segment until an entry's last stable offset reaches the range's end, asking metadata only for segments that may
-    have an index. What the local log adds is the broker's to look up.
+    A transaction's entry is in the segment with its abort marker, possibly far after the range read. The
+    search visits segments that may have an index until an entry's last stable offset reaches the end of the
+    range. The broker adds entries from the local log.
     """
 
     def __init__(self, finder: SegmentFinder, indexes: IndexSource) -> None:
@@ -93,10 +93,9 @@ class AbortedTransactions:
     ) -> RemoteLogSegmentMetadata | None:
         """The first segment at or after an offset, epoch by epoch, that may have a transaction index.
 
-        The answers are not remembered. That there is none holds for what was remote when metadata was asked: segments that are
-        copied later are covered by the broker's local log only as long as they are local, and how long that is nobody here knows.
-        A reader with a remembered answer would miss the transactions of a segment that was copied and then deleted locally in
-        between. That there is one would hold longer, but is the rare case. So the time it takes is hidden, not saved: see `FetchService`.
+        Results are not cached. A negative result covers only what was remote at the time, so caching it would
+        miss transactions of a segment that was since copied and deleted locally. Positive results are rare.
+        `FetchService` hides the latency instead.
         """
         return await self._finder.next_with_transactions(
             search.segment.topic_id_partition,
@@ -109,8 +108,9 @@ class AbortedTransactions:
 def upper_bound_offset(index: OffsetIndex, fetch_offset: int, max_bytes: int) -> int | None:
     """An offset behind everything that a read of `max_bytes` from an offset returns; None: the segment's end.
 
-    The batch that holds the offset starts at or before the first entry at or after the offset. Reckoning from that entry
-    covers a first batch larger than `max_bytes` as well: positions of entries are borders of batches.
+    The batch that holds the offset starts at or before the first entry at or after the offset. Reckoning from
+    that entry covers a first batch larger than `max_bytes` as well: positions of entries are boundaries of
+    batches.
     """
     slot = bisect_left(index, fetch_offset, key=lambda entry: entry.offset)
     if slot == len(index):

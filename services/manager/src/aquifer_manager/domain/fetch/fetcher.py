@@ -74,7 +74,7 @@ class FetchService:
         Raises:
             OffsetOutOfRangeError: the offset is not remote.
             QuotaExceededError: the reader queue is full (READER_QUEUE_FULL) or the quota spent (FETCH_QUOTA).
-            RemoteStorageUnavailableError: metadata or storage did not answer in time.
+            RemoteStorageUnavailableError: metadata or storage did not respond in time.
         """
         deadline_s = self._begin(request, timeout_s)
         async with self._counted(request), self._pool.slot():
@@ -108,7 +108,7 @@ class FetchService:
             OffsetOutOfRangeError: the offset is not remote.
             RemoteResourceNotFoundError: the segment was deleted meanwhile (SEGMENT_NOT_FOUND).
             QuotaExceededError: the reader queue is full (READER_QUEUE_FULL) or the quota spent (FETCH_QUOTA).
-            RemoteStorageUnavailableError: metadata or storage did not answer in time.
+            RemoteStorageUnavailableError: metadata or storage did not respond in time.
             CorruptSegmentError: stored bytes are damaged.
         """
         deadline_s = self._begin(request, timeout_s)
@@ -160,7 +160,7 @@ class FetchService:
                         yield piece
                 return
             except RemoteResourceNotFoundError:
-                # Deleted between the look-up and the read: metadata may know another copy.
+                # Deleted between the lookup and the read: metadata may know another copy.
                 if fresh or reading.plan is not None:
                     raise
                 fresh = True
@@ -313,7 +313,7 @@ class FetchService:
             return None  # a read that can do without does not fail for it
 
     async def _is_hole(self, request: FetchRequest, plan: FetchPlan) -> bool:
-        """Tells "no batch is left in the segment" from "the first batch is larger than allowed"."""
+        """Distinguish "no batch is left in the segment" from "the first batch is larger than allowed"."""
         if request.min_one_batch or plan.segment is None:
             return True
         probe = self._storage.fetch_records(plan.segment, plan.fetch_offset, 1, min_one_batch=True)

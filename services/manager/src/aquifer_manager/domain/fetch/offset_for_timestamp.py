@@ -52,7 +52,7 @@ class FoundOffset:
 
 
 class OffsetForTimestamp:
-    """Asks metadata for the segment, its time index for a place to begin, and reads batches from there."""
+    """Finds the segment in metadata and a start position in its time index, then scans batches."""
 
     def __init__(
         self,
@@ -80,7 +80,7 @@ class OffsetForTimestamp:
 
         Raises:
             QuotaExceededError: too many remote reads are waiting (READER_QUEUE_FULL).
-            RemoteStorageUnavailableError: metadata or storage did not answer in time.
+            RemoteStorageUnavailableError: metadata or storage did not respond in time.
             RemoteResourceNotFoundError: metadata has a segment that the store does not have.
             CorruptDataError: stored bytes are damaged.
         """
@@ -111,12 +111,12 @@ class OffsetForTimestamp:
             except RemoteResourceNotFoundError:
                 if segment.segment_id == gone:
                     raise
-                # Deleted between the look-up and the read: metadata knows by now.
+                # Deleted between the lookup and the read: metadata knows by now.
                 gone = segment.segment_id
                 continue
             if found is not None:
                 return found
-            # The segment's records with such timestamps lie below the log start.
+            # The segment's records with such timestamps are below the log start.
             min_offset = segment.end_offset + 1
 
     async def _search(
@@ -176,7 +176,7 @@ class OffsetForTimestamp:
                         offset=record.offset, timestamp_ms=record.timestamp_ms, leader_epoch=epoch
                     )
         except CorruptRecordError as error:
-            # As brokers do it with local ones: who is sent to its beginning meets all that was asked for.
+            # As for local batches: a consumer that starts at this batch misses no matching record.
             logger.warning("batch_not_opened", base_offset=batch.base_offset, error=error.message)
             return FoundOffset(
                 offset=max(batch.base_offset, query.log_start_offset),

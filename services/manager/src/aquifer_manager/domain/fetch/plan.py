@@ -20,7 +20,7 @@ class FetchRequest:
         lineage: the leader's epochs, for holes at a segment's end and for aborted transactions.
         reach_bytes: how far a reusable plan should reach; 0: none is wanted.
         fresh: what an earlier plan named is gone; nothing remembered will do.
-        local_log_start_offset: what lies at or after it the broker looks up itself; None: it did not tell.
+        local_log_start_offset: the broker looks up offsets from here on itself; None if not provided.
     """
 
     topic_id_partition: TopicIdPartition

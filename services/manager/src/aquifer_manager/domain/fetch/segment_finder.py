@@ -1,8 +1,9 @@
 """Finds remote segments in metadata, falling back to the local remote index.
 
-What an index says stays true, however old it is: where a leader epoch and an offset are the same the records are, and a segment that was
-deleted meanwhile is not in the store. Only what is *not* there it cannot tell beyond its end. So plans for readers that read on are made from
-it where all that follows its end is local; everything else metadata is asked, and the index only while metadata does not answer.
+Index entries never go stale: leader epoch and offset identify the records, and a deleted segment is simply
+missing from the store. The index only lacks data past its end. Sequential read plans therefore use it when
+everything past its end is local. Other lookups use metadata, and the index only while metadata is
+unavailable.
 """
 
 import asyncio
@@ -33,11 +34,11 @@ T = TypeVar("T")
 
 
 class _UnknownHereError(Exception):
-    """The local index cannot tell."""
+    """The local index does not cover the lookup."""
 
 
 class SegmentFinder:
-    """Answers readers. A partition that has a local index waits for metadata for a short time only."""
+    """Returns readers. A partition that has a local index waits for metadata for a short time only."""
 
     def __init__(
         self,
@@ -48,7 +49,7 @@ class SegmentFinder:
         telemetry: Telemetry,
         patience_s: float = _PATIENCE_S,
     ) -> None:
-        """Prepares.
+        """Initialize.
 
         Args:
             metadata: is asked first.
@@ -79,7 +80,7 @@ class SegmentFinder:
             tip: partition.
             leader_epoch: of the offset in the caller's lineage.
             offset: to find.
-            local_log_start_offset: what lies at or after it need not be remote.
+            local_log_start_offset: offsets from here on need not be remote.
             only_metadata: what was known before is gone.
         """
 
@@ -102,7 +103,7 @@ class SegmentFinder:
         return await self._answer(tip, ask, look)
 
     async def run(self, request: FetchRequest) -> SegmentRun | None:
-        """What a reader will come to, see `SegmentRuns`, without a question to metadata; None when it must be asked."""
+        """Find a run (see `SegmentRuns`) in the local index; None if metadata must be queried."""
         tip = request.topic_id_partition
         if request.fresh:
             self._indexes.doubt(tip, request.fetch_offset)
@@ -153,7 +154,7 @@ class SegmentFinder:
         return await self._answer(tip, lambda: self._with_transactions(tip, lineage, offset), look)
 
     async def hint(self, tip: TopicIdPartition, ask: Callable[[], Awaitable[T]]) -> T | None:
-        """Metadata's answer to what a reader can do without, where an index could answer the rest; None when it does not answer."""
+        """Metadata's answer to what a reader can do without, where an index could answer the rest; None when it does not respond."""
 
         def look(index: RemoteIndex) -> None:
             if index.start_offset is None:
@@ -182,7 +183,7 @@ class SegmentFinder:
         ask: Callable[[], Awaitable[T]],
         look: Callable[[RemoteIndex], T],
     ) -> T:
-        """Metadata's answer; the index's when metadata does not answer and the index can.
+        """Metadata's answer; the index's when metadata does not respond and the index can.
 
         Raises:
             UnavailableError, DeadlineExceededError: neither answers.
@@ -204,7 +205,7 @@ class SegmentFinder:
             except _UnknownHereError:
                 if isinstance(error, RETRIABLE):
                     raise error from None
-        # It was only slow, and nobody else knows.
+        # Metadata was only slow, and there is no other source.
         return await ask()
 
     async def _look(self, tip: TopicIdPartition, look: Callable[[RemoteIndex], T]) -> T:

@@ -24,7 +24,7 @@ class _Found:
 
 
 class SegmentLookup:
-    """Look-ups by (leader epoch, offset). Found segments are remembered for a short time, absent ones never, hints apart.
+    """Lookups by (leader epoch, offset). Found segments are remembered for a short time, absent ones never, hints apart.
 
     A segment may be deleted while it is remembered: a reader that does not find its objects asks again with `fresh`.
     """
@@ -61,7 +61,7 @@ class SegmentLookup:
             leader_epoch: of the offset in the caller's lineage.
             offset: to find.
             local_log_start_offset: see `SegmentFinder.at`.
-            fresh: asks metadata even when the answer is remembered.
+            fresh: asks metadata even when the response is remembered.
         """
         if not fresh and (known := self._remembered(tip, leader_epoch, offset)) is not None:
             return known
@@ -118,7 +118,7 @@ class SegmentLookup:
             return
         until_s = self._clock.monotonic_s() + self._ttl_s
         key = (tip, leader_epoch)
-        # Readers of one partition at different places each keep theirs; overlapping older entries go.
+        # Keep an entry per reader position; drop older overlapping ones.
         others = [
             found
             for found in self._found.get(key, ())

@@ -14,7 +14,7 @@ _ASK_AGAIN_S: Final = 60.0
 
 
 class RunLookup:
-    """Asks for runs. Nothing is remembered: that there is no transaction index holds only for whoever asked, see `AbortedTransactions`."""
+    """Looks up runs. Nothing is cached, since the absence of a transaction index can go stale; see `AbortedTransactions`."""
 
     def __init__(
         self, metadata: RemoteLogMetadataManager, finder: SegmentFinder, *, clock: Clock
@@ -25,7 +25,7 @@ class RunLookup:
         self._unsupported_until_s = 0.0
 
     async def find(self, request: FetchRequest) -> SegmentRun | None:
-        """What a reader will come to; None: metadata has no runs, or is down, and other questions must be asked."""
+        """A reader's next segments; None if metadata is unavailable or does not support runs."""
         run = await self._finder.run(request)
         if run is not None:
             return run

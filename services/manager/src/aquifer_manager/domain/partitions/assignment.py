@@ -32,7 +32,7 @@ class PartitionRole:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Assignment:
-    """For whom a run works: a broker, reached at an address, in a leader epoch."""
+    """The broker, address and leader epoch that a run works for."""
 
     topic_id_partition: TopicIdPartition
     broker_id: int

@@ -1,12 +1,12 @@
 """Batches the log describe requests that tasks send to a broker.
 
-Every run begins by describing its log. While a call is under way, further questions wait and leave with the next one. Each call also
-takes along the questions of tasks that are due within a moment; their answers are kept for that moment, so that a manager with
-thousands of partitions asks each broker about once a moment and not once a run.
+Every run starts by describing its log. Requests made while a call is in flight are batched into the next one.
+Each call also prefetches for tasks that are due soon and briefly caches the results, so calls scale with
+brokers instead of partitions.
 
-An answer that was fetched ahead is given away once, and only to exactly the question it answers, which names the highest remote
-offset known: after a copy the question is another one. Whatever makes a task due early (a rolled segment, raised log start, changed
-settings, an operator) forgets the answers that were fetched ahead for its partition.
+A prefetched result is used once, and only for an identical request; requests include the highest remote
+offset, so they change after a copy. Any event that makes a task due early (a roll, a new log start, changed
+settings, an operator) drops the partition's prefetched results.
 """
 
 import asyncio
@@ -25,14 +25,14 @@ from aquifer_manager.domain.ports import BrokerConnections, BrokerLogs, LogDescr
 __all__ = ["BatchedBrokers"]
 
 _CALLS_AHEAD: Final = 2
-"""Answers kept at most, as a number of full calls."""
+"""Returns kept at most, as a number of full calls."""
 
 Expected = Callable[[str], Iterable[LogQuery]]
 
 
 @dataclass(slots=True, kw_only=True)
 class _Ahead:
-    """An answer fetched ahead."""
+    """A response fetched ahead."""
 
     log: LogDescription | None
     fetched_s: float
@@ -40,11 +40,11 @@ class _Ahead:
 
 @dataclass(slots=True, kw_only=True)
 class _Asked:
-    """Questions to one broker.
+    """Pending requests to one broker.
 
     Attributes:
         waiting: asked and not yet sent.
-        ahead: answers nobody has asked for yet, by partition.
+        ahead: prefetched results by partition.
         on_the_way: partitions that are being asked about ahead of time.
         dropped_s: when answers that are too old were dropped.
     """
@@ -69,12 +69,12 @@ class BatchedBrokers:
         keep_s: float = 1.0,
         max_logs: int = 500,
     ) -> None:
-        """Prepares.
+        """Initialize.
 
         Args:
             brokers: the connections.
             clock: measures the age of answers.
-            keep_s: answers fetched ahead are older than this to nobody.
+            keep_s: maximum age of a prefetched result.
             max_logs: in one call.
         """
         self._brokers = brokers
@@ -85,7 +85,7 @@ class BatchedBrokers:
         self._expected: Expected = lambda _: ()
 
     def expect(self, expected: Expected) -> None:
-        """Says where the questions that a broker will be asked within a moment come from, most urgent first.
+        """Set the source of a broker's upcoming requests, most urgent first.
 
         No more are taken than fit into a call.
         """
@@ -102,12 +102,12 @@ class BatchedBrokers:
             asked.ahead.pop(tip, None)
 
     async def forget(self, address: str) -> None:
-        """See `BrokerConnections`. Whoever waits for an answer is told that there is none."""
+        """See `BrokerConnections`. Pending requests fail."""
         await self._end(address)
         await self._brokers.forget(address)
 
     async def close(self) -> None:
-        """Ends all questions; idempotent. The connections stay with their owner."""
+        """End all pending requests; idempotent. Does not close the connections."""
         for address in list(self._asked):
             await self._end(address)
 
@@ -121,7 +121,7 @@ class BatchedBrokers:
         _fail(asked.waiting, _given_up(address))
 
     async def describe(self, address: str, query: LogQuery) -> LogDescription | None:
-        """The answer to one question, fetched ahead or with others."""
+        """Return one result, prefetched or batched."""
         asked = self._asked.setdefault(address, _Asked())
         known = self._take(asked, query)
         if known is not None and self._clock.monotonic_s() - known.fetched_s <= self._keep_s:
@@ -148,7 +148,7 @@ class BatchedBrokers:
 
     async def _send_all(self, address: str, asked: _Asked) -> None:
         try:
-            await asyncio.sleep(0)  # whoever is about to ask as well
+            await asyncio.sleep(0)  # let concurrent callers join the batch
             while asked.waiting:
                 batch = asked.waiting[: self._max_logs]
                 del asked.waiting[: self._max_logs]
@@ -189,7 +189,7 @@ class BatchedBrokers:
         asked: _Asked,
         batch: list[tuple[LogQuery, asyncio.Future[LogDescription | None]]],
     ) -> list[LogQuery]:
-        """Questions to take along; none while there are many answers to give away."""
+        """Requests to prefetch; none while many results are unused."""
         self._drop_old(asked)
         kept = sum(map(len, asked.ahead.values()))
         room = min(self._max_logs - len(batch), self._max_logs * _CALLS_AHEAD - kept)

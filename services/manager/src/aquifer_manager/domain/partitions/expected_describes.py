@@ -19,7 +19,7 @@ _MOST_TASKS: Final = 1000
 
 
 class ExpectedDescribes:
-    """Looks at the tasks that are due soon; one look serves all brokers for part of the moment, and each of its questions once."""
+    """Scans the tasks that are due soon. One scan briefly serves all brokers and yields each request once."""
 
     def __init__(
         self,
@@ -30,11 +30,11 @@ class ExpectedDescribes:
         horizon_s: float,
         copy_max_segments: int,
     ) -> None:
-        """Prepares.
+        """Initialize.
 
         Args:
-            registry: says who leads and follows.
-            due_within: so many tasks at most of each kind, the first ones that are due within so many seconds.
+            registry: provides leaders and followers.
+            due_within: returns a bounded number of tasks per type that are due within a given time.
             clock: measures.
             horizon_s: how far to look ahead.
             copy_max_segments: how many segments a copy task asks for.
@@ -49,7 +49,7 @@ class ExpectedDescribes:
         self._by_address: dict[str, deque[LogQuery]] = {}
 
     def at(self, address: str) -> Iterator[LogQuery]:
-        """What a broker will be asked. What is taken out is not told again before the next look."""
+        """A broker's upcoming requests; each is returned once per scan."""
         looked_s_ago = self._clock.monotonic_s() - self._looked_s
         used_up = self._truncated and not self._by_address.get(address)
         if looked_s_ago >= self._horizon_s * (_USED_UP_SHARE if used_up else _REFRESH_SHARE):

@@ -64,13 +64,13 @@ class LeaderLogs:
         return log
 
     async def prepare(self, assignment: Assignment, *, max_segments: int = 0) -> LogDescription:
-        """The leader's log, with metadata told of the leader epoch, and the highest remote offset known here and to the broker.
+        """Describe the leader's log, after announcing its epoch to metadata and synchronizing the highest remote offset.
 
         The first time in a leader epoch: fences older leaders, raises the log start to what metadata knows, and looks for the
         highest remote offset. The partition's local remote index follows in its own time.
 
         Args:
-            assignment: for whom.
+            assignment: the leader to work for.
             max_segments: rolled segments to list, from the first one that is not remote.
 
         Raises:
@@ -95,7 +95,7 @@ class LeaderLogs:
         return log
 
     def tell_index(self, assignment: Assignment, log: LogDescription) -> None:
-        """Tells the partition's local remote index how far remote storage reaches by now."""
+        """Report the highest remote offset to the partition's local remote index."""
         copied = assignment.work.copied_offset
         if copied is not None:
             tip = assignment.topic_id_partition
@@ -117,7 +117,7 @@ class LeaderLogs:
         )
 
     async def tell_highest(self, assignment: Assignment, highest_remote_offset: int) -> None:
-        """Tells the broker how far remote storage reaches, so that local retention may go on. Idempotent."""
+        """Report the highest remote offset to the broker, which unblocks local retention. Idempotent."""
         await self.broker(assignment).update_remote_log_offsets(
             assignment.topic_id_partition,
             assignment.leader_epoch,
@@ -125,12 +125,12 @@ class LeaderLogs:
         )
 
     async def highest_remote_end(self, assignment: Assignment) -> int:
-        """Last offset of all segments that metadata lists now, whoever copies them; -1: none, or metadata has no summaries."""
+        """Highest end offset of all listed segments; -1 if there is none or summaries are unsupported."""
         summary = await self._facts.summary(assignment.topic_id_partition)
         return -1 if summary is None else summary.highest_end_offset
 
     async def _begin(self, assignment: Assignment, max_segments: int) -> LogDescription | None:
-        """Answers the log as it was before, from offset 0 on; None when it was changed here."""
+        """Returns the log as it was before, from offset 0 on; None when it was changed here."""
         work, tip = assignment.work, assignment.topic_id_partition
         log = await self.describe(assignment, max_segments=max_segments)
         await self._facts.announce(tip, assignment.leader_epoch)
@@ -152,10 +152,10 @@ class LeaderLogs:
         return None if raises else log
 
     async def _adopt_abandoned(self, assignment: Assignment) -> None:
-        """Has copies that somebody else began, and that nobody can have finished by now, taken back.
+        """Schedule the rollback of copies that another manager abandoned.
 
-        Whoever began them for an older leader epoch is fenced. One begun in this epoch belongs to a manager that is gone, or
-        that works here by mistake: metadata refuses its commit once the copy is marked, and it cleans up after itself.
+        Copies from older leader epochs are fenced. One from this epoch belongs to a dead or misassigned
+        manager: once the copy is marked, metadata rejects its commit and that manager cleans up.
         """
         work = assignment.work
         async with closing(
@@ -194,7 +194,7 @@ class LeaderLogs:
         if log_start_offset <= work.recorded_log_start:
             return
         if log_start_offset <= 0 and work.copied_offset == _NOTHING_REMOTE:
-            # No record and a record of 0 mean the same to everybody while nothing is remote.
+            # While nothing is remote, no record is equivalent to a record of 0.
             return
         await self._metadata.update_earliest_log_offset(
             assignment.topic_id_partition, log_start_offset, assignment.leader_epoch

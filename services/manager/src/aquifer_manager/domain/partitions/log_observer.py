@@ -31,10 +31,10 @@ class LogObserver:
         self._clock = clock
 
     async def observe(self) -> None:
-        """One look at all logs. A broker that does not answer keeps its last state, and the others are still asked.
+        """One look at all logs. A broker that does not respond keeps its last state, and the others are still asked.
 
         Raises:
-            AquiferError: of the last broker that did not answer.
+            AquiferError: of the last broker that did not respond.
         """
         by_address = self._by_address()
         results = await asyncio.gather(
@@ -54,7 +54,7 @@ class LogObserver:
             raise
 
     async def observe_one(self, tip: TopicIdPartition) -> None:
-        """One look at one log. When the broker does not answer, what was last seen stays, which its age tells."""
+        """Poll one log. If the broker is unreachable, the last observation is kept and ages."""
         try:
             assignment = self._registry.observed_leader(tip)
             if assignment is not None:

@@ -95,7 +95,7 @@ class Registry:
         return gone, changed
 
     def take_left_addresses(self) -> set[str]:
-        """Addresses that brokers had and that none has any more, each told once: a broker may come back with another one."""
+        """Return, once each, the addresses that no broker uses any longer."""
         left = self._left_addresses - {broker.address for broker in self._brokers.values()}
         self._left_addresses.clear()
         return left
@@ -181,7 +181,7 @@ class Registry:
         return partition.tasks() if partition else set()
 
     def leader(self, tip: TopicIdPartition) -> Assignment | None:
-        """For whom leader tasks of a partition work now; None when its leader is not registered here.
+        """The assignment for leader tasks; None if the leader is not registered here.
 
         Raises:
             StaleLeaderEpochError: metadata knows a newer leader; nothing is done until one is announced.
@@ -205,7 +205,7 @@ class Registry:
         return self._assignment(partition, partition.leader_broker_id)
 
     def follower(self, tip: TopicIdPartition, broker_id: int) -> Assignment | None:
-        """For whom a follower task works; None when the broker does not follow the partition."""
+        """The assignment for a follower task; None if the broker does not follow the partition."""
         partition = self._partitions.get(tip)
         if partition is None or broker_id not in partition.followers:
             return None

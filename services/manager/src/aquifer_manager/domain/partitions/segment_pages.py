@@ -23,7 +23,7 @@ async def listed_segments(
     """Segments from an offset on, by start offset; none of a partition whose deletion has finished.
 
     Raises:
-        AquiferError: metadata did not answer.
+        AquiferError: metadata did not respond.
     """
     try:
         async with closing(segments_from(metadata, tip, start_offset)) as listing:
@@ -42,7 +42,7 @@ async def segment_pages(
     What changes meanwhile behind the page at hand is not seen any more.
 
     Raises:
-        AquiferError: metadata did not answer.
+        AquiferError: metadata did not respond.
     """
     start_offset, told = 0, set[KafkaUuid]()
     while True:

@@ -14,7 +14,7 @@ __all__ = ["IdlePlan", "PartitionWork", "Uncommitted"]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Uncommitted:
-    """A copy whose data is stored, while nobody knows whether its COPY_SEGMENT_FINISHED arrived."""
+    """An uploaded copy whose COPY_SEGMENT_FINISHED has an unknown outcome."""
 
     metadata: RemoteLogSegmentMetadata
     update: RemoteLogSegmentMetadataUpdate
@@ -64,9 +64,9 @@ class PartitionWork:
         begun: copies begun, also finished ones as long as the broker may not know of them.
         stored: of these, what is uploaded and waits until all older ones are committed.
         uncommitted: copies to finish before anything else.
-        failed: copies to take back before anything else.
+        failed: copies to roll back first.
         probing: the last copy failed, so one at a time is tried until one succeeds.
-        told_s: when a copy run last told the broker how far remote storage reaches, on the clock's monotonic scale.
+        told_s: monotonic time at which the highest remote offset was last reported to the broker.
         quiet: retention has nothing to delete for now.
         observed: last known state of the local log with its rolled segments, `observed_at_ms` by the wall clock.
         lagging: base offset of the oldest segment that is not remote, and when that was seen first, by the wall clock.
@@ -96,7 +96,7 @@ class PartitionWork:
     constraint_violations: int = 0
 
     def begin_epoch(self, leader_epoch: int) -> None:
-        """Forgets what was derived for another leader epoch, and any fence. Copies under way stay."""
+        """Forgets what was derived for another leader epoch, and any fence. Copies in progress stay."""
         self.quiet = None
         if leader_epoch != self.leader_epoch:
             self.announced = False
@@ -134,7 +134,7 @@ class PartitionWork:
         untold = [each for each in self.begun.values() if each.end_offset > told]
         is_gapless = any(each.start_offset <= told + 1 for each in untold)
         if self.copied_offset is None or (self.copied_offset > told and not is_gapless):
-            # Others copied what the broker does not know of; how many bytes that is cannot be told.
+            # Another manager copied data that the broker is unaware of; its size is unknown.
             return 0
         return max(0, log.local_only_bytes - sum(each.segment_size_bytes for each in untold))
 

@@ -36,18 +36,18 @@ class SummaryLookup:
         )
 
     async def announce(self, tip: TopicIdPartition, leader_epoch: int) -> None:
-        """Tells metadata of a leader epoch, so that older leaders are fenced. Idempotent."""
+        """Announce a leader epoch to metadata, fencing older leaders. Idempotent."""
         await self._leaders.answer((tip, leader_epoch))
 
     async def summary(self, tip: TopicIdPartition) -> PartitionSummary | None:
-        """A partition in numbers; None: the role has no summaries, and other questions must be asked."""
+        """A partition's summary; None if the plugin does not support summaries."""
         return None if self._summaries is None else await self._gathered.answer(tip)
 
     async def changed(self, known: Mapping[TopicIdPartition, int]) -> set[TopicIdPartition]:
         """Partitions that no longer have the versions that are known.
 
         Raises:
-            AquiferError: metadata did not answer.
+            AquiferError: metadata did not respond.
         """
         found: set[TopicIdPartition] = set()
         if self._summaries is None:
@@ -82,7 +82,7 @@ class SummaryLookup:
 
 
 def _is_of_one(error: Exception) -> bool:
-    """Whether metadata may have refused one partition; an outage is no partition's fault."""
+    """Whether the error may concern a single partition, as opposed to an outage."""
     return isinstance(error, AquiferError) and not isinstance(error, RETRIABLE)
 
 

@@ -14,7 +14,7 @@ __all__ = ["FollowerTask"]
 
 
 class FollowerTask:
-    """Keeps the remote offsets of a follower up to date, so that its local retention may go on, and its local remote index.
+    """Updates a follower's remote offsets, which its local retention needs, and its local remote index.
 
     Copies and deletes nothing remote.
     """
@@ -38,7 +38,7 @@ class FollowerTask:
 
         Raises:
             NotLeaderError: the broker's epoch is not the announced one; it will be announced again.
-            AquiferError: metadata or the broker did not answer.
+            AquiferError: metadata or the broker did not respond.
         """
         tip = key.topic_id_partition
         assignment = self._registry.follower(tip, key.broker_id)

@@ -37,13 +37,13 @@ class IndexedPartition:
     """An index and what is known of it.
 
     Attributes:
-        wanted: what the index should cover, as was said last; None: nobody has said anything yet.
+        wanted: the most recently requested coverage, or None.
         reached: what the index is up with.
         copied: by start offset, segments copied here with their remote log indexes, not appended yet.
         nothing_until: below this offset nothing follows what is covered.
         doubted: an offset for which a reader did not find what the index may have said.
         is_tended: tasks say what is wanted, so readers need not.
-        told_s: when somebody last said something or asked, on the clock's monotonic scale.
+        told_s: monotonic time of the last update or lookup.
     """
 
     topic_id_partition: TopicIdPartition
@@ -62,11 +62,11 @@ class IndexedPartition:
 
     @property
     def is_at_hand(self) -> bool:
-        """Whether the index is open, and nobody works on it."""
+        """Whether the index is open and idle."""
         return self._index is not None and not self._lock.locked()
 
     async def use(self, work: Callable[[RemoteIndex], T]) -> T:
-        """Works on the index in a thread, one after the other.
+        """Works on the index in a thread, sequentially.
 
         Raises:
             CorruptIndexError: it is damaged, and deleted; it must be built again.
@@ -89,7 +89,7 @@ class IndexedPartition:
                 raise
 
     async def begin(self, wanted: Coverage) -> int:
-        """Takes the lineage over, and lets go of what lies below the log start; answers where what is covered ends."""
+        """Adopt the lineage, drop entries below the log start and return the end of the covered range."""
         if self.reached is None or self.reached.lineage != wanted.lineage:
             self.nothing_until = 0
             await self.use(lambda index: _take_lineage(index, wanted))
@@ -115,7 +115,7 @@ def _clean(index: RemoteIndex, log_start_offset: int) -> int:
 async def _in_thread(work: Callable[[], T]) -> T:
     """Runs in a thread to its end, also when cancelled: what it does to files must not meet what others do.
 
-    A cancellation is raised from what the work failed with, which nobody hears of otherwise.
+    On cancellation, a failure of the work is attached as the cause so that it is not lost.
     """
     running = asyncio.create_task(asyncio.to_thread(work))
     try:

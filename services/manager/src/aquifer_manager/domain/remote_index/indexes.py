@@ -53,14 +53,14 @@ class RemoteIndexes:
         clock: Clock,
         unused_for_s: float,
     ) -> None:
-        """Prepares.
+        """Initialize.
 
         Args:
             metadata: knows which segments there are.
             storage: has their remote log indexes.
             store: on the local disk.
             clock: measures.
-            unused_for_s: indexes of partitions that nobody has asked for so long go.
+            unused_for_s: indexes unused for this long are deleted.
         """
         self._metadata = metadata
         self._storage = storage
@@ -148,7 +148,7 @@ class RemoteIndexes:
             self._behind[tip] = None
 
     def is_at_hand(self, tip: TopicIdPartition) -> bool:
-        """Whether `read` answers at once: the index is open, and nobody works on it."""
+        """Whether `read` returns immediately: the index is open and idle."""
         partition = self._partitions.get(tip)
         return partition is not None and partition.is_at_hand
 
@@ -213,7 +213,7 @@ class RemoteIndexes:
             self._behind.pop(tip, None)
 
     async def _bring_on(self, partition: IndexedPartition, wanted: Coverage) -> bool:
-        """A few segments more; answers whether that is all."""
+        """A few segments more; returns whether that is all."""
         await self._settle_doubt(partition, wanted)
         end = await partition.begin(wanted)
         for _ in range(_SEGMENTS_A_TURN):
@@ -271,7 +271,7 @@ class RemoteIndexes:
         segment: RemoteLogSegmentMetadata,
         offset: int,
     ) -> int:
-        """Appends a segment from an offset on; answers where what is covered ends."""
+        """Appends a segment from an offset on; returns where what is covered ends."""
         copied = self._take(partition, segment.start_offset)
         if copied is not None and copied[0].segment_id == segment.segment_id:
             data = copied[1]
@@ -311,7 +311,7 @@ class RemoteIndexes:
         return copied
 
     async def _tidy(self) -> None:
-        """Forgets partitions that nobody has asked for in a long time, and deletes their indexes."""
+        """Drop long-unused partitions and delete their indexes."""
         now_s = self._clock.monotonic_s()
         if now_s - self._tidied_s < _TIDY_INTERVAL_S:
             return

@@ -65,7 +65,7 @@ class RemoteIndex(Protocol):
         ...
 
     def clean(self, log_start_offset: int) -> None:
-        """Deletes files of which nothing lies at or above the log start."""
+        """Delete files entirely below the log start."""
         ...
 
     def find_by_offset(self, offset: int) -> CoveredSegment | None:
@@ -102,5 +102,5 @@ class RemoteIndexStore(Protocol):
         ...
 
     def delete_unused(self, used: Collection[TopicIdPartition], unused_for_s: float) -> int:
-        """Deletes indexes of partitions that are not used and were not written to for a time; answers how many."""
+        """Deletes indexes of partitions that are not used and were not written to for a time; returns how many."""
         ...

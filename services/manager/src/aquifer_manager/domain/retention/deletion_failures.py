@@ -1,7 +1,7 @@
 """Tracks and publishes failed segment deletions.
 
-Expirations go on trying by themselves. What is published is a compacted view of what is still to be deleted: the segment's id
-as key, a JSON document as value, and a tombstone once the segment is gone.
+Expiration keeps retrying on its own. The topic is a compacted view of pending deletions: the segment id as
+key, a JSON value, and a tombstone once the segment is deleted.
 """
 
 import json
@@ -63,10 +63,10 @@ class DeletionFailures:
     def __init__(
         self, storage: RemoteStorageManager, topic: FailureTopic | None, *, clock: Clock
     ) -> None:
-        """Prepares.
+        """Initialize.
 
         Args:
-            storage: tells the objects of a segment.
+            storage: provides a segment's object keys.
             topic: where to publish; None: nowhere, failures are only remembered.
             clock: wall clock.
         """
@@ -124,7 +124,7 @@ class DeletionFailures:
                 del self._unpublished[key]
 
     async def _object_keys(self, entry: FailedDeletion) -> tuple[str, ...]:
-        """The segment's objects; none when the store does not tell, which is likely while deletions fail."""
+        """The segment's object keys; empty if the store is unavailable, as is likely while deletions fail."""
         try:
             return (await self._storage.describe_segment(entry.segment)).object_keys
         except AquiferError as error:

@@ -1,4 +1,4 @@
-"""Deletes expired remote segments of a partition that a broker leads (SR-10, SR-11, SR-17, Kafka's RLMExpirationTask)."""
+"""Deletes expired remote segments of a partition that a broker leads (Kafka's RLMExpirationTask)."""
 
 from dataclasses import replace
 
@@ -39,7 +39,7 @@ _NOTHING = RetentionPlan(candidates=(), new_log_start_offset=None, remote_bytes=
 class ExpirationTask:
     """Asks metadata what retention deletes, raises the log start, then deletes one segment after the other.
 
-    A segment that cannot be deleted stays DELETE_SEGMENT_STARTED, is counted, and is chosen again by the next run; the others go on.
+    A segment that cannot be deleted stays DELETE_SEGMENT_STARTED, is counted, and is chosen again by the next run; the others continue.
     """
 
     def __init__(
@@ -57,10 +57,10 @@ class ExpirationTask:
         copy_abandoned_after_ms: int,
         segments_per_run: int = 1000,
     ) -> None:
-        """Prepares.
+        """Initialize.
 
         Args:
-            registry: says for whom to work.
+            registry: provides partition assignments.
             logs: describes the leader's log.
             metadata: decides.
             deletion: deletes single segments.
@@ -88,7 +88,7 @@ class ExpirationTask:
         """One run.
 
         Raises:
-            AquiferError: a step failed, or some segments could not be deleted; the next run goes on.
+            AquiferError: a step failed, or some segments could not be deleted; the next run continues.
         """
         assignment = self._registry.leader(key.topic_id_partition)
         if assignment is None:
@@ -148,7 +148,7 @@ class ExpirationTask:
         """What retention would delete now, given the leader's log; changes nothing.
 
         Raises:
-            AquiferError: metadata did not answer.
+            AquiferError: metadata did not respond.
         """
         return await self._plan(assignment, log, self._policy(assignment, log))
 

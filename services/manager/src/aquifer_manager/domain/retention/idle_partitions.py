@@ -1,9 +1,8 @@
 """Tracks partitions with nothing to expire, and until when that holds.
 
-A run of an expiration mostly finds nothing. What could change that is known: the partition's metadata (its version tells), the
-leader's lineage and log start, the topic's retention, bytes that are not remote yet, and time, which makes the oldest segment
-expire. As long as none of these did, metadata need not be asked what retention deletes. Versions are confirmed for many partitions
-with one question, once an interval.
+Most expiration runs find nothing. That can only change with the partition's metadata version, the leader's
+lineage or log start, the topic's retention, the bytes not yet copied, or the oldest segment's age. Until then
+the retention query is skipped. Versions of many partitions are checked in one request per interval.
 """
 
 from dataclasses import replace
@@ -25,7 +24,7 @@ class IdlePartitions:
     def __init__(
         self, registry: Registry, facts: SummaryLookup, *, clock: Clock, confirmed_for_s: float
     ) -> None:
-        """Prepares.
+        """Initialize.
 
         Args:
             registry: knows the partitions.
@@ -96,7 +95,7 @@ class IdlePartitions:
         """Asks metadata whether versions are still what they were; what changed is looked at by the next run.
 
         Raises:
-            AquiferError: metadata did not answer. What is not confirmed for long is not trusted.
+            AquiferError: metadata did not respond. What is not confirmed for long is not trusted.
         """
         quiet = {
             partition.topic_id_partition: (partition.work, partition.work.quiet)

@@ -34,7 +34,7 @@ _SegmentState = RemoteLogSegmentState
 
 
 class PartitionDeletionTask:
-    """STARTED, every segment deleted, FINISHED, for a partition that is marked. Retried for ever."""
+    """STARTED, every segment deleted, FINISHED, for a partition that is marked. Retried forever."""
 
     def __init__(
         self,
@@ -46,7 +46,7 @@ class PartitionDeletionTask:
         copy_abandoned_after_ms: int,
         segments_per_run: int = 500,
     ) -> None:
-        """Prepares.
+        """Initialize.
 
         Args:
             metadata: where the deletion is recorded.
@@ -67,7 +67,7 @@ class PartitionDeletionTask:
         """One run: at most `segments_per_run` segments. Nothing is deleted of a partition that is not marked, or not any more.
 
         Raises:
-            AquiferError: a step failed, or some segments could not be deleted; the next run goes on.
+            AquiferError: a step failed, or some segments could not be deleted; the next run continues.
         """
         tip = key.topic_id_partition
         with self._telemetry.span("delete partition", tip, {}):
@@ -84,7 +84,7 @@ class PartitionDeletionTask:
         return TaskOutcome(actions=actions, finished=True)
 
     async def _start(self, tip: TopicIdPartition) -> bool:
-        """Whether there is something to do: false when the deletion has finished, or was taken back."""
+        """Whether there is work to do: false if the deletion has finished or was undone."""
         try:
             await self._record(tip, _State.DELETE_PARTITION_STARTED)
         except InvalidStateTransitionError as error:
@@ -166,8 +166,9 @@ class PartitionDeletionTask:
     async def _may_be_written(self, segment: RemoteLogSegmentMetadata) -> bool:
         """Whether an upload may still write objects of a marked segment.
 
-        Its manager deletes them and ends the entry as soon as it learns that it cannot finish the copy any more. That manager may
-        have died, so the objects are deleted here as well, again and again until the copy is too old.
+        Its manager deletes them and ends the entry as soon as it learns that it cannot finish the copy any
+        more. That manager may have died, so the objects are deleted here as well, repeatedly until the copy
+        is too old.
         """
         if segment.state is _SegmentState.COPY_SEGMENT_FINISHED:
             return False

@@ -35,7 +35,7 @@ class PartitionDeletions:
         *,
         clock: Clock,
     ) -> None:
-        """Prepares.
+        """Initialize.
 
         Args:
             metadata: where deletions are recorded.
@@ -49,10 +49,10 @@ class PartitionDeletions:
     async def begin(self, broker_id: int, partitions: Sequence[TopicIdPartition]) -> None:
         """Marks partitions for a broker; when this returns they are deleted, whatever becomes of this process. Idempotent.
 
-        Which deletions are due by now metadata says: for a while after its mark one may still be taken back.
+        Metadata decides which deletions are due, since a recent one can still be undone.
 
         Raises:
-            RemoteStorageUnavailableError: metadata does not answer; some may be marked.
+            RemoteStorageUnavailableError: metadata does not respond; some may be marked.
         """
         slots = asyncio.Semaphore(_MARKS_AT_ONCE)
 
@@ -73,7 +73,7 @@ class PartitionDeletions:
         """Adds the tasks of all deletions that have not finished; the body of a loop.
 
         Raises:
-            RemoteStorageUnavailableError: metadata does not answer; the next look finds the same.
+            RemoteStorageUnavailableError: metadata does not respond; the next look finds the same.
         """
         found = 0
         async with closing(self._metadata.list_partition_deletions()) as listing:

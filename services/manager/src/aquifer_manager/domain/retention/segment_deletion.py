@@ -45,7 +45,7 @@ class SegmentDeletion:
         Args:
             segment: in any state but DELETE_SEGMENT_FINISHED.
             reason: for the history.
-            broker_id: for whom.
+            broker_id: the leader to work for.
             leader_epoch: fences; None for deletions that no leader decides.
 
         Raises:

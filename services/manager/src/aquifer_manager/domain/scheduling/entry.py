@@ -15,11 +15,11 @@ class TaskEntry:
     """Mutable state of one task.
 
     Attributes:
-        ticket: of its place in the queue; -1: not queued.
-        removed: dropped when the run under way ends.
-        due_again: something asked for another run during the one under way.
+        ticket: identifies its queue entry; -1 if not queued.
+        removed: dropped when the run in progress ends.
+        due_again: something asked for another run during the one in progress.
         deferred: the last run ended because it would have had to wait.
-        waiters: of whoever asked for a run and waits for its result.
+        waiters: callers waiting for the result of a requested run.
         waiting_for_turn: waiters whose run was deferred.
     """
 
@@ -41,7 +41,7 @@ class TaskEntry:
 
     @property
     def is_asked_for(self) -> bool:
-        """Whether somebody waits for a run, also of a paused task."""
+        """Whether a caller is waiting for a run, even of a paused task."""
         return bool(self.waiters or self.waiting_for_turn)
 
     def state(self, now_s: float) -> TaskState:

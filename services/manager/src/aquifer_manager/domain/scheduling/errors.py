@@ -23,20 +23,20 @@ def explained(
 
 
 def is_really_cancelled(error: BaseException) -> bool:
-    """Tells a cancellation of this run from a CancelledError that some code inside let escape."""
+    """Distinguish cancellation of this run from a stray CancelledError."""
     task = asyncio.current_task()
     return isinstance(error, asyncio.CancelledError) and task is not None and task.cancelling() > 0
 
 
 def foreign_error(error: BaseException) -> RuntimeError:
-    """What to raise for something that is no `Exception`."""
+    """Wrap a `BaseException` that is not an `Exception`."""
     wrapped = RuntimeError(f"the run ended with {error!r}")
     wrapped.__cause__ = error
     return wrapped
 
 
 def no_such_task(key: TaskKey) -> RemoteResourceNotFoundError:
-    """The refusal of a task that is not there."""
+    """The rejection of a task that is not there."""
     return RemoteResourceNotFoundError(
         f"{key.topic_id_partition} has no {key.type.name} task on this manager",
         reason=ErrorReason.PARTITION_NOT_FOUND,

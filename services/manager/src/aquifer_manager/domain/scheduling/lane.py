@@ -48,7 +48,7 @@ class LaneSettings:
 
 
 class TaskGate(Protocol):
-    """Keeps tasks of some partitions from running unless somebody asks for a run."""
+    """Blocks the tasks of some partitions unless a run is explicitly requested."""
 
     def holds(self, tip: TopicIdPartition) -> bool:
         """Whether it keeps a partition's tasks, as far as is known."""
@@ -60,7 +60,7 @@ class TaskGate(Protocol):
 
 
 class TaskLane:
-    """A set of tasks that run again and again; never two runs of one task at a time.
+    """A set of tasks that run repeatedly; never two runs of one task at a time.
 
     A failed task is always scheduled again, whatever it raised. A task that was removed while it ran is dropped when that run ends.
     The oldest due task goes first, so none starves. Runs begin in an empty context: each is the root of its own trace.
@@ -81,10 +81,10 @@ class TaskLane:
         Args:
             name: of the kind of task.
             runner: runs one task.
-            settings: size, interval, back-off, deadline.
+            settings: size, interval, backoff, deadline.
             clock: measures and waits.
-            gate: keeps tasks that nobody asks for; None: no task is kept.
-            lent: runs under way that only wait, and do not count, less slots used besides; `wake` says that it changed.
+            gate: blocks unrequested runs; None blocks nothing.
+            lent: runs in progress that only wait, and do not count, less slots used besides; `wake` says that it changed.
         """
         self.name = name
         self._runner = runner
@@ -123,7 +123,7 @@ class TaskLane:
             self._schedule(entry, 0.0)
 
     def discard(self, key: TaskKey) -> None:
-        """Ends a task; a run under way completes."""
+        """Ends a task; a run in progress completes."""
         entry = self._entries.get(key)
         if entry is None:
             return
@@ -168,7 +168,7 @@ class TaskLane:
         return [state for key in list(self._entries) if (state := self.state(key)) is not None]
 
     def due_within(self, horizon_s: float, most: int) -> list[TaskKey]:
-        """The first tasks that are due, or will be within so many seconds, at most so many."""
+        """A bounded list of the earliest tasks due within the given time."""
         until_s = self._clock.monotonic_s() + horizon_s
         due = (
             (due_s, ticket, entry)
@@ -189,12 +189,12 @@ class TaskLane:
         self._wake.set()
 
     def stop(self) -> None:
-        """Begins no further runs; `run` returns when the runs under way have ended."""
+        """Begins no further runs; `run` returns when the runs in progress have ended."""
         self._stopping = True
         self._wake.set()
 
     async def run(self) -> None:
-        """Runs tasks until `stop`, whatever they raise; cancelling it cancels the runs under way."""
+        """Runs tasks until `stop`, whatever they raise; cancelling it cancels the runs in progress."""
         self._running = 0
         async with asyncio.TaskGroup() as runs:
             while not self._stopping:

@@ -30,20 +30,20 @@ _MOST_NAMES: Final = 20
 
 
 class PausedTasks:
-    """Asks metadata for all pauses at once, and trusts the answer for a while.
+    """Asks metadata for all pauses at once, and trusts the response for a while.
 
-    What metadata of an older version cannot keep is held in memory, as is what metadata could not be told.
+    Pauses are held in memory if metadata is unavailable or too old to store them.
     """
 
     def __init__(
         self, metadata: RemoteLogMetadataManager, *, clock: Clock, fresh_for_s: float
     ) -> None:
-        """Prepares; nothing is known yet.
+        """Nothing is known yet.
 
         Args:
             metadata: keeps the pauses, if it is able to.
             clock: measures; of the pauses in memory.
-            fresh_for_s: no run begins on an answer of that age.
+            fresh_for_s: no run begins on a response of that age.
         """
         self._metadata = metadata if isinstance(metadata, TaskPauses) else None
         self._clock = clock
@@ -60,7 +60,7 @@ class PausedTasks:
         )
 
     def watch(self, on_resumed: Callable[[Collection[PauseTarget]], None]) -> None:
-        """Names who is told what is not paused any more, by whomever it was resumed."""
+        """Register a callback for resumed partitions, wherever they were resumed."""
         self._on_resumed = on_resumed
 
     def of(self, tip: TopicIdPartition) -> tuple[TaskPause, ...]:
@@ -76,7 +76,7 @@ class PausedTasks:
         """Makes sure that what is known is not older than a run may trust; asks nothing while it is.
 
         Raises:
-            AquiferError: metadata did not answer: nothing may begin.
+            AquiferError: metadata did not respond: nothing may begin.
         """
         age_s = self._clock.monotonic_s() - self._asked_s
         if self._metadata is not None and age_s >= self._fresh_for_s:
@@ -86,7 +86,7 @@ class PausedTasks:
         """Asks metadata; the body of a loop.
 
         Raises:
-            AquiferError: metadata did not answer. What was known stays known.
+            AquiferError: metadata did not respond. What was known stays known.
         """
         if self._metadata is not None:
             await self._looks.answer(None)
@@ -101,7 +101,8 @@ class PausedTasks:
 
         Raises:
             InvalidRequestError: see `check_new_pauses`.
-            RemoteStorageUnavailableError: metadata could not be told; it is paused here.
+            RemoteStorageUnavailableError: metadata could not be updated; the pause applies to this manager
+                only.
         """
         check_new_pauses(targets, paused_by, reason)
         new = {
@@ -124,9 +125,7 @@ class PausedTasks:
             raise _untold("paused at this manager only", error) from error
         self._release(targets)
         _log("tasks_paused", targets, paused_by=paused_by, reason=reason)
-        with suppress(
-            AquiferError
-        ):  # the loop finds out likewise what was paused before, by whom and when
+        with suppress(AquiferError):  # the loop also loads the author and time of an earlier pause
             await self.look()
         return True
 
@@ -137,7 +136,7 @@ class PausedTasks:
             Whether metadata has it.
 
         Raises:
-            RemoteStorageUnavailableError: metadata could not be told; everything is paused as before.
+            RemoteStorageUnavailableError: metadata could not be updated; the pause remains.
         """
         durable = self._metadata is not None
         if self._metadata is not None:

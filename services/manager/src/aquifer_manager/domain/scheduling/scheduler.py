@@ -22,7 +22,7 @@ _PAUSABLE: Final = frozenset({TaskType.COPY, TaskType.EXPIRATION})
 
 
 class Scheduler:
-    """Lanes by kind of task. While the context is open tasks run; leaving it lets runs under way end within the grace."""
+    """Lanes by kind of task. While the context is open tasks run; leaving it lets runs in progress end within the grace."""
 
     def __init__(
         self,
@@ -41,9 +41,9 @@ class Scheduler:
             runners: what runs a task of each kind.
             settings: of each kind's lane.
             clock: measures and waits.
-            stop_grace_s: runs still under way this long after the end began are cancelled.
+            stop_grace_s: runs still in progress this long after the end began are cancelled.
             lent: by kind, how many slots are not used, or used besides (see `TaskLane`).
-            on_asked: told of partitions whose tasks somebody wants to run because something changed.
+            on_asked: called with partitions whose tasks are triggered by a change.
             gate: keeps copies and expirations of what is paused.
         """
         self._on_asked = on_asked
@@ -121,7 +121,7 @@ class Scheduler:
         return await lane.run_now(key)
 
     def due_within(self, horizon_s: float, most: int) -> list[TaskKey]:
-        """Of each kind the first tasks that are due, or will be within so many seconds, at most so many."""
+        """For each task type, a bounded list of the earliest tasks due within the given time."""
         return [key for lane in self._lanes.values() for key in lane.due_within(horizon_s, most)]
 
     def has_room(self, kind: TaskType) -> bool:

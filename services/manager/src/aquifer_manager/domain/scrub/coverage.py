@@ -48,7 +48,7 @@ class Coverage:
 
 
 class Coverages:
-    """Coverage of several segments by others that are told by ascending start offsets."""
+    """Coverage of several segments by others, which are fed in start offset order."""
 
     def __init__(self, segments: Iterable[RemoteLogSegmentMetadata]) -> None:
         self._of = {each.segment_id.id: Coverage(each) for each in segments}

@@ -20,12 +20,12 @@ logger = structlog.get_logger(__name__)
 async def unlisted_segments(
     storage: RemoteStorageManager, metadata: RemoteLogMetadataManager, tip: TopicIdPartition
 ) -> AsyncIterator[RemoteLogSegmentMetadata]:
-    """Stored segments that metadata did not list when it was asked; it may know them all the same, so look again at each.
+    """Stored segments that metadata did not list when it was asked; it may know them anyway, so look again at each.
 
-    The store tells segments by offset; one that comes late is told as unlisted.
+    The store lists segments by offset; one that is out of order is reported as unlisted.
 
     Raises:
-        AquiferError: metadata or the store did not answer.
+        AquiferError: metadata or the store did not respond.
     """
     async with closing(segment_pages(metadata, tip)) as pages:
         listed = _Listed(pages)

@@ -62,7 +62,7 @@ async def partition_knowledge(
         epochs: leader epochs that may have had copies.
 
     Raises:
-        RemoteStorageUnavailableError: metadata did not answer; nothing is concluded.
+        RemoteStorageUnavailableError: metadata did not respond; nothing is concluded.
     """
     wanted = sorted(set(epochs)) or [0]
     try:
@@ -98,7 +98,7 @@ async def judge_extra(
         any_listed: metadata has segments of the partition whose objects are there.
 
     Raises:
-        RemoteStorageUnavailableError: metadata did not answer; nothing is concluded.
+        RemoteStorageUnavailableError: metadata did not respond; nothing is concluded.
     """
     history = await metadata.segment_history(segment.segment_id)
     if history:

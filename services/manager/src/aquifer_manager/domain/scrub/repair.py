@@ -31,7 +31,7 @@ _REASON = "scrub: not in the store"
 
 
 class ScrubRepair:
-    """Remedies for findings. Each looks at the facts again before it acts."""
+    """Repairs findings, rechecking the current state before each action."""
 
     def __init__(
         self,
@@ -45,10 +45,10 @@ class ScrubRepair:
         quota: ByteQuota,
         clock: Clock,
     ) -> None:
-        """Prepares.
+        """Initialize.
 
         Args:
-            registry: says who leads.
+            registry: provides partition leaders.
             logs: describes the leader's log.
             storage: where orphans are removed.
             metadata: where segments are looked up again.
@@ -67,7 +67,7 @@ class ScrubRepair:
         self._clock = clock
 
     async def leader_log(self, tip: TopicIdPartition) -> LogDescription | None:
-        """The leader's log; None when no leader is registered or it does not answer."""
+        """The leader's log; None when no leader is registered or it does not respond."""
         return await self._described(tip, from_offset=0, max_segments=0)
 
     async def _described(

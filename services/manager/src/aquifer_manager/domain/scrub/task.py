@@ -32,7 +32,7 @@ logger = structlog.get_logger(__name__)
 _FINISHED: Final = RemoteLogSegmentState.COPY_SEGMENT_FINISHED
 
 _MOST_FINDINGS: Final = 2500
-"""Of one run and each side; their messages fit in an answer."""
+"""Of one run and each side; their messages fit in a response."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -51,9 +51,9 @@ class _Checked:
 class ScrubTask:
     """Reports missing, extra and corrupt segments, and heals what it can when it is asked to.
 
-    Copies and deletions may go on meanwhile. Store and metadata are listed side by side and never held; what metadata does not list is
-    looked up in its history afterwards, so that a copy which begins in between is known; a segment is missing only when
-    metadata still has it finished afterwards; and an extra one must have an age. A run that has found very much ends early.
+    Safe during copies and deletions. Both listings are streamed. An unlisted segment is then checked against
+    the history, to recognize copies that started meanwhile, and must have a minimum age. A segment is missing
+    only if metadata still has it as finished afterwards. A run ends early after many findings.
     """
 
     def __init__(
@@ -66,7 +66,7 @@ class ScrubTask:
         telemetry: Telemetry,
         grace_ms: int = 600_000,
     ) -> None:
-        """Prepares; stored segments younger than `grace_ms` are not yet called extra."""
+        """Stored segments younger than `grace_ms` are not yet called extra."""
         self._storage = storage
         self._metadata = metadata
         self._healing = healing
@@ -84,7 +84,7 @@ class ScrubTask:
                 cannot be healed now keeps its finding, with the reason.
 
         Raises:
-            AquiferError: metadata or storage did not answer; nothing is concluded from that.
+            AquiferError: metadata or storage did not respond; nothing is concluded from that.
         """
         tip = key.topic_id_partition
         with self._telemetry.span("scrub", tip, {"deep": int(deep), "heal": int(heal)}):

@@ -43,8 +43,8 @@ _LOCK_POLL_S: Final = 0.1
 _GAVE_WAY = frozenset({"55P03", "40P01"})
 """lock_not_available, deadlock_detected."""
 
-# Those that are in the way longest come first. Another database of the server is nobody's business. The building of an index waits for
-# all who may still read what was before it, whatever they use.
+# Oldest blockers first, in this database only. An index build waits for all older snapshots, whatever tables
+# they use.
 _OLDEST_HOLDERS = text("""
 SELECT a.pid, a.application_name, min(c.relname) AS relname,
   extract(epoch FROM clock_timestamp() - a.xact_start)::int AS age_s
@@ -66,19 +66,20 @@ async def migrate(
 ) -> None:
     """Brings the schema to a revision, forward or back; idempotent, safe from several replicas at once.
 
-    Each step is a transaction of its own. Statements wait at most `options.lock_timeout_ms` for a table lock, so that a migration gives way to
-    traffic instead of blocking it; run it again then. Indexes of large tables are built beside traffic, see `migrations.online_indexes`.
+    Each step is its own transaction. Statements wait at most `options.lock_timeout_ms` for a table lock, so a
+    migration fails instead of blocking traffic and can be rerun. Large indexes are built concurrently; see
+    `migrations.online_indexes`.
 
     Args:
         options: the database.
         revision: `head`, `base` or the name of one.
         lock_wait_s: how long to wait for a migration that another process carries out.
-        index_wait_s: how long the building of an index waits for transactions of others to end; nobody waits for it meanwhile.
+        index_wait_s: how long an index build waits for other transactions; it does not block them.
 
     Raises:
         PreconditionError: the schema is newer than this service knows, another migration holds the lock, or a table is in
             use for longer than the lock timeout.
-        RemoteStorageUnavailableError: PostgreSQL does not answer, or the connection broke; a repeat goes on.
+        RemoteStorageUnavailableError: PostgreSQL is unavailable or the connection was lost; a retry resumes.
     """
     async with Database(options) as database:
         found = await database.read(lambda connection: connection.run_sync(_current_revision))
@@ -207,7 +208,7 @@ async def _run_giving_way(connection: AsyncConnection, revision: str, index_wait
 
 
 def _first_cause(error: BaseException) -> BaseException:
-    """What broke the connection; whoever tidies up after it complains as well."""
+    """The original connection error, rather than one raised during cleanup."""
     context = error.__context__
     return context if isinstance(error, PendingRollbackError) and context else error
 
@@ -226,7 +227,7 @@ async def _gave_way(connection: AsyncConnection) -> PreconditionError:
 
 
 async def _oldest_holders(connection: AsyncConnection) -> str:
-    """Who seems to be in the way, for people."""
+    """Describe the sessions that probably block the migration."""
     rows = await connection.execute(_OLDEST_HOLDERS, {"tables": list(metadata.tables)})
     found = [
         f"process {row.pid} ({row.application_name or 'unnamed'}) uses {row.relname or 'the database'} since {row.age_s} s"

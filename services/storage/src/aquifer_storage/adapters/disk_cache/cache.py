@@ -33,10 +33,9 @@ _REST_S: Final = 30.0
 class DiskCache:
     """Implements `domain.ports.HeldChunks` over a folder.
 
-    Each chunk is a file, written beside its place and moved there whole. An index in SQLite has their sizes and last uses, so that
-    nothing is walked or counted, neither on a start nor to make room. Reads open files and never wait for the index: whoever
-    opened a file keeps it though it is evicted meanwhile. A failing disk costs the cache and nothing else: one that does not answer
-    is waited for once, and then left alone for a while.
+    Each chunk is a file, written under a temporary name and renamed. A SQLite index holds sizes and last use,
+    so neither startup nor eviction scans the directory. Reads never wait for the index, and an open file
+    survives eviction. A failing disk only disables the cache: after one timeout it is bypassed for a while.
 
     An entry is in the index before its file is there, and until after it is gone: a crash in between leaves no file unknown.
     """
@@ -91,7 +90,7 @@ class DiskCache:
         self._readers.shutdown(wait=False)
 
     async def _run(self, pool: ThreadPoolExecutor, call: Callable[[], _T]) -> _T | None:
-        """Return what a call in a thread returns; none when the disk does not answer. The call goes on if it has begun."""
+        """Run a call in a thread; None if the disk times out. A started call keeps running."""
         running = asyncio.get_running_loop().run_in_executor(pool, call)
         done, _ = await asyncio.wait([running], timeout=self._patience_s)
         if done:

@@ -26,15 +26,15 @@ _SCHEMA: Final = (
 
 
 def is_damage(error: Exception) -> bool:
-    """Whether an error tells that the file is damaged, and not that it cannot be used now."""
+    """Whether an error means that the file is corrupt, rather than temporarily unavailable."""
     return type(error) is sqlite3.DatabaseError
 
 
 class DiskCacheIndex:
     """An SQLite file shared by the worker processes; used by one thread of each.
 
-    It is a cache's: it need not survive a power failure. When there is none, or it turns out to be damaged, one process makes it anew
-    and calls `lost` before any process can note an entry in it.
+    It need not survive a power failure. If it is missing or corrupt, one process recreates it and calls
+    `lost` before any process can add an entry.
 
     It is opened by its first use. Every method raises `sqlite3.Error` when the file cannot be used.
     """
@@ -59,7 +59,7 @@ class DiskCacheIndex:
                 return self._connect()
 
     def renew(self, error: sqlite3.Error) -> None:
-        """Make the file anew after an error that tells of damage, unless another process has done so already."""
+        """Recreate a corrupt file, unless another process already has."""
         self.close()
         with self._locked():
             if self._path.stat().st_ino == self._file:

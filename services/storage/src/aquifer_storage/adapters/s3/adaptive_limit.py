@@ -46,13 +46,14 @@ metrics.get_meter("aquifer_storage").create_observable_gauge(
 
 
 class AdaptiveLimit:
-    """Requests of one kind of operation that may be under way at once.
+    """Requests of one kind of operation that may be in progress at once.
 
-    A refusal (503, 429, no answer) halves the limit, once for all requests that were under way together; successes raise it by one
-    per round. Below one, a single request goes at a time, and after a refusal the next one waits `0.1 s / limit`: a store that
-    refuses everything is asked less than once a second, and is found again when it recovers.
+    A rejection (503, 429, no response) halves the limit, once for all requests that were in progress
+    together; successes raise it by one per round. Below one, a single request goes at a time, and after a
+    rejection the next one waits `0.1 s / limit`: a store that refuses everything is asked less than once a
+    second, and is found again when it recovers.
 
-    Waiting ends with an error only when the store took nothing for `patience_s`; behind a store that makes progress one waits on.
+    Waiters fail only if no request has succeeded for `patience_s`.
     """
 
     def __init__(
@@ -73,7 +74,7 @@ class AdaptiveLimit:
 
     @asynccontextmanager
     async def slot(self) -> AsyncIterator[None]:
-        """Hold a place for one request; how it ends moves the limit.
+        """Hold a permit for one request; its outcome adjusts the limit.
 
         Raises:
             RemoteStorageUnavailableError: the store has refused everything since long.
@@ -89,7 +90,7 @@ class AdaptiveLimit:
             self._refused(began_s, error)
             raise
         except AquiferError:
-            self._succeeded()  # it was an answer
+            self._succeeded()  # it was a response
             raise
         except BaseException:
             self._release()
@@ -97,11 +98,11 @@ class AdaptiveLimit:
         self._succeeded()
 
     def lower(self, error: AquiferError) -> None:
-        """Count a refusal that came after the request's place was given back."""
+        """Count a failure that occurred after the permit was released."""
         self._lower(self._clock.monotonic_s(), error)
 
     async def close(self) -> None:
-        """End pauses; who waits is told that the store is closed."""
+        """Cancel pauses and fail all waiters."""
         _LIMITS.discard(self)
         while self._waiting:
             self._fail(self._waiting.popleft()[0], "the object store was closed")
@@ -151,7 +152,7 @@ class AdaptiveLimit:
 
     def _lower(self, began_s: float, error: AquiferError) -> None:
         if began_s < self._lowered_s:
-            return  # under way together with one that has lowered the limit already
+            return  # in progress together with one that has lowered the limit already
         self._lowered_s = self._clock.monotonic_s()
         self.value = max(_LOWEST, self.value * _DECREASE)
         logger.info(

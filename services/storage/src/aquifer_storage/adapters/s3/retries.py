@@ -20,9 +20,9 @@ _KINDS: Final = {
 
 
 class Retries:
-    """Decides about further attempts of one request: back-off with full jitter until the time is over.
+    """Decides about further attempts of one request: backoff with full jitter until the time is over.
 
-    The time counts from the first failure: a request that was long under way before its connection broke gets another attempt.
+    The time counts from the first failure: a request that was long in progress before its connection broke gets another attempt.
     """
 
     def __init__(self, timeout_s: float, clock: Clock) -> None:

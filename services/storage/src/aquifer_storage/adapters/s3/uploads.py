@@ -25,7 +25,7 @@ class S3Requests(Protocol):
     async def request(
         self, operation: str, key: str, call: Callable[[S3Client], _T], sent_bytes: int = 0
     ) -> _T:
-        """Make a request, again while the store does not answer and time is left."""
+        """Make a request, again while the store does not respond and time is left."""
         ...
 
     async def size_bytes(self, key: str) -> int | None:
@@ -63,7 +63,7 @@ class S3Upload:
                 return False
             await self._complete(replace=True)
         except UploadGoneError:
-            # The answer of an attempt that succeeded may have been lost; the copy compares sizes.
+            # The response of an attempt that succeeded may have been lost; the copy compares sizes.
             if await self._store.size_bytes(self._key) is None:
                 raise
             return False

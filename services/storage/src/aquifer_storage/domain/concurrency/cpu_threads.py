@@ -12,14 +12,14 @@ _T = TypeVar("_T")
 
 
 class CpuThreads:
-    """Digests, compresses and seals beside the event loop; whatever is asked at once, no more than `count` run."""
+    """Hashes, compresses and encrypts off the event loop, in at most `count` threads."""
 
     def __init__(self, count: int | None = None) -> None:
         self.count = count or os.cpu_count() or 1
         self._pool = ThreadPoolExecutor(self.count, thread_name_prefix="cpu")
 
     async def run(self, call: Callable[_P, _T], *args: _P.args, **kwargs: _P.kwargs) -> _T:
-        """Run a call in a thread. When cancelled, a call that has begun ends by itself; its answer is dropped."""
+        """Run a call in a thread. When cancelled, a call that has begun ends by itself; its response is dropped."""
         loop = asyncio.get_running_loop()
         return await loop.run_in_executor(self._pool, partial(call, *args, **kwargs))
 

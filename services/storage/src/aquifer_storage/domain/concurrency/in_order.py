@@ -14,7 +14,7 @@ async def in_order(
 ) -> AsyncGenerator[R, None]:
     """Yield the result of the work on each thing; up to `at_once` are worked on, and no further thing is taken meanwhile.
 
-    Close the generator: that ends what is under way. So does the first work that raises.
+    Close the generator: that ends what is in progress. So does the first work that raises.
     """
     running: deque[asyncio.Task[R]] = deque()
     try:

@@ -9,14 +9,14 @@ _Key = TypeVar("_Key", bound=Hashable)
 
 
 class KeyedLocks(Generic[_Key]):
-    """Keeps work on one key apart, and lets work on others go on."""
+    """Serializes work per key."""
 
     def __init__(self) -> None:
         self._locks: dict[_Key, tuple[asyncio.Lock, int]] = {}
 
     @asynccontextmanager
     async def hold(self, key: _Key) -> AsyncIterator[None]:
-        """Hold the key's lock; who comes later waits its turn."""
+        """Hold the key's lock."""
         lock, users = self._locks.get(key) or (asyncio.Lock(), 0)
         self._locks[key] = (lock, users + 1)
         try:

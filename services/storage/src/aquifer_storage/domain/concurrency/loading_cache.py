@@ -20,7 +20,7 @@ def _one(value: object) -> int:
 class LoadingCache(Generic[_Key, _Value]):
     """Values by key, bounded by the sum of their weights; what was used least recently goes first.
 
-    A load goes on when who asked for it has left. A failed load is told to all who wait for it and is not kept.
+    A load continues if its caller is cancelled. A failure reaches all waiters and is not cached.
     """
 
     def __init__(self, capacity: int, weigh: Callable[[_Value], int] = _one) -> None:
@@ -51,12 +51,12 @@ class LoadingCache(Generic[_Key, _Value]):
         return await asyncio.shield(future)
 
     def forget(self, key: _Key) -> None:
-        """Drop a value; a load under way is not kept either."""
+        """Drop a value; a load in progress is not kept either."""
         self._loads.pop(key, None)
         self._values.pop(key, None)
 
     async def close(self) -> None:
-        """End the loads under way."""
+        """End the loads in progress."""
         await self._tasks.close()
 
     async def _load(
@@ -67,7 +67,7 @@ class LoadingCache(Generic[_Key, _Value]):
     ) -> None:
         try:
             value = await load()
-        except Exception as error:  # handed on to all who wait
+        except Exception as error:  # passed to all waiters
             self._fail(key, future, error)
         else:
             if self._loads.get(key) is future:
@@ -81,4 +81,4 @@ class LoadingCache(Generic[_Key, _Value]):
         if future.done():
             return
         future.set_exception(error)
-        future.exception()  # retrieved, also when everybody has left
+        future.exception()  # mark as retrieved, in case there are no waiters

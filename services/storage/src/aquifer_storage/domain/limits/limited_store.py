@@ -58,12 +58,12 @@ class LimitedObjectStore:
     async def read(
         self, key: str, position: int, lengths_bytes: Sequence[int]
     ) -> AsyncGenerator[bytes, None]:
-        """Read adjacent ranges with one place: whoever gave it back between them would wait for those who wait for its connection."""
+        """Read adjacent ranges under one permit; releasing it in between could deadlock with requests that wait for the connection."""
         async with (
             self._gate.request(),
             aclosing(self._objects.read(key, position, lengths_bytes)) as pieces,
         ):
-            # Paid first: what is received by those who give up before their turn would leave nothing for anybody.
+            # Charge first: otherwise cancelled readers could consume all bandwidth uncharged.
             for length_bytes in lengths_bytes:
                 await self._gate.pay(length_bytes)
                 data = await anext(pieces, None)

@@ -50,10 +50,10 @@ class PartBuffer:
 
 
 class PartBudget:
-    """Hands out buffers up to a number of bytes; who finds none waits its turn.
+    """Allocates buffers within a byte budget, in FIFO order.
 
-    Memory of buffers given back is used again while copies go on and for some seconds after: fresh memory costs a third of the
-    processor time of a copy. With what is in use it stays inside the budget.
+    Released buffers are reused, and kept for a few seconds when idle, because fresh memory costs a third of a
+    copy's CPU time. Spare buffers count towards the budget.
     """
 
     def __init__(
@@ -79,7 +79,7 @@ class PartBudget:
         return self._total.used
 
     async def acquire(self, size_bytes: int) -> PartBuffer:
-        """Return an empty buffer, as soon as the budget has room and everybody before was served.
+        """Wait for budget and return an empty buffer.
 
         Raises:
             InvalidConfigurationError: the budget is smaller than that.
@@ -108,10 +108,10 @@ class PartBudget:
 
     @asynccontextmanager
     async def hold(self, size_bytes: int) -> AsyncIterator[None]:
-        """Count what work keeps beside its buffers for the time of the context; waits until there is room and nobody waits for a buffer.
+        """Hold budget for memory other than buffers; buffer requests take priority.
 
-        No more than `holdable_bytes` in all, for the same reason as with `try_reserve`. Work that needs more than that is counted with
-        so much, and so is alone.
+        The total is capped at `holdable_bytes`, for the reason given in `try_reserve`. A larger request is
+        charged that amount and runs alone.
         """
         weight = min(size_bytes, self._holdable_bytes)
         try:
@@ -122,9 +122,9 @@ class PartBudget:
             self._note_idle()
 
     def try_reserve(self, size_bytes: int) -> bool:
-        """Take bytes out of the budget for work beside the buffers, if that is possible at once.
+        """Reserve budget for memory other than buffers, if that needs no waiting.
 
-        No more than `reservable_bytes` in all: whoever holds them may wait for a buffer, so the rest must suffice for one.
+        The total is capped at `reservable_bytes`: a holder may wait for a buffer, so the remainder must fit one.
         """
         if size_bytes > self._reservable_bytes or not self._total.try_acquire(size_bytes):
             return False

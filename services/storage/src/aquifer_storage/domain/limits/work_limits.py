@@ -26,7 +26,7 @@ class WorkLimit:
 
     Attributes:
         bytes_per_s: bytes of objects sent and received; none: no limit. Up to one second's worth may come at once.
-        concurrency: requests to the store under way at once; none: no limit.
+        concurrency: requests to the store in progress at once; none: no limit.
     """
 
     bytes_per_s: int | None = None

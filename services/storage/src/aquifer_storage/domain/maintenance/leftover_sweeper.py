@@ -62,7 +62,7 @@ class LeftoverSweeper:
         older_than_s: float,
         metadata: MetadataView | None = None,
     ) -> None:
-        """Prepares.
+        """Initialize.
 
         Args:
             objects: the store.
@@ -82,7 +82,7 @@ class LeftoverSweeper:
         """Sweep once; returns how many listed objects were deleted. Idempotent.
 
         Raises:
-            RemoteStorageUnavailableError: the store does not answer; the next sweep begins anew.
+            RemoteStorageUnavailableError: the store does not respond; the next sweep starts over.
         """
         now_ms = await self._store_clock.store_time_ms()
         if now_ms is None:
@@ -144,11 +144,11 @@ class LeftoverSweeper:
         return len(group.found)
 
     async def _is_sure(self, group: _Group, is_abandoned: Awaitable[bool]) -> bool:
-        """Whether the manifest is only what a failed copy or a sweep has put in its place."""
+        """Whether the manifest is only the marker of a failed copy or a sweep."""
         try:
             return await is_abandoned
         except RemoteResourceNotFoundError:
-            return False  # it went since it was listed: the next sweep will tell
+            return False  # deleted since it was listed: leave it to the next sweep
         except (CorruptSegmentError, PreconditionError) as error:
             logger.warning("manifest_not_understood", key=group.keys.manifest, error=error.message)
             return False

@@ -1,8 +1,8 @@
 """Rewraps data keys with the active key without rewriting data.
 
-A manifest is the one object that is ever written twice with other bytes, and only in place of the one that was read: a deletion meanwhile
-would leave a manifest without its log. That is safe: both versions wrap the same data key, so
-whoever reads or has cached the older one reads right as long as its key is in the ring. Retire a key when no manifest names it.
+The manifest is the only object that is ever overwritten, and only conditionally: after a concurrent deletion
+it would be left without its log. Both versions wrap the same data key, so a cached older one stays valid
+while its key is in the ring. Retire a key only when no manifest names it.
 """
 
 from dataclasses import dataclass
@@ -59,7 +59,7 @@ class Rewrapper:
             RemoteResourceNotFoundError: the segment is not in the store.
             CorruptSegmentError: its manifest is damaged.
             PreconditionError: a key is not there.
-            ConcurrentUpdateError: others rewrap it again and again.
+            ConcurrentUpdateError: others rewrap it repeatedly.
         """
         for _ in range(_ATTEMPTS):
             done = await self._attempt(metadata)

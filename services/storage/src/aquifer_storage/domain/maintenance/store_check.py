@@ -14,7 +14,7 @@ from aquifer_core.ports import Clock
 from aquifer_storage.domain.ports import ObjectStore, TestedStore
 
 FOLDER: Final = ".aquifer-check/"
-"""Objects of checks lie here, after the store's prefix."""
+"""Key prefix of test objects, after the store's prefix."""
 
 _DEADLINE_S: Final = 60.0
 _RUN_FOLDER: Final = re.compile(r"([0-9]{1,19})-[0-9a-f]{32}/")
@@ -90,7 +90,7 @@ class Check:
 
 
 class StoreCheck:
-    """Runs checks one after the other and deletes what they wrote."""
+    """Runs checks sequentially and deletes what they wrote."""
 
     def __init__(
         self,
@@ -110,7 +110,7 @@ class StoreCheck:
         self._deadline_s = deadline_s
 
     async def run(self) -> AsyncGenerator[CheckResult, None]:
-        """Check; a store that fails is a result, not an error. May run beside others and beside all other work."""
+        """Run the checks; a failing store is a result, not an error. Safe to run concurrently with anything."""
         run = f"{self._prefix}{self._clock.now_ms()}-{uuid4().hex}/"
         total = len(self._checks) + 2
         reached = await self._check(Check(name="reachable", run=_reachable), run, 1, total)

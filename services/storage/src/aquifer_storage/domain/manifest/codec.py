@@ -18,7 +18,7 @@ from aquifer_storage.domain.transform.envelope import Envelope, WrappedKey
 FORMAT_VERSION: Final = 2
 """The newest that is read. What needs no newer one is written as version 1, which earlier services read as well."""
 LARGEST_MARK_BYTES: Final = 512
-"""What a failed copy puts in its manifest's place is smaller; manifests are larger."""
+"""Size threshold: failed-copy markers are smaller, manifests larger."""
 _WITHOUT_BUNDLE: Final = 1
 _WITH_BUNDLE: Final = 2
 _MAX_BUNDLE_BYTES: Final = (1 << 31) - 1
@@ -69,7 +69,7 @@ def with_envelope(data: bytes, envelope: Envelope) -> bytes:
 
 
 def encode_abandoned(reason: str) -> bytes:
-    """Encode what a failed copy puts in a manifest's place while it deletes what it wrote.
+    """Encode the marker that a failed copy writes at the manifest's key before cleaning up.
 
     It makes another copy of the same segment id fail, which might else write its manifest between the check and the deletion.
     """
@@ -191,7 +191,7 @@ def _decode_parts(fields: JsonFields) -> dict[BundlePart, PartLocation]:
 
 
 def _decode_bundle(fields: JsonFields, parts: Mapping[BundlePart, PartLocation]) -> bytes:
-    """Decode the index bundle that lies in a manifest."""
+    """Decode the index bundle that is in a manifest."""
     if not fields.has(_CHECKSUM):
         raise CorruptSegmentError(f"{fields.where} has no checksum")
     bundle = fields.base64(_BUNDLE)

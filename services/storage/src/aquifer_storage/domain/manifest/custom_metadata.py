@@ -23,12 +23,12 @@ _CHUNK: Final = struct.Struct(">IIiiIb")
 _COMPRESSED: Final = 0x01
 _UNKNOWN_MS: Final = -1
 MAX_CHUNKS: Final = 4
-"""More are not told: 89 bytes, where Kafka accepts 128 and every broker and the metadata service keep them in memory."""
+"""Limits custom metadata to 89 bytes: Kafka accepts 128, and brokers and the metadata service keep it in memory."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RemoteLogIndexLocation:
-    """Where the remote log index lies in the index bundle."""
+    """Where the remote log index is in the index bundle."""
 
     position: int
     size_bytes: int
@@ -39,7 +39,7 @@ class RemoteLogIndexLocation:
 
 
 def decode_location(custom_metadata: bytes | None) -> RemoteLogIndexLocation | None:
-    """Decode where the table lies; none when it does not say so, and then the manifest tells."""
+    """Decode the chunk table's location; None if it must be read from the manifest."""
     if custom_metadata is None or len(custom_metadata) != _LOCATION.size:
         return None
     version, position, size_bytes = _LOCATION.unpack(custom_metadata)
@@ -73,7 +73,7 @@ def encode_chunks(metadata: RemoteLogSegmentMetadata, table: RemoteLogIndex) -> 
 
 
 def decode_chunks(metadata: RemoteLogSegmentMetadata) -> RemoteLogIndex | None:
-    """Decode the table of a segment; none when custom metadata does not have it, and then the manifest tells.
+    """Decode an inline chunk table; None if it must be found through the manifest.
 
     Timestamps are not in it. The checksum holds the segment id, so that what was made for another segment, by something else or
     damaged is not taken for its table.

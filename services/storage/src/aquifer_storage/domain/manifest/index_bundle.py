@@ -33,7 +33,7 @@ PART_OF_INDEX: Final[Mapping[IndexType, BundlePart]] = MappingProxyType(
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class IndexBundle:
-    """The bytes of the bundle and where its parts lie."""
+    """The bytes of the bundle and where its parts are."""
 
     data: bytes
     parts: Mapping[BundlePart, PartLocation]

@@ -18,7 +18,7 @@ _MAX_INT64: Final = (1 << 63) - 1
 class JsonFields:
     """The fields of one JSON object.
 
-    Every method raises `CorruptSegmentError`, naming the place, when the field is missing or not what it should be.
+    Every method raises `CorruptSegmentError`, naming the field, if it is missing or invalid.
     """
 
     def __init__(self, fields: Mapping[str, object], where: str) -> None:
@@ -72,7 +72,7 @@ class JsonFields:
     def integer(
         self, name: str, *, minimum: int = -_MAX_INT64 - 1, maximum: int = _MAX_INT64
     ) -> int:
-        """A whole number, of 64 bits at most."""
+        """An integer, of 64 bits at most."""
         value = self._field(name)
         if not isinstance(value, int) or isinstance(value, bool):
             raise self._refused(name, "an integer")
@@ -113,7 +113,7 @@ class JsonFields:
             raise self._refused(name, f"one of {[member.name for member in kind]}") from error
 
     def key_as_integer(self, name: str) -> int:
-        """A field's name, which is a whole number."""
+        """A field's name, which is an integer."""
         if not re.fullmatch(r"-?[0-9]{1,10}", name):
             raise self._refused(name, "keyed by an integer")
         return int(name)

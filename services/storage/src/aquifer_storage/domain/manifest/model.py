@@ -18,7 +18,7 @@ LOG_PART: Final = "log"
 
 
 class BundlePart(StrEnum):
-    """Parts of the index bundle, in the order in which they lie there."""
+    """Parts of the index bundle, in storage order."""
 
     OFFSET_INDEX = "offset_index"
     TIME_INDEX = "time_index"
@@ -32,7 +32,7 @@ class BundlePart(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PartLocation:
-    """Where a part lies in the index bundle, and the hex SHA-256 of its bytes."""
+    """Where a part is in the index bundle, and the hex SHA-256 of its bytes."""
 
     position: int
     size_bytes: int
@@ -67,7 +67,7 @@ class Manifest:
         parts: the index bundle.
         encryption: how chunks and indexes are sealed; none when they are not.
         writer_version: what wrote the segment.
-        bundle: the index bundle as it is stored, when it lies in the manifest; none: in an object of its own.
+        bundle: the stored index bundle if it is inline; None if it is a separate object.
     """
 
     metadata: RemoteLogSegmentMetadata
@@ -89,7 +89,7 @@ class Manifest:
 
     @property
     def custom_metadata(self) -> bytes | None:
-        """What a copy answers: the remote log index or where it lies; none when the manifest must be read anyway."""
+        """The remote log index or its location; None if the manifest must be read anyway."""
         index = self.parts.get(BundlePart.REMOTE_LOG_INDEX)
         if index is None or not index.size_bytes or self.encryption is not None:
             return None
@@ -101,11 +101,11 @@ class Manifest:
     def _chunks(self, table: bytes) -> bytes | None:
         try:
             return encode_chunks(self.metadata, RemoteLogIndex.parse(table))
-        except (CorruptDataError, struct.error):  # no copy writes such; who reads it is told
+        except (CorruptDataError, struct.error):  # no copy writes this; readers get an error
             return None
 
     def stored_segment(self, keys: SegmentKeys, manifest_bytes: int) -> StoredSegment:
-        """Return the manifest as the role's contract has it."""
+        """Convert to a `StoredSegment`."""
         sha256 = {str(part): location.sha256 for part, location in self.parts.items()}
         indexes = (keys.indexes,) if self.bundle is None else ()
         return StoredSegment(

@@ -43,7 +43,7 @@ class StoredManifest:
     size_bytes: int
 
     def stored_segment(self) -> StoredSegment:
-        """Return it as the role's contract has it."""
+        """Convert to a `StoredSegment`."""
         return self.manifest.stored_segment(self.keys, self.size_bytes)
 
     @property
@@ -147,17 +147,17 @@ class ManifestStore:
         """Write a manifest in place of the one that was found: only for another wrapping of the same data key.
 
         Returns:
-            False when another or none is there by now, or this very one after an answer was lost.
+            False when another or none is there by now, or this very one after a response was lost.
         """
         written = await self._objects.replace(self._keys.of(metadata).manifest, data, found=found)
         self.forget(metadata)
         return bool(written)
 
     async def abandon(self, keys: SegmentKeys, reason: str) -> bool:
-        """Put a mark in the manifest's place; every copy of the segment fails from then on, until the segment is deleted.
+        """Write a marker at the manifest's key, which fails every copy of the segment until it is deleted.
 
         Returns:
-            Whether the mark of anybody is there; false when a copy has succeeded.
+            Whether a marker exists; false if a copy has succeeded.
 
         Raises:
             RemoteResourceNotFoundError: what was there has just been deleted.
@@ -170,7 +170,7 @@ class ManifestStore:
         return await self.is_abandoned(keys)
 
     async def is_abandoned(self, keys: SegmentKeys) -> bool:
-        """Whether in the manifest's place there is only the mark of a failed copy.
+        """Whether the manifest's key holds only a failed-copy marker.
 
         Raises:
             RemoteResourceNotFoundError: there is nothing.
@@ -217,5 +217,5 @@ class ManifestStore:
         return stored if self._keys.of(stored.manifest.metadata) == stored.keys else None
 
     async def close(self) -> None:
-        """End the reads under way."""
+        """End the reads in progress."""
         await self._cache.close()

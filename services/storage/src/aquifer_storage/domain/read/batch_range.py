@@ -28,12 +28,12 @@ class BatchRange(NamedTuple):
 class ChunkBatches:
     """The batches of one chunk: found by walking from header to header, and remembered sparsely where the walk came by.
 
-    So a reader that takes a chunk in small pieces walks it once and not once for each piece. At most 1024 borders are kept.
+    So a reader that takes a chunk in small pieces walks it once and not once for each piece. At most 1024 boundaries are kept.
     """
 
     def __init__(self, chunk: bytes) -> None:
         self._chunk = chunk
-        # (first offset that lies behind the border, its position)
+        # (first offset after the boundary, its position)
         self._borders: list[tuple[int, int]] = []
 
     def choose(self, fetch_offset: int, max_bytes: int, *, min_one_batch: bool) -> BatchRange:
@@ -67,7 +67,7 @@ class ChunkBatches:
         return position
 
     def _last_border(self, start: int, limit: int) -> int:
-        """Last border of batches up to a limit."""
+        """Last boundary of batches up to a limit."""
         known = bisect_right(self._borders, limit, key=lambda border: border[1]) - 1
         position = max(start, self._borders[known][1]) if known >= 0 else start
         last_offset = None
@@ -80,7 +80,7 @@ class ChunkBatches:
         return position
 
     def _noted(self, position: int) -> Iterator[tuple[int, int]]:
-        """Walk from a border on, and remember some of those that come."""
+        """Walk from a boundary on, and remember some of those that come."""
         noted = position
         for last_offset, end in self._walk(position):
             if end - noted >= _INTERVAL_BYTES:
@@ -89,7 +89,7 @@ class ChunkBatches:
             yield last_offset, end
 
     def _walk(self, position: int) -> Iterator[tuple[int, int]]:
-        """Last offset and end of each batch from a border on."""
+        """Last offset and end of each batch from a boundary on."""
         chunk, size_bytes, unpack = self._chunk, len(self._chunk), _HEADER.unpack_from
         while position < size_bytes:
             if position + BATCH_HEADER_BYTES > size_bytes:

@@ -18,7 +18,7 @@ class ChunkKey(NamedTuple):
 
 
 class LoadedChunk(NamedTuple):
-    """The original bytes of a chunk, and where its batches lie."""
+    """The original bytes of a chunk, and where its batches are."""
 
     data: bytes
     batches: ChunkBatches
@@ -26,13 +26,13 @@ class LoadedChunk(NamedTuple):
 
 @dataclass(slots=True, eq=False)
 class ChunkEntry:
-    """A chunk that is there or on its way.
+    """A cached or loading chunk.
 
     Attributes:
         loaded: the chunk, or the error of its load.
         pins: readers that use it or wait for it; a pinned chunk stays.
         has_room: whether its bytes are counted.
-        is_unread: it was read ahead and nobody has used it yet.
+        is_unread: prefetched and not yet used.
     """
 
     key: ChunkKey
@@ -44,11 +44,11 @@ class ChunkEntry:
 
 
 class ChunkCache:
-    """Holds chunks by key and never more bytes than its capacity, those on their way included.
+    """Caches chunks within a byte capacity that includes chunks being loaded.
 
-    Chunks that nobody uses leave in the order of their last use. A chunk that somebody waits for is given room in its turn; a
-    chunk read ahead gets room at once or not at all, and those that nobody has used yet fill at most half of the capacity. A
-    chunk larger than the capacity is let in alone. Failed loads are not kept.
+    Unpinned chunks are evicted in LRU order. Requested chunks wait for space in FIFO order. Prefetched chunks
+    get space immediately or not at all, and unused ones fill at most half the capacity. A chunk above the
+    capacity is admitted alone. Failed loads are not cached.
     """
 
     def __init__(self, capacity_bytes: int) -> None:
@@ -59,7 +59,7 @@ class ChunkCache:
         self._waiting: deque[tuple[ChunkEntry, asyncio.Future[None]]] = deque()
 
     def find(self, key: ChunkKey) -> ChunkEntry | None:
-        """Return a chunk that is there or on its way."""
+        """Return a cached or loading chunk."""
         return self._entries.get(key)
 
     def add(self, key: ChunkKey, size_bytes: int) -> ChunkEntry:
@@ -70,7 +70,7 @@ class ChunkCache:
         return entry
 
     def add_ahead(self, key: ChunkKey, size_bytes: int) -> ChunkEntry | None:
-        """Announce a chunk that nobody has asked for yet; none when there is no room for such."""
+        """Add an entry for prefetching; None if there is no space."""
         if self._waiting or self.unread_bytes + size_bytes > self.capacity_bytes // 2:
             return None
         if not self._make_room(size_bytes):
@@ -82,7 +82,7 @@ class ChunkCache:
         return entry
 
     async def give_room(self, entry: ChunkEntry) -> None:
-        """Count an announced chunk's bytes, as soon as there is room and its turn has come."""
+        """Wait for space and charge the chunk's bytes."""
         if not self._waiting and self._make_room(entry.size_bytes):
             self._occupy(entry)
             return
@@ -101,10 +101,10 @@ class ChunkCache:
         self._serve()
 
     def fail(self, entry: ChunkEntry, error: Exception) -> None:
-        """Tell all who wait for a chunk why it does not come, and forget it."""
+        """Fail a chunk's waiters and remove it."""
         self._drop(entry)
         entry.loaded.set_exception(error)
-        entry.loaded.exception()  # retrieved, also when everybody has left
+        entry.loaded.exception()  # mark as retrieved, in case there are no waiters
         self._release_if_done(entry)
         self._serve()
 
@@ -159,7 +159,7 @@ class ChunkCache:
             del self._entries[entry.key]
 
     def _release_if_done(self, entry: ChunkEntry) -> None:
-        """Stop counting a chunk that is not in the cache, not on its way and not in use."""
+        """Release the bytes of a chunk that is not cached, loading or pinned."""
         is_kept = self._entries.get(entry.key) is entry
         if is_kept or entry.pins or not entry.loaded.done() or not entry.has_room:
             return

@@ -28,7 +28,7 @@ _RETRY_MS = 1_000
 class ChunkReader:
     """Reads chunks of any segment; concurrent readers of one chunk share one read.
 
-    A read goes on when its reader has left, and fills the cache.
+    A read continues and fills the cache even if its caller is cancelled.
     """
 
     def __init__(self, stored: StoredChunks, options: StorageOptions) -> None:
@@ -74,7 +74,7 @@ class ChunkReader:
         self._begin_ahead(segment, self._reach(segment, -1, pace_bytes))
 
     async def load(self, segment: ReadableSegment, numbers: Sequence[int]) -> int:
-        """Load the first of some chunks, with one request to the store at most, though nobody reads them yet.
+        """Preload the first of the given chunks, with at most one request to the store.
 
         Returns:
             How many of the first are there now; 0 when there is room for none, in memory and on disk.
@@ -96,7 +96,7 @@ class ChunkReader:
         self.cache.forget(metadata.segment_id.id)
 
     async def close(self) -> None:
-        """End the reads under way."""
+        """End the reads in progress."""
         await self._reads.close()
 
     def _demand(self, segment: ReadableSegment, number: int, last_wanted: int) -> ChunkEntry:
@@ -160,7 +160,7 @@ class ChunkReader:
     async def _read_demanded(
         self, segment: ReadableSegment, entry: ChunkEntry, ahead: range
     ) -> None:
-        """Read a chunk that somebody waits for, and with the same request those that follow."""
+        """Read a requested chunk and, in the same request, those that follow."""
         await self.cache.give_room(entry)
         following = self._announce(segment, ahead, entry.size_bytes)
         self._begin_ahead(segment, range(ahead.start + len(following), ahead.stop))
@@ -178,7 +178,7 @@ class ChunkReader:
             self._fail(entries, _slow(segment.metadata, self._options.read_timeout_s))
         except RemoteResourceNotFoundError:
             self._fail(entries, segment_not_found(segment.metadata))
-        except Exception as error:  # handed on to all who wait
+        except Exception as error:  # passed to all waiters
             self._fail(entries, error)
 
     async def _read_all(self, segment: ReadableSegment, entries: list[ChunkEntry]) -> None:

@@ -25,8 +25,8 @@ logger = structlog.get_logger(__name__)
 class ChunkTables:
     """Loads chunk tables and keeps those used last in memory.
 
-    The custom metadata of a segment is its table, if that is short, or says where it lies, so that one read gets it. Without, the
-    manifest says; always so for encrypted segments, whose manifest has the data key.
+    A segment's custom metadata holds a short table inline, or its location for a single read. Otherwise the
+    manifest is used, as it always is for encrypted segments, since it has the data key.
     """
 
     def __init__(self, parts: IndexParts, opened: OpenedSegments, capacity_chunks: int) -> None:
@@ -51,7 +51,7 @@ class ChunkTables:
         self._cache.forget(metadata.segment_id)
 
     async def close(self) -> None:
-        """End the reads under way."""
+        """End the reads in progress."""
         await self._cache.close()
 
     async def _load(self, metadata: RemoteLogSegmentMetadata) -> ReadableSegment:

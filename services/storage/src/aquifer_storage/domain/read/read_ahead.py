@@ -10,7 +10,7 @@ _GROWTH: Final = 4
 
 
 class ReadAhead:
-    """Recognizes sequential readers: who asks for a chunk after the one before it.
+    """Detects readers that request consecutive chunks.
 
     The first step of a reader opens a window of one chunk, each further step makes it four times as large: the fewer steps, the fewer
     small requests. A chunk asked again, as a reader of small pieces does, changes nothing.

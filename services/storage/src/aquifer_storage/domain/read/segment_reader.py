@@ -64,7 +64,7 @@ class SegmentReader:
         end = size_bytes if end_position is None else min(end_position + 1, size_bytes)
         numbers = segment.table.chunks_between(start_position, end - 1)
         for number in numbers:
-            # Without an end nobody knows how much the reader wants: brokers stop early (Kafka's RemoteStorageManager).
+            # Without an end position the size needed is unknown: Kafka brokers stop reading early.
             last_wanted = number if end_position is None else numbers[-1]
             base = segment.table.start_position(number)
             async with self._chunks.open(segment, number, last_wanted) as chunk:
@@ -138,7 +138,7 @@ class SegmentReader:
         """Read the beginning of the segment that a sequential reader reaches next."""
         try:
             self._chunks.begin(await self._open(metadata), before, number)
-        except AquiferError as error:  # the reader itself will be told
+        except AquiferError as error:  # the reader will get the error itself
             logger.info(
                 "read_ahead_failed", segment_id=str(metadata.segment_id), error=error.message
             )

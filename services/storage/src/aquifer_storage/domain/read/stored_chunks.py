@@ -19,8 +19,8 @@ logger = structlog.get_logger(__name__)
 class StoredChunks:
     """Reads chunks of any segment and keeps on disk what came from the store and was intact.
 
-    What lies on disk is what lies in the store, sealed where that is. It is verified like an answer of the store: a damaged entry is
-    dropped and read again.
+    The disk cache holds the stored bytes, encrypted if they are in the store. They are verified the same way;
+    a corrupt entry is dropped and read again.
     """
 
     def __init__(
@@ -39,7 +39,7 @@ class StoredChunks:
         Adjacent chunks that are not on disk are read with one request. When the store's answer ends early, so does this.
 
         Raises:
-            RemoteStorageUnavailableError: the store does not answer.
+            RemoteStorageUnavailableError: the store does not respond.
             RemoteResourceNotFoundError: the `.log` object is not in the store.
         """
         missing: list[int] = []

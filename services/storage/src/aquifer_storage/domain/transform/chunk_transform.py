@@ -48,7 +48,7 @@ class SegmentTransform:
 
     @property
     def is_identity(self) -> bool:
-        """Whether two copies of one log are stored alike whoever makes them."""
+        """Whether all copies of a log are byte-identical when stored."""
         return self.cipher is None and self.codec == NO_CODEC
 
     @property

@@ -1,7 +1,8 @@
 """AES-256-GCM for the chunks and index parts of one segment.
 
-The data key is random and belongs to one copy of one segment, which seals every place exactly once. So the nonce may be the place
-itself, is not stored, and never repeats. Segment and place are authenticated as well: what was moved elsewhere does not open.
+The data key is random and belongs to one copy of one segment, which encrypts each position exactly once. The
+position can therefore serve as the nonce: it never repeats and is not stored. Segment and position are
+authenticated, so relocated data fails to decrypt.
 
 The streaming interface is used because it takes a chunk in pieces and releases the interpreter lock.
 """
@@ -57,7 +58,7 @@ class SegmentCipher:
         self._segment_id = segment_id
 
     def seal(self, place: ContentPosition, pieces: Sequence[Buffer]) -> bytearray:
-        """Encrypt pieces as one; the tag comes after them. Call it once for a place."""
+        """Encrypt the pieces as one message and append the tag. Call it only once per position."""
         size_bytes = sum(len(piece) for piece in pieces)
         sealed = bytearray(size_bytes + TAG_BYTES)
         encryptor = Cipher(self._key, GCM(_nonce(place))).encryptor()
@@ -71,7 +72,7 @@ class SegmentCipher:
         return sealed
 
     def open(self, place: ContentPosition, sealed: Buffer) -> bytes | None:
-        """Decrypt; none when the bytes were not sealed so, for this place of this segment."""
+        """Decrypt; None if authentication fails for this segment and position."""
         view = memoryview(sealed)
         if len(view) < TAG_BYTES:
             return None

@@ -36,7 +36,7 @@ class SegmentTransforms:
         return NO_CODEC if self.key_ring is None else CIPHER
 
     def is_identity(self, topic: str) -> bool:
-        """Whether two copies of one log of a topic are stored alike whoever makes them."""
+        """Whether all copies of a log of this topic are byte-identical when stored."""
         return self.key_ring is None and self._options.of_topic(topic).codec == NO_CODEC
 
     async def begin(self, metadata: RemoteLogSegmentMetadata) -> SegmentTransform:
@@ -117,7 +117,7 @@ class SegmentTransforms:
         return self.key_ring
 
     async def close(self) -> None:
-        """End what is under way."""
+        """End what is in progress."""
         await self._ciphers.close()
         if self.key_ring is not None:
             await self.key_ring.close()

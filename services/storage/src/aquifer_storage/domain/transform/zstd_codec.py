@@ -42,7 +42,7 @@ def _frame(pieces: Sequence[Buffer], level: int) -> list[bytes] | None:
 
 
 def _sample(pieces: Sequence[Buffer], size_bytes: int) -> bytes:
-    """Return bytes from places evenly spread over the pieces."""
+    """Sample bytes evenly across the pieces."""
     found: list[memoryview] = []
     stride, position, wanted = size_bytes // _SAMPLES, 0, 0
     for piece in pieces:

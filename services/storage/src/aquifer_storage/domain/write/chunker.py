@@ -27,7 +27,7 @@ class Chunk:
 
     Attributes:
         position: where the chunk starts in the log.
-        compressed_bytes: how much of it lies in batches that their producer compressed.
+        compressed_bytes: how much of it is in batches that their producer compressed.
         pieces: its bytes, not joined; they stay as they are.
     """
 
@@ -49,8 +49,9 @@ class Chunk:
 class Chunker:
     """Takes a log in pieces of any size and gives chunks.
 
-    A chunk ends at the first batch border at or after the chunk size. Read-only pieces are kept, not copied; others are
-    copied, as their owner may write to them again. Only a batch that lies in several pieces is joined.
+    A chunk ends at the first batch boundary at or after the chunk size. Read-only pieces are kept, not
+    copied; others are copied, as their owner may write to them again. Only a batch that is in several pieces
+    is joined.
     """
 
     def __init__(self, metadata: RemoteLogSegmentMetadata, chunk_size_bytes: int) -> None:
@@ -66,7 +67,7 @@ class Chunker:
 
         Raises:
             CorruptRecordError: a batch is malformed, fails its CRC, or its offsets do not rise.
-            InvalidRequestError: an offset lies outside the segment.
+            InvalidRequestError: an offset is outside the segment.
         """
         view = memoryview(piece)
         if not view.readonly:

@@ -41,10 +41,10 @@ class _EncodedChunk:
 class LogPipeline:
     """Copies one log.
 
-    While a chunk is encoded, the next one is received and the one before is put into the upload's buffers, whose parts go up by
-    themselves. Of what is at work beside the buffers, up to two chunks, the copy has room for one, and the other is paid from the
-    budget; while that has no room, the copy goes step by step. Bytes are received only while the upload has room for some: of many copies at once, those that wait for the budget
-    hold next to nothing.
+    While one chunk is encoded, the next is received and the previous is written to the upload buffers. Of the
+    up to two chunks outside the buffers, one is covered by the copy's own hold and the other is reserved from
+    the budget; without that reservation the steps run sequentially. Bytes are received only while the upload
+    has buffer space, so copies waiting for budget hold almost no memory.
     """
 
     def __init__(

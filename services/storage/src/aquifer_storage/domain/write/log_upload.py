@@ -24,8 +24,9 @@ class OvertakenError(ConcurrentUpdateError):
 class LogUpload:
     """The upload of one object whose bytes come in order.
 
-    Use it as an async context manager: leaving it with an error waits for the parts under way, gives every buffer back and forgets
-    what was uploaded. `is_visible` then tells whether the object may exist, `is_confirmed` whether the store has confirmed its bytes.
+    An async context manager. On an error it waits for parts in flight, releases all buffers and aborts the
+    upload. `is_visible` then indicates whether the object may exist, and `is_confirmed` whether the store
+    confirmed its bytes.
     """
 
     def __init__(
@@ -39,7 +40,7 @@ class LogUpload:
         replaces: bool = True,
         is_copied: Callable[[], Awaitable[bool]] | None = None,
     ) -> None:
-        """Prepares.
+        """Initialize.
 
         Args:
             objects: the store.
@@ -88,9 +89,9 @@ class LogUpload:
                 self._buffer = None
 
     async def make_room(self) -> None:
-        """Have a buffer that is not full; waits while the budget is spent or too many parts are under way.
+        """Have a buffer that is not full; waits while the budget is spent or too many parts are in progress.
 
-        Whoever asks for it before bytes are received keeps none while others have their turn.
+        Call it before receiving bytes, so that none are held while waiting.
         """
         if self._buffer is not None and self._buffer.is_full:
             await self._send_part()
@@ -134,7 +135,7 @@ class LogUpload:
             await self._upload.abort()
 
     def _fill(self, data: memoryview) -> int:
-        # Nobody else may keep a buffer: its memory is the next one's as soon as it is sent.
+        # Keep no other reference: the buffer's memory is reused once it is sent.
         return 0 if self._buffer is None else self._buffer.fill(data)
 
     async def _make_visible(self, sha256: str | None) -> bool:
@@ -148,9 +149,10 @@ class LogUpload:
     async def _stands(self) -> bool:
         """Whether the object that is there may stand for this upload: its own, whose answer was lost, or one with the same bytes.
 
-        Copies of a log that are stored otherwise, with another compression or sealed, have another size or other bytes. Whoever
-        wrote over one of these would spoil it: its copy may be about to be finished. After parts the end tells, since the store has
-        confirmed each; a whole object is compared, or written again where that is safe, since nothing was confirmed.
+        A copy with different compression or encryption has a different size or content and must not be
+        overwritten, since it may be about to finish. For multipart uploads, comparing the end suffices, as
+        the store confirmed each part. A single-request object is unconfirmed, so it is compared, or rewritten
+        where that is safe.
         """
         if self._is_copied is not None and await self._is_copied():
             return False
@@ -174,7 +176,7 @@ class LogUpload:
         if buffer is not None:
             self._parts += 1
             part = self._tasks.create_task(self._upload.put_part(self._parts, buffer.data))
-            # A task that is cancelled before it began runs none of its own clean-up.
+            # A task that is cancelled before it began runs none of its own cleanup.
             part.add_done_callback(lambda _: self._sent(buffer))
 
     def _sent(self, buffer: PartBuffer) -> None:

@@ -88,9 +88,9 @@ class SegmentWriter:
     def room(
         self, metadata: RemoteLogSegmentMetadata, small_bytes: int
     ) -> AbstractAsyncContextManager[None]:
-        """Have room in the budget for what a copy keeps beside its buffers: its small parts and a chunk at work.
+        """Hold budget for a copy's memory other than buffers: its small parts and one chunk.
 
-        When the log is up, the bundle that is made of the small parts takes the chunk's place: joined, and sealed before that.
+        After the log is uploaded, the chunk's share is reused to encrypt and join the index bundle.
         """
         topic = self._options.of_topic(metadata.topic_id_partition.topic)
         chunk_bytes = min(metadata.segment_size_bytes, topic.chunk_size_bytes)
@@ -133,9 +133,9 @@ class SegmentWriter:
         await self._cleanups.drain()
 
     def _may_look_later(self, metadata: RemoteLogSegmentMetadata) -> bool:
-        """Whether the log itself, sent on the condition that there is none, tells that the segment was copied before.
+        """Whether a conditional write of the log is enough to detect an earlier copy.
 
-        Whoever repeats a copy sends it in vain then, so it must be small; and two copies of it must be stored alike.
+        A repeated copy then uploads needlessly, so the log must be small, and copies must be byte-identical.
         """
         largest_bytes = min(_LOOK_LATER_MAX_BYTES, self._options.single_put_max_bytes)
         return metadata.segment_size_bytes <= largest_bytes and self._transforms.is_identity(
@@ -209,8 +209,8 @@ class SegmentWriter:
     async def _check_still_there(self, copied: StoredManifest) -> None:
         """Withdraw a manifest whose log another process has deleted meanwhile.
 
-        A deletion takes manifest, log and then the manifest once more. So if it did not see this one, the log is gone by now. The
-        clean-up of another copy takes no log beside a manifest.
+        A deletion removes the manifest, the log, then the manifest again, so if it missed this manifest the
+        log is gone. Another copy's cleanup never deletes a log that has a manifest.
         """
         if await self._is_withdrawn(copied.keys):
             raise ConcurrentUpdateError(
@@ -267,8 +267,8 @@ class SegmentWriter:
     async def _write_bundle(self, key: str, data: bytes) -> None:
         """Write the bundle unless there is one.
 
-        Another copy of the same log, by a replica with other settings, cuts it into other chunks and describes these. Whoever wrote
-        over its bundle would spoil it: its manifest may be there already.
+        A replica with different settings chunks the same log differently. Overwriting its bundle would
+        corrupt its copy, whose manifest may already exist.
 
         Raises:
             OvertakenError: there is another one.
@@ -282,9 +282,8 @@ class SegmentWriter:
     async def _clean_up(self, metadata: RemoteLogSegmentMetadata, upload: LogUpload) -> None:
         """Delete what a failed copy wrote, unless another copy of the same id has succeeded.
 
-        What is deleted may be what another copy has just written. So none may succeed any more, whatever it does between the
-        deletions: the mark in the manifest's place stays until the segment is deleted, which is the caller's to do, or until it is
-        swept.
+        This may delete what another copy has just written, so no copy may succeed afterwards: the marker at
+        the manifest's key stays until the caller deletes the segment or it is swept.
         """
         try:
             async with asyncio.timeout(self._options.cleanup_timeout_s):
@@ -294,7 +293,7 @@ class SegmentWriter:
                 keys = self._keys.of(metadata)
                 if await self._manifests.abandon(keys, "copy failed"):
                     await self._objects.delete((keys.log, keys.indexes))
-                else:  # this copy's perhaps, which has not come to look
+                else:  # possibly written by this copy, which has not checked yet
                     await self._is_withdrawn(keys)
         except Exception as error:  # the copy's own error is the one to raise
             logger.warning(

@@ -73,7 +73,7 @@ async def attached(
 async def take_deletion_back(
     connection: AsyncConnection, topic_id: KafkaUuid, *, now_ms: int, trace_id: str
 ) -> None:
-    """Unmarks the partitions of a topic whose deletion nobody has begun to carry out."""
+    """Unmark the partitions of a topic whose deletion has not started."""
     values: dict[str, Any] = {
         "topic_id": to_uuid(topic_id),
         "now_ms": now_ms,

@@ -1,7 +1,7 @@
 """Updates remote partitions in the transaction that disables or re-enables tiering.
 
-Off: all of them are marked for deletion. On: those whose deletion has finished take segments anew. They keep the time of that
-deletion, so that late calls of whoever carried it out are told apart, and answered as before.
+Disabling marks all of them for deletion. Enabling lets fully deleted ones accept segments again. They keep
+the deletion time, so that late calls from that deletion are recognized and get the same response as before.
 """
 
 import uuid

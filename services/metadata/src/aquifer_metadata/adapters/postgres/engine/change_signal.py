@@ -1,8 +1,8 @@
 """Wakes watchers when something changed: at once in this process, by NOTIFY in the others.
 
-A hint only: whoever waits also polls, or is polled for together with others (`watch_poll`), so that a lost notification costs time
-and nothing else. Notifications are sent after the commit, gathered for a moment, twenty a second at most, and from a connection of
-their own, because a transaction that notifies takes a lock that every other one of the database waits for at its commit.
+Notifications are only hints: watchers also poll (`watch_poll`), so a lost one only adds latency. They are
+sent after the commit, batched, at most twenty per second and on a separate connection, because NOTIFY takes a
+database-wide lock at commit.
 """
 
 import asyncio
@@ -44,7 +44,7 @@ class ChangeSignal:
     def __init__(
         self, database: Database, *, gather_s: float = 0.005, pause_s: float = 0.05
     ) -> None:
-        """Prepares.
+        """Initialize.
 
         Args:
             database: whose notifications are used.
@@ -84,7 +84,7 @@ class ChangeSignal:
 
         Args:
             key: what changes.
-            polled: when nobody knows what changed, the poll finds out whether this did.
+            polled: after missed notifications, the poll determines whether this key changed.
         """
         return Subscription(self._polled if polled else self._waiting, key)
 
@@ -95,7 +95,7 @@ class ChangeSignal:
             await self._stack.enter_async_context(loop)
 
     def wake(self, key: str) -> None:
-        """Wakes those of this process who wait for a key."""
+        """Wake this process's waiters for a key."""
         self._wake([key])
 
     def _wake(self, keys: Iterable[str]) -> None:
@@ -141,7 +141,7 @@ class ChangeSignal:
                 await connection.close()
                 await asyncio.Event().wait()
             await connection.execute(sql.SQL("LISTEN {}").format(sql.Identifier(_CHANNEL)))
-            # Whatever was sent while nobody listened is lost.
+            # Notifications sent while disconnected are lost.
             self._wake([_ANY])
             async for notification in connection.notifies():
                 self._wake(notification.payload.split())
@@ -152,7 +152,7 @@ class ChangeSignal:
                 autocommit=True, **self._database.parameters
             )
         except asyncio.CancelledError as cancelled:
-            # Frames in a traceback would keep the socket open, and the server waiting for an answer, until they are collected.
+            # Frames in a traceback would keep the socket open, and the server waiting for a response, until they are collected.
             raise cancelled.with_traceback(None) from None
 
 
@@ -175,7 +175,7 @@ class Subscription:
             del self._waiting[self._key]
 
     async def wait(self, at_most_s: float | None = None) -> None:
-        """Returns after a change since the last wait, or when the time is over; None: it never is, somebody polls."""
+        """Wait for a change since the last call, or the timeout; None relies on the shared poll."""
         try:
             async with asyncio.timeout(at_most_s):
                 await self._event.wait()

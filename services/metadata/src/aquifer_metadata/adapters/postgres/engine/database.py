@@ -74,7 +74,7 @@ class DatabaseOptions:
         statement_timeout_ms: longest time of a statement.
         lock_timeout_ms: longest wait of a statement for a lock.
         attempts: tries of a transaction that met a conflict or a lost connection.
-        retry_after_ms: told to callers when PostgreSQL does not answer.
+        retry_after_ms: retry delay suggested to callers while PostgreSQL is unavailable.
     """
 
     dsn: str = field(repr=False)
@@ -92,7 +92,7 @@ class Database:
     """A pool of tested connections, with transactions that are retried where that is safe.
 
     Raises from `read`, `snapshot` and `write`:
-        RemoteStorageUnavailableError: PostgreSQL does not answer (DATABASE_UNAVAILABLE).
+        RemoteStorageUnavailableError: PostgreSQL does not respond (DATABASE_UNAVAILABLE).
         ConcurrentUpdateError: conflicts persisted through every attempt.
         PreconditionError: a table or column is missing (SCHEMA_MISMATCH).
         InvalidRequestError: PostgreSQL does not hold such a text, or not as a key.
@@ -221,7 +221,7 @@ class Database:
     def _returned(self, task: asyncio.Task[None]) -> None:
         self._returns.discard(task)
         if not task.cancelled():
-            task.exception()  # told to whoever waits for it, if anybody still does
+            task.exception()  # delivered to the waiter, if any
 
     def _translated(self, error: DBAPIError, *, committing: bool) -> Exception:
         state: str | None = getattr(error.orig, "sqlstate", None)
@@ -247,7 +247,7 @@ class Database:
         if not _is_outage(error, state):
             return error
         unavailable = self._unavailable(f"the database is unavailable: {describe(error.orig)}")
-        # After a lost COMMIT nobody knows whether it happened: the caller repeats, idempotently.
+        # The outcome of a lost COMMIT is unknown: the caller retries idempotently.
         lost = committing and state != _READ_ONLY
         return unavailable if lost else _RepeatableError(unavailable)
 
@@ -270,7 +270,7 @@ async def _connected(engine: AsyncEngine) -> AsyncConnection:
 async def _set_apart(connection: AsyncConnection, transaction: Mapping[str, Any]) -> None:
     """Makes a connection one of transactions until it is returned. Not a matter of the engine, whose callers may be cancelled before they have it.
 
-    Cut off in the middle it would be given to others who rely on statements that commit by themselves.
+    If interrupted, the connection would otherwise be reused by callers that rely on autocommit.
     """
     try:
         await connection.execution_options(**transaction)
@@ -281,7 +281,7 @@ async def _set_apart(connection: AsyncConnection, transaction: Mapping[str, Any]
 
 @asynccontextmanager
 async def _left_when_read_only(connection: AsyncConnection) -> AsyncIterator[None]:
-    """Closes a connection to a server that is no primary any more: it would be given out again, and refuse, as long as that server lives."""
+    """Close a connection to a demoted primary, which the pool would otherwise keep reusing."""
     try:
         yield
     except DBAPIError as error:

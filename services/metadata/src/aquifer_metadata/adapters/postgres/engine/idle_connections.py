@@ -1,7 +1,7 @@
 """Tests a pooled connection before it is used, when it has been idle.
 
-SQLAlchemy's own pre-ping would add a round trip to every look-up. A connection used a moment ago is taken on trust: if it is
-broken after all, the transaction is repeated on another one.
+SQLAlchemy's own pre-ping would add a round trip to every lookup. A connection used a moment ago is taken on
+trust: if it is broken after all, the transaction is repeated on another one.
 """
 
 import time
@@ -18,7 +18,7 @@ _USED_AT = "aquifer_used_at_s"
 
 
 def ping_idle_connections(engine: Engine) -> None:
-    """Makes the pool of an engine test connections that nobody has used for a second."""
+    """Make the pool ping connections that have been idle for a second."""
 
     def checkout(connection: DBAPIConnection, entry: ConnectionPoolEntry, proxy: Any) -> None:
         used_at_s = entry.info.get(_USED_AT)

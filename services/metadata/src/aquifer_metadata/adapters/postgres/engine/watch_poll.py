@@ -42,7 +42,7 @@ class _Watched:
 class WatchPoll:
     """One statement in an interval for every thousand watched partitions; it wakes the watches of those that moved.
 
-    Begins with the first watch and ends with the signal; asks nothing while nobody watches.
+    Starts with the first watch and stops with the signal; runs no queries without watchers.
     """
 
     def __init__(self, database: Database, signal: ChangeSignal, *, poll_s: float) -> None:
@@ -71,14 +71,14 @@ class WatchPoll:
                 del self._watched[key]
 
     async def run(self) -> None:
-        """Makes sure that the poll goes on; idempotent."""
+        """Ensure that the poll is running; idempotent."""
         await self._signal.poll_with(self._loop)
 
     async def _look(self) -> None:
         watched = iter(list(self._watched.values()))
         while batch := list(islice(watched, _BATCH)):
             for each, version in await self._moved(batch):
-                # What an event told already is told again at most once.
+                # A change that was already notified is repeated at most once.
                 each.version = version
                 self._signal.wake(each.signal)
 

@@ -1,7 +1,7 @@
 """Indexes of large tables, built and dropped while everybody reads and writes.
 
-PostgreSQL does that outside of transactions only. A build that is cut off leaves an index that is kept up but answers nothing; the
-next attempt drops it and begins anew. An attempt that had just been completed is found done.
+PostgreSQL does this only outside transactions. An interrupted build leaves an invalid index, which the next
+attempt drops and rebuilds. A completed build is detected and kept.
 """
 
 from collections.abc import Iterator, Sequence
@@ -25,10 +25,10 @@ _SET_LOCK_TIMEOUT = text("SELECT set_config('lock_timeout', :wait, false)")
 
 
 def build_index(name: str, table: str, columns: Sequence[str], where: str) -> None:
-    """Builds a partial index beside traffic; idempotent, also after an attempt that was cut off anywhere.
+    """Build a partial index concurrently; idempotent, even after an interruption.
 
-    What the migration has done before is committed. Waits for transactions of others that began earlier, for `index_wait_s` of `migrate`
-    at most; meanwhile nobody waits for it.
+    Commits the migration's earlier steps. Waits up to `index_wait_s` of `migrate` for older transactions,
+    without blocking them.
     """
     with _outside_of_transactions() as connection:
         valid = connection.scalar(_IS_VALID, {"name": name})
@@ -49,7 +49,7 @@ def build_index(name: str, table: str, columns: Sequence[str], where: str) -> No
 
 
 def drop_index(name: str, table: str) -> None:
-    """Drops an index beside traffic; idempotent."""
+    """Drop an index concurrently; idempotent."""
     with _outside_of_transactions():
         op.drop_index(name, table_name=table, postgresql_concurrently=True, if_exists=True)
 

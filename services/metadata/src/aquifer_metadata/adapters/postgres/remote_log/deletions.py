@@ -72,7 +72,7 @@ class RemoteLogDeletions:
     async def unfinished(self) -> AsyncIterator[RemotePartitionDeleteMetadata]:
         """See `RemoteLogMetadataManager.list_partition_deletions`; page by page, in memory one at a time.
 
-        What was marked a moment ago is left out as long as the mark may be taken back.
+        Recently marked partitions are omitted while their deletion can still be undone.
         """
         after = dict(FIRST_PAGE)
         if self._undelete_grace_ms:
@@ -111,8 +111,7 @@ async def mark_topic(
         connection: of the transaction that deletes the topic, before its partitions go, or ends its tiering.
         topic_id: the topic.
         topic: its name.
-        tiered: its partitions may be copied: also those are marked of which nothing is known yet, since a first copy may be on
-            its way.
+        tiered: also mark partitions without known segments, since a first copy may be in flight.
         now_ms: wall clock.
         trace_id: for the history.
         reason: likewise.

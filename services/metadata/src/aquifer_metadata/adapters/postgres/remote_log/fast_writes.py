@@ -1,11 +1,11 @@
 """Single-statement fast paths for starting and finishing a copy.
 
-A statement changes something only where nothing is to be judged: the partition is known and takes segments, the leader is not
-replaced, the segment is new (or begun and nothing that answers look-ups meets it). In all other cases it changes nothing at
-all, and `remote_log_writes` decides in a transaction; so there is one place for refusals, repeats and displacement.
+A statement applies only in the simple case: the partition exists and accepts segments, the leader is current,
+and the segment is new (or started, and overlaps no segment that serves lookups). Otherwise it changes nothing
+and `writes` decides in a transaction, which keeps rejections, retries and overlaps in one module.
 
-A statement sees the database as it was when it began, but may have waited for the partition's row. It goes on only if the row's
-version is the one that it saw: every change of a partition's segments gives the row a new one, so what it saw is still true.
+A statement reads the snapshot from its start but may have waited for the partition's row lock. It proceeds
+only if the row version is unchanged; every segment change increments it, so the snapshot is still valid.
 """
 
 from collections.abc import Mapping
@@ -77,7 +77,7 @@ RETURNING version
 """)
 """Adds a segment whose id is new to a partition that is known."""
 
-# Ranges of a segment in an epoch that answer look-ups and begin inside of it, or before it and reach into it.
+# Ranges of a segment in an epoch that answer lookups and begin inside of it, or before it and reach into it.
 _MEETS_ANOTHER: Final = """SELECT FROM mine m CROSS JOIN LATERAL (
       SELECT o.end_offset FROM remote_log_segment_epoch o
       WHERE o.topic_id = %(topic_id)s AND o.partition = %(partition)s AND o.leader_epoch = m.leader_epoch
@@ -120,7 +120,7 @@ SELECT %(topic_id)s, %(partition)s, version, %(now_ms)s, %(segment_id)s, {_START
 FROM taken
 RETURNING version
 """)
-"""Moves a segment from COPY_SEGMENT_STARTED to COPY_SEGMENT_FINISHED, to answer look-ups from now on."""
+"""Moves a segment from COPY_SEGMENT_STARTED to COPY_SEGMENT_FINISHED, to answer lookups from now on."""
 
 
 async def has_effect(

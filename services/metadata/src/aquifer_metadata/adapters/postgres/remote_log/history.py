@@ -24,7 +24,7 @@ _HISTORY_FROM: Final = text("""
 SELECT history_from_ms FROM remote_log_partition WHERE topic_id = :topic_id AND partition = :partition
 """)
 
-# What a segment is apart from its state lies in its row, or in the line that its deletion left.
+# A segment's other fields are in its row, or in the history entry of its deletion.
 _AT: Final = text(f"""
 WITH newest AS (
   SELECT DISTINCT ON (segment_id) segment_id, to_state, broker_id, event_timestamp_ms, custom_metadata

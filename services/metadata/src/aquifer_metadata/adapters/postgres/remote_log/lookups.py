@@ -34,7 +34,7 @@ _OF_QUESTION = FLOOR.format(
     leader_epoch="q.leader_epoch",
     offset="q.log_offset",
 )
-# Each part may find one row only, so that the plan is one look into each index per question, however many there are.
+# Each subquery returns at most one row, so the plan is one probe per index and lookup.
 LOOKUP: Final = DriverStatement(f"""
 SELECT p.delete_state, {FACT_COLUMNS}
 FROM unnest(%(topic_ids)s::uuid[], %(partitions)s::int[], %(leader_epochs)s::int[], %(offsets)s::bigint[])

@@ -41,7 +41,7 @@ _DAY_MS = 24 * 3600 * 1000
 
 
 class PostgresRemoteLogMetadataManager(RemoteLogMetadataManager):
-    """Facts about remote segments in PostgreSQL; nothing is kept in the process.
+    """Segment metadata in PostgreSQL; the process keeps no state.
 
     Any number of processes may stand on one database. The database and the signal are the caller's to close.
     """
@@ -68,11 +68,11 @@ class PostgresRemoteLogMetadataManager(RemoteLogMetadataManager):
             clock: of the history.
             trace_id: trace of the work at hand, for the history; empty for none.
             page_size: segments read at once.
-            watch_poll_s: how often watches look for changes nobody notified them of.
+            watch_poll_s: interval at which watches poll for missed notifications.
             forget_batch: segments forgotten in one transaction.
             history_ms: age at which changes may leave the history.
             prune_batch: changes looked at in one transaction for that.
-            undelete_grace_ms: how long a partition stays marked before anybody is told to delete it.
+            undelete_grace_ms: how long a partition stays marked before its deletion is due.
         """
         self._database = database
         self._lookups = RemoteLogLookups(database)
@@ -120,7 +120,7 @@ class PostgresRemoteLogMetadataManager(RemoteLogMetadataManager):
     async def put_remote_partition_delete_metadata(
         self, metadata: RemotePartitionDeleteMetadata
     ) -> None:
-        """See `RemoteLogMetadataManager`; with FINISHED returns when the rows are gone, and a repeat goes on."""
+        """See `RemoteLogMetadataManager`; with FINISHED returns when the rows are gone, and a repeat continues."""
         await self._writes.move_deletion(metadata)
         if metadata.state is RemotePartitionDeleteState.DELETE_PARTITION_FINISHED:
             await self.forgetting.forget(metadata.topic_id_partition)
@@ -217,7 +217,7 @@ class PostgresRemoteLogMetadataManager(RemoteLogMetadataManager):
         await self._writes.see_leaders(leaders)
 
     async def on_stop_partitions(self, partitions: Collection[TopicIdPartition]) -> None:
-        """Changes nothing: facts stay."""
+        """Do nothing: the metadata is kept."""
 
     async def is_ready(self, topic_id_partition: TopicIdPartition) -> bool:
         """Whether PostgreSQL answers: one round trip, whatever the number of segments."""

@@ -51,7 +51,7 @@ class RemoteLogPruning:
     """Keeps the history bounded, whatever the number of changes."""
 
     def __init__(self, database: Database, clock: Clock, *, kept_ms: int, batch_size: int) -> None:
-        """Prepares.
+        """Initialize.
 
         Args:
             database: with the schema of this service.

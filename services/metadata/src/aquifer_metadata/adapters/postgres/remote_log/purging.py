@@ -14,7 +14,7 @@ from aquifer_metadata.adapters.postgres.remote_log.rows import PartitionKey, par
 _FORGOTTEN = int(RemotePartitionDeleteState.DELETE_PARTITION_FINISHED)
 _GONE = int(RemoteLogSegmentState.DELETE_SEGMENT_FINISHED)
 
-# Whoever comes late finds a partition that takes segments again, and leaves it alone.
+# A late caller finds that the partition accepts segments again and leaves it alone.
 _HELD = f"""held AS MATERIALIZED (
   SELECT FROM remote_log_partition
   WHERE topic_id = :topic_id AND partition = :partition AND delete_state = {_FORGOTTEN} FOR UPDATE)"""
@@ -55,7 +55,7 @@ LIMIT 100
 
 
 class RemoteLogPurging:
-    """Removes the rows of partitions that look-ups refuse already. Their events have version 0: no watch shows them."""
+    """Removes the rows of partitions that lookups refuse already. Their events have version 0: no watch shows them."""
 
     def __init__(self, database: Database, clock: Clock, *, batch_size: int) -> None:
         self._database = database
@@ -67,7 +67,7 @@ class RemoteLogPurging:
         await self._forget(partition_key(tip))
 
     async def forget_left_over(self) -> int:
-        """Goes on where a process ended in the middle; returns how many partitions that concerned."""
+        """Resume interrupted purges; return the number of partitions."""
 
         async def work(connection: AsyncConnection) -> list[PartitionKey]:
             rows = await connection.execute(_LEFT_OVER)

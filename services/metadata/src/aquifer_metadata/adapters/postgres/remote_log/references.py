@@ -75,7 +75,7 @@ WHERE topic_id = :topic_id AND partition = :partition AND leader_epoch = :leader
 
 
 async def reference(connection: AsyncConnection, values: Mapping[str, Any]) -> None:
-    """Makes a finished segment answer look-ups, and raises the highest offsets of its epochs.
+    """Makes a finished segment answer lookups, and raises the highest offsets of its epochs.
 
     Args:
         values: of `segment_values`, with `version`, the partition's version of this change.

@@ -132,7 +132,7 @@ class _Chosen:
     found: list[tuple[int, int, RetentionCandidate]] = field(default_factory=list)
 
     def add(self, rows: _Rows, at: int) -> None:
-        """Takes those of a page, whose class is at that place of a row. Pages follow one another."""
+        """Add a page's candidates, given the column of their class. Pages must arrive in order."""
         for row in rows:
             if row[at]:
                 candidate = _candidate(self.tip, row[at:])

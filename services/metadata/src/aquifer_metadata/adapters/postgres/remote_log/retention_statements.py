@@ -1,9 +1,9 @@
 """SQL equivalent of `aquifer_core.retention.plan_retention`.
 
-Segments are judged one by one as an index gives them, in the order of their start offsets, and what a segment needs to know of those
-before it is a running maximum or sum: nothing is sorted but segments that begin at the same offset, and nothing is kept that grows with
-the partition. Every step names that order again: it costs nothing where it is kept, the planner would lose it without, and it keeps PostgreSQL from
-copying an expression to every place where its result is used.
+Segments are evaluated in index order, by start offset, using running maxima and sums. Only ties are sorted,
+and memory does not grow with the partition. Every step repeats the ORDER BY: it is free when the order is
+preserved, the planner would lose the order without it, and it stops PostgreSQL from inlining an expression at
+each use.
 """
 
 from typing import Final
@@ -23,11 +23,11 @@ _FORGOTTEN = int(RemotePartitionDeleteState.DELETE_PARTITION_FINISHED)
 
 _EXPIRED_CLASS, _LEFT_LINEAGE, _ABANDONED = 1, 2, 3
 UNFINISHED: Final = 4
-"""Classes of candidates, in the order in which they are chosen: those whose deletion may fail for ever stand in nobody's way."""
+"""Candidate classes in selection order; deletions that may keep failing come last."""
 
 
 def _asked(name: str) -> str:
-    """A value of the question, read once; joining the question to segments would hide their order from the planner."""
+    """A request parameter, read once; joining it to the segments would hide their order from the planner."""
     return f"(SELECT {name} FROM q)"
 
 

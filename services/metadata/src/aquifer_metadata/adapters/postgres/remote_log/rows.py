@@ -18,7 +18,7 @@ FACT_COLUMN_NAMES = tuple(name.strip().removeprefix("s.") for name in FACT_COLUM
 """The same as keys of a row."""
 
 SEGMENT_COLUMNS = f"s.topic_id, s.partition, {FACT_COLUMNS}"
-"""With the partition, for those who did not ask for one."""
+"""Includes the partition, for queries across partitions."""
 
 
 Columns: TypeAlias = Mapping[str, Any] | RowMapping

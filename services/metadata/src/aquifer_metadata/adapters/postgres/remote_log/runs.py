@@ -32,8 +32,8 @@ _FLOOR = FLOOR.format(
     offset="q.log_offset",
 )
 _OF_PARTITION = "e.topic_id = q.topic_id AND e.partition = q.partition AND e.referenced"
-# One look into an index for each part of a question, and one for each segment of its answer. What is too far away for the reader is
-# left out here, since a row costs more than anything else.
+# One index probe per subquery and per returned segment. Segments beyond the reader's reach are filtered here,
+# since rows dominate the cost.
 RUNS: Final = DriverStatement(f"""
 SELECT q.number, p.delete_state, t.found, r.first_offset, r.last_offset, {FACT_COLUMNS}
 FROM unnest(%(topic_ids)s::uuid[], %(partitions)s::int[], %(leader_epochs)s::int[], %(offsets)s::bigint[], %(max_bytes)s::bigint[])

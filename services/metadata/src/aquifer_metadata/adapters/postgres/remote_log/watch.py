@@ -80,7 +80,7 @@ class RemoteLogWatch:
         self._signal = signal
         self._poll = WatchPoll(database, signal, poll_s=poll_s)
         self._page_size = page_size
-        # Thousands of watches that begin at once, after a restart, leave connections to everybody else.
+        # Keeps thousands of watches that start after a restart from exhausting the pool.
         self._reads = asyncio.Semaphore(_READS_AT_ONCE)
 
     async def changes(

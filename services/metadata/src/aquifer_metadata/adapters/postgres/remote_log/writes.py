@@ -47,7 +47,7 @@ class RemoteLogWrites:
         self._signal = signal
         self._clock = clock
         self._trace_id = trace_id
-        # As long as somebody uses them.
+        # Kept only while in use.
         self._turns: WeakValueDictionary[PartitionKey, asyncio.Lock] = WeakValueDictionary()
 
     async def add(self, metadata: RemoteLogSegmentMetadata, leader_epoch: int | None) -> None:
@@ -179,7 +179,7 @@ class RemoteLogWrites:
         values |= plain.origin_values(leader_epoch, self._trace_id(), self._clock.now_ms())
         key = partition_key(tip)
         turn = self._turns.get(key) or self._turns.setdefault(key, asyncio.Lock())
-        # Whoever overtakes another makes its statement a wasted one.
+        # Concurrent writes would make each other's fast path fail.
         async with turn:
             done = await self._database.write_once(
                 lambda connection: plain.has_effect(connection, statement, values)

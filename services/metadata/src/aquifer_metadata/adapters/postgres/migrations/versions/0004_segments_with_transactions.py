@@ -1,6 +1,6 @@
 """Indexes the segments that may have a transaction index.
 
-The index is built beside writers: a look at every range of an epoch takes seconds per million of them.
+The index is built concurrently, since scanning epoch ranges takes seconds per million.
 """
 
 from collections.abc import Sequence
