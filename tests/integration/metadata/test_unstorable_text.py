@@ -20,19 +20,12 @@ LONG = random.Random(1).randbytes(10_000).hex()
     [
         (
             "CommitOffsets",
-            pb.CommitOffsetsRequest(
-                group_id="g", offsets=[pb.GroupOffset(topic="t", metadata=NUL)]
-            ),
-        ),
-        (
-            "CommitOffsets",
             pb.CommitOffsetsRequest(group_id=LONG, offsets=[pb.GroupOffset(topic="t")]),
         ),
         (
             "PutTransactionState",
             pb.PutTransactionStateRequest(state=pb.TransactionState(transactional_id=LONG)),
         ),
-        ("FetchOffsets", pb.FetchOffsetsRequest(group_id=NUL)),
         ("DeleteTopics", pb.DeleteTopicsRequest(names=[NUL])),
         ("GetTransactionState", pb.GetTransactionStateRequest(transactional_id=NUL)),
         (
@@ -52,3 +45,13 @@ async def test_a_call_with_it_is_an_invalid_request(
         await call_unary(getattr(cluster_stub, rpc), request_)
     await register(cluster_stub, 1)
     assert not (await create(cluster_stub, "t")).error_reason
+
+
+@pytest.mark.parametrize("text", [NUL, "\x01aquifer-hex:00"])
+async def test_group_id_and_offset_metadata_round_trip(cluster_stub, text):
+    offsets = [pb.GroupOffset(topic="t", offset=7, metadata=text)]
+    await call_unary(
+        cluster_stub.CommitOffsets, pb.CommitOffsetsRequest(group_id=text, offsets=offsets)
+    )
+    found = await call_unary(cluster_stub.FetchOffsets, pb.FetchOffsetsRequest(group_id=text))
+    assert [(each.offset, each.metadata) for each in found.offsets] == [(7, text)]

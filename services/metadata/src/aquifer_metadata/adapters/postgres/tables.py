@@ -18,6 +18,8 @@ from sqlalchemy import (
 )
 from sqlalchemy.dialects.postgresql import ARRAY, JSONB
 
+from aquifer_metadata.adapters.postgres.client_text import ClientText
+
 metadata = MetaData()
 
 # --- remote log segments -------------------------------------------------------------------------
@@ -220,12 +222,12 @@ broker_config = Table(
 group_offset = Table(
     "group_offset",
     metadata,
-    Column("group_id", Text, primary_key=True),
+    Column("group_id", ClientText, primary_key=True),
     Column("topic", Text, primary_key=True),
     Column("partition", Integer, primary_key=True, autoincrement=False),
     Column("offset", BigInteger, nullable=False),
     Column("leader_epoch", Integer, nullable=False),
-    Column("metadata", Text, nullable=False),
+    Column("metadata", ClientText, nullable=False),
     Column("commit_timestamp_ms", BigInteger, nullable=False),
     Index("group_offset_by_topic", "topic"),
 )
