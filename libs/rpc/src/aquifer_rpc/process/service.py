@@ -16,7 +16,7 @@ from aquifer_core.errors import (
 )
 
 from aquifer_rpc.process.allocator import keep_freed_memory
-from aquifer_rpc.process.environment import load_settings
+from aquifer_rpc.process.environment import load_settings, suspicious_secrets
 from aquifer_rpc.process.gc_tuning import spare_what_was_loaded
 from aquifer_rpc.process.supervised import SupervisedLoop
 from aquifer_rpc.process.workers import Heartbeat, WorkerProcesses, shared_address
@@ -61,6 +61,8 @@ def run_service(
         settings = load_settings(settings_type, prefix)
         keep_freed_memory()
         configure_logging(settings.log, name)
+        for problem in suspicious_secrets(settings):
+            logger.warning("suspicious_secret", problem=problem)
         count = 1 if workers is None else workers(settings)
         with (
             _process(settings, count) as (own, heartbeat),
