@@ -6,6 +6,7 @@ from aquifer_broker.handlers.configs import (
     IncrementalAlterConfigsHandler,
 )
 from aquifer_broker.handlers.fetch import FetchHandler
+from aquifer_broker.handlers.fetch_backoff import FetchBackoff
 from aquifer_broker.handlers.group_admin import (
     DeleteGroupsHandler,
     DescribeGroupsHandler,
@@ -53,7 +54,7 @@ def build_handlers(services: BrokerServices, creation: TopicCreation) -> dict[Ap
     """One handler for every API of the version table."""
     return {
         ApiKey.PRODUCE: ProduceHandler(services),
-        ApiKey.FETCH: FetchHandler(services),
+        ApiKey.FETCH: FetchBackoff(FetchHandler(services)),
         ApiKey.LIST_OFFSETS: ListOffsetsHandler(services),
         ApiKey.METADATA: MetadataHandler(services, creation),
         ApiKey.OFFSET_COMMIT: OffsetCommitHandler(services),

@@ -14,6 +14,7 @@ class Client:
     """Who is at the other end of a connection.
 
     Attributes:
+        failed_fetches: consecutive fetches that failed or were throttled without records.
         gone: the connection ended; nobody waits for the answer.
         hurried: a long poll should be answered now, because the client is gone or the broker stops.
         is_broker: another broker has authenticated itself on this connection.
@@ -22,6 +23,7 @@ class Client:
 
     __slots__ = (
         "_on_hurry",
+        "failed_fetches",
         "gone",
         "host",
         "hurried",
@@ -36,6 +38,7 @@ class Client:
         self.port = port
         self.listener = listener
         self.gone = False
+        self.failed_fetches = 0
         self.is_broker = False
         self.hurried = False
         self.remote_until_s = float("-inf")

@@ -3,7 +3,7 @@ import resource
 import cramjam
 import pytest
 from aquifer_broker.log.config import LogConfig
-from aquifer_core.formats.record_batch import CompressionCodec, TimestampType
+from aquifer_core.formats.record_batch import CompressionCodec, RecordBatch, TimestampType
 from aquifer_core.formats.records import Record, encode_batch
 from fixtures.broker_logs import NOW_MS, LogWorkshop, client_batch
 
@@ -77,14 +77,14 @@ async def test_the_record_with_the_largest_timestamp_is_found(workshop: LogWorks
 
 
 async def test_a_batch_that_would_fill_the_memory_is_not_opened(workshop: LogWorkshop) -> None:
-    """A few kilobytes from any client may grow to gigabytes; its first offset is close enough."""
+    """Such a batch can be in a log from the first release; the search returns its first offset."""
     frame = bytes(cramjam.zstd.compress(bytes(64 << 20)))
     records = [Record(offset=index, timestamp_ms=NOW_MS + index, value=b"v") for index in range(3)]
     bomb = encode_batch(records, codec=CompressionCodec.ZSTD, compress=lambda _: frame * 16)
     assert len(bomb) < 100_000
     log = await workshop.open()
     await log.append(client_batch(5, timestamp_ms=NOW_MS - 1), leader_epoch=0)
-    await log.append(bomb, leader_epoch=0)
+    await log.append(RecordBatch(bomb), leader_epoch=0)
     before_kib = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
 
     found = await log.offset_for_timestamp(NOW_MS + 1)
