@@ -49,6 +49,7 @@ async def test_a_topic_lives_from_create_to_delete(admin: AdminCommand) -> None:
         "partition_count": 3,
         "replication_factor": 1,
         "leaderless_partitions": 0,
+        "expiration_paused_topics": 0,
         "tiered": True,
         "configs": {"remote.storage.enable": "true", "retention.ms": "1000"},
         "remote_segments": None,

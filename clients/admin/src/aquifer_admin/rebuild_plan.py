@@ -63,6 +63,8 @@ def plan_partition(
     stored: Sequence[segment_pb2.StoredSegment],
     known: Sequence[segment_pb2.RemoteLogSegmentMetadata],
     now_ms: int,
+    *,
+    offline: bool = False,
 ) -> list[PlannedSegment]:
     """Decides about the stored segments of one partition, in the order of their start offsets.
 
@@ -70,16 +72,20 @@ def plan_partition(
         stored: what the store holds of the partition.
         known: what metadata knows of it.
         now_ms: wall clock.
+        offline: no broker node is running, so the database may be a backup and its rows out of date.
     """
     rows = {each.segment_id.id: each for each in known}
     kept = [each for each in known if each.state == FINISHED]
+    if offline:
+        stored_ids = {each.metadata.segment_id.id for each in stored}
+        kept = [each for each in kept if each.segment_id.id in stored_ids]
     planned = []
     # The longer of two that begin alike first: it supersedes the other.
     for each in sorted(stored, key=_longest_first):
         metadata = each.metadata
         row = rows.get(metadata.segment_id.id)
         if row is not None:
-            action = _for_known(row, now_ms)
+            action = _for_known(row, now_ms, offline)
         elif any(_supersedes(other, metadata) for other in kept):
             action = Action.SUPERSEDED
         else:
@@ -100,8 +106,8 @@ def _longest_first(stored: segment_pb2.StoredSegment) -> tuple[int, int, int, st
     )
 
 
-def _for_known(row: segment_pb2.RemoteLogSegmentMetadata, now_ms: int) -> Action:
-    is_abandoned = row.event_timestamp_ms < now_ms - ABANDONED_AFTER_MS
+def _for_known(row: segment_pb2.RemoteLogSegmentMetadata, now_ms: int, offline: bool) -> Action:
+    is_abandoned = offline or row.event_timestamp_ms < now_ms - ABANDONED_AFTER_MS
     return Action.FINISH if row.state == STARTED and is_abandoned else Action.KNOWN
 
 
@@ -125,3 +131,14 @@ def _lineage(epochs: Mapping[int, int], start: int, end: int) -> dict[int, int]:
         for (epoch, first), last in zip(ordered, ends, strict=True)
         if last >= start and first <= end
     }
+
+
+def find_gaps(planned: Sequence[PlannedSegment]) -> list[tuple[int, int]]:
+    """Inclusive offset ranges that are missing between a partition's stored segments."""
+    gaps = []
+    covered = planned[0].metadata.start_offset
+    for each in planned:
+        if each.metadata.start_offset > covered:
+            gaps.append((covered, each.metadata.start_offset - 1))
+        covered = max(covered, each.metadata.end_offset + 1)
+    return gaps

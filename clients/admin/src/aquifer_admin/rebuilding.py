@@ -60,7 +60,7 @@ async def read_holdings(peer: Peer, topic: str | None, progress: Progress) -> Ho
 
 
 async def plan(
-    peer: Peer, segments: Sequence[segment_pb2.StoredSegment]
+    peer: Peer, segments: Sequence[segment_pb2.StoredSegment], *, offline: bool = False
 ) -> dict[PartitionKey, list[PlannedSegment]]:
     """What to do with each stored segment, partition by partition."""
     stored = by_partition(segments)
@@ -68,7 +68,7 @@ async def plan(
     known = await in_parallel(read_segments(peer, _partition(key)) for key in keys)
     now_ms = time.time_ns() // 1_000_000
     return {
-        key: plan_partition(stored[key], rows, now_ms)
+        key: plan_partition(stored[key], rows, now_ms, offline=offline)
         for key, rows in zip(keys, known, strict=True)
     }
 

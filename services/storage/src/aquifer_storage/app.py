@@ -7,6 +7,9 @@ from functools import partial
 from typing import Final
 
 import structlog
+from aquifer.storage.v1.cluster_manifest_service_pb2_grpc import (
+    add_ClusterManifestServiceServicer_to_server,
+)
 from aquifer.storage.v1.remote_storage_service_pb2_grpc import (
     add_RemoteStorageServiceServicer_to_server,
 )
@@ -25,6 +28,7 @@ from aquifer_storage.adapters.metadata_view import GrpcMetadataView
 from aquifer_storage.adapters.s3.client import S3Options
 from aquifer_storage.adapters.s3.store import S3ObjectStore
 from aquifer_storage.adapters.sweep_record import recorded
+from aquifer_storage.domain.cluster_manifests import ClusterManifests
 from aquifer_storage.domain.limits.limited_store import LimitedObjectStore
 from aquifer_storage.domain.limits.work_limits import Work, WorkLimits
 from aquifer_storage.domain.maintenance.leftover_sweeper import LeftoverSweeper
@@ -40,6 +44,7 @@ from aquifer_storage.domain.ports import KeyRing
 from aquifer_storage.domain.remote_storage import RemoteStorage
 from aquifer_storage.domain.write.upload_claims import UploadClaims
 from aquifer_storage.servicer import RemoteStorageServicer
+from aquifer_storage.servicer.cluster_manifests import ClusterManifestServicer
 from aquifer_storage.servicer.copy_stream import decode_copy_message
 from aquifer_storage.settings import Backend, S3Settings, StorageSettings
 
@@ -110,6 +115,8 @@ async def running_server(settings: StorageSettings) -> AsyncIterator[GrpcServer]
                 ),
             ),
         )
+        manifests = ClusterManifests(objects, settings.key_prefix, storage.require_identity)
+        server.add(add_ClusterManifestServiceServicer_to_server, ClusterManifestServicer(manifests))
         await stack.enter_async_context(upload_sweeping(settings, objects, identity))
         await stack.enter_async_context(
             leftover_sweeping(settings, objects, limits, identity, metadata)

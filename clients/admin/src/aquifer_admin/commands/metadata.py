@@ -1,17 +1,36 @@
-"""`aquifer metadata`: rebuild, import and export remote segment metadata."""
+"""`aquifer metadata`: recovery from the object store, and migration to and from Kafka's metadata topic."""
 
+import time
 from collections import Counter
 from typing import Annotated
 
 import typer
 
+from aquifer_admin.bounds import MAX_INT32
+from aquifer_admin.cluster import in_parallel, read_snapshot, topic_in
 from aquifer_admin.command import command
 from aquifer_admin.commands import metadata_topic
 from aquifer_admin.connection import Role, Session
 from aquifer_admin.documents import Document
-from aquifer_admin.rebuild_plan import Action, PartitionKey, PlannedSegment
-from aquifer_admin.rebuilding import apply, plan, read_holdings
-from aquifer_admin.render import Column, Report, as_bytes, progress_by_count, stacked, table
+from aquifer_admin.rebuild_plan import Action, PartitionKey, PlannedSegment, find_gaps
+from aquifer_admin.rebuilding import Holdings, apply, plan, read_holdings
+from aquifer_admin.recovery import expiration
+from aquifer_admin.recovery.cluster_restore import (
+    ClusterRestore,
+    describe_recovery,
+    find_manifests,
+    plan_restore,
+)
+from aquifer_admin.render import (
+    Column,
+    Report,
+    as_bytes,
+    as_time,
+    details,
+    progress_by_count,
+    stacked,
+    table,
+)
 
 app = typer.Typer(
     help="Rebuild remote segment metadata, or move it to and from Kafka's metadata topic.",
@@ -30,7 +49,30 @@ _PARTITION = (
     Column(key="known", header="KNOWN", justify="right"),
     Column(key="superseded", header="SUPERSEDED", justify="right"),
     Column(key="add_bytes", header="BYTES TO ADD", show=as_bytes, justify="right"),
+    Column(key="past_retention", header="PAST RETENTION", justify="right", bad=bool),
+    Column(key="gaps", header="GAPS", wraps=True, bad=bool),
 )
+_CLUSTER = (
+    Column(key="cluster_id", header="CLUSTER ID"),
+    Column(key="source", header="SETTINGS FROM"),
+    Column(key="manifest_written_ms", header="MANIFEST WRITTEN", show=as_time),
+    Column(key="corrupt_manifests", header="CORRUPT MANIFESTS", bad=bool),
+    Column(key="brokers", header="BROKERS"),
+    Column(key="topics", header="TOPICS"),
+    Column(key="dropped_topics", header="DELETED SINCE THE BACKUP"),
+    Column(key="group_offsets", header="GROUP OFFSETS"),
+)
+_EXPIRING = (
+    Column(key="topic", header="TOPIC"),
+    Column(key="partition", header="PARTITION", justify="right"),
+    Column(key="retention_ms", header="RETENTION.MS", justify="right"),
+    Column(key="retention_bytes", header="RETENTION.BYTES", justify="right"),
+    Column(key="segments", header="SEGMENTS", justify="right", bad=bool),
+    Column(key="bytes", header="BYTES", show=as_bytes, justify="right"),
+    Column(key="end_offset", header="THROUGH OFFSET", justify="right"),
+    Column(key="error", header="ERROR", wraps=True, bad=bool),
+)
+_DEFAULT_RETENTION_MS = 7 * 86_400_000
 _REFUSED = (
     Column(key="segment_id", header="SEGMENT ID"),
     Column(key="error", header="ERROR", wraps=True, bad=bool),
@@ -40,46 +82,175 @@ _REFUSED = (
 @command(app, "rebuild")
 async def rebuild(
     session: Session,
+    *,
     topic: Annotated[
-        str | None, typer.Option("--topic", help="Only segments of topics with this name.")
+        str | None,
+        typer.Option("--topic", help="Only topics with this name; implies --segments-only."),
     ] = None,
     write: Annotated[
-        bool, typer.Option("--apply", help="Apply the changes; the default is a dry run.")
+        bool, typer.Option("--apply", help="Write the changes. The default is a dry run.")
+    ] = False,
+    segments_only: Annotated[
+        bool, typer.Option("--segments-only", help="Restore no topics: for Apache Kafka clusters.")
+    ] = False,
+    cluster_id: Annotated[
+        str | None,
+        typer.Option("--cluster-id", help="The cluster to restore, if the store has several."),
+    ] = None,
+    brokers: Annotated[
+        list[int] | None,
+        typer.Option(
+            "--broker",
+            min=0,
+            max=MAX_INT32,
+            help="Id of a broker of the recovered cluster; repeat for each. Default: all known.",
+        ),
+    ] = None,
+) -> Report:
+    """Restore a lost or outdated database from the object store: segments, topics, settings and group offsets.
+
+    Stop brokers and managers first; while brokers are running, only segments are added. Expiration stays paused until
+    `aquifer metadata confirm`. May be repeated. Exit code 1 if a manifest is corrupt or a segment is rejected; the rest is restored.
+    """
+    metadata, storage = session.peer(Role.METADATA), session.peer(Role.STORAGE)
+    segments_only = segments_only or topic is not None
+    if segments_only and (cluster_id or brokers):
+        raise typer.BadParameter(
+            "--cluster-id and --broker cannot be combined with --topic or --segments-only"
+        )
+    state = await describe_recovery(metadata)
+    offline = state is not None and not state.live_brokers
+    manifests = restore = None
+    if state is not None and not segments_only:
+        current_id = "" if offline else state.cluster_id
+        manifests = await find_manifests(storage, current_id=current_id, wanted_id=cluster_id)
+    with progress_by_count() as progress:
+        holdings = await read_holdings(storage, topic, progress)
+        planned = await plan(metadata, holdings.segments, offline=offline)
+        if state is not None and manifests is not None:
+            copiers = {each[-1].metadata.broker_id for each in planned.values()}
+            restore = await plan_restore(
+                session, manifests, brokers=brokers or (), segment_brokers=sorted(copiers)
+            )
+            if not (offline or brokers or state.outdated or restore.result.source == "manifest"):
+                restore = None
+        # Segments first: a broker that starts with some of them missing would raise its log start offset.
+        refused = await apply(metadata, planned, progress) if write else {}
+        if write and restore is not None:
+            await restore.run(metadata, dry_run=False)
+            if refused:
+                # The restore may have cancelled the partition deletion that rejected them.
+                again = await plan(metadata, holdings.segments, offline=offline)
+                refused = await apply(metadata, again, progress)
+    return _report(holdings, planned, refused, restore, applied=write)
+
+
+@command(app, "confirm")
+async def confirm(
+    session: Session,
+    topic: Annotated[str | None, typer.Option("--topic", help="Only this topic.")] = None,
+    write: Annotated[
+        bool, typer.Option("--apply", help="Resume expiration. The default is a dry run.")
     ] = False,
 ) -> Report:
-    """Rebuild segment metadata from the manifests in the object store after losing the database.
+    """Show what retention would delete from recovered topics; with --apply, let it.
 
-    Run it before starting brokers and managers, which would treat partly rebuilt segments as
-    abandoned copies. Known segments are unchanged, so it is safe to repeat. Exits with 1 if a
-    manifest is corrupt or a segment is rejected; the others are still rebuilt.
+    Brokers and managers must be running. A topic that cannot be previewed stays paused, and the exit code is 1.
     """
-    metadata = session.peer(Role.METADATA)
-    with progress_by_count() as progress:
-        holdings = await read_holdings(session.peer(Role.STORAGE), topic, progress)
-        planned = await plan(metadata, holdings.segments)
-        refused = await apply(metadata, planned, progress) if write else {}
-    rows = [_partition_row(key, segments) for key, segments in planned.items()]
+    snapshot = await read_snapshot(session.peer(Role.METADATA))
+    named = snapshot.topics if topic is None else [topic_in(snapshot, topic)]
+    paused = [each for each in named if expiration.is_paused(each)]
+    rows = await in_parallel(
+        expiration.preview(session, snapshot, each, partition)
+        for each in paused
+        for partition in each.partitions
+    )
+    failed = {row["topic"] for row in rows if row["error"]}
+    resumed = [each.name for each in paused if write and each.name not in failed]
+    for name in resumed:
+        await expiration.resume(session, name)
+    if not paused:
+        summary = "No topic has expiration paused."
+    elif write:
+        summary = f"Expiration resumed for {len(resumed)} of {len(paused)} topics."
+    else:
+        summary = "Expiration is still paused. Correct retention with `aquifer topics alter`, then repeat with --apply."
+    return Report(
+        document={"ok": not failed, "applied": write, "resumed": resumed, "partitions": rows},
+        body=stacked(table("Retention deletes", _EXPIRING, rows), summary),
+        exit_code=int(bool(failed)),
+    )
+
+
+def _report(
+    holdings: Holdings,
+    planned: dict[PartitionKey, list[PlannedSegment]],
+    refused: dict[str, str],
+    restore: ClusterRestore | None,
+    *,
+    applied: bool,
+) -> Report:
+    rows = [_partition_row(key, segments, restore) for key, segments in planned.items()]
     totals = Counter(str(each.action) for segments in planned.values() for each in segments)
     refusals = [{"segment_id": segment_id, "error": text} for segment_id, text in refused.items()]
-    failed = bool(refusals) or holdings.damage is not None
+    failed = bool(refusals or holdings.damage or (restore and restore.corrupt))
+    cluster = None if restore is None else _cluster_row(restore)
     document: Document = {
         "ok": not failed,
-        "applied": write,
+        "applied": applied,
         "stored_segments": len(holdings.segments),
         **{str(action): totals[action] for action in Action},
         "damage": holdings.damage,
         "refused": refusals,
         "partitions": rows,
+        "cluster": cluster,
     }
-    title = "Rebuilt" if write else "To rebuild; nothing is written without --apply"
+    title = "Rebuilt" if applied else "To rebuild; nothing is written without --apply"
     body = stacked(
         table(title, _PARTITION, rows, caption=holdings.damage),
         *([table("Refused", _REFUSED, refusals)] if refusals else []),
+        *([details("Cluster", _CLUSTER, cluster)] if cluster else []),
+        _next_step(restore, applied=applied),
     )
     return Report(document=document, body=body, exit_code=int(failed))
 
 
-def _partition_row(key: PartitionKey, segments: list[PlannedSegment]) -> Document:
+def _next_step(restore: ClusterRestore | None, *, applied: bool) -> str:
+    if restore is None:
+        return "Segments only. Topics are restored when no broker is running and neither --topic nor --segments-only is given."
+    if not restore.result.brokers:
+        return "No broker is known. To recover topics from broker disks, name every broker with --broker."
+    if not applied:
+        return "Check that BROKERS lists every broker (override with --broker), then repeat with --apply."
+    return "Start the managers and all of these brokers. Expiration is paused until `aquifer metadata confirm --apply`."
+
+
+def _cluster_row(restore: ClusterRestore) -> Document:
+    result = restore.result
+    return {
+        "cluster_id": result.cluster_id or None,
+        "source": result.source,
+        "manifest_written_ms": restore.written_ms,
+        "corrupt_manifests": restore.corrupt,
+        "brokers": list(result.brokers),
+        "topics": list(result.topics),
+        "dropped_topics": list(result.dropped_topics),
+        "group_offsets": result.group_offsets,
+    }
+
+
+def _past_retention(topic_id: str, segments: list[PlannedSegment], restore: ClusterRestore) -> int:
+    """Counts segments older than `retention.ms`. An estimate: the brokers' defaults are not known yet."""
+    retention_ms = restore.result.retention_ms.get(topic_id, _DEFAULT_RETENTION_MS)
+    cutoff_ms = time.time() * 1000 - retention_ms
+    return sum(
+        retention_ms >= 0 and each.metadata.max_timestamp_ms < cutoff_ms for each in segments
+    )
+
+
+def _partition_row(
+    key: PartitionKey, segments: list[PlannedSegment], restore: ClusterRestore | None
+) -> Document:
     topic, topic_id, partition = key
     counts = Counter(str(each.action) for each in segments)
     return {
@@ -92,4 +263,6 @@ def _partition_row(key: PartitionKey, segments: list[PlannedSegment]) -> Documen
         "add_bytes": sum(
             each.metadata.segment_size_bytes for each in segments if each.action is Action.ADD
         ),
+        "past_retention": restore and _past_retention(topic_id, segments, restore),
+        "gaps": [f"{first}-{last}" for first, last in find_gaps(segments)],
     }

@@ -20,6 +20,8 @@ from aquifer_admin.command import command
 from aquifer_admin.connection import Peer, Role, Session, cause
 from aquifer_admin.documents import Document
 from aquifer_admin.managed import read_partitions
+from aquifer_admin.recovery.cluster_restore import describe_recovery
+from aquifer_admin.recovery.expiration import is_paused
 from aquifer_admin.render import Column, Report, as_bytes, as_duration, details, stacked, table
 
 _STATE = Column(key="state", header="STATE", bad=lambda state: state != "serving")
@@ -49,6 +51,7 @@ _PARTITIONS = (
     Column(key="under_replicated_partitions", header="UNDER-REPLICATED", bad=bool),
     Column(key="managed_partitions", header="MANAGED"),
     Column(key="paused_partitions", header="PAUSED", bad=bool),
+    Column(key="expiration_paused_topics", header="TOPICS TO CONFIRM", bad=bool),
     Column(key="failing_partitions", header="FAILING", bad=bool),
     Column(key="copy_lag_bytes", header="LAG BYTES", show=as_bytes),
     Column(key="copy_lag_segments", header="LAG SEGMENTS"),
@@ -67,10 +70,16 @@ async def status(session: Session) -> Report:
     services = await in_parallel(_service(session, peer) for peer in replicas)
     try:
         snapshot = await read_snapshot(session.peer(Role.METADATA))
+        recovery = await describe_recovery(session.peer(Role.METADATA))
     except AquiferError as error:
         return _report(services, None, None, [f"cluster: {error.message}"])
     brokers = await in_parallel(_broker(session, each) for each in snapshot.brokers)
     totals, errors = _cluster_totals(snapshot), []
+    if recovery is not None and recovery.outdated:
+        errors.append("recovery: the database is out of date; see `aquifer metadata rebuild`")
+    # Without topics this may be an Apache Kafka cluster, whose brokers never report.
+    if recovery is not None and recovery.awaited_brokers and snapshot.topics:
+        errors.append(f"recovery: waiting for brokers {list(recovery.awaited_brokers)} to start")
     try:
         totals.update(_managed_totals(await read_partitions(session, "")))
     except AquiferError as error:
@@ -229,6 +238,7 @@ def _cluster_totals(snapshot: cluster_pb2.ClusterSnapshot) -> Document:
     partitions = [each for topic in snapshot.topics for each in topic.partitions]
     return {
         "topics": len(snapshot.topics),
+        "expiration_paused_topics": sum(map(is_paused, snapshot.topics)),
         "partitions": len(partitions),
         "leaderless_partitions": sum(each.leader < 0 for each in partitions),
         "under_replicated_partitions": sum(

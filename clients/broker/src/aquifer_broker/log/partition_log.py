@@ -30,7 +30,11 @@ from aquifer_broker.log.recovery.loader import LogCheckpoints, load_log
 from aquifer_broker.log.recovery.remote_check import remove_check
 from aquifer_broker.log.recovery.truncation import batch_start, restart_log, truncate_log
 from aquifer_broker.log.resources import LogResources
-from aquifer_broker.log.retention.enforcement import delete_expired_segments
+from aquifer_broker.log.retention.enforcement import (
+    RetentionPreview,
+    delete_expired_segments,
+    preview_retention,
+)
 from aquifer_broker.log.retention.policy import RetentionReason
 from aquifer_broker.log.segments.export import describe_rolled_segments, export_segment
 from aquifer_broker.log.segments.open_files import needs_free_file
@@ -533,6 +537,10 @@ class PartitionLog:
                 if self._state.segments.active.size_bytes:
                     roll_log(self._state, self._resources, self._state.log_end_offset)
             return self.active_base_offset
+
+    def preview_retention(self) -> RetentionPreview:
+        """What retention would delete for good if expiration were not paused."""
+        return preview_retention(self._state, self._resources.clock.now_ms())
 
     async def apply_local_retention(self) -> int:
         """One retention pass (Kafka's UnifiedLog); number of segments deleted."""

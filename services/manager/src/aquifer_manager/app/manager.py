@@ -5,20 +5,24 @@ from contextlib import AsyncExitStack
 from types import TracebackType
 from typing import Self
 
+import structlog
 from aquifer.manager.v1.remote_log_manager_service_pb2_grpc import (
     add_RemoteLogManagerServiceServicer_to_server,
 )
+from aquifer_client import RemoteRoleConfig
 from aquifer_core.clock import SystemClock
 from aquifer_core.errors import ErrorReason
 from aquifer_core.ids import KafkaUuid
 from aquifer_core.plugins import create_plugin
 from aquifer_core.ports import Clock, RemoteLogMetadataManager, RemoteStorageManager
+from aquifer_rpc.channel import connect
 from aquifer_rpc.process.supervised import SupervisedLoop
 from aquifer_rpc.server.lifecycle import GrpcServer
 
 from aquifer_manager.adapters.broker_logs import GrpcBrokerConnections
 from aquifer_manager.adapters.failure_topic import KafkaFailureTopic
 from aquifer_manager.adapters.index_cache import DiskIndexCache
+from aquifer_manager.adapters.manifest_writer import ManifestWriter
 from aquifer_manager.adapters.remote_index import IndexStore
 from aquifer_manager.adapters.telemetry import OtelTelemetry, observe
 from aquifer_manager.app.parts import manager_parts
@@ -42,6 +46,8 @@ from aquifer_manager.servicer import RemoteLogManagerServicer
 from aquifer_manager.settings import ManagerSettings
 
 __all__ = ["Manager", "serve"]
+
+logger = structlog.get_logger(__name__)
 
 _BEFORE_PAUSES_AGE = 0.8
 _WATCH = "/aquifer.manager.v1.RemoteLogManagerService/WatchPartitions"
@@ -194,7 +200,23 @@ class Manager:
         await stack.enter_async_context(self._loop("remote indexes", remote_indexes.update, 1.0))
         observe_s = settings.observe_interval_ms / 1000
         await stack.enter_async_context(self._loop("logs", parts.observer.observe, observe_s))
+        await self._start_manifest_writer(stack)
         await stack.enter_async_context(self.server)
+
+    async def _start_manifest_writer(self, stack: AsyncExitStack) -> None:
+        roles = (self._settings.metadata, self._settings.storage)
+        if self._metadata or self._storage or not all(role.is_grpc for role in roles):
+            logger.info("cluster_manifest_disabled", requires="the metadata and storage services")
+            return
+        configs = [RemoteRoleConfig.parse(role.configs()) for role in roles]
+        channels = [connect(each.endpoints, settings=each.client_settings()) for each in configs]
+        for channel in channels:
+            stack.push_async_callback(channel.close)
+        interval_s = self._settings.manifest_interval_ms / 1000
+        writer = ManifestWriter(*channels, clock=self._clock, interval_s=interval_s)
+        await stack.enter_async_context(
+            self._loop("cluster manifest", writer.write_if_due, min(interval_s, 1.0))
+        )
 
     def _servicer(
         self,

@@ -1,7 +1,9 @@
 """One pass of local retention over a log (Kafka's UnifiedLog)."""
 
 from collections.abc import Iterator
+from dataclasses import replace
 from itertools import chain, islice, pairwise
+from typing import NamedTuple
 
 from aquifer_broker.log.append.roll import delete_segments, roll_log
 from aquifer_broker.log.resources import LogResources
@@ -13,7 +15,17 @@ from aquifer_broker.log.retention.policy import (
 )
 from aquifer_broker.log.state import LogState
 
-__all__ = ["delete_expired_segments"]
+__all__ = ["RetentionPreview", "delete_expired_segments", "preview_retention"]
+
+
+class RetentionPreview(NamedTuple):
+    """A log's retention limits and the segments that breach them. `end_offset` is inclusive, -1 for none."""
+
+    retention_ms: int
+    retention_bytes: int
+    segments: int
+    size_bytes: int
+    end_offset: int
 
 
 def delete_expired_segments(
@@ -35,6 +47,18 @@ def delete_expired_segments(
         return 0
     delete_segments(state, resources, doomed, decision.reason.value)
     return len(doomed)
+
+
+def preview_retention(state: LogState, now_ms: int) -> RetentionPreview:
+    """Returns what retention would delete for good if expiration were not paused."""
+    config = state.config
+    policy = replace(_policy(state), delete=config.delete and not config.copied_to_remote)
+    segments = list(_facts(state.segments))
+    count = decide_local_retention(segments, policy, RetentionReason.SIZE, now_ms).segments
+    count += decide_local_retention(segments[count:], policy, RetentionReason.TIME, now_ms).segments
+    end = (segments[count - 1].next_base_offset or state.log_end_offset) if count else 0
+    size_bytes = sum(each.size_bytes for each in segments[:count])
+    return RetentionPreview(config.retention_ms, config.retention_bytes, count, size_bytes, end - 1)
 
 
 def _facts(state: LogState) -> Iterator[SegmentSummary]:
@@ -59,7 +83,8 @@ def _policy(state: LogState) -> LocalRetentionPolicy:
     return LocalRetentionPolicy(
         retention_ms=config.effective_local_retention_ms,
         retention_bytes=config.effective_local_retention_bytes,
-        delete=config.delete,
+        # Deleting the local copy of a remote segment loses nothing, so it continues during a pause.
+        delete=config.delete and (config.copied_to_remote or not config.aquifer_expiration_paused),
         copied_to_remote=config.copied_to_remote,
         log_start_offset=state.log_start_offset,
         start_offset=(

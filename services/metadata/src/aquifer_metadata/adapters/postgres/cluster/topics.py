@@ -1,6 +1,7 @@
 """Creates, deletes and extends topics."""
 
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 
 from aquifer_core.cluster import NewPartitions, NewTopic, TopicInfo, TopicResult
 from aquifer_core.errors import (
@@ -12,7 +13,8 @@ from aquifer_core.errors import (
 )
 from aquifer_core.ids import KafkaUuid
 from aquifer_core.ports import Clock
-from sqlalchemy import ColumnElement, delete, select
+from aquifer_core.recovery import EXPIRATION_PAUSED
+from sqlalchemy import ColumnElement, delete, exists, select, update
 from sqlalchemy.dialects.postgresql import insert
 from sqlalchemy.ext.asyncio import AsyncConnection
 
@@ -31,7 +33,12 @@ from aquifer_metadata.adapters.postgres.cluster.rows import (
 from aquifer_metadata.adapters.postgres.engine.change_signal import CLUSTER, ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database, Work
 from aquifer_metadata.adapters.postgres.remote_log.deletions import mark_topic
-from aquifer_metadata.adapters.postgres.tables import group_offset, topic, topic_partition
+from aquifer_metadata.adapters.postgres.tables import (
+    group_offset,
+    remote_log_segment,
+    topic,
+    topic_partition,
+)
 from aquifer_metadata.domain.cluster import TopicResults
 from aquifer_metadata.domain.topic_config import REMOTE_STORAGE_ENABLE, check_topic_configs
 from aquifer_metadata.domain.topic_names import check_topic_name, collision_name
@@ -99,6 +106,8 @@ class SqlTopicStore:
         try:
             check_topic_name(new.name)
             check_topic_configs(new.configs)
+            if (recovered := await _find_recovered(changes.connection, new)) is not None:
+                return await self._configure_recovered(changes, recovered, new, validate_only)
             await self._refuse_existing(changes.connection, new.name)
             partitions = await self._maker.of_new(changes.connection, new)
             if new.topic_id is not None:
@@ -109,12 +118,32 @@ class SqlTopicStore:
             topic_id=KafkaUuid.ZERO if validate_only else new.topic_id or KafkaUuid.random(),
             name=new.name,
             partitions=partitions,
-            configs=dict(new.configs),
+            configs=await _initial_configs(changes.connection, new),
         )
         if not validate_only:
             await _insert_topic(changes, made)
             await self._take_deletion_back(changes, new)
         return TopicResult(name=new.name, topic_id=made.topic_id, topic=made)
+
+    async def _configure_recovered(
+        self, changes: ClusterTransaction, found: TopicInfo, new: NewTopic, validate_only: bool
+    ) -> TopicResult:
+        """Creating a topic under its id succeeds if a rebuild has just restored it, and adds the given settings and partitions."""
+        configs = {**found.configs, **new.configs}
+        check_topic_configs(configs, before=found.configs)
+        if new.num_partitions > len(found.partitions):
+            more = NewPartitions(name=new.name, total_count=new.num_partitions)
+            grown = await self._grown(changes, more, validate_only)
+            if grown.topic is None:
+                return grown
+            found = grown.topic
+        if not validate_only:
+            statement = update(topic).where(topic.c.name == new.name).values(configs=configs)
+            await changes.connection.execute(statement)
+            changes.topic_ids.add(to_uuid(found.topic_id))
+        return TopicResult(
+            name=new.name, topic_id=found.topic_id, topic=replace(found, configs=configs)
+        )
 
     async def _take_deletion_back(self, changes: ClusterTransaction, new: NewTopic) -> None:
         if new.topic_id is not None:
@@ -192,6 +221,29 @@ class SqlTopicStore:
             configs=found.configs,
         )
         return TopicResult(name=new.name, topic_id=found.topic_id, topic=grown)
+
+
+async def _find_recovered(connection: AsyncConnection, new: NewTopic) -> TopicInfo | None:
+    """The topic with this name and id, if its expiration is still paused and its replicas fit the request."""
+    if new.topic_id is None or new.assignments:
+        return None
+    found = await load_topics(
+        connection,
+        topic.c.topic_id == to_uuid(new.topic_id),
+        topic.c.name == new.name,
+        topic.c.configs.contains({EXPIRATION_PAUSED: "true"}),
+    )
+    fits = found and new.replication_factor in (-1, len(found[0].partitions[0].replicas))
+    return found[0] if fits else None
+
+
+async def _initial_configs(connection: AsyncConnection, new: NewTopic) -> dict[str, str]:
+    """Pauses expiration if existing remote segments would fall under the default retention."""
+    if new.topic_id is not None and "retention.ms" not in new.configs:
+        has_segments = exists().where(remote_log_segment.c.topic_id == to_uuid(new.topic_id))
+        if await connection.scalar(select(has_segments)):
+            return {EXPIRATION_PAUSED: "true", **new.configs}
+    return dict(new.configs)
 
 
 async def _insert_topic(changes: ClusterTransaction, made: TopicInfo) -> None:

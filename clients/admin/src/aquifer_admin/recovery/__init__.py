@@ -1,0 +1,1 @@
+"""Restoring the cluster from its manifest, and resuming expiration afterwards."""

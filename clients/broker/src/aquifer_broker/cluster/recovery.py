@@ -1,0 +1,70 @@
+"""The broker's part in recovery from a lost or outdated database."""
+
+import asyncio
+from collections.abc import Sequence
+from dataclasses import asdict
+from itertools import count
+from pathlib import Path
+from typing import Final
+
+import structlog
+from aquifer.metadata.v1 import cluster_recovery_service_pb2 as pb
+from aquifer.metadata.v1.cluster_recovery_service_pb2_grpc import ClusterRecoveryServiceStub
+from aquifer_core.cluster import ClusterUpdate
+from aquifer_core.errors import AquiferError, InvalidRequestError
+from aquifer_core.recovery import RESTORE_VERSION_GAP
+from aquifer_rpc.channel import Channel
+from aquifer_rpc.client.calls import call_unary
+from aquifer_rpc.errors import is_unimplemented
+
+from aquifer_broker.cluster.view import ClusterView
+from aquifer_broker.log.dirs.inventory import take_inventory
+from aquifer_broker.log.disk_work import on_disk
+from aquifer_broker.log.recovery.remote_check import require_check
+
+logger = structlog.get_logger(__name__)
+
+_RETRY_S: Final = 0.5
+_ATTEMPTS_PER_LOG_LINE: Final = 30
+
+
+async def report_local_logs(channel: Channel, broker_id: int, log_dirs: Sequence[Path]) -> None:
+    """Reports the logs on disk and, during a recovery, waits until every broker has done so.
+
+    Raises:
+        InvalidConfigurationError: The logs belong to another cluster or are newer than the database.
+    """
+    inventory = await on_disk(take_inventory, log_dirs)
+    request = pb.ReportLocalLogsRequest(
+        broker_id=broker_id,
+        cluster_id=inventory.cluster_id,
+        logs=[pb.LocalLog(**asdict(each)) for each in inventory.logs.values()],
+    )
+    stub = ClusterRecoveryServiceStub(channel)
+    for attempt in count():
+        log = logger.debug if attempt % _ATTEMPTS_PER_LOG_LINE else logger.warning
+        try:
+            response = await call_unary(stub.ReportLocalLogs, request)
+        except AquiferError as error:
+            if is_unimplemented(error):
+                return
+            if isinstance(error, InvalidRequestError):
+                raise
+            log("waiting_for_metadata", error=str(error))
+        else:
+            if not response.awaited_brokers:
+                break
+            log("recovery_waiting_for_brokers", broker_ids=list(response.awaited_brokers))
+        await asyncio.sleep(_RETRY_S)
+    if response.recovered:
+        # The best surviving replica may have been out of sync, and end before the remote segments do.
+        for directory in inventory.logs:
+            await on_disk(require_check, directory)
+
+
+def is_from_replaced_database(update: ClusterUpdate, view: ClusterView) -> bool:
+    """Whether an update comes from a new, rolled back or rebuilt database. Applying it would delete the topics it lacks."""
+    if not update.is_snapshot or view.version <= 0:
+        return False
+    continues = 0 <= update.version - view.version < RESTORE_VERSION_GAP
+    return not continues or update.cluster_id != view.cluster_id

@@ -1,0 +1,63 @@
+"""Cluster manifests: immutable objects, numbered per cluster."""
+
+import re
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from typing import Final
+
+from aquifer_core.errors import InvalidRequestError
+
+from aquifer_storage.domain.object_key import INTERNAL_FOLDER
+from aquifer_storage.domain.ports import ObjectStore
+
+_KEPT: Final = 3
+_NAME: Final = re.compile(r"([\w-]{1,128})/(0[0-8]\d{18})\.json\.gz", re.ASCII)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class StoredManifest:
+    """A manifest in the store."""
+
+    cluster_id: str
+    sequence: int
+    modified_ms: int
+
+
+class ClusterManifests:
+    """Reads and writes the manifests under a key prefix."""
+
+    def __init__(
+        self, objects: ObjectStore, key_prefix: str, require_identity: Callable[[], Awaitable[None]]
+    ) -> None:
+        self._require_identity = require_identity
+        self._objects = objects
+        self._prefix = f"{key_prefix}{INTERNAL_FOLDER}clusters/"
+
+    async def put(self, cluster_id: str, sequence: int, data: bytes) -> None:
+        """Writes a manifest unless it exists, then deletes the cluster's oldest ones."""
+        await self._require_identity()
+        await self._objects.create(self._key(cluster_id, sequence), data)
+        own = [each for each in await self.stored() if each.cluster_id == cluster_id]
+        if old := own[_KEPT:]:
+            await self._objects.delete([self._key(cluster_id, each.sequence) for each in old])
+
+    async def get(self, cluster_id: str, sequence: int) -> bytes:
+        """Reads a manifest."""
+        return await self._objects.get(self._key(cluster_id, sequence))
+
+    async def stored(self) -> list[StoredManifest]:
+        """Lists the manifests of all clusters, highest sequence number first."""
+        found = [
+            StoredManifest(cluster_id=name[1], sequence=int(name[2]), modified_ms=each.modified_ms)
+            async for each in self._objects.list_objects(self._prefix)
+            if (name := _NAME.fullmatch(each.key, len(self._prefix)))
+        ]
+        return sorted(found, key=lambda each: each.sequence, reverse=True)
+
+    def _key(self, cluster_id: str, sequence: int) -> str:
+        name = f"{cluster_id}/{sequence:020d}.json.gz"
+        if not _NAME.fullmatch(name):
+            raise InvalidRequestError(
+                f"invalid cluster id {cluster_id!r} or sequence number {sequence}"
+            )
+        return self._prefix + name
