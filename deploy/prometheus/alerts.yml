@@ -80,3 +80,15 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "a broker has had too little processor time for cold reads beside its producers for a quarter of an hour"
+      - alert: AquiferPartitionsOffline
+        expr: max(aquifer_cluster_partitions_offline) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} partitions have no leader"
+      - alert: AquiferPartitionsUnderReplicated
+        expr: max(aquifer_cluster_partitions_under_replicated) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} partitions have replicas that are not in sync"

@@ -1,6 +1,7 @@
 """`aquifer status`: service health and tiering lag."""
 
 import asyncio
+from collections.abc import Sequence
 from contextlib import closing, suppress
 from typing import Any
 
@@ -20,6 +21,7 @@ from aquifer_admin.command import command
 from aquifer_admin.connection import Peer, Role, Session, cause
 from aquifer_admin.documents import Document
 from aquifer_admin.managed import read_partitions
+from aquifer_admin.partition_health import is_under_replicated, unhealthy_partitions
 from aquifer_admin.recovery.cluster_restore import describe_recovery
 from aquifer_admin.recovery.expiration import is_paused
 from aquifer_admin.render import Column, Report, as_bytes, as_duration, details, stacked, table
@@ -43,6 +45,16 @@ _BROKER = (
         key="log_service_state", header="STATE", bad=lambda state: state not in (None, "serving")
     ),
     Column(key="error", header="ERROR", wraps=True),
+)
+_MAX_ROWS = 20
+_UNHEALTHY = (
+    Column(key="topic", header="TOPIC"),
+    Column(key="partition", header="PARTITION", justify="right"),
+    _STATE,
+    Column(key="replicas", header="REPLICAS"),
+    Column(key="isr", header="ISR"),
+    Column(key="waiting_for", header="WAITING FOR"),
+    Column(key="failed_disks", header="FAILED DISKS"),
 )
 _PARTITIONS = (
     Column(key="topics", header="TOPICS"),
@@ -84,7 +96,7 @@ async def status(session: Session) -> Report:
         totals.update(_managed_totals(await read_partitions(session, "")))
     except AquiferError as error:
         errors.append(f"partitions: {error.message}")
-    return _report(services, brokers, totals, errors)
+    return _report(services, brokers, totals, errors, unhealthy_partitions(snapshot))
 
 
 def _report(
@@ -92,6 +104,7 @@ def _report(
     brokers: list[Document] | None,
     partitions: Document | None,
     errors: list[str],
+    unhealthy: Sequence[Document] = (),
 ) -> Report:
     down = [f"{each['service']} at {each['address']}" for each in services if _is_down(each)]
     down += [f"broker {each['broker_id']}" for each in brokers or () if _broker_is_down(each)]
@@ -105,12 +118,17 @@ def _report(
         "services": services,
         "brokers": brokers,
         "partitions": partitions,
+        "unhealthy_partitions": list(unhealthy),
     }
     parts: list[RenderableType] = [table("Services", _SERVICE, services)]
     if brokers is not None:
         parts.append(table("Brokers", _BROKER, brokers))
     if partitions is not None:
         parts.append(details("Partitions", _PARTITIONS, partitions))
+    if unhealthy:
+        parts.append(table("Unhealthy partitions", _UNHEALTHY, unhealthy[:_MAX_ROWS]))
+    if len(unhealthy) > _MAX_ROWS:
+        parts.append(f"{len(unhealthy) - _MAX_ROWS} more are listed in the JSON output.")
     parts += errors
     parts.append("Everything is up." if ok else f"Down: {', '.join(down) or 'see the errors'}.")
     return Report(document=document, body=stacked(*parts), exit_code=int(not ok))
@@ -241,9 +259,7 @@ def _cluster_totals(snapshot: cluster_pb2.ClusterSnapshot) -> Document:
         "expiration_paused_topics": sum(map(is_paused, snapshot.topics)),
         "partitions": len(partitions),
         "leaderless_partitions": sum(each.leader < 0 for each in partitions),
-        "under_replicated_partitions": sum(
-            len(each.isr) < len(each.replicas) for each in partitions
-        ),
+        "under_replicated_partitions": sum(map(is_under_replicated, partitions)),
         # Unknown until the managers have answered: no lag is something else.
         **dict.fromkeys(_managed_totals([])),
     }

@@ -399,6 +399,18 @@ REPLICATION_FAILED_PARTITIONS: Final = Metric(
     kind=InstrumentKind.GAUGE,
     doc="Partitions that this broker follows and repeatedly fails to replicate.",
 )
+OFFLINE_PARTITIONS: Final = Metric(
+    name="aquifer.cluster.partitions.offline",
+    unit="{partition}",
+    kind=InstrumentKind.GAUGE,
+    doc="Partitions without a leader. Every metadata replica reports the cluster's total.",
+)
+UNDER_REPLICATED_PARTITIONS: Final = Metric(
+    name="aquifer.cluster.partitions.under_replicated",
+    unit="{partition}",
+    kind=InstrumentKind.GAUGE,
+    doc="Partitions with fewer in-sync replicas than their replication factor. Every metadata replica reports the cluster's total.",
+)
 KAFKA_CONNECTIONS: Final = Metric(
     name="aquifer.kafka.connections",
     unit="{connection}",
