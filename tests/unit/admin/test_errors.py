@@ -53,8 +53,8 @@ def test_nothing_is_written_to_standard_output_when_json_was_asked_for(capsys: C
             "--metadata takes a comma-separated list of host:port",
         ),
         (("topics", "list", "--timeout", "0"), "--timeout"),
-        (("topics", "alter", "t"), "nothing to change; give --set"),
-        (("topics", "alter", "t", "--set", "retention.ms"), "give --set KEY=VALUE"),
+        (("topics", "alter", "t"), "nothing to change; pass --set"),
+        (("topics", "alter", "t", "--set", "retention.ms"), "use --set KEY=VALUE"),
         (("topics", "create", "t", "--config", "=5"), "give --config KEY=VALUE"),
         (("segments", "verify"), "pass segment ids, or --topic"),
         (("segments", "describe", "short"), "expected 22 characters"),
@@ -120,7 +120,7 @@ def test_a_property_that_the_kafka_client_does_not_know_is_told(
 
 def test_nothing_is_deleted_when_nobody_can_confirm(capsys: Captured) -> None:
     code, line = fail(capsys, "topics", "delete", "orders")
-    assert (code, "give --yes" in line) == (2, True)
+    assert (code, "pass --yes" in line) == (2, True)
 
 
 @pytest.mark.parametrize("group", [(), ("topics",), ("segments",), ("partitions",)])

@@ -55,5 +55,5 @@ def test_a_changed_byte_is_noticed_wherever_it_is(position: int) -> None:
 def test_a_count_that_does_not_match_the_size_is_corrupt(count: int) -> None:
     body = struct.pack(">i", count) + BODY[4:]
     data = struct.pack(">hI", 1, google_crc32c.value(body)) + body
-    with pytest.raises(CorruptIndexError, match=f"for {count} entries"):
+    with pytest.raises(CorruptIndexError, match=f"its {count} entries"):
         decode_snapshot(data)

@@ -1,4 +1,4 @@
-"""Tables for people, one JSON document for programs, progress bars on standard error."""
+"""Output rendering: tables, JSON and progress bars."""
 
 import json
 import sys

@@ -71,7 +71,7 @@ def _parser() -> argparse.ArgumentParser:
     )
     parser.add_argument("properties", type=Path, help="path of server.properties")
     parser.add_argument(
-        "--override", action="append", default=[], metavar="KEY=VALUE", help="replaces a property"
+        "--override", action="append", default=[], metavar="KEY=VALUE", help="override a property"
     )
     parser.add_argument("--version", action="version", version=f"{_NAME} {__version__}")
     return parser
@@ -105,7 +105,7 @@ async def _serve(config: BrokerConfig) -> None:
             await node.stopping.wait()
         if node.superseded:
             raise PreconditionError(
-                f"another broker has registered with node.id={config.node_id}; give every broker its own"
+                f"another broker has registered with node.id={config.node_id}; each broker needs a unique id"
             )
     except asyncio.CancelledError:
         if not asked:

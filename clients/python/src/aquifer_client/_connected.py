@@ -22,7 +22,7 @@ class Connection:
             InvalidConfigurationError: refused properties, or configured already.
         """
         if self._channel is not None:
-            raise InvalidConfigurationError("configured already; make another one")
+            raise InvalidConfigurationError("already configured; create a new instance")
         self._config = RemoteRoleConfig.parse(configs)
         self._channel = connect(self._config.endpoints, settings=self._config.client_settings())
         return self._channel

@@ -1,4 +1,4 @@
-"""The client side of a connection: one or several addresses behind one channel for stubs."""
+"""Client channel over one or more addresses."""
 
 import asyncio
 from collections.abc import Sequence
@@ -113,7 +113,7 @@ class Channel(grpc.aio.Channel):
 
     def stream_stream(self, method: str, *args: Any, **kwargs: Any) -> Any:
         """Nothing of ours streams both ways."""
-        raise TypeError(f"{method} streams both ways, for which there are no deadlines and errors")
+        raise TypeError(f"{method}: bidirectional streaming is not supported")
 
     def _method(
         self, shape: str, method: str, args: tuple[Any, ...], kwargs: dict[str, Any]

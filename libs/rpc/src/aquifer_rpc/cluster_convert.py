@@ -285,7 +285,7 @@ def config_change_from_pb(message: pb.ConfigChange) -> ConfigChange:
     """
     operation = _OPERATIONS_FROM_PB.get(message.operation)
     if operation is None:
-        raise InvalidRequestError(f"operation of {message.key!r} is not given")
+        raise InvalidRequestError(f"operation of {message.key!r} is missing")
     value = message.value if message.HasField("value") else None
     return ConfigChange(key=message.key, value=value, operation=operation)
 

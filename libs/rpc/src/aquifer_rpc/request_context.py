@@ -1,4 +1,4 @@
-"""What travels along with a request inside a process: its id, and the caller's trace."""
+"""Request id and trace context propagation within a process."""
 
 import os
 import re

@@ -39,28 +39,28 @@ class TlsServerSettings(Group):
     """TLS of a server; with `client_ca_file` clients must show a certificate as well (mTLS)."""
 
     certificate_file: Path
-    """PEM chain of the server."""
+    """PEM certificate chain of the server."""
     key_file: Path
     """PEM private key of the server."""
     client_ca_file: Path | None = None
-    """PEM authorities that client certificates must come from; unset: clients are not asked for one."""
+    """PEM CAs that client certificates must chain to; unset: no client certificate is requested."""
     reload_interval_s: PositiveFloat = 5.0
-    """How often the files are looked at; those that changed are read again."""
+    """Interval between checks for changed TLS files."""
 
 
 class TlsClientSettings(Group):
     """TLS of a client."""
 
     ca_file: Path | None = None
-    """PEM authorities to trust; unset: gRPC's built-in ones."""
+    """PEM CA certificates to trust; unset: gRPC's built-in roots."""
     certificate_file: Path | None = None
-    """PEM chain of the client for mTLS."""
+    """PEM certificate chain of the client for mTLS."""
     key_file: Path | None = None
     """PEM private key of the client for mTLS."""
     server_name: str | None = None
     """Name to expect in the server's certificate when it is not the host of the address."""
     reload_interval_s: PositiveFloat = 5.0
-    """Calls look at the files when nobody has for so long; those that changed are read again."""
+    """Minimum interval between checks for changed TLS files; calls trigger the check."""
 
 
 class GrpcServerSettings(Group):
@@ -73,31 +73,31 @@ class GrpcServerSettings(Group):
     max_message_bytes: PositiveInt = 4 * MEBIBYTE
     """Largest message received or sent."""
     stream_window_bytes: PositiveInt = 4 * MEBIBYTE
-    """Bytes that one stream may have under way before its reader takes them; more only helps over long distances."""
+    """Flow control window per stream; a larger one only helps on high-latency links."""
     max_rpc_s: PositiveFloat = 60.0
-    """Deadline of RPCs whose caller gave none; declared watch streams have none."""
+    """Default deadline of RPCs that arrive without one; watch streams are exempt."""
     deadline_reserve_s: float = Field(default=0.05, ge=0)
-    """Kept of the caller's deadline (at most 5 % of it), so that the server still answers what it waited for."""
+    """Time reserved from the caller's deadline (at most 5 %) to report what the server was waiting for."""
     min_remaining_s: float = Field(default=0.002, ge=0)
-    """With less than this left an RPC is refused before it starts."""
+    """RPCs with less time remaining are rejected before they start."""
     keepalive_time_s: PositiveFloat = 20.0
-    """Idle time after which a connection is probed."""
+    """Idle time before a keepalive ping."""
     keepalive_timeout_s: PositiveFloat = 10.0
-    """A probe not answered in this time ends the connection."""
+    """The connection is closed if a ping is not acknowledged within this time."""
     min_ping_interval_s: PositiveFloat = 5.0
-    """Clients that probe more often are cut off."""
+    """Clients that ping more often are disconnected."""
     max_connection_s: PositiveFloat | None = None
-    """Older connections take no further RPCs (a tenth more or less), so that clients connect, and show their certificates, again; unset: no limit."""
+    """Maximum connection age (±10 %), after which clients reconnect and present their certificates again; unset: no limit."""
     max_concurrent_rpcs: PositiveInt | None = None
-    """More than these are refused with RESOURCE_EXHAUSTED; unset: no limit."""
+    """Maximum concurrent RPCs; the excess fails with RESOURCE_EXHAUSTED. Unset: no limit."""
     reuse_port: bool = False
     """Lets several processes listen on one port."""
     reflection: bool = True
-    """Offers the reflection service, for grpcurl and the like."""
+    """Enables gRPC reflection, for tools such as grpcurl."""
     probe_interval_s: PositiveFloat = 1.0
-    """How often readiness is asked of the dependencies."""
+    """Interval between readiness probes of dependencies."""
     probe_deadline_s: PositiveFloat = 2.0
-    """A probe not answered in this time counts as failed."""
+    """Timeout of a readiness probe."""
     drain_delay_s: float = Field(default=0.0, ge=0)
     """Time between NOT_SERVING and refusing new RPCs, for load balancers to notice."""
     drain_grace_s: float = Field(default=10.0, ge=0)
@@ -112,33 +112,33 @@ class GrpcClientSettings(Group):
     max_message_bytes: PositiveInt = 4 * MEBIBYTE
     """Largest message received or sent."""
     stream_window_bytes: PositiveInt = 4 * MEBIBYTE
-    """Bytes that one stream may have under way before its reader takes them; more only helps over long distances."""
+    """Flow control window per stream; a larger one only helps on high-latency links."""
     deadline_s: PositiveFloat = 30.0
-    """Deadline of calls that do not give one; a whole call, retries included."""
+    """Default deadline of a call, including retries."""
     keepalive_time_s: PositiveFloat = 20.0
-    """Idle time after which a connection is probed; not below the server's `min_ping_interval_s`."""
+    """Idle time before a keepalive ping; at least the server's `min_ping_interval_s`."""
     keepalive_timeout_s: PositiveFloat = 10.0
-    """A probe not answered in this time ends the connection."""
+    """The connection is closed if a ping is not acknowledged within this time."""
     connect_timeout_s: PositiveFloat = 2.0
-    """Longest time to establish a connection; then the address counts as unavailable."""
+    """Connection timeout, after which the address counts as unavailable."""
     reconnect_backoff_min_s: PositiveFloat = 0.1
-    """First pause before connecting again."""
+    """Initial reconnect backoff."""
     reconnect_backoff_max_s: PositiveFloat = 1.0
-    """Longest pause before connecting again; a service that comes back is not noticed earlier."""
+    """Maximum reconnect backoff; bounds how long a recovered service goes unnoticed."""
     max_attempts: PositiveInt = 5
-    """Attempts of one call, the first included; 1 turns retries off."""
+    """Maximum attempts per call; 1 disables retries."""
     retry_backoff_min_s: PositiveFloat = 0.05
-    """Pause before the first retry; doubles, with jitter."""
+    """Initial retry backoff; doubles, with jitter."""
     retry_backoff_max_s: PositiveFloat = 2.0
-    """Longest pause between retries, unless the server asks for more."""
+    """Maximum retry backoff, unless the server requests a longer delay."""
     down_s: PositiveFloat = 1.0
-    """With several endpoints: how long one that did not answer is asked last."""
+    """How long an unavailable endpoint is tried last."""
     round_robin: bool = True
     """Treats each address of a DNS name as an endpoint; false uses only the first address that connects."""
     dns_refresh_s: PositiveFloat = 10.0
     """Interval between lookups of a DNS name; at most one second while an endpoint is unavailable."""
     private_connection: bool = False
-    """Own connection instead of one shared with other channels of this process to the same address."""
+    """Uses a dedicated connection instead of sharing one with other channels to the same address."""
 
 
 class TelemetrySettings(Group):
@@ -147,13 +147,13 @@ class TelemetrySettings(Group):
     otlp_endpoint: str | None = None
     """OTLP/gRPC collector as http://host:port, or https://host:port for TLS; unset: the `OTEL_*` variables decide."""
     sample_ratio: float = Field(default=1.0, ge=0, le=1)
-    """Share of traces begun here that are recorded; traces begun elsewhere follow their parent."""
+    """Fraction of root traces to sample; other traces follow their parent."""
     metrics_interval_s: PositiveFloat = 15.0
     """How often metrics are sent."""
     max_queue_spans: PositiveInt = 4096
-    """Spans waiting to be sent; further ones are dropped."""
+    """Maximum queued spans; the excess is dropped."""
     export_timeout_s: PositiveFloat = 5.0
-    """Longest time for one export, and for the last one on shutdown."""
+    """Timeout of an export, including the final one on shutdown."""
     instance_id: str | None = None
     """`service.instance.id`; unset: host name and process id."""
 
@@ -166,7 +166,7 @@ class LogFormat(StrEnum):
 
 
 class LogLevel(StrEnum):
-    """Lowest level that is written."""
+    """Minimum log level."""
 
     DEBUG = "debug"
     INFO = "info"
@@ -178,9 +178,9 @@ class LogSettings(Group):
     """Logging to standard error."""
 
     format: LogFormat = LogFormat.CONSOLE
-    """Readable lines, or one JSON object a line."""
+    """Human-readable text, or one JSON object per line."""
     level: LogLevel = LogLevel.INFO
-    """Lowest level that is written."""
+    """Minimum log level."""
 
 
 class ServiceSettings(BaseSettings):
@@ -196,7 +196,7 @@ class ServiceSettings(BaseSettings):
     )
 
     grpc: GrpcServerSettings = GrpcServerSettings()
-    """How the service listens."""
+    """gRPC server settings."""
     # With a default instance every field would count as set, and override its OTEL_* variable.
     telemetry: TelemetrySettings = Field(default_factory=TelemetrySettings)
     """Traces and metrics."""

@@ -1,4 +1,4 @@
-"""Settings of the manager: variables `AQUIFER_MANAGER_...`, each with the Kafka name that it stands for."""
+"""Manager settings (`AQUIFER_MANAGER_*`) and their Kafka equivalents."""
 
 from pathlib import Path
 from typing import Self

@@ -16,21 +16,21 @@ class DatabaseSettings(Group):
     pooling: Literal["auto", "session", "transaction"] = "auto"
     """`transaction` keeps no state in server sessions, as a transaction pooler requires; `auto` chooses it when it detects a pooler."""
     pool_size: PositiveInt = 16
-    """Most connections for statements; one more listens for notifications."""
+    """Maximum pooled connections; one more listens for notifications."""
     pool_wait_s: PositiveFloat = 5.0
-    """Longest wait for a free connection."""
+    """Maximum wait for a free connection."""
     connect_timeout_s: PositiveInt = 3
     """Longest time to connect."""
     statement_timeout_ms: PositiveInt = 10_000
-    """Longest time of a statement, and of a transaction that idles."""
+    """Timeout of a statement and of an idle transaction."""
     lock_timeout_ms: PositiveInt = 5_000
-    """Longest wait of a statement for a lock; bounds what a migration may hold up as well."""
+    """Lock wait timeout; also bounds how long a migration can block traffic."""
     attempts: PositiveInt = 4
-    """Tries of a transaction that met a conflict or a lost connection."""
+    """Maximum attempts of a transaction after a conflict or a lost connection."""
     retry_after_ms: PositiveInt = 500
-    """Told to callers while PostgreSQL does not answer."""
+    """Retry delay suggested to callers while PostgreSQL is unavailable."""
     auto_migrate: bool = True
-    """Brings the schema up to date at the start; off: refuses to start until `aquifer-metadata migrate` was run."""
+    """Migrates the schema at startup. If off, startup fails until `aquifer-metadata migrate` has run."""
 
 
 class ClusterSettings(Group):
@@ -39,19 +39,19 @@ class ClusterSettings(Group):
     broker_lease_ms: PositiveInt = 9_000
     """A broker that has not renewed its lease for this long loses its leadership."""
     lease_check_interval_s: PositiveFloat = 0.5
-    """How often overdue leases are looked for."""
+    """Interval between checks for expired leases."""
     watch_poll_s: PositiveFloat = 0.2
-    """How often watches look for changes nobody notified them of."""
+    """Interval at which watches poll for missed notifications."""
     watch_heartbeat_s: PositiveFloat = 5.0
-    """Longest silence of a watch of the cluster."""
+    """Maximum interval between messages of a cluster watch."""
     default_partitions: PositiveInt = 1
-    """Partitions of a topic whose creator does not say."""
+    """Default number of partitions of a new topic."""
     default_replication_factor: PositiveInt = 1
-    """Replicas of a topic whose creator does not say."""
+    """Default replication factor of a new topic."""
     max_replication_factor: PositiveInt | None = None
     """Highest replication factor accepted. Leave it unset until every broker is upgraded: a value above 1 also admits brokers that cannot replicate."""
     max_partitions_per_topic: PositiveInt = 10_000
-    """More are refused."""
+    """Maximum number of partitions per topic."""
 
     @model_validator(mode="after")
     def _the_default_is_not_refused(self) -> Self:
@@ -70,19 +70,19 @@ class RemoteLogSettings(Group):
     """How metadata of remote segments is looked after."""
 
     watch_poll_s: PositiveFloat = 1.0
-    """How often it is looked, for all watches together, for changes nobody notified them of."""
+    """Interval of the poll for missed notifications, shared by all watches."""
     page_size: int = Field(default=500, ge=1, le=500)
-    """Segments read at once when listing."""
+    """Page size of segment listings."""
     forget_batch: PositiveInt = 1_000
-    """Segments forgotten in one transaction after a partition's deletion has finished."""
+    """Segments purged per transaction after a partition is deleted."""
     forget_interval_s: PositiveFloat = 60.0
-    """How often leftovers of finished partition deletions are looked for."""
+    """Interval between checks for deleted partitions to purge."""
     undelete_grace_s: NonNegativeFloat = 0.0
-    """How long the remote data of a deleted topic is left alone, so that the deletion can be taken back."""
+    """How long a deleted topic's remote data is kept, so that the deletion can be undone."""
     history_days: PositiveInt = 90
-    """Age at which changes leave the history of segments. What still says how things stand stays."""
+    """Retention of segment history. Entries that describe the current state are always kept."""
     prune_batch: PositiveInt = 1_000
-    """Changes looked at in one transaction when the history is pruned."""
+    """History entries examined per pruning transaction."""
     prune_interval_s: PositiveFloat = 21_600.0
     """How often the history is pruned."""
 

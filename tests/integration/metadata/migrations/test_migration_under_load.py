@@ -181,7 +181,9 @@ async def test_a_migration_gives_way_to_a_long_transaction_and_holds_up_nobody(
             options = DatabaseOptions(dsn=filled_dsn, pool_size=2, lock_timeout_ms=LOCK_TIMEOUT_MS)
             with pytest.raises(PreconditionError) as refused:
                 await migrate(options, to)
-            assert "(a forgotten session) uses remote_log_partition" in refused.value.message
+            assert (
+                "(a forgotten session) has been using remote_log_partition" in refused.value.message
+            )
             assert "run `aquifer-metadata migrate` again" in refused.value.message
             assert refused.value.metadata["found"] == before[0]
             assert (revision(filled_dsn), columns(filled_dsn)) == before

@@ -136,7 +136,7 @@ async def test_whoever_keeps_an_index_from_being_built_is_named(
     with open_transaction(old_dsn, statement):
         with pytest.raises(PreconditionError) as refused:
             await migrate(options(old_dsn), index_wait_s=0.3)
-        assert f"(a slow session) uses {used} since" in refused.value.message
+        assert f"(a slow session) has been using {used} for" in refused.value.message
         assert refused.value.metadata["found"] == WITHOUT_INDEX
     await migrate(options(old_dsn))
     await check_whole(old_dsn)

@@ -141,9 +141,9 @@ def test_ranges_of_the_remote_log_manager_are_kept(key: str, good: str, bad: str
         ({"node.id": "1"}, "aquifer.metadata.endpoints is missing"),
         ({"aquifer.metadata.endpoints": "h:1"}, "node.id is missing"),
         ({**MINIMAL, "broker.id": "2"}, "contradict each other"),
-        ({**MINIMAL, "listeners": "9092"}, "give NAME://host:port"),
+        ({**MINIMAL, "listeners": "9092"}, "expected NAME://host:port"),
         ({**MINIMAL, "listeners": "A://:1"}, "add A:PLAINTEXT or A:SSL"),
-        ({**MINIMAL, "listeners": "PLAINTEXT://:1,PLAINTEXT://:2"}, "another name"),
+        ({**MINIMAL, "listeners": "PLAINTEXT://:1,PLAINTEXT://:2"}, "must be unique"),
         ({**MINIMAL, "advertised.listeners": "X://h:1"}, "X is not among the listeners"),
         ({**MINIMAL, "log.retention.ms": "-2"}, "log.retention.ms='-2'"),
         ({**MINIMAL, "log.cleanup.policy": "shred"}, "log.cleanup.policy='shred'"),
@@ -214,9 +214,9 @@ def test_the_grpc_roles_speak_tls_as_the_broker_does() -> None:
 @pytest.mark.parametrize("host", ["0.0.0.0", "[::]"])
 def test_an_address_that_clients_cannot_connect_to_is_not_advertised(host: str) -> None:
     everywhere = f"PLAINTEXT://{host}:9092"
-    with pytest.raises(InvalidConfigurationError, match="at which they reach this broker"):
+    with pytest.raises(InvalidConfigurationError, match="at which they can reach this broker"):
         parse(listeners=everywhere)
-    with pytest.raises(InvalidConfigurationError, match="at which they reach this broker"):
+    with pytest.raises(InvalidConfigurationError, match="at which they can reach this broker"):
         parse(advertised_listeners=everywhere)
     config = parse(listeners=everywhere, advertised_listeners="PLAINTEXT://broker:9092")
     assert [each.host for each in config.advertised_listeners] == ["broker"]
@@ -243,8 +243,8 @@ def test_the_manager_is_not_told_an_address_that_it_cannot_connect_to(listener: 
     """Segments of this broker would never be copied."""
     key = "aquifer.broker.log.service.listener"
     message = refusal({**TIERED, key: listener})
-    assert "give aquifer.broker.log.service.advertised as well" in message
-    assert "give host:port" in refusal({**TIERED, key: "7400"})
+    assert "also set aquifer.broker.log.service.advertised" in message
+    assert "expected host:port" in refusal({**TIERED, key: "7400"})
     more = {"aquifer.broker.log.service.advertised": "broker-1:7400"}
     assert BrokerConfig.parse({**TIERED, key: listener, **more}).remote_storage_enabled
     assert BrokerConfig.parse({**MINIMAL, key: listener})

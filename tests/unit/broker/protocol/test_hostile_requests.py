@@ -27,7 +27,7 @@ def request(api_key: ApiKey, version: int, body: bytes, tags: bytes = b"") -> me
     ids=["legacy", "compact", "strings", "nested", "more than there is"],
 )
 def test_an_array_longer_than_its_request_is_refused(frame: memoryview) -> None:
-    with pytest.raises(MalformedRequestError, match="bytes are left"):
+    with pytest.raises(MalformedRequestError, match="bytes remain"):
         decode(frame)
 
 

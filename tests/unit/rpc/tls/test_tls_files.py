@@ -181,7 +181,7 @@ def test_a_certificate_without_its_key_is_refused_before_grpc_ends_the_process(
         TlsClientSettings(certificate_file=folder.certificate_file),
         TlsClientSettings(key_file=folder.key_file),
     ):
-        with pytest.raises(InvalidConfigurationError, match="give both or none"):
+        with pytest.raises(InvalidConfigurationError, match="must be set together"):
             client_files(settings)
 
 

@@ -64,7 +64,7 @@ async def test_a_missing_key_is_named(tmp_path: Path) -> None:
         (private_pem(rsa_key("a")), private_pem(rsa_key("b"))),
         (private_pem(rsa_key("a")), public_pem(rsa_key("a"))),
     ],
-    ids=["another AES key", "another kind", "another RSA key", "only the public half"],
+    ids=["another AES key", "another kind", "another RSA key", "only the public key"],
 )
 async def test_a_key_that_does_not_open_is_named(tmp_path: Path, first: bytes, then: bytes) -> None:
     files = KeyRingFiles(tmp_path)

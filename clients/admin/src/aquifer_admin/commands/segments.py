@@ -90,7 +90,7 @@ _EVENT = (
     Column(key="reason", header="REASON", wraps=True),
     Column(key="trace_id", header="TRACE"),
 )
-IdArgument = Annotated[str, typer.Argument(metavar="ID", help="Id of the copy, 22 characters.")]
+IdArgument = Annotated[str, typer.Argument(metavar="ID", help="Remote segment id (22 characters).")]
 TopicOption = Annotated[
     str | None, typer.Option("--topic", help="Search only this topic, which is faster.")
 ]

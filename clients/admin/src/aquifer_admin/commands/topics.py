@@ -1,4 +1,4 @@
-"""`aquifer topics`: what topics there are, where they lie, how much of them is remote."""
+"""`aquifer topics`: list, describe, create, alter and delete topics."""
 
 import signal
 import sys
@@ -59,7 +59,7 @@ _OPERATIONS = {
 
 TopicArgument = Annotated[str, typer.Argument(metavar="TOPIC", help="Name of the topic.")]
 CheckOnly = Annotated[
-    bool, typer.Option("--validate-only", help="Check the request, change nothing.")
+    bool, typer.Option("--validate-only", help="Validate the request without changing anything.")
 ]
 
 
@@ -86,7 +86,7 @@ async def list_topics(
 async def describe(
     session: Session, topic: TopicArgument, topic_id: TopicIdOption = None
 ) -> Report:
-    """Show a topic: settings, leaders, and what of each partition is remote."""
+    """Show a topic's settings, leaders and remote data."""
     peer = session.peer(Role.METADATA)
     found = await find_topic(peer, topic, topic_id)
     row = documents.topic(found)
@@ -114,7 +114,8 @@ async def create(
         int, typer.Option(min=-1, max=MAX_REPLICAS, help="Replicas; -1: the default.")
     ] = -1,
     config: Annotated[
-        list[str] | None, typer.Option("--config", metavar="KEY=VALUE", help="A setting.")
+        list[str] | None,
+        typer.Option("--config", metavar="KEY=VALUE", help="Topic setting; repeatable."),
     ] = None,
     tiered: Annotated[
         bool, typer.Option("--tiered", help=f"Short for --config {REMOTE_STORAGE_ENABLE}=true.")
@@ -123,7 +124,7 @@ async def create(
         str | None,
         typer.Option(
             metavar="ID",
-            help="The id it had: takes a deletion back that has not begun, or attaches remote segments that a rebuild found.",
+            help="Reuse a topic id: undoes a deletion that has not started, or attaches rebuilt remote segments.",
         ),
     ] = None,
     validate_only: CheckOnly = False,
@@ -155,7 +156,7 @@ async def delete(
     session: Session,
     topics: Annotated[list[str], typer.Argument(metavar="TOPIC...", help="Names of topics.")],
     topic_id: TopicIdOption = None,
-    yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask.")] = False,
+    yes: Annotated[bool, typer.Option("--yes", "-y", help="Skip the confirmation prompt.")] = False,
 ) -> Report:
     """Delete topics with their remote data."""
     if not yes:
@@ -176,10 +177,11 @@ async def alter(
     *,
     topic_id: TopicIdOption = None,
     assign: Annotated[
-        list[str] | None, typer.Option("--set", metavar="KEY=VALUE", help="Set a setting.")
+        list[str] | None, typer.Option("--set", metavar="KEY=VALUE", help="Change a setting.")
     ] = None,
     unset: Annotated[
-        list[str] | None, typer.Option("--unset", metavar="KEY", help="Back to the default.")
+        list[str] | None,
+        typer.Option("--unset", metavar="KEY", help="Reset a setting to its default."),
     ] = None,
     append: Annotated[
         list[str] | None, typer.Option("--append", metavar="KEY=VALUE", help="Add to a list.")
@@ -190,7 +192,7 @@ async def alter(
     ] = None,
     partitions: Annotated[
         int | None,
-        typer.Option("--partitions", min=1, max=MAX_INT32, help="Number of partitions afterwards."),
+        typer.Option("--partitions", min=1, max=MAX_INT32, help="New total number of partitions."),
     ] = None,
     validate_only: CheckOnly = False,
 ) -> Report:
@@ -206,7 +208,7 @@ async def alter(
     ]
     if not changes and partitions is None:
         raise typer.BadParameter(
-            "nothing to change; give --set, --unset, --append, --subtract or --partitions"
+            "nothing to change; pass --set, --unset, --append, --subtract or --partitions"
         )
     peer = session.peer(Role.METADATA)
     await require_unambiguous(peer, topic, topic_id)
@@ -286,13 +288,13 @@ def _changes(operation: str, texts: Sequence[str] | None) -> list[cluster_pb2.Co
 def _pair(option: str, text: str) -> tuple[str, str]:
     key, found, value = text.partition("=")
     if not (found and key.strip()):
-        raise typer.BadParameter(f"{option} {text!r} has no value; give {option} KEY=VALUE")
+        raise typer.BadParameter(f"{option} {text!r} has no value; use {option} KEY=VALUE")
     return key.strip(), value
 
 
 def _confirm(question: str) -> None:
     if not sys.stdin.isatty():
-        raise typer.BadParameter("nobody is there to confirm; give --yes")
+        raise typer.BadParameter("cannot prompt for confirmation; pass --yes")
     # The event loop would defer an interrupt until the prompt is answered.
     before = signal.signal(signal.SIGINT, signal.default_int_handler)
     try:

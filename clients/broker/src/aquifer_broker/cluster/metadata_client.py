@@ -1,4 +1,4 @@
-"""The cluster metadata over gRPC."""
+"""gRPC client of the cluster metadata."""
 
 from __future__ import annotations
 

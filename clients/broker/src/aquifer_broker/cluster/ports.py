@@ -1,4 +1,4 @@
-"""The port to the cluster's metadata, implemented over gRPC by `metadata_link`."""
+"""Interface to the cluster metadata."""
 
 from collections.abc import AsyncIterator, Mapping, Sequence
 from dataclasses import dataclass

@@ -1,4 +1,4 @@
-"""What this broker knows of the cluster: brokers, topics, leaders, settings."""
+"""The broker's cache of cluster metadata: brokers, topics, leaders and settings."""
 
 import asyncio
 from collections.abc import Callable, Iterable, Mapping

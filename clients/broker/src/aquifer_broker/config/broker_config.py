@@ -78,12 +78,12 @@ class BrokerConfig:
         values = parse_all(BROKER_DEFINITIONS, properties)
         if values["node.id"] is None:
             raise InvalidConfigurationError(
-                "node.id is missing: give this broker an id that no other broker of the cluster has",
+                "node.id is missing: set an id that is unique in the cluster",
                 metadata={"key": "node.id", "value": ""},
             )
         if not values["aquifer.metadata.endpoints"]:
             raise InvalidConfigurationError(
-                "aquifer.metadata.endpoints is missing: give host:port of the metadata service",
+                "aquifer.metadata.endpoints is missing: set it to the host:port of the metadata service",
                 metadata={"key": "aquifer.metadata.endpoints", "value": ""},
             )
         _check_groups(values)
@@ -186,7 +186,7 @@ def _advertised(values: Mapping[str, Any], listeners: tuple[Listener, ...]) -> t
             raise refusal(
                 key,
                 f"{listener.name}://{listener.host}:{listener.port}",
-                "clients cannot connect to that address; give the one at which they reach this broker",
+                "clients cannot connect to that address; use one at which they can reach this broker",
             )
     return told
 
@@ -196,7 +196,7 @@ def _lost_log_dirs(values: Mapping[str, Any]) -> frozenset[KafkaUuid]:
     try:
         return frozenset(map(KafkaUuid.parse, values[key]))
     except InvalidRequestError as error:
-        raise refusal(key, ",".join(values[key]), f"{error}; give directory ids") from error
+        raise refusal(key, ",".join(values[key]), f"{error}; expected directory ids") from error
 
 
 def _check_groups(values: Mapping[str, Any]) -> None:
@@ -218,11 +218,11 @@ def _check_remote(values: Mapping[str, Any]) -> None:
         raise refusal(
             key,
             values[key],
-            f"the manager cannot connect to that address; give {advertised} as well, at which it reaches this broker",
+            f"the manager cannot connect to that address; also set {advertised} to one that it can reach",
         )
     if not values["aquifer.manager.endpoints"]:
         raise InvalidConfigurationError(
-            "aquifer.manager.endpoints is missing: with remote.log.storage.enable=true give host:port"
-            " of the manager",
+            "aquifer.manager.endpoints is missing: remote.log.storage.enable=true requires the"
+            " host:port of the manager",
             metadata={"key": "aquifer.manager.endpoints", "value": ""},
         )

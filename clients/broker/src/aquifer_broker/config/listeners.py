@@ -33,14 +33,14 @@ def parse_listeners(key: str, texts: Sequence[str]) -> tuple[Listener, ...]:
     listeners = tuple(_parse(key, text) for text in texts)
     names = [listener.name for listener in listeners]
     if len(set(names)) != len(names):
-        raise refusal(key, ",".join(texts), "give every listener another name")
+        raise refusal(key, ",".join(texts), "listener names must be unique")
     return listeners
 
 
 def _parse(key: str, text: str) -> Listener:
     match = _LISTENER.fullmatch(text)
     if match is None or int(match["port"]) > 65_535:
-        raise refusal(key, text, "give NAME://host:port")
+        raise refusal(key, text, "expected NAME://host:port")
     return Listener(
         name=match["name"].upper(), host=match["host"].strip("[]"), port=int(match["port"])
     )
@@ -59,7 +59,7 @@ def parse_protocol_map(
         name, separator, protocol = map(str.strip, text.partition(":"))
         in_use = any(listener.name == name.upper() for listener in listeners)
         if not separator or (in_use and protocol.upper() not in _PROTOCOLS):
-            raise refusal(key, text, f"give NAME:PROTOCOL with one of {', '.join(_PROTOCOLS)}")
+            raise refusal(key, text, f"expected NAME:PROTOCOL with one of {', '.join(_PROTOCOLS)}")
         protocols[name.upper()] = protocol.upper()
     for listener in listeners:
         if listener.name not in protocols:
@@ -77,5 +77,5 @@ def parse_host_port(key: str, text: str) -> tuple[str, int]:
     """
     host, separator, port = text.rpartition(":")
     if not separator or not port.isdecimal() or int(port) > 65_535:
-        raise refusal(key, text, "give host:port")
+        raise refusal(key, text, "expected host:port")
     return host.strip("[]"), int(port)

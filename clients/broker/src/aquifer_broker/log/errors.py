@@ -1,4 +1,4 @@
-"""Errors of the local log that the core tree has no name for; each knows its Kafka error code."""
+"""Errors of the local log, each with its Kafka error code."""
 
 from collections.abc import Sequence
 from typing import ClassVar

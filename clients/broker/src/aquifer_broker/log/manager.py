@@ -1,4 +1,4 @@
-"""All logs of a broker node over its log dirs."""
+"""Manages all logs of a broker across its log dirs."""
 
 import asyncio
 from collections import defaultdict

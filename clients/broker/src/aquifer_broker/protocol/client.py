@@ -1,4 +1,4 @@
-"""The other end of a connection, and what is sent to it."""
+"""Client identity and reply types of a connection."""
 
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass

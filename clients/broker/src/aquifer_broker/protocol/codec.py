@@ -1,4 +1,4 @@
-"""Bytes to requests and responses to bytes, through kio, without copying records."""
+"""Decodes requests and encodes responses with kio, without copying records."""
 
 import functools
 import struct
@@ -146,7 +146,7 @@ def _decode(frame: memoryview) -> Request:
     try:
         api_key = ApiKey(api_number)
     except ValueError:
-        raise MalformedRequestError(f"api key {api_number} is not known") from None
+        raise MalformedRequestError(f"unknown api key {api_number}") from None
     supported = SUPPORTED[api_key]
     if not supported.lowest <= version <= supported.highest:
         correlation_id = int.from_bytes(frame[4:8], "big", signed=True)

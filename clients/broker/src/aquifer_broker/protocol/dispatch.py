@@ -1,4 +1,4 @@
-"""Frames to handlers and answers to frames, by API key."""
+"""Dispatches request frames to handlers by API key."""
 
 import asyncio
 import time

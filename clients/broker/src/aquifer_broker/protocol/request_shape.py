@@ -161,7 +161,7 @@ def _array(element: _Shape, flexible: bool) -> _Shape:
             return position
         if count * least_bytes > len(buffer) - position:
             raise ArrayTooLongError(
-                f"an array announces {count} elements, {len(buffer) - position} bytes are left"
+                f"an array declares {count} elements, but only {len(buffer) - position} bytes remain"
             )
         if fixed_bytes is not None:
             return position + count * fixed_bytes

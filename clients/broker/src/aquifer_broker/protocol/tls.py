@@ -135,8 +135,8 @@ def _truststore(location: str | None, mode: ssl.VerifyMode) -> Path | None:
         return Path(location)
     if mode is not ssl.CERT_NONE:
         raise InvalidConfigurationError(
-            f"{_TRUSTSTORE} is missing: without it no certificate that {_CLIENT_AUTH} asks for would be taken;"
-            " give a PEM file with the authorities of the clients",
+            f"{_TRUSTSTORE} is missing: {_CLIENT_AUTH} requires a PEM file with the CAs of the"
+            " client certificates",
             metadata={"key": _TRUSTSTORE, "value": ""},
         )
     return None

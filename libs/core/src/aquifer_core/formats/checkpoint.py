@@ -1,4 +1,4 @@
-"""Text checkpoints: a version line, a count line, then one entry a line (Kafka's LogFileUtils, Kafka's LeaderEpochFileCache)."""
+"""Kafka's checkpoint file format: a version line, a count line, then one entry per line."""
 
 import re
 from collections.abc import Iterable, Iterator
@@ -49,7 +49,7 @@ def parse_checkpoint(data: Buffer, name: str, field_count: int) -> Iterator[tupl
     count = parse_int32(lines[1], f"{name}: line 2")
     if count != len(lines) - 2:
         raise CorruptIndexError(
-            f"{name}: line 2: {count} entries announced, {len(lines) - 2} present"
+            f"{name}: line 2: {count} entries declared, {len(lines) - 2} present"
         )
     for number, line in enumerate(lines[2:], start=3):
         where = f"{name}: line {number}"
@@ -85,5 +85,5 @@ def parse_int64(text: str, where: str) -> int:
 
 def _parse_int(text: str, bits: int, where: str) -> int:
     if _NUMBER.fullmatch(text) is None or not -(1 << bits - 1) <= int(text) < 1 << bits - 1:
-        raise CorruptIndexError(f"{where}: {text!r} is not a number of {bits} bits")
+        raise CorruptIndexError(f"{where}: {text!r} is not a {bits}-bit integer")
     return int(text)

@@ -1,4 +1,4 @@
-"""Opening compressed batches, where a single record has to be seen."""
+"""Decompression of record batches."""
 
 from collections.abc import Callable, Iterator
 from typing import Any, Final

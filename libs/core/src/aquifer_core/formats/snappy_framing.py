@@ -28,10 +28,10 @@ def iter_snappy_blocks(data: Buffer) -> Iterator[memoryview]:
     while position < len(view):
         start = position + _LENGTH.size
         if start > len(view):
-            raise CorruptRecordError(f"snappy framing is cut short at byte {position}")
+            raise CorruptRecordError(f"snappy framing is truncated at byte {position}")
         (length,) = _LENGTH.unpack_from(view, position)
         if length < 0 or start + length > len(view):
-            raise CorruptRecordError(f"snappy block of {length} bytes at byte {position}")
+            raise CorruptRecordError(f"invalid snappy block of {length} bytes at byte {position}")
         yield view[start : start + length]
         position = start + length
 

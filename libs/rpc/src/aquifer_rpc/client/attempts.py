@@ -1,4 +1,4 @@
-"""The attempts of one call: which address, how much time, whether again."""
+"""Endpoint selection, timeouts and retries for the attempts of one call."""
 
 import asyncio
 import time
@@ -67,7 +67,7 @@ class Attempts:
         endpoint = self._queue.pop(0)
         remaining_s = self._remaining_s()
         if remaining_s is not None and remaining_s <= 0:
-            raise DeadlineExceededError(f"no time was left to call {endpoint.target}")
+            raise DeadlineExceededError(f"the deadline expired before calling {endpoint.target}")
         self._record.attempting(endpoint.target)
         return endpoint, remaining_s
 

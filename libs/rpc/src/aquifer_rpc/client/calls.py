@@ -1,4 +1,4 @@
-"""Calls with everything on: deadline, retries, trace, request id, domain errors. For stubs made on a `Channel`."""
+"""Client calls with deadlines, retries, tracing, request ids and domain errors."""
 
 from __future__ import annotations
 
@@ -212,7 +212,7 @@ class Method:
 
 def _ours(method: Any) -> Method:
     if not isinstance(method, Method):
-        raise TypeError("the stub was not made on an aquifer_rpc Channel")
+        raise TypeError("the stub was not created on an aquifer_rpc Channel")
     return method
 
 

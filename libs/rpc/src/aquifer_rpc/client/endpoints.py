@@ -1,4 +1,4 @@
-"""The addresses that a channel may call, and in which order."""
+"""Endpoint ordering and failover of a channel."""
 
 import hashlib
 import time

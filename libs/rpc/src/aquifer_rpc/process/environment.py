@@ -1,4 +1,4 @@
-"""Loads settings from the environment and refuses what is misspelt."""
+"""Loads settings from the environment and rejects unknown variables."""
 
 import difflib
 import os

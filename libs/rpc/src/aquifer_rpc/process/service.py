@@ -1,4 +1,4 @@
-"""The start and the end of a service process."""
+"""Startup and shutdown of a service process."""
 
 import asyncio
 import importlib

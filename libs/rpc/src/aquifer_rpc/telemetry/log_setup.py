@@ -1,4 +1,4 @@
-"""Sets structlog and the standard library's logging up: events with fields, to standard error."""
+"""Configures structured logging to standard error."""
 
 import asyncio
 import logging

@@ -1,4 +1,4 @@
-"""Exporters of traces and metrics that connect to the collector anew when its TLS files have changed."""
+"""OTLP exporters that reconnect when their TLS files change."""
 
 from collections.abc import Callable, Sequence
 from pathlib import Path

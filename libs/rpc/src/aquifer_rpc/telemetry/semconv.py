@@ -45,10 +45,10 @@ class Span:
 TOPIC: Final = Attribute(key="aquifer.topic", doc="Topic name.")
 TOPIC_ID: Final = Attribute(key="aquifer.topic_id", doc="Topic id, 22 characters.")
 PARTITION: Final = Attribute(key="aquifer.partition", doc="Partition number.")
-SEGMENT_ID: Final = Attribute(key="aquifer.segment_id", doc="Id of the copy, 22 characters.")
+SEGMENT_ID: Final = Attribute(key="aquifer.segment_id", doc="Remote segment id (22 characters).")
 START_OFFSET: Final = Attribute(key="aquifer.start_offset", doc="First offset, inclusive.")
 END_OFFSET: Final = Attribute(key="aquifer.end_offset", doc="Last offset, inclusive.")
-FETCH_OFFSET: Final = Attribute(key="aquifer.fetch_offset", doc="Offset asked for.")
+FETCH_OFFSET: Final = Attribute(key="aquifer.fetch_offset", doc="Requested offset.")
 LEADER_EPOCH: Final = Attribute(key="aquifer.leader_epoch", doc="Leader epoch.")
 BROKER_ID: Final = Attribute(key="aquifer.broker_id", doc="Broker id.")
 BYTES: Final = Attribute(key="aquifer.bytes", doc="Bytes moved by the operation.")
@@ -63,7 +63,7 @@ OBJECT_STORE: Final = Attribute(key="aquifer.object_store", doc="`s3` or `filesy
 OBJECT_KEY: Final = Attribute(key="aquifer.object_key", doc="Key of the object, or prefix of keys.")
 OPERATION: Final = Attribute(key="aquifer.operation", doc="Operation, for example `get_object`.")
 OUTCOME: Final = Attribute(
-    key="aquifer.outcome", doc="`ok`, or why not: `not_found`, `unavailable`, `refused`, `failed`."
+    key="aquifer.outcome", doc="Outcome: `ok`, `not_found`, `unavailable`, `refused` or `failed`."
 )
 DIRECTION: Final = Attribute(key="aquifer.direction", doc="`sent` or `received`.")
 TASK: Final = Attribute(
@@ -77,18 +77,18 @@ RPC_SERVICE: Final = Attribute(key="rpc.service", doc="Full name of the service.
 RPC_METHOD: Final = Attribute(key="rpc.method", doc="Name of the RPC.")
 RPC_CODE: Final = Attribute(key="rpc.grpc.status_code", doc="Status code, as a number.")
 RPC_CODE_NAME: Final = Attribute(key="aquifer.rpc.code", doc="Status code, by name.")
-PEER_ADDRESS: Final = Attribute(key="network.peer.address", doc="Address of the other side.")
+PEER_ADDRESS: Final = Attribute(key="network.peer.address", doc="Address of the peer.")
 
 _RPC = (RPC_SYSTEM, RPC_SERVICE, RPC_METHOD, RPC_CODE, ERROR_REASON, REQUEST_ID)
 
 SERVER_SPAN: Final = Span(
     name="{service}/{method}",
-    doc="An RPC served, to the end of its iteration.",
+    doc="A server RPC, until its stream ends.",
     attributes=(*_RPC, PEER_ADDRESS),
 )
 CLIENT_SPAN: Final = Span(
     name="{service}/{method}",
-    doc="An RPC called, retries included, to the end of its iteration.",
+    doc="A client RPC including retries, until its stream ends.",
     attributes=(*_RPC, ENDPOINT),
 )
 
@@ -96,35 +96,35 @@ SERVER_DURATION: Final = Metric(
     name="aquifer.rpc.server.duration",
     unit="s",
     kind=InstrumentKind.HISTOGRAM,
-    doc="Time to serve an RPC, iteration included.",
+    doc="Server RPC duration, including streaming.",
     attributes=(RPC_METHOD, RPC_CODE_NAME),
 )
 SERVER_IN_FLIGHT: Final = Metric(
     name="aquifer.rpc.server.in_flight",
     unit="{rpc}",
     kind=InstrumentKind.UP_DOWN_COUNTER,
-    doc="RPCs being served now.",
+    doc="Server RPCs in flight.",
     attributes=(RPC_METHOD,),
 )
 CLIENT_DURATION: Final = Metric(
     name="aquifer.rpc.client.duration",
     unit="s",
     kind=InstrumentKind.HISTOGRAM,
-    doc="Time of a call, retries and iteration included.",
+    doc="Client RPC duration, including retries and streaming.",
     attributes=(RPC_METHOD, RPC_CODE_NAME),
 )
 CLIENT_RETRIES: Final = Metric(
     name="aquifer.rpc.client.retries",
     unit="{retry}",
     kind=InstrumentKind.COUNTER,
-    doc="Attempts after the first one.",
+    doc="Retried attempts.",
     attributes=(RPC_METHOD, ERROR_REASON),
 )
 LOOP_SECONDS_SINCE_SUCCESS: Final = Metric(
     name="aquifer.loop.seconds_since_success",
     unit="s",
     kind=InstrumentKind.GAUGE,
-    doc="Age of the last success of a supervised loop; from its start when it never had one.",
+    doc="Time since a supervised loop last succeeded, or since it started.",
     attributes=(LOOP,),
 )
 LOOP_FAILURES: Final = Metric(
@@ -138,7 +138,7 @@ TLS_READS: Final = Metric(
     name="aquifer.tls.reads",
     unit="{read}",
     kind=InstrumentKind.COUNTER,
-    doc="Readings of TLS files that had changed: `ok`, or `refused` and not used.",
+    doc="Reloads of changed TLS files: `ok`, or `refused` if they were invalid.",
     attributes=(OUTCOME,),
 )
 PROBE_UP: Final = Metric(
@@ -150,7 +150,7 @@ PROBE_UP: Final = Metric(
 )
 OBJECT_STORE_SPAN: Final = Span(
     name="{object store}.{operation}",
-    doc="One request to the object store; a retry is another one.",
+    doc="One attempt of an object store request.",
     attributes=(OBJECT_KEY, BYTES, ATTEMPT, OUTCOME),
 )
 OBJECT_STORE_REQUESTS: Final = Metric(
@@ -164,7 +164,7 @@ OBJECT_STORE_DURATION: Final = Metric(
     name="aquifer.object_store.duration",
     unit="s",
     kind=InstrumentKind.HISTOGRAM,
-    doc="Time of a request to the object store.",
+    doc="Duration of an object store request.",
     attributes=(OBJECT_STORE, OPERATION),
 )
 OBJECT_STORE_BYTES: Final = Metric(
@@ -178,14 +178,15 @@ OBJECT_STORE_LIMIT: Final = Metric(
     name="aquifer.object_store.limit",
     unit="{request}",
     kind=InstrumentKind.GAUGE,
-    doc="Requests that may be under way at once; falls when the store refuses, below 1 when it refuses everything.",
+    doc="Concurrency limit for object store requests; drops when the store throttles, and"
+    " below 1 when all requests fail.",
     attributes=(OBJECT_STORE, OPERATION),
 )
 OBJECT_STORE_LEFTOVERS: Final = Metric(
     name="aquifer.object_store.leftovers",
     unit="{object}",
     kind=InstrumentKind.COUNTER,
-    doc="Objects of failed copies that were found and deleted because of their age.",
+    doc="Leftover objects of failed copies that were deleted.",
     attributes=(OBJECT_STORE,),
 )
 COPY_SPAN: Final = Span(
@@ -245,14 +246,14 @@ FETCH_REQUESTS: Final = Metric(
     name="aquifer.remote.fetch.requests",
     unit="{fetch}",
     kind=InstrumentKind.COUNTER,
-    doc="Remote reads asked for, refused ones included.",
+    doc="Remote read requests, including rejected ones.",
     attributes=(TOPIC,),
 )
 FETCH_ERRORS: Final = Metric(
     name="aquifer.remote.fetch.errors",
     unit="{fetch}",
     kind=InstrumentKind.COUNTER,
-    doc="Remote reads that failed; offsets out of range and refusals do not count.",
+    doc="Failed remote reads, excluding out-of-range offsets and rejections.",
     attributes=(TOPIC,),
 )
 DELETE_BYTES: Final = Metric(
@@ -266,7 +267,7 @@ DELETE_REQUESTS: Final = Metric(
     name="aquifer.remote.delete.requests",
     unit="{delete}",
     kind=InstrumentKind.COUNTER,
-    doc="Segment deletions tried.",
+    doc="Segment deletions attempted.",
     attributes=(TOPIC,),
 )
 DELETE_ERRORS: Final = Metric(
@@ -301,7 +302,7 @@ TASK_SINCE_SUCCESS: Final = Metric(
     name="aquifer.task.since_success",
     unit="ms",
     kind=InstrumentKind.GAUGE,
-    doc="Longest time that a task of the kind is without success.",
+    doc="Longest time since the last success among tasks of this type.",
     attributes=(TASK,),
 )
 TASKS_FAILING: Final = Metric(
@@ -315,7 +316,7 @@ READER_ACTIVE: Final = Metric(
     name="aquifer.remote.reader.active",
     unit="{fetch}",
     kind=InstrumentKind.GAUGE,
-    doc="Remote reads under way.",
+    doc="Remote reads in flight.",
 )
 READER_PENDING: Final = Metric(
     name="aquifer.remote.reader.pending",
@@ -327,32 +328,32 @@ INDEX_BEHIND: Final = Metric(
     name="aquifer.remote.index.behind",
     unit="{partition}",
     kind=InstrumentKind.GAUGE,
-    doc="Partitions whose local remote index does not reach as far as remote storage.",
+    doc="Partitions whose local remote index lags behind remote storage.",
 )
 INDEX_ANSWERS: Final = Metric(
     name="aquifer.remote.index.answers",
     unit="{answer}",
     kind=InstrumentKind.COUNTER,
-    doc="Questions of readers answered by a local remote index, because metadata did not.",
+    doc="Lookups served from a local remote index because metadata did not respond.",
     attributes=(TOPIC,),
 )
 BROKER_READ_LIMIT: Final = Metric(
     name="aquifer.broker.remote_reads.limit",
     unit="{read}",
     kind=InstrumentKind.GAUGE,
-    doc="Remote reads that a broker makes at once now; low while its event loop is late beside producers.",
+    doc="The broker's concurrency limit for remote reads; drops when event loop lag affects producers.",
 )
 BROKER_LOOP_DELAY: Final = Metric(
     name="aquifer.broker.loop.delay",
     unit="s",
     kind=InstrumentKind.GAUGE,
-    doc="How late a broker's event loop woke up, nine times of ten, while there were remote reads beside hot traffic.",
+    doc="90th percentile of the broker's event loop lag while remote reads compete with local traffic.",
 )
 KAFKA_REQUEST_DURATION: Final = Metric(
     name="aquifer.kafka.request.duration",
     unit="s",
     kind=InstrumentKind.HISTOGRAM,
-    doc="Time from a complete request to its response, waits for records and for other members included.",
+    doc="Time from a complete request to its response, including waits for records or group members.",
     attributes=(KAFKA_API,),
 )
 KAFKA_PRODUCE_BYTES: Final = Metric(

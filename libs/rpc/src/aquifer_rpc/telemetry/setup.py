@@ -1,4 +1,4 @@
-"""Sets OpenTelemetry up; beside the exporters the only importer of its SDK.
+"""Configures the OpenTelemetry SDK.
 
 Code that makes spans or metrics imports `opentelemetry.trace` and `opentelemetry.metrics` (the API), which does nothing at
 next to no cost until `telemetry` has installed providers.

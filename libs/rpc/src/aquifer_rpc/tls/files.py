@@ -1,4 +1,4 @@
-"""The TLS files of one server or client, read again when they change."""
+"""TLS files of a server or client, reloaded when they change."""
 
 import codecs
 import ssl
@@ -66,8 +66,7 @@ class TlsFiles:
         if (certificates is None) is not (key is None):
             # gRPC would end the process.
             raise _invalid(
-                f"the TLS file {certificates or key} is a certificate without its key, or a key without its"
-                " certificate; give both or none"
+                f"TLS file {certificates or key}: the certificate and its key must be set together"
             )
         self._authorities = authorities
         self._certificates = certificates
@@ -195,14 +194,16 @@ def _bytes(path: Path | None) -> bytes | None:
 
 
 def _unreadable(path: Path, error: OSError) -> InvalidConfigurationError:
-    return _invalid(f"{path} cannot be read: {error.strerror}; name a readable PEM file")
+    return _invalid(f"{path} cannot be read: {error.strerror}; specify a readable PEM file")
 
 
 def _check_authorities(path: Path) -> None:
     try:
         _context().load_verify_locations(path)
     except (OSError, ValueError) as error:
-        raise _invalid(f"{path} holds no whole PEM certificates: {_reason(error)}") from error
+        raise _invalid(
+            f"{path} does not contain valid PEM certificates: {_reason(error)}"
+        ) from error
 
 
 def _check_pair(certificates: Path, key: Path, password: str) -> None:
@@ -211,7 +212,8 @@ def _check_pair(certificates: Path, key: Path, password: str) -> None:
     except (OSError, ValueError) as error:
         with_it = "with the given password" if password else "without a password"
         raise _invalid(
-            f"{certificates} and {key} are no PEM certificate and its key, {with_it}: {_reason(error)}"
+            f"cannot load {certificates} and {key} as a PEM certificate and its key {with_it}:"
+            f" {_reason(error)}"
         ) from error
 
 

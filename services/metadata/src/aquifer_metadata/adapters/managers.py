@@ -1,4 +1,4 @@
-"""The RemoteLogMetadataManager to plug into a node by its dotted path; properties are strings (SR-5)."""
+"""In-process RemoteLogMetadataManager plugin, configured with string properties."""
 
 from collections.abc import Mapping
 from contextlib import AsyncExitStack
@@ -54,7 +54,7 @@ class SqlRemoteLogMetadataManager(PostgresRemoteLogMetadataManager):
             RemoteStorageUnavailableError: PostgreSQL does not respond.
         """
         if self._open:
-            raise InvalidConfigurationError("configured already; make another one")
+            raise InvalidConfigurationError("already configured; create a new instance")
         options, auto_migrate = _options(configs)
         if auto_migrate:
             await migrate(options)
@@ -81,9 +81,13 @@ class SqlRemoteLogMetadataManager(PostgresRemoteLogMetadataManager):
 def _options(configs: Mapping[str, str]) -> tuple[DatabaseOptions, bool]:
     for key in configs:
         if key not in _KNOWN and key not in _OF_THE_NODE:
-            raise _refused(key, f"{key} is not a property; known are {', '.join(sorted(_KNOWN))}")
+            raise _refused(
+                key, f"unknown property {key}; valid properties are {', '.join(sorted(_KNOWN))}"
+            )
     if not configs.get("dsn"):
-        raise _refused("dsn", "dsn is missing; give postgresql://user:password@host:port/database")
+        raise _refused(
+            "dsn", "dsn is missing; set it to postgresql://user:password@host:port/database"
+        )
     numbers: dict[str, Any] = {
         field: _positive(key, configs[key]) for key, field in _NUMBERS.items() if key in configs
     }
@@ -98,7 +102,7 @@ def _options(configs: Mapping[str, str]) -> tuple[DatabaseOptions, bool]:
 
 def _positive(key: str, text: str) -> int:
     if not text.isdecimal() or int(text) < 1:
-        raise _refused(key, f"{key}={text} is not a whole number above 0")
+        raise _refused(key, f"{key}={text} is not a positive integer")
     return int(text)
 
 

@@ -295,7 +295,7 @@ def _versioned(before: PartitionInfo, after: PartitionInfo) -> PartitionInfo:
 def _check_leader(partition: PartitionInfo, change: IsrChange) -> None:
     if change.leader_epoch < partition.leader_epoch:
         raise StaleLeaderEpochError(
-            f"leader epoch {change.leader_epoch} has been followed by {partition.leader_epoch}",
+            f"leader epoch {change.leader_epoch} is stale; the current epoch is {partition.leader_epoch}",
             metadata={"given": str(change.leader_epoch), "current": str(partition.leader_epoch)},
         )
     if change.leader_epoch > partition.leader_epoch or change.broker_id != partition.leader:

@@ -1,4 +1,4 @@
-"""Which brokers get the replicas of new partitions."""
+"""Replica placement of new partitions."""
 
 from collections import Counter, defaultdict, deque
 from collections.abc import Collection, Mapping, Sequence
@@ -68,7 +68,7 @@ def spread(
     """
     if not 0 < replication_factor <= len(brokers):
         raise InvalidRequestError(
-            f"replication factor {replication_factor} cannot be had with {len(brokers)} live brokers",
+            f"replication factor {replication_factor} is not possible with {len(brokers)} live brokers",
             reason=ErrorReason.INVALID_REPLICATION_FACTOR,
         )
     ring = _rack_alternated(brokers)

@@ -1,4 +1,4 @@
-"""What the services need of whoever keeps the cluster's state and the history.
+"""Storage interfaces for cluster state and segment history.
 
 Every method raises `RemoteStorageUnavailableError` if the state is unavailable. All state is shared between
 the replicas of the service.

@@ -1,4 +1,4 @@
-"""ClusterMetadataService: converts, calls, converts back."""
+"""gRPC servicer of ClusterMetadataService."""
 
 from collections.abc import AsyncIterator
 from dataclasses import dataclass

@@ -1,4 +1,4 @@
-"""Limits of the kinds of work in a file, applied again when it changes."""
+"""Loads work limits from a file and reloads them when it changes."""
 
 from pathlib import Path
 from typing import Final

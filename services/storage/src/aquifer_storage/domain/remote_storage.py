@@ -250,7 +250,7 @@ class RemoteStorage(RemoteStorageManager):
         stored = await self._manifests.get(metadata)
         if await self._objects.size_bytes(stored.keys.log) is None:
             raise RemoteResourceNotFoundError(
-                f"the log of segment {metadata.segment_id} is not in the store, its manifest is",
+                f"segment {metadata.segment_id} has a manifest, but its log is not in the store",
                 metadata={"segmentId": str(metadata.segment_id.id)},
             )
         return stored.stored_segment()

@@ -1,4 +1,4 @@
-"""Appending to a log: judge, give out offsets, write, take into account."""
+"""Log append: validate, assign offsets, write, update state."""
 
 from collections.abc import Sequence
 

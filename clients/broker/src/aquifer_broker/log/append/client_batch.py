@@ -111,7 +111,7 @@ def _validate_header(records: Buffer, config: LogConfig) -> RecordBatch:
         raise InvalidRecordError(f"unknown codec {batch.attributes & CODEC_MASK}")
     if batch.record_count != batch.last_offset_delta + 1 or batch.record_count < 1:
         raise InvalidRecordError(
-            f"{batch.record_count} records do not fill the offsets 0..{batch.last_offset_delta}"
+            f"record count {batch.record_count} does not match offset deltas 0..{batch.last_offset_delta}"
         )
     if batch.is_control:
         raise InvalidRecordError("clients may not write control records")

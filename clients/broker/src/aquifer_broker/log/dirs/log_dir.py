@@ -1,4 +1,4 @@
-"""One log dir: its identity, its checkpoint files, the partition directories in it (Kafka's LogFileUtils)."""
+"""One log dir: its identity, checkpoints and partition directories."""
 
 import errno
 import fcntl
@@ -217,7 +217,8 @@ class LogDir:
         except OSError as error:
             self.close()
             raise InvalidConfigurationError(
-                f"log.dirs={str(self.path)!r} is not valid: another process uses it; stop it or give another directory"
+                f"log.dirs={str(self.path)!r} is not valid: another process uses it; stop it or use"
+                " another directory"
             ) from error
 
     def _read_identity(self) -> None:
@@ -232,8 +233,9 @@ class LogDir:
         owner = self._owner
         if (meta.cluster_id, meta.node_id) != (owner.cluster_id, owner.node_id):
             raise InvalidConfigurationError(
-                f"log.dirs={str(self.path)!r} is not valid: it belongs to broker {meta.node_id} of cluster "
-                f"{meta.cluster_id!r}, not to broker {owner.node_id} of cluster {owner.cluster_id!r}; give an empty directory"
+                f"log.dirs={str(self.path)!r} is not valid: it belongs to broker {meta.node_id} of"
+                f" cluster {meta.cluster_id!r}, not to broker {owner.node_id} of cluster"
+                f" {owner.cluster_id!r}; use an empty directory"
             )
         if meta.directory_id is None:
             self.identify()

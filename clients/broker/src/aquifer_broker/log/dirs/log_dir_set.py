@@ -1,4 +1,4 @@
-"""The log dirs of a broker together: which partition lies where."""
+"""A broker's log dirs and the placement of partitions in them."""
 
 from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Iterable, Sequence
@@ -91,8 +91,7 @@ class LogDirSet:
                 opened.close()
             text = ",".join(map(str, self._paths))
             raise InvalidConfigurationError(
-                f"log.dirs={text!r} is not valid: no directory can be used; "
-                "give at least one that this process may write to"
+                f"log.dirs={text!r} is not valid: no directory can be used; list at least one writable directory"
             )
 
     @property
@@ -186,7 +185,7 @@ class LogDirSet:
         if self._missing and not is_new:
             self._refuse(
                 key,
-                f"{topic_id_partition} is in none of the log dirs that can be used, and may be in {', '.join(self._missing)}",
+                f"{topic_id_partition} is not in any online log dir, and may be in {', '.join(self._missing)}",
             )
         if wanted is not None:
             return self.find(wanted)

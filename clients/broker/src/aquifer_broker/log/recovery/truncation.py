@@ -1,4 +1,4 @@
-"""Cutting the end of a log off, or all of it (followers)."""
+"""Partial and full log truncation."""
 
 import os
 from collections.abc import Iterable, Sequence

@@ -1,4 +1,4 @@
-"""One segment of a log: the `.log` file with its offset, time and transaction index (Kafka's LogFileUtils, Kafka's index formats)."""
+"""A log segment: the `.log` file and its offset, time and transaction indexes."""
 
 import os
 import random
@@ -236,7 +236,7 @@ class LogSegment:
         while (place := next_batch(self.log_file, position)) is not None:
             last, position = place.last_offset, place.end_position
         if position < self.size_bytes:
-            raise CorruptRecordError(f"{self.log_file.path.name}: no whole batch at {position}")
+            raise CorruptRecordError(f"{self.log_file.path.name}: incomplete batch at {position}")
         return last + 1
 
     def truncate(self, offset: int) -> int:

@@ -1,4 +1,4 @@
-"""BrokerLogService: converts, calls, converts back."""
+"""gRPC servicer of BrokerLogService."""
 
 from collections.abc import AsyncIterator
 from contextlib import aclosing

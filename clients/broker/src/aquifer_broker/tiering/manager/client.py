@@ -1,4 +1,4 @@
-"""What a broker asks of the manager, as values of the domain."""
+"""Typed client of the manager service."""
 
 from collections.abc import AsyncGenerator, Collection, Sequence
 from contextlib import aclosing

@@ -1,4 +1,4 @@
-"""Why a remote segment is not deleted yet: decided from facts."""
+"""Explains why a remote segment is not yet deleted."""
 
 from aquifer_core.errors import ErrorReason
 from aquifer_core.segment import RemoteLogSegmentMetadata

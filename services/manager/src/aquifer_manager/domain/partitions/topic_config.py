@@ -1,4 +1,4 @@
-"""Topic settings that tiering needs, and the retention that follows from them (SR-10, SR-11)."""
+"""Tiering settings of a topic and its effective retention."""
 
 from dataclasses import dataclass
 from typing import Final

@@ -1,4 +1,4 @@
-"""Bringing the database schema to the version of this service, and refusing any other."""
+"""Migrates the database schema and checks its version."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -218,9 +218,9 @@ async def _gave_way(connection: AsyncConnection) -> PreconditionError:
     found = await connection.run_sync(_current_revision)
     holders = await _oldest_holders(connection)
     return PreconditionError(
-        f"a table to be migrated is in use for longer than the lock timeout; the schema is whole at {found}, and"
-        f" traffic goes on. {holders}; let that end or end it with pg_terminate_backend, then run"
-        " `aquifer-metadata migrate` again",
+        f"timed out waiting to lock a table for migration; the schema is intact at {found}"
+        f" and still serves traffic. {holders}; wait for it or stop it with"
+        " pg_terminate_backend, then run `aquifer-metadata migrate` again",
         reason=ErrorReason.SCHEMA_MISMATCH,
         metadata={"found": found or "", "expected": head_revision()},
     )
@@ -230,10 +230,11 @@ async def _oldest_holders(connection: AsyncConnection) -> str:
     """Describe the sessions that probably block the migration."""
     rows = await connection.execute(_OLDEST_HOLDERS, {"tables": list(metadata.tables)})
     found = [
-        f"process {row.pid} ({row.application_name or 'unnamed'}) uses {row.relname or 'the database'} since {row.age_s} s"
+        f"process {row.pid} ({row.application_name or 'unnamed'}) has been using"
+        f" {row.relname or 'the database'} for {row.age_s} s"
         for row in rows
     ]
-    return "; ".join(found) or "Nobody uses it any more"
+    return "; ".join(found) or "The lock has since been released"
 
 
 def _current_revision(connection: Connection) -> str | None:

@@ -1,4 +1,4 @@
-"""Key-encryption keys in files, read again when they change."""
+"""File-based key ring, reloaded when it changes."""
 
 import asyncio
 from collections.abc import Mapping
@@ -89,8 +89,9 @@ class FileKeyRing:
         if data_key is None:
             raise key_unavailable(
                 wrapped.key_id,
-                f"key {wrapped.key_id!r} of key ring {self._path} does not open what was wrapped with {wrapped.algorithm} "
-                "under this id: it is another key, or only the public half",
+                f"key {wrapped.key_id!r} of key ring {self._path} cannot unwrap a data key wrapped"
+                f" with {wrapped.algorithm} under this id: it is a different key, or only the public"
+                " key",
             )
         return data_key
 

@@ -1,4 +1,4 @@
-"""Key-encryption keys that are at hand: RSA and AES."""
+"""Local RSA and AES key-encryption keys."""
 
 import base64
 import binascii
@@ -105,7 +105,7 @@ def _parse_pem(content: bytes, where: str) -> RSAPublicKey | RSAPrivateKey:
         key = load_pem_private_key(content, None) if is_private else load_pem_public_key(content)
     except (ValueError, TypeError, UnsupportedAlgorithm) as error:
         raise InvalidConfigurationError(
-            f"{where} is no PEM key that can be read; keys with a passphrase cannot"
+            f"{where} is not a readable PEM key; keys with a passphrase are not supported"
         ) from error
     if not isinstance(key, RSAPublicKey | RSAPrivateKey) or key.key_size < _LEAST_RSA_BITS:
         raise InvalidConfigurationError(

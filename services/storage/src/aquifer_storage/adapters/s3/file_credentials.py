@@ -1,4 +1,4 @@
-"""Credentials in a file, read again when it changes."""
+"""S3 credentials file, reloaded when it changes."""
 
 import configparser
 import threading

@@ -1,4 +1,4 @@
-"""Brokers, their leases, and the leadership that comes and goes with them."""
+"""Broker registration, leases and the resulting leadership changes."""
 
 from collections.abc import Collection, Sequence
 from datetime import timedelta
@@ -217,7 +217,8 @@ def _refuse_heartbeat(found: Row[Any] | None, broker_id: int, broker_epoch: int)
     metadata = {"brokerId": str(broker_id)}
     if found is not None and found.broker_epoch > broker_epoch:
         raise PreconditionError(
-            f"broker {broker_id} has registered again: epoch {broker_epoch} was followed by {found.broker_epoch}",
+            f"broker {broker_id} has registered again: epoch {broker_epoch} was replaced by"
+            f" {found.broker_epoch}",
             reason=ErrorReason.STALE_BROKER_EPOCH,
             metadata=metadata,
         )

@@ -153,4 +153,6 @@ async def _write(
 
 def _check_broker_name(name: str) -> None:
     if name and not name.isdecimal():
-        raise InvalidRequestError(f"{name!r} is no broker id; give a number, or nothing for all")
+        raise InvalidRequestError(
+            f"invalid broker id {name!r}; use a number, or an empty name for all brokers"
+        )

@@ -1,4 +1,4 @@
-"""Topics that are created under an id whose remote segments are known already: after a rebuild, or a deletion that is taken back."""
+"""Creates topics under an id that already has remote segments, after a rebuild or an undone deletion."""
 
 import uuid
 from collections.abc import Sequence
@@ -100,7 +100,8 @@ def _check_fits(new: NewTopic, row: Columns, partitions: int) -> None:
         )
     if row["partition"] >= partitions:
         raise InvalidRequestError(
-            f"topic id {new.topic_id} has a remote partition {row['partition']}; create at least so many partitions",
+            f"topic id {new.topic_id} has a remote partition {row['partition']}; create enough"
+            " partitions to include it",
             reason=ErrorReason.INVALID_PARTITIONS,
             metadata={"topic": new.name},
         )

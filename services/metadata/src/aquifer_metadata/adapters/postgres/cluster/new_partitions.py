@@ -1,4 +1,4 @@
-"""What new partitions begin with: how many there are, on which brokers, led by whom."""
+"""Partition count, replica assignment and initial leaders of new partitions."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass

@@ -1,4 +1,4 @@
-"""Wakes watchers when something changed: at once in this process, by NOTIFY in the others.
+"""Wakes watchers on a change: directly in this process, by NOTIFY in others.
 
 Notifications are only hints: watchers also poll (`watch_poll`), so a lost one only adds latency. They are
 sent after the commit, batched, at most twenty per second and on a separate connection, because NOTIFY takes a

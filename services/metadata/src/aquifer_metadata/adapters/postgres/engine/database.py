@@ -1,4 +1,4 @@
-"""The connection pool, transactions, and how a PostgreSQL outage is ridden out."""
+"""Connection pool, transactions and retries during PostgreSQL outages."""
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
@@ -228,7 +228,7 @@ class Database:
         if state in _CONFLICT:
             return _RepeatableError(
                 ConcurrentUpdateError(
-                    "the database refused a conflicting transaction repeatedly",
+                    "the transaction failed repeatedly with conflicts",
                     retry_after_ms=self.options.retry_after_ms,
                 )
             )
@@ -239,7 +239,7 @@ class Database:
             )
         if state in _UNSTORABLE or (state is None and isinstance(error, DataError)):
             return InvalidRequestError(
-                f"the database cannot hold a text of the request: {error.orig}"
+                f"the request contains text that the database cannot store: {error.orig}"
             )
         if state in _BUSY | _SETUP:
             problem = "is too slow" if state in _BUSY else "rejected a statement"

@@ -1,4 +1,4 @@
-"""Indexes of large tables, built and dropped while everybody reads and writes.
+"""Builds and drops indexes without blocking reads or writes.
 
 PostgreSQL does this only outside transactions. An interrupted build leaves an invalid index, which the next
 attempt drops and rebuilds. A completed build is detected and kept.
