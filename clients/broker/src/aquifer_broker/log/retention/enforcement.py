@@ -53,7 +53,7 @@ def preview_retention(state: LogState, now_ms: int) -> RetentionPreview:
     """Returns what retention would delete for good if expiration were not paused."""
     config = state.config
     policy = replace(_policy(state), delete=config.delete and not config.copied_to_remote)
-    segments = list(_facts(state.segments))
+    segments = list(_facts(state))
     count = decide_local_retention(segments, policy, RetentionReason.SIZE, now_ms).segments
     count += decide_local_retention(segments[count:], policy, RetentionReason.TIME, now_ms).segments
     end = (segments[count - 1].next_base_offset or state.log_end_offset) if count else 0
