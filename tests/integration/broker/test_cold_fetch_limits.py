@@ -4,12 +4,12 @@ from types import SimpleNamespace
 from typing import cast
 
 import pytest
-from aquifer_broker.cluster.hosted_partitions import HostedPartition
 from aquifer_broker.handlers.fetch_read import FetchPass, FetchTarget, PartitionRead
 from aquifer_broker.handlers.fetch_remote import read_remote
 from aquifer_broker.handlers.services import BrokerServices
 from aquifer_broker.log.values import FetchIsolation
 from aquifer_broker.protocol.budget import ResponseBudget
+from aquifer_broker.replication.partition import Partition
 from aquifer_core.formats.record_batch import iter_batches
 from fixtures.polling import eventually
 from fixtures.tiered_broker import TieredBroker, fill
@@ -17,7 +17,7 @@ from kio.schema.errors import ErrorCode
 
 
 @pytest.fixture
-async def cold(tiered: TieredBroker) -> HostedPartition:
+async def cold(tiered: TieredBroker) -> Partition:
     """A partition whose first two segments are remote only."""
     hosted = await tiered.create(local_retention_bytes="1")
     await fill(hosted, 3)
@@ -32,7 +32,7 @@ async def cold(tiered: TieredBroker) -> HostedPartition:
 
 
 async def fetch(
-    tiered: TieredBroker, hosted: HostedPartition, max_bytes: int, partition_max_bytes: int
+    tiered: TieredBroker, hosted: Partition, max_bytes: int, partition_max_bytes: int
 ) -> tuple[list[PartitionRead], list[list[int]]]:
     """Fetch offset 0 and offset 10 of the partition in one request; return the reads and what came."""
     services = cast(
@@ -47,7 +47,6 @@ async def fetch(
     fetch_pass = FetchPass(
         services,
         isolation=FetchIsolation.HIGH_WATERMARK,
-        is_follower=False,
         max_bytes=max_bytes,
     )
     reads = [
@@ -78,15 +77,13 @@ def _pieces(read: PartitionRead) -> list[bytes | memoryview]:
     ("max_bytes", "partition_max_bytes"), [(0, 1 << 20), (1 << 20, 0), (0, 0), (1, 1)]
 )
 async def test_a_client_that_allows_no_bytes_gets_the_first_cold_batch(
-    tiered: TieredBroker, cold: HostedPartition, max_bytes: int, partition_max_bytes: int
+    tiered: TieredBroker, cold: Partition, max_bytes: int, partition_max_bytes: int
 ) -> None:
     reads, offsets = await fetch(tiered, cold, max_bytes, partition_max_bytes)
     assert {read.error for read in reads} == {ErrorCode.none}
     assert offsets == [[0], []]
 
 
-async def test_what_fits_into_both_limits_comes(
-    tiered: TieredBroker, cold: HostedPartition
-) -> None:
+async def test_what_fits_into_both_limits_comes(tiered: TieredBroker, cold: Partition) -> None:
     _, offsets = await fetch(tiered, cold, 1 << 20, 1 << 18)
     assert offsets == [[0, 2, 4, 6, 8], [10, 12, 14, 16, 18]]

@@ -8,10 +8,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from aquifer_broker.cluster.hosted_partitions import HostedPartition
 from aquifer_broker.handlers.hot_traffic import HotTraffic
 from aquifer_broker.handlers.remote_log import RemoteReadRequest
 from aquifer_broker.log.values import FetchIsolation
+from aquifer_broker.replication.partition import Partition
 from aquifer_broker.tiering.reads.backpressure import ReadBackpressure
 from aquifer_core.fakes.remote_storage import InMemoryRemoteStorageManager
 from fixtures.polling import eventually
@@ -58,7 +58,7 @@ class _World:
             ReadBackpressure, delay_s=self._delay_s, cheap_bytes_per_s=0
         )
         self.broker.properties["aquifer.remote.fetch.read.ahead.bytes"] = "0"
-        self.hosted: HostedPartition
+        self.hosted: Partition
 
     async def _delay_s(self) -> float:
         await asyncio.sleep(0.001)

@@ -4,10 +4,10 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, Final, cast
 
-from aquifer_broker.cluster.hosted_partitions import HostedPartition
 from aquifer_broker.handlers.records import DeleteRecordsHandler
 from aquifer_broker.handlers.services import BrokerServices
 from aquifer_broker.protocol.dispatch import Call
+from aquifer_broker.replication.partition import Partition
 from aquifer_core.formats.record_batch import iter_batches
 from fixtures.broker_logs import client_batch
 from fixtures.polling import eventually
@@ -27,7 +27,7 @@ async def delete_records(tiered: TieredBroker, offset: int) -> None:
     assert (partition["error_code"], partition["low_watermark"]) == (ErrorCode.none, offset)
 
 
-async def lose_power(tiered: TieredBroker, hosted: HostedPartition, checkpoints: bytes) -> None:
+async def lose_power(tiered: TieredBroker, hosted: Partition, checkpoints: bytes) -> None:
     """Stops the broker and leaves on its disk what was surely there: what was flushed, and a checkpoint of before."""
     durable_end = hosted.log.recovery_point
     await tiered.stop()

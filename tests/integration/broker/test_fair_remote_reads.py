@@ -6,9 +6,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from aquifer_broker.cluster.hosted_partitions import HostedPartition
 from aquifer_broker.handlers.remote_log import RemoteRead, RemoteReadRequest
 from aquifer_broker.log.values import FetchIsolation
+from aquifer_broker.replication.partition import Partition
 from aquifer_core.errors import QuotaExceededError
 from aquifer_core.fakes.remote_storage import InMemoryRemoteStorageManager
 from fixtures.polling import eventually
@@ -78,7 +78,7 @@ def _refused(outcome: RemoteRead | int) -> bool:
 
 
 async def _read(
-    broker: TieredBroker, hosted: HostedPartition, offset: int, reader: object
+    broker: TieredBroker, hosted: Partition, offset: int, reader: object
 ) -> RemoteRead | int:
     """What came, or for how many ms the client is throttled."""
     request = RemoteReadRequest(

@@ -221,7 +221,7 @@ async def test_a_fetch_that_waits_does_not_go_on_in_a_new_topic_of_the_same_name
 
     def fetch_pass() -> FetchPass:
         services, isolation = broker.services, FetchIsolation.HIGH_WATERMARK
-        return FetchPass(services, isolation=isolation, is_follower=False, max_bytes=1_000_000)
+        return FetchPass(services, isolation=isolation, max_bytes=1_000_000)
 
     read = await fetch_pass().read(target)
     code = ErrorCode.unknown_topic_id if by_id else ErrorCode.unknown_topic_or_partition
@@ -268,15 +268,14 @@ async def test_fetches_that_wait_for_more_hold_nothing(broker: BrokerNode) -> No
         topic = await WireTopic.create(wires[0])
         for _ in range(batches):
             await topic.produce(client_batch(value=bytes(1_000_000)))
-        log = broker.services.logs.get("t", 0)
-        assert log is not None
+        partition = broker.services.partitions.get("t", 0)
         before_bytes = psutil.Process().memory_info().rss
         for wire in wires:
             waits = WireTopic(wire, topic.name, topic.topic_id)
             await waits.send_fetch(
                 0, min_bytes=40_000_000, partition_max_bytes=40_000_000, max_wait_ms=600_000
             )
-        await eventually(lambda: len(log._waiters._callbacks) == waiting)
+        await eventually(lambda: len(partition._waiters._callbacks) == waiting)
         grown_bytes = psutil.Process().memory_info().rss - before_bytes
         assert grown_bytes < waiting * batches * 1_000_000 / 2
         assert broker.services.response_budget.used_bytes == 0
@@ -303,7 +302,7 @@ async def test_records_count_in_the_budget_of_answers_once_they_were_read(
     isolation, budget = FetchIsolation.HIGH_WATERMARK, node.services.response_budget
 
     def fetch_pass() -> FetchPass:
-        return FetchPass(node.services, isolation=isolation, is_follower=False, max_bytes=900_000)
+        return FetchPass(node.services, isolation=isolation, max_bytes=900_000)
 
     with fetch_pass() as one, fetch_pass() as two:
         first, second = await one.read(target), await two.read(target)

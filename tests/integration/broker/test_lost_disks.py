@@ -8,10 +8,10 @@ from pathlib import Path
 from typing import Final
 
 import pytest
-from aquifer_broker.cluster.hosted_partitions import HostedPartition
 from aquifer_broker.handlers.remote_log import RemoteRead, RemoteReadRequest
 from aquifer_broker.log.recovery.remote_check import REMOTE_CHECK_NAME
 from aquifer_broker.log.values import FetchIsolation
+from aquifer_broker.replication.partition import Partition
 from aquifer_core.errors import RemoteStorageUnavailableError
 from aquifer_core.fakes.remote_log_metadata import InMemoryRemoteLogMetadataManager
 from aquifer_core.formats.record_batch import iter_batches
@@ -54,7 +54,7 @@ async def restart(tiered: TieredBroker, *lost: Path, epoch: int, **configs: str)
     tiered.update(tiered_topic("events", epoch=epoch, **configs))
 
 
-async def hosted_in(tiered: TieredBroker, epoch: int, name: str = "events") -> HostedPartition:
+async def hosted_in(tiered: TieredBroker, epoch: int, name: str = "events") -> Partition:
     await eventually(lambda: tiered.hosted(name, epoch) is not None, timeout_s=WAIT_S)
     hosted = tiered.hosted(name, epoch)
     assert hosted is not None
@@ -68,7 +68,7 @@ async def until_held_back(tiered: TieredBroker) -> None:
         await tiered.partitions.awaited.wait_asked()
 
 
-async def cold(tiered: TieredBroker, hosted: HostedPartition, end: int) -> None:
+async def cold(tiered: TieredBroker, hosted: Partition, end: int) -> None:
     """Wait until everything below an offset is remote only."""
     log = hosted.log
     await eventually(lambda: log.local_log_start_offset >= end, timeout_s=WAIT_S)
@@ -79,7 +79,7 @@ async def segments(tiered: TieredBroker) -> list[RemoteLogSegmentMetadata]:
     return [each async for each in listed]
 
 
-async def read_all(tiered: TieredBroker, hosted: HostedPartition) -> list[int]:
+async def read_all(tiered: TieredBroker, hosted: Partition) -> list[int]:
     """Offsets of all records, read as a consumer does, values checked."""
     offset, found = hosted.log.log_start_offset, []
     while offset < hosted.log.high_watermark:
@@ -95,7 +95,7 @@ async def read_all(tiered: TieredBroker, hosted: HostedPartition) -> list[int]:
     return found
 
 
-def request(hosted: HostedPartition, offset: int) -> RemoteReadRequest:
+def request(hosted: Partition, offset: int) -> RemoteReadRequest:
     return RemoteReadRequest(
         log=hosted.log,
         leader_epoch=hosted.leader_epoch,

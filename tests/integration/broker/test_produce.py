@@ -160,13 +160,6 @@ async def test_only_the_leader_takes_records(start_broker: StartBroker) -> None:
             assert (await topic.produce(client_batch())).error_code is ErrorCode.none
 
 
-async def test_too_few_replicas_refuse_acks_all_only(broker: BrokerNode) -> None:
-    async with KafkaWire(broker.port("PLAINTEXT")) as wire:
-        topic = await WireTopic.create(wire, min_insync_replicas="2")
-        assert (await topic.produce(client_batch())).error_code is ErrorCode.not_enough_replicas
-        assert (await topic.produce(client_batch(), acks=1)).error_code is ErrorCode.none
-
-
 async def test_a_leader_epoch_that_rises_during_a_produce_makes_the_client_look_again(
     broker: BrokerNode, topic: WireTopic
 ) -> None:

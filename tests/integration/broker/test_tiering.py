@@ -3,9 +3,9 @@ import asyncio
 import pytest
 from aquifer.broker.v1 import broker_log_service_pb2 as pb
 from aquifer.broker.v1.broker_log_service_pb2_grpc import BrokerLogServiceStub
-from aquifer_broker.cluster.hosted_partitions import HostedPartition
 from aquifer_broker.handlers.remote_log import RemoteRead, RemoteReadRequest
 from aquifer_broker.log.values import AppendOrigin, FetchIsolation
+from aquifer_broker.replication.partition import Partition
 from aquifer_core.errors import (
     NotLeaderError,
     OffsetOutOfRangeError,
@@ -26,7 +26,7 @@ from fixtures.polling import eventually
 from fixtures.tiered_broker import TieredBroker, fill, partition_of, tiered_topic
 
 
-def _request(hosted: HostedPartition, offset: int, **changes: object) -> RemoteReadRequest:
+def _request(hosted: Partition, offset: int, **changes: object) -> RemoteReadRequest:
     values: dict[str, object] = {
         "log": hosted.log,
         "leader_epoch": hosted.leader_epoch,
@@ -44,9 +44,7 @@ def _bytes(read: RemoteRead) -> bytes:
     return b"".join(pieces) if pieces is not None else bytes(read.records)  # type: ignore[arg-type]
 
 
-async def _read_all(
-    tiered: TieredBroker, hosted: HostedPartition
-) -> list[tuple[int, bytes | None]]:
+async def _read_all(tiered: TieredBroker, hosted: Partition) -> list[tuple[int, bytes | None]]:
     """Reads as a consumer does: remote below the local log, then local."""
     offset, found = hosted.log.log_start_offset, []
     while offset < hosted.log.high_watermark:

@@ -30,14 +30,19 @@ from aquifer_broker.coordination.producer_ids import ProducerIdAllocator
 from aquifer_broker.handlers.registry import build_handlers
 from aquifer_broker.handlers.services import BrokerServices
 from aquifer_broker.handlers.topic_creation import TopicCreation
-from aquifer_broker.listening import endpoints_told, listen
+from aquifer_broker.listening import endpoints_told, inter_broker_listener, listen
 from aquifer_broker.log.maintenance import LogManagerSettings
 from aquifer_broker.log.manager import LogManager
+from aquifer_broker.peers.client import PeerClient
+from aquifer_broker.peers.dispatch import PeerDispatcher
+from aquifer_broker.peers.identity import PeerIdentity
+from aquifer_broker.peers.messages import RequestKind
 from aquifer_broker.protocol.budget import ResponseBudget
-from aquifer_broker.protocol.client import Client, Reply
+from aquifer_broker.protocol.client import Client, Deferred, Reply
 from aquifer_broker.protocol.dispatch import Dispatcher
 from aquifer_broker.protocol.server import KafkaServer
 from aquifer_broker.protocol.tls import ListenerTls
+from aquifer_broker.replication.manager import ReplicaManager
 
 if TYPE_CHECKING:
     from aquifer_broker.tiering.tiering import TieringComponents
@@ -119,6 +124,8 @@ class BrokerNode:
             logs=logs,
             defaults=config.log_defaults,
             remote_storage=self._plugins is not None,
+            submit_isr=isr_updater.submit,
+            max_lag_s=config.values["replica.lag.time.max.ms"] / 1000,
         )
         services = self._made_services = self._services(config, metadata, logs, partitions)
         self._follow_dynamic_configs(services, partitions)
@@ -126,6 +133,7 @@ class BrokerNode:
         await starting.enter_async_context(partitions.loop)
         tiering = await self._tiering(starting, services)
         services.remote = tiering.remote_log if tiering is not None else None
+        await self._replicate(starting, services, tiering)
         await self._clean_offsets(starting, services)
         await self._listen(starting, services)
         starting.callback(self._serving.set)
@@ -148,7 +156,8 @@ class BrokerNode:
         logger.info(
             "broker_ready",
             node_id=self.config.node_id,
-            listeners={name: server.port for name, server in self.servers.items()},
+            listeners={each.name: self.port(each.name) for each in self.config.listeners},
+            inter_broker_port=self.port(inter_broker_listener(self.config)[0]),
         )
 
     async def _connect(self, starting: AsyncExitStack) -> ClusterMetadata:
@@ -239,6 +248,18 @@ class BrokerNode:
             )
         )
 
+    async def _replicate(
+        self,
+        starting: AsyncExitStack,
+        services: BrokerServices,
+        tiering: "TieringComponents | None",
+    ) -> None:
+        replication = services.replication
+        replication.bootstrap = tiering.bootstrap if tiering is not None else None
+        services.peer_requests.register(RequestKind.INTERRUPT_FETCH, replication.interrupt_fetch)
+        await starting.enter_async_context(services.peers)
+        await starting.enter_async_context(replication)
+
     def _services(
         self,
         config: BrokerConfig,
@@ -247,6 +268,19 @@ class BrokerNode:
         partitions: HostedPartitions,
     ) -> BrokerServices:
         values = config.values
+        listener, protocol = inter_broker_listener(config)
+        identity = PeerIdentity(
+            self.view, node_id=config.node_id, incarnation=self._incarnation, listener=listener
+        )
+        peers = PeerClient(
+            self.view,
+            client_id=identity.client_id,
+            timeout_s=values["replica.socket.timeout.ms"] / 1000,
+            # A response exceeds its limit by at most one batch, which once fitted into a request.
+            max_response_bytes=values["replica.fetch.response.max.bytes"]
+            + config.max_request_bytes,
+            tls=self._tls.client_context if self._tls is not None and protocol == "SSL" else None,
+        )
         return BrokerServices(
             config=config,
             clock=SystemClock(),
@@ -267,6 +301,12 @@ class BrokerNode:
             ),
             producer_ids=ProducerIdAllocator(metadata, self.config.node_id),
             response_budget=ResponseBudget(self.config.response_budget_bytes),
+            identity=identity,
+            peers=peers,
+            peer_requests=PeerDispatcher(identity),
+            replication=ReplicaManager(
+                values, view=self.view, logs=logs, partitions=partitions, peer=peers.peer
+            ),
         )
 
     def _follow_dynamic_configs(
@@ -275,6 +315,7 @@ class BrokerNode:
         def apply() -> None:
             services.config = self._with_dynamic()
             partitions.update_defaults(services.config.log_defaults)
+            services.replication.reconfigure(services.config.values)
 
         def follow(change: ClusterChange) -> None:
             if change.configs_changed:
@@ -318,8 +359,12 @@ class BrokerNode:
             build_handlers(services, creation), response_budget=services.response_budget
         )
 
-        async def dispatch_when_serving(frame: memoryview, client: Client) -> Reply | None:
+        async def dispatch_when_serving(
+            frame: memoryview, client: Client
+        ) -> Reply | Deferred[Reply] | None:
             await self._serving.wait()
+            if services.peer_requests.handles(frame):
+                return await services.peer_requests(frame, client)
             return await dispatch(frame, client)
 
         self.servers = await listen(starting, dispatch_when_serving, self.config, self._tls)

@@ -4,6 +4,7 @@ import asyncio
 import socket
 from collections.abc import Mapping
 from contextlib import AsyncExitStack
+from dataclasses import replace
 from typing import Final
 
 from aquifer_core.limits import WeightedSemaphore
@@ -11,12 +12,20 @@ from aquifer_rpc.process.supervised import SupervisedLoop
 
 from aquifer_broker.cluster.view import Endpoint
 from aquifer_broker.config.broker_config import BrokerConfig
+from aquifer_broker.peers.identity import INTER_BROKER_ENDPOINT
 from aquifer_broker.protocol.server import Dispatch, KafkaServer
 from aquifer_broker.protocol.tls import ListenerTls
 
-__all__ = ["endpoints_told", "listen"]
+__all__ = ["endpoints_told", "inter_broker_listener", "listen"]
 
 _REAPER_INTERVAL_S: Final = 10.0
+
+
+def inter_broker_listener(config: BrokerConfig) -> tuple[str, str]:
+    """Name and security protocol of the listener that other brokers connect to."""
+    name = (config.values["inter.broker.listener.name"] or INTER_BROKER_ENDPOINT).upper()
+    protocols = config.security_protocols
+    return name, protocols.get(name, protocols[config.listeners[0].name])
 
 
 async def listen(
@@ -30,15 +39,20 @@ async def listen(
     budget = WeightedSemaphore(config.queued_request_bytes)
     max_idle_s = config.connections_max_idle_ms / 1000
     servers: dict[str, KafkaServer] = {}
-    for listener in config.listeners:
-        is_secure = config.security_protocols[listener.name] == "SSL"
+    inter_broker, protocol = inter_broker_listener(config)
+    listeners = {listener.name: listener for listener in config.listeners}
+    listeners.setdefault(inter_broker, replace(config.listeners[0], name=inter_broker, port=0))
+    # Producers that fill the clients' budget wait for followers, which must not wait for that budget in turn.
+    inter_broker_budget = WeightedSemaphore(config.queued_request_bytes)
+    for listener in listeners.values():
+        is_secure = config.security_protocols.get(listener.name, protocol) == "SSL"
         server = KafkaServer(
             dispatch,
             listener=listener.name,
             host=listener.host or "0.0.0.0",
             port=listener.port,
             max_request_bytes=config.max_request_bytes,
-            request_budget=budget,
+            request_budget=inter_broker_budget if listener.name == inter_broker else budget,
             max_idle_s=max_idle_s,
             max_connections=config.max_connections,
             ssl_context=tls.context if tls is not None and is_secure else None,
@@ -62,7 +76,15 @@ async def endpoints_told(config: BrokerConfig, ports: Mapping[str, int]) -> tupl
     own_name = ""
     if any(not each.host for each in config.advertised_listeners):
         own_name = await asyncio.to_thread(socket.getfqdn)
-    return tuple(
-        Endpoint(listener=each.name, host=each.host or own_name, port=each.port or ports[each.name])
+    endpoints = {
+        each.name: Endpoint(
+            listener=each.name, host=each.host or own_name, port=each.port or ports[each.name]
+        )
         for each in config.advertised_listeners
+    }
+    name, _ = inter_broker_listener(config)
+    inter_broker = endpoints.get(name) or replace(
+        endpoints[config.listeners[0].name], port=ports[name]
     )
+    endpoints[INTER_BROKER_ENDPOINT] = replace(inter_broker, listener=INTER_BROKER_ENDPOINT)
+    return tuple(endpoints.values())

@@ -6,9 +6,9 @@ from pathlib import Path
 from typing import Any, cast
 
 import pytest
-from aquifer_broker.cluster.hosted_partitions import HostedPartition
 from aquifer_broker.handlers.remote_log import RemoteReadRequest
 from aquifer_broker.log.values import FetchIsolation
+from aquifer_broker.replication.partition import Partition
 from aquifer_core.formats.record_batch import iter_batches
 from aquifer_storage.adapters.filesystem import FilesystemObjectStore
 from aquifer_storage.domain.options import StorageOptions
@@ -58,7 +58,7 @@ async def tiered(
     await made.stop_manager()
 
 
-async def fetched(tiered: TieredBroker, hosted: HostedPartition, offset: int) -> bytes:
+async def fetched(tiered: TieredBroker, hosted: Partition, offset: int) -> bytes:
     """The answer of one fetch: nothing when its wait is over."""
     request = RemoteReadRequest(
         log=hosted.log,

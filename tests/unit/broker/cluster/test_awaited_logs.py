@@ -6,14 +6,11 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from aquifer_broker.cluster.hosted_partitions import (
-    HostedPartition,
-    HostedPartitions,
-    LeadershipListener,
-)
+from aquifer_broker.cluster.hosted_partitions import HostedPartitions, LeadershipListener
 from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.log.config import LogConfig
 from aquifer_broker.log.manager import LogManager
+from aquifer_broker.replication.partition import Partition
 from aquifer_core.cluster import ClusterUpdate
 from fixtures.polling import eventually
 from fixtures.tiered_broker import tiered_topic
@@ -90,7 +87,7 @@ async def test_a_log_that_is_confirmed_while_others_of_its_topic_are_made_is_hos
     first, *others = broker.partitions.awaited.logs()
     async with asyncio.TaskGroup() as group:
 
-        def confirm_first(hosted: HostedPartition) -> None:
+        def confirm_first(hosted: Partition) -> None:
             if hosted.topic_id_partition.partition == 1:
                 group.create_task(broker.partitions.confirm(first))
 

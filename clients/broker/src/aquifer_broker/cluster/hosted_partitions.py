@@ -6,8 +6,8 @@ from dataclasses import dataclass
 from typing import Final
 
 import structlog
-from aquifer_core.cluster import PartitionInfo, TopicInfo
-from aquifer_core.ids import TopicIdPartition
+from aquifer_core.cluster import NO_LEADER, PartitionInfo, TopicInfo
+from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_rpc.process.supervised import SupervisedLoop
 from kio.schema.errors import ErrorCode
 
@@ -18,8 +18,10 @@ from aquifer_broker.log.config import LogConfig
 from aquifer_broker.log.errors import LogStorageError
 from aquifer_broker.log.manager import LogManager
 from aquifer_broker.log.partition_log import PartitionLog
+from aquifer_broker.replication import metrics
+from aquifer_broker.replication.partition import Partition, PartitionContext, Role, SubmitIsr
 
-__all__ = ["HostedPartition", "HostedPartitions", "LeadershipListener"]
+__all__ = ["HostedPartitions", "LeadershipListener"]
 
 logger = structlog.get_logger(__name__)
 
@@ -28,25 +30,10 @@ _INTERVAL_S: Final = 60.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class HostedPartition:
-    """A partition with a replica on this broker."""
-
-    topic_id_partition: TopicIdPartition
-    log: PartitionLog
-    info: PartitionInfo
-    is_leader: bool
-
-    @property
-    def leader_epoch(self) -> int:
-        """Epoch of the leader, this broker or another."""
-        return self.info.leader_epoch
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
 class LeadershipListener:
     """Told of what changed here; must not block."""
 
-    on_hosted: Callable[[HostedPartition], None]
+    on_hosted: Callable[[Partition], None]
     """The partition is new, has another leader, or its topic's configuration may have changed."""
     on_stopped: Callable[[TopicIdPartition, bool], None]
     """The flag says whether the topic was deleted."""
@@ -67,6 +54,8 @@ class HostedPartitions:
         logs: LogManager,
         defaults: LogConfig,
         remote_storage: bool = False,
+        submit_isr: SubmitIsr = lambda _change, _on_result: None,
+        max_lag_s: float = 30.0,
     ) -> None:
         """Prepares.
 
@@ -75,7 +64,9 @@ class HostedPartitions:
             view: The cluster.
             logs: The local logs.
             defaults: Of topic configs.
-            remote_storage: Whether somebody compares the logs in `awaited` with remote storage; without, none is held back.
+            remote_storage: Whether the logs in `awaited` are compared with remote storage; without, none is held back.
+            submit_isr: Sends ISR changes; needed once a partition has several replicas.
+            max_lag_s: `replica.lag.time.max.ms`.
         """
         self.awaited = AwaitedLogs()
         self._remote_storage = remote_storage
@@ -83,10 +74,21 @@ class HostedPartitions:
         self._view = view
         self._logs = logs
         self._defaults = defaults
-        self._hosted: dict[tuple[str, int], HostedPartition] = {}
+        self._hosted: dict[tuple[str, int], Partition] = {}
         self._dirty: dict[str, None] = {}
         self._deleted: list[TopicInfo] = []
         self._listeners: list[LeadershipListener] = []
+        self._role_listeners: list[Callable[[Partition], None]] = []
+        self._broker_epoch = view.broker_epoch
+        self._context = PartitionContext(
+            node_id=node_id,
+            max_lag_s=max_lag_s,
+            now_s=asyncio.get_running_loop().time,
+            live_epoch=self._live_epoch,
+            submit_isr=submit_isr,
+            on_role_changed=self._role_changed,
+            on_isr_changed=metrics.isr_changed,
+        )
         self._settled = asyncio.Event()
         self._known_at_start: frozenset[TopicIdPartition] = frozenset()
         self.loop = SupervisedLoop(
@@ -100,26 +102,42 @@ class HostedPartitions:
         for hosted in self._hosted.values():
             listener.on_hosted(hosted)
 
-    def hosted(self) -> Iterable[HostedPartition]:
+    def on_role_changed(self, listener: Callable[[Partition], None]) -> None:
+        """Calls the listener in the same step as a partition starts or stops leading or following."""
+        self._role_listeners.append(listener)
+
+    def hosted(self) -> Iterable[Partition]:
         """Everything with a replica here."""
         return tuple(self._hosted.values())
 
-    def get(self, topic: str, partition: int) -> HostedPartition | None:
+    def get(self, topic: str, partition: int) -> Partition | None:
         """A partition with a replica here."""
         return self._hosted.get((topic, partition))
 
-    def leader(
-        self, topic: str, partition: int, expected_epoch: int = -1
-    ) -> HostedPartition | ErrorCode:
+    def leader(self, topic: str, partition: int, expected_epoch: int = -1) -> Partition | ErrorCode:
         """The partition if this broker leads it (in the epoch the client expects, -1: any), else what to answer."""
         hosted = self._hosted.get((topic, partition))
         if hosted is None or not hosted.is_leader:
             return self._why_not(topic, partition)
-        if expected_epoch in (-1, hosted.info.leader_epoch):
-            return hosted
-        if expected_epoch < hosted.info.leader_epoch:
-            return ErrorCode.fenced_leader_epoch
-        return ErrorCode.unknown_leader_epoch
+        return _in_epoch(hosted, expected_epoch)
+
+    def leader_by_id(
+        self, topic_id: KafkaUuid, partition: int, expected_epoch: int = -1
+    ) -> Partition | ErrorCode:
+        """As `leader`, by topic id."""
+        topic = self._view.topic_by_id(topic_id)
+        if topic is None:
+            return ErrorCode.unknown_topic_id
+        return self.leader(topic.name, partition, expected_epoch)
+
+    def readable(
+        self, topic: str, partition: int, expected_epoch: int = -1
+    ) -> Partition | ErrorCode:
+        """As `leader`, but an in-sync follower will do as well (KIP-392)."""
+        hosted = self._hosted.get((topic, partition))
+        if hosted is not None and hosted.is_in_sync_follower:
+            return _in_epoch(hosted, expected_epoch)
+        return self.leader(topic, partition, expected_epoch)
 
     async def start(self) -> None:
         """Opens the logs that the view assigns to this broker and puts all others aside."""
@@ -177,26 +195,58 @@ class HostedPartitions:
 
     def _changed(self, change: ClusterChange) -> None:
         self._settled.clear()
-        self._dirty.update(dict.fromkeys(topic.name for topic in change.topics))
         self._deleted.extend(change.deleted_topics)
-        # A leader that was replaced must stop at once, not when its turn comes.
-        for topic in change.topics:
-            self._step_down(topic)
         for topic in change.deleted_topics:
             for each in topic.partitions:
                 self._forget(topic.id_of(each.partition))
+        topics = change.topics
+        if self._broker_epoch != self._view.broker_epoch:
+            self._broker_epoch = self._view.broker_epoch
+            topics = tuple(self._view.topics.values())
+        # Open logs change roles at once; only work on the disk is left to the loop.
+        for topic in topics:
+            self._dirty[topic.name] = None
+            for each in topic.partitions:
+                if (hosted := self._hosted.get((topic.name, each.partition))) is not None:
+                    hosted.update(each)
+                    self._start_if_ready(hosted)
+        if change.brokers_changed:
+            for hosted in self.hosted():
+                hosted.refresh()
         self.loop.wake()
 
-    def _step_down(self, topic: TopicInfo) -> None:
-        for each in topic.partitions:
-            hosted = self._hosted.get((topic.name, each.partition))
-            if hosted is not None and hosted.is_leader and each.leader != self._node_id:
-                self._hosted[topic.name, each.partition] = HostedPartition(
-                    topic_id_partition=hosted.topic_id_partition,
-                    log=hosted.log,
-                    info=each,
-                    is_leader=False,
-                )
+    def _start_if_ready(self, hosted: Partition) -> None:
+        log, info = hosted.log, hosted.info
+        if not self._may_act(info):
+            hosted.stop()
+        elif not self._must_await_remote(log, info) and not log.is_restructuring:
+            hosted.start()
+
+    def _may_act(self, info: PartitionInfo) -> bool:
+        """Until the view has this process's registration, its roles are those of the previous process, whose log may be lost."""
+        is_registered = self._view.broker_epoch >= 0
+        return self._node_id in info.replicas and (is_registered or len(info.replicas) == 1)
+
+    def _must_await_remote(self, log: PartitionLog, info: PartitionInfo) -> bool:
+        """A follower gets what its log lacks through its leader instead."""
+        follows = len(info.replicas) > 1 and info.leader not in (NO_LEADER, self._node_id)
+        return self._remote_storage and log.may_lack_records and not follows
+
+    def _live_epoch(self, broker_id: int) -> int | None:
+        broker = self._view.brokers.get(broker_id)
+        return broker.broker_epoch if broker is not None and broker.alive else None
+
+    def _role_changed(self, hosted: Partition) -> None:
+        if hosted.role is not Role.INACTIVE:
+            self.awaited.discard(hosted.topic_id_partition)
+            logger.info(
+                "partition_hosted",
+                partition=str(hosted.topic_id_partition),
+                leader=hosted.info.leader,
+                leader_epoch=hosted.leader_epoch,
+            )
+        for listener in self._role_listeners:
+            listener(hosted)
 
     async def _apply(self) -> None:
         while self._deleted:
@@ -221,9 +271,13 @@ class HostedPartitions:
         self._logs.update_topic_config(topic.name, config)
         for each in topic.partitions:
             topic_id_partition = topic.id_of(each.partition)
-            if self._node_id in each.replicas:
+            # The view moves on while logs are opened, and a replica must never be deleted on a stale assignment.
+            info = self._current(topic_id_partition)
+            if info is None:
+                continue
+            if self._node_id in info.replicas:
                 try:
-                    await self._host(topic_id_partition, each, config)
+                    await self._host(topic_id_partition, info, config)
                 except LogStorageError as error:
                     logger.warning(
                         "partition_offline", partition=str(topic_id_partition), error=str(error)
@@ -235,48 +289,41 @@ class HostedPartitions:
         self, topic_id_partition: TopicIdPartition, info: PartitionInfo, config: LogConfig
     ) -> None:
         key = (topic_id_partition.topic, topic_id_partition.partition)
-        before = self._hosted.get(key)
-        if before is not None and before.topic_id_partition == topic_id_partition:
-            log = before.log
+        if key in self._hosted:
+            log = self._hosted[key].log
         else:
             is_new = topic_id_partition not in self._known_at_start and info.leader_epoch == 0
-            log = await self._logs.open_log(topic_id_partition, config, is_new=is_new)
-        if not self._is_current(topic_id_partition, info):
-            # It changed while the log was loaded, and is applied again in its turn.
+            log = await self._logs.open_log(
+                topic_id_partition, config, replicated=True, is_new=is_new
+            )
+        await log.wait_restructured()
+        if self._current(topic_id_partition) != info:
+            # It changed meanwhile, and is applied again in its turn.
             return
-        is_leader = info.leader == self._node_id
-        if self._remote_storage and log.may_lack_records:
+        if self._must_await_remote(log, info):
             self.awaited.add(
                 AwaitedLog(
                     topic_id_partition=topic_id_partition,
                     log=log,
                     leader_epoch=info.leader_epoch,
-                    is_leader=is_leader,
+                    is_leader=info.leader == self._node_id and self._may_act(info),
                 )
             )
             return
         self.awaited.discard(topic_id_partition)
-        if is_leader and (log.latest_epoch is None or log.latest_epoch < info.leader_epoch):
-            await log.assign_epoch_start(info.leader_epoch, log.log_end_offset)
-            if not self._is_current(topic_id_partition, info):
-                return
-        hosted = HostedPartition(
-            topic_id_partition=topic_id_partition, log=log, info=info, is_leader=is_leader
-        )
-        self._hosted[key] = hosted
-        if hosted != before:
-            logger.info(
-                "partition_hosted",
-                partition=str(topic_id_partition),
-                leader=info.leader,
-                leader_epoch=info.leader_epoch,
-            )
+        hosted = self._hosted.get(key)
+        if hosted is None:
+            hosted = self._hosted[key] = Partition(log, info, self._context)
+        self._start_if_ready(hosted)
+        hosted.refresh()
         for listener in self._listeners:
             listener.on_hosted(hosted)
+        if hosted.is_leader:
+            await log.save_leader_epochs()
 
-    def _is_current(self, topic_id_partition: TopicIdPartition, info: PartitionInfo) -> bool:
+    def _current(self, topic_id_partition: TopicIdPartition) -> PartitionInfo | None:
         topic = self._view.topic_by_id(topic_id_partition.topic_id)
-        return topic is not None and topic.partition(topic_id_partition.partition) == info
+        return None if topic is None else topic.partition(topic_id_partition.partition)
 
     async def _remove(self, topic_id_partition: TopicIdPartition, *, deleted: bool) -> None:
         topic, partition = topic_id_partition.topic, topic_id_partition.partition
@@ -306,4 +353,13 @@ class HostedPartitions:
         if hosted is None or hosted.topic_id_partition != topic_id_partition:
             return False
         del self._hosted[key]
+        hosted.close()
         return True
+
+
+def _in_epoch(hosted: Partition, expected_epoch: int) -> Partition | ErrorCode:
+    if expected_epoch in (-1, hosted.leader_epoch):
+        return hosted
+    if expected_epoch < hosted.leader_epoch:
+        return ErrorCode.fenced_leader_epoch
+    return ErrorCode.unknown_leader_epoch

@@ -17,6 +17,7 @@ from aquifer_broker.config.listeners import (
     parse_protocol_map,
 )
 from aquifer_broker.config.remote_keys import METADATA_PREFIX, STORAGE_PREFIX
+from aquifer_broker.config.replication_keys import check_replication
 from aquifer_broker.config.suite_tls import check_tls
 from aquifer_broker.log.config import LogConfig, parse_server_defaults
 
@@ -90,6 +91,7 @@ class BrokerConfig:
         _check_remote(values)
         check_tls(values)
         listeners = _broker_listeners("listeners", values)
+        check_replication(values, listeners)
         return cls(
             node_id=values["node.id"],
             values=values,

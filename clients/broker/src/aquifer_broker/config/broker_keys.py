@@ -15,6 +15,7 @@ from aquifer_core.config.definitions import (
 
 from aquifer_broker.config.log_keys import LOG_DEFINITIONS
 from aquifer_broker.config.remote_keys import REMOTE_DEFINITIONS
+from aquifer_broker.config.replication_keys import REPLICATION_DEFINITIONS
 from aquifer_broker.config.suite_keys import SUITE_DEFINITIONS
 
 __all__ = ["BROKER_DEFINITIONS", "DEFINITIONS_BY_NAME"]
@@ -212,6 +213,7 @@ BROKER_DEFINITIONS: Final[tuple[Definition, ...]] = (
     *_NODE,
     *_TOPICS,
     *LOG_DEFINITIONS,
+    *REPLICATION_DEFINITIONS,
     *_GROUPS,
     *REMOTE_DEFINITIONS,
     *SUITE_DEFINITIONS,

@@ -2,11 +2,13 @@
 
 import asyncio
 from collections.abc import AsyncIterator, Sequence
-from contextlib import ExitStack, asynccontextmanager
+from contextlib import ExitStack, asynccontextmanager, suppress
 from typing import Any
 
 import structlog
 from aquifer_core.cluster import TopicInfo
+from aquifer_core.errors import AquiferError
+from aquifer_core.formats.batch_layout import BATCH_HEADER_BYTES
 from aquifer_core.ids import TopicIdPartition
 from kio.schema.errors import ErrorCode
 
@@ -18,6 +20,7 @@ from aquifer_broker.protocol.client import Client
 from aquifer_broker.protocol.dispatch import Answer, Call
 from aquifer_broker.protocol.entities import millis
 from aquifer_broker.protocol.traffic_metrics import fetched
+from aquifer_broker.replication.fetcher import FETCH_VERSION
 
 __all__ = ["FetchHandler"]
 
@@ -25,7 +28,7 @@ logger = structlog.get_logger(__name__)
 
 
 class FetchHandler:
-    """Answers Fetch v4 to v17, without sessions: a request for one is answered with session id 0 (KIP-227)."""
+    """Answers Fetch v4 to v17. Only followers get sessions; a consumer that asks for one gets session id 0 (KIP-227)."""
 
     def __init__(self, services: BrokerServices) -> None:
         self._services = services
@@ -33,6 +36,8 @@ class FetchHandler:
     async def __call__(self, call: Call) -> Answer:
         """Waits for `min_bytes` up to `max_wait`, or for remote reads up to `remote.fetch.max.wait.ms`."""
         body = call.body
+        if _replica_id(body) >= 0:
+            return await self._replica_fetch(call)
         if getattr(body, "session_id", 0) != 0:
             return {"error_code": ErrorCode.fetch_session_id_not_found, "responses": ()}
         async with self._enough(body, self._targets(body), call.client) as reads:
@@ -51,6 +56,16 @@ class FetchHandler:
                 "session_id": 0,
                 "responses": _by_topic(body, reads),
             }
+
+    async def _replica_fetch(self, call: Call) -> Answer:
+        """A replica id moves the high watermark and reveals uncommitted records, so only that broker may use it."""
+        body = call.body
+        if call.version >= FETCH_VERSION and self._services.sender_of(call) == _replica_id(body):
+            call.client.is_broker = True
+            return await self._services.replication.sessions.fetch(body, call.client)
+        error = ErrorCode.cluster_authorization_failed
+        reads = [PartitionRead(target=target, error=error) for target in self._targets(body)]
+        return {"error_code": error, "responses": _by_topic(body, reads)}
 
     def _targets(self, body: Any) -> list[FetchTarget]:
         targets: list[FetchTarget] = []
@@ -94,14 +109,15 @@ class FetchHandler:
                 ):
                     yield reads
                     return
-            await _wait_for_appends(reads, min_bytes - size_bytes, deadline_s, client)
+            await _wait_for_records(
+                reads, _isolation(body), min_bytes - size_bytes, deadline_s, client
+            )
 
     def _pass(self, body: Any, max_bytes: int, client: Client) -> FetchPass:
-        replica_id = _replica_id(body)
         return FetchPass(
             self._services,
-            isolation=_isolation(replica_id, body.isolation_level),
-            is_follower=replica_id >= 0,
+            isolation=_isolation(body),
+            rack=getattr(body, "rack_id", None),
             max_bytes=max_bytes,
             reader=client,
         )
@@ -118,44 +134,54 @@ def _replica_id(body: Any) -> int:
     return replica_id
 
 
-def _isolation(replica_id: int, isolation_level: int) -> FetchIsolation:
-    if replica_id >= 0:
-        return FetchIsolation.LOG_END
-    return FetchIsolation.TXN_COMMITTED if isolation_level else FetchIsolation.HIGH_WATERMARK
+def _isolation(body: Any) -> FetchIsolation:
+    return FetchIsolation.TXN_COMMITTED if body.isolation_level else FetchIsolation.HIGH_WATERMARK
 
 
-async def _wait_for_appends(
-    reads: Sequence[PartitionRead], missing_bytes: int, deadline_s: float, client: Client
+async def _wait_for_records(
+    reads: Sequence[PartitionRead],
+    isolation: FetchIsolation,
+    missing_bytes: int,
+    deadline_s: float,
+    client: Client,
 ) -> None:
-    """Returns when so many bytes were appended since the reads, at the deadline, or when the client left."""
+    """Returns when so many bytes became readable since the reads, at the deadline, or when the client left."""
     moved = asyncio.Event()
-    grown = [(read.hosted.log, read.log_size_bytes) for read in reads if read.hosted is not None]
     with ExitStack() as undo:
         undo.callback(client.watch(moved.set))
-        for log, _ in grown:
-            undo.callback(log.subscribe(moved.set))
-        try:
+        for read in reads:
+            if read.hosted is not None:
+                undo.callback(read.hosted.subscribe(moved.set))
+        # The next read reports a failed disk.
+        with suppress(TimeoutError, AquiferError):
             async with asyncio.timeout_at(deadline_s):
-                while not client.hurried:
+                while not client.hurried and not _should_reread(reads, isolation, missing_bytes):
                     moved.clear()
-                    appended = sum(abs(log.size_bytes - before) for log, before in grown)
-                    if appended >= missing_bytes or _bound_moved(reads):
-                        return
                     await moved.wait()
-        except TimeoutError:
-            return
 
 
-def _bound_moved(reads: Sequence[PartitionRead]) -> bool:
-    """Whether something became readable, or left, without being appended now."""
+def _should_reread(
+    reads: Sequence[PartitionRead], isolation: FetchIsolation, missing_bytes: int
+) -> bool:
+    """Whether enough was committed since the reads, or one of them would now fail."""
     for read in reads:
-        if read.hosted is None or read.offsets is None:
+        hosted, before = read.hosted, read.offsets
+        if hosted is None or before is None:
             continue
-        now = read.hosted.log.offsets
-        before = read.offsets
-        if now.log_end_offset == before.log_end_offset and now != before:
+        log = hosted.log
+        if (
+            hosted.leader_epoch != read.leader_epoch
+            or not (hosted.is_leader or hosted.is_in_sync_follower)
+            or log.local_log_start_offset != before.local_log_start_offset
+        ):
             return True
-    return False
+        committed_only = isolation is FetchIsolation.TXN_COMMITTED
+        old_bound = before.last_stable_offset if committed_only else before.high_watermark
+        if (bound := log.upper_bound(isolation)) > old_bound:
+            if missing_bytes <= BATCH_HEADER_BYTES:
+                return True
+            missing_bytes -= log.size_between(old_bound, bound)
+    return missing_bytes <= 0
 
 
 def _by_topic(body: Any, reads: Sequence[PartitionRead]) -> list[dict[str, Any]]:
@@ -185,6 +211,8 @@ def _partition(read: PartitionRead) -> dict[str, Any]:
             {"producer_id": each.producer_id, "first_offset": each.first_offset}
             for each in read.aborted
         ]
+    if read.preferred_replica is not None:
+        answer["preferred_read_replica"] = read.preferred_replica
     if read.diverging is not None:
         epoch, end_offset = read.diverging
         answer["diverging_epoch"] = {"epoch": epoch, "end_offset": end_offset}

@@ -11,12 +11,13 @@ from aquifer_core.formats.transaction_index import AbortedTransaction
 from aquifer_core.ids import TopicIdPartition
 from kio.schema.errors import ErrorCode
 
-from aquifer_broker.cluster.hosted_partitions import HostedPartition
 from aquifer_broker.handlers.error_codes import error_code_of
 from aquifer_broker.handlers.remote_log import RemoteReadRequest
 from aquifer_broker.handlers.services import BrokerServices
 from aquifer_broker.log.values import FetchIsolation, LogOffsets
 from aquifer_broker.protocol.codec import BufferChain
+from aquifer_broker.replication.partition import Partition
+from aquifer_broker.replication.selector import follower_in_rack
 
 __all__ = ["FetchPass", "FetchTarget", "PartitionRead"]
 
@@ -42,13 +43,14 @@ class PartitionRead:
 
     target: FetchTarget
     error: ErrorCode = ErrorCode.none
-    hosted: HostedPartition | None = None
+    hosted: Partition | None = None
     offsets: LogOffsets | None = None
     records: Buffer | BufferChain = b""
     aborted: Sequence[AbortedTransaction] | None = None
     diverging: tuple[int, int] | None = None
     remote: RemoteReadRequest | None = None
-    log_size_bytes: int = 0
+    preferred_replica: int | None = None
+    leader_epoch: int = -1
 
     @property
     def size_bytes(self) -> int:
@@ -58,7 +60,11 @@ class PartitionRead:
     @property
     def ends_the_wait(self) -> bool:
         """Whether the client must be told at once."""
-        return self.error is not ErrorCode.none or self.diverging is not None
+        return (
+            self.error is not ErrorCode.none
+            or self.diverging is not None
+            or self.preferred_replica is not None
+        )
 
 
 class FetchPass:
@@ -75,14 +81,15 @@ class FetchPass:
         services: BrokerServices,
         *,
         isolation: FetchIsolation,
-        is_follower: bool,
         max_bytes: int,
         reader: object | None = None,
+        rack: str | None = None,
     ) -> None:
+        """`rack` is the consumer's, possibly empty; None if its protocol version cannot read from followers."""
         self._services = services
         self._reader = reader
         self._isolation = isolation
-        self._is_follower = is_follower
+        self._rack = rack
         self._remaining_bytes = max_bytes
         self._min_one_batch = True
         self._reads: list[PartitionRead] = []
@@ -108,9 +115,9 @@ class FetchPass:
             return read
         read.hosted = hosted
         try:
-            read.log_size_bytes = hosted.log.size_bytes
+            read.leader_epoch = hosted.leader_epoch
             read.offsets = hosted.log.offsets
-            if not self._diverges(read, hosted):
+            if not self._diverges(read, hosted) and not self._redirects(read, hosted):
                 await self._read_local(read, hosted)
         except OffsetOutOfRangeError:
             self._out_of_range(read, hosted)
@@ -119,22 +126,25 @@ class FetchPass:
         except Exception:
             logger.exception("read_failed", partition=str(target.topic))
             read.error = ErrorCode.unknown_server_error
+        if not hosted.is_leader and (read.diverging or read.error is ErrorCode.offset_out_of_range):
+            # A follower may just be behind; only the leader can tell a consumer to reset its position.
+            read.diverging, read.error = None, ErrorCode.not_leader_or_follower
         return read
 
-    def _locate(self, target: FetchTarget) -> HostedPartition | ErrorCode:
+    def _locate(self, target: FetchTarget) -> Partition | ErrorCode:
         by_id = not isinstance(target.key[0], str) and target.partition >= 0
         unknown = ErrorCode.unknown_topic_id if by_id else ErrorCode.unknown_topic_or_partition
         if target.topic is None:
             return unknown
-        hosted = self._services.partitions.leader(
-            target.topic.topic, target.partition, target.current_leader_epoch
-        )
-        if isinstance(hosted, HostedPartition) and hosted.topic_id_partition != target.topic:
+        partitions = self._services.partitions
+        find = partitions.leader if self._rack is None else partitions.readable
+        hosted = find(target.topic.topic, target.partition, target.current_leader_epoch)
+        if isinstance(hosted, Partition) and hosted.topic_id_partition != target.topic:
             # The topic was deleted while the fetch waited, and another has its name.
             return unknown
         return hosted
 
-    async def _read_local(self, read: PartitionRead, hosted: HostedPartition) -> None:
+    async def _read_local(self, read: PartitionRead, hosted: Partition) -> None:
         wanted_bytes = self._wanted_bytes(read)
         granted_bytes = self._granted_bytes(wanted_bytes)
         result = await hosted.log.read(
@@ -162,7 +172,7 @@ class FetchPass:
         if size_bytes:
             self._min_one_batch = False
 
-    def _out_of_range(self, read: PartitionRead, hosted: HostedPartition) -> None:
+    def _out_of_range(self, read: PartitionRead, hosted: Partition) -> None:
         """Below the local log lies what is remote; everything else is outside the log (Kafka's RemoteLogReader)."""
         log = hosted.log
         offset = read.target.fetch_offset
@@ -171,8 +181,6 @@ class FetchPass:
         )
         if not is_remote:
             read.error = ErrorCode.offset_out_of_range
-        elif self._is_follower:
-            read.error = ErrorCode.offset_moved_to_tiered_storage
         elif self._services.remote is None:
             read.error = ErrorCode.kafka_storage_error
         elif (granted_bytes := self._granted_bytes(self._wanted_bytes(read))) > 0 or (
@@ -191,16 +199,22 @@ class FetchPass:
             )
             self._spend(size_bytes)
 
-    def _diverges(self, read: PartitionRead, hosted: HostedPartition) -> bool:
+    def _diverges(self, read: PartitionRead, hosted: Partition) -> bool:
         """Tells a client that its log branched off, where it says what it has (KIP-595)."""
-        target = read.target
-        if target.last_fetched_epoch < 0:
-            return False
-        epoch, end_offset = hosted.log.end_offset_for_epoch(target.last_fetched_epoch)
-        if epoch == -1:
+        divergence = hosted.divergence(read.target.fetch_offset, read.target.last_fetched_epoch)
+        if divergence is not None and divergence[0] < 0:
             read.error = ErrorCode.offset_out_of_range
-            return True
-        if epoch < target.last_fetched_epoch or end_offset < target.fetch_offset:
-            read.diverging = (epoch, end_offset)
-            return True
-        return False
+        else:
+            read.diverging = divergence
+        return divergence is not None
+
+    def _redirects(self, read: PartitionRead, hosted: Partition) -> bool:
+        """Sends the consumer to a follower in its rack (KIP-392)."""
+        services, offset = self._services, read.target.fetch_offset
+        if (
+            self._rack
+            and services.config.values["replica.selector.class"]
+            and offset >= hosted.log.log_start_offset
+        ):
+            read.preferred_replica = follower_in_rack(hosted, services.view, self._rack, offset)
+        return read.preferred_replica is not None

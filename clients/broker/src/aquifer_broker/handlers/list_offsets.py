@@ -10,13 +10,13 @@ import structlog
 from aquifer_core.errors import AquiferError, ErrorReason, RemoteStorageUnavailableError
 from kio.schema.errors import ErrorCode
 
-from aquifer_broker.cluster.hosted_partitions import HostedPartition
 from aquifer_broker.handlers.error_codes import error_code_of
 from aquifer_broker.handlers.services import BrokerServices, topic_key
 from aquifer_broker.log.partition_log import PartitionLog
 from aquifer_broker.log.values import TimestampAndOffset
 from aquifer_broker.protocol.dispatch import Answer, Call
 from aquifer_broker.protocol.entities import millis
+from aquifer_broker.replication.partition import Partition
 
 __all__ = ["ListOffsetsHandler"]
 
@@ -24,7 +24,7 @@ logger = structlog.get_logger(__name__)
 
 
 class _Special(IntEnum):
-    """Timestamps that are questions."""
+    """Timestamps with a special meaning."""
 
     LATEST = -1
     EARLIEST = -2
@@ -42,15 +42,16 @@ _SINCE_VERSION: Final = {
     _Special.LATEST_TIERED: 9,
     _Special.EARLIEST_PENDING_UPLOAD: 11,
 }
+_OFFSET_NOT_AVAILABLE_SINCE: Final = 5
 _UNBOUNDED: Final = (_Special.LATEST, _Special.EARLIEST, _Special.EARLIEST_LOCAL)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class _Question:
-    hosted: HostedPartition
+class _Lookup:
+    hosted: Partition
     timestamp: int
     version: int
-    is_follower: bool
+    names_replica: bool
     read_committed: bool
 
     @property
@@ -59,8 +60,6 @@ class _Question:
 
     @property
     def last_fetchable_offset(self) -> int:
-        if self.is_follower:
-            return self.log.log_end_offset
         return self.log.last_stable_offset if self.read_committed else self.log.high_watermark
 
 
@@ -110,16 +109,16 @@ class ListOffsetsHandler:
         if isinstance(hosted, ErrorCode):
             error = hosted
         else:
-            question = _Question(
+            lookup = _Lookup(
                 hosted=hosted,
                 timestamp=requested.timestamp,
                 version=call.version,
-                is_follower=call.body.replica_id >= 0,
+                names_replica=call.body.replica_id >= 0,
                 read_committed=bool(getattr(call.body, "isolation_level", 0)),
             )
             try:
                 async with asyncio.timeout_at(deadline_s):
-                    answer = await self._answer(question)
+                    answer = _unless_stale(lookup, await self._answer(lookup))
             except (AquiferError, TimeoutError) as failure:
                 error = _code(failure)
             except Exception:
@@ -137,24 +136,24 @@ class ListOffsetsHandler:
             "leader_epoch": found.leader_epoch,
         }
 
-    async def _answer(self, question: _Question) -> _Found | ErrorCode:
-        if question.timestamp >= 0:
-            return _bounded(question, await self._by_time(question))
+    async def _answer(self, lookup: _Lookup) -> _Found | ErrorCode:
+        if lookup.timestamp >= 0:
+            return _bounded(lookup, await self._by_time(lookup))
         try:
-            special = _Special(question.timestamp)
+            special = _Special(lookup.timestamp)
         except ValueError:
             return ErrorCode.unsupported_version
-        if special is _Special.MAX_TIMESTAMP and question.is_follower:
+        if special is _Special.MAX_TIMESTAMP and lookup.names_replica:
             # The tiered storage proposal's NEXT_LOCAL_TIMESTAMP had this number (SR-27).
-            return await _earliest_local(question)
-        if question.version < _SINCE_VERSION[special]:
+            return await _earliest_local(lookup)
+        if lookup.version < _SINCE_VERSION[special]:
             return ErrorCode.unsupported_version
-        found = await _ANSWERS[special](question)
-        return found if special in _UNBOUNDED else _bounded(question, found)
+        found = await _ANSWERS[special](lookup)
+        return found if special in _UNBOUNDED else _bounded(lookup, found)
 
-    async def _by_time(self, question: _Question) -> _Found:
+    async def _by_time(self, lookup: _Lookup) -> _Found:
         """Remote first, then local; nothing found is no error (SR-26)."""
-        log = question.log
+        log = lookup.log
         remote = self._services.remote
         record: TimestampAndOffset | None = None
         # After a restart the highest remote offset is unknown for a while; a local log that starts later tells as much.
@@ -169,10 +168,25 @@ class ListOffsetsHandler:
                 reason=ErrorReason.NOT_READY,
             )
         if remote is not None and log.tiering_enabled and has_remote_part:
-            record = await remote.offset_for_timestamp(log, question.timestamp)
+            record = await remote.offset_for_timestamp(log, lookup.timestamp)
         if record is None:
-            record = await log.offset_for_timestamp(question.timestamp)
+            record = await log.offset_for_timestamp(lookup.timestamp)
         return _of_record(record)
+
+
+def _unless_stale(lookup: _Lookup, result: _Found | ErrorCode) -> _Found | ErrorCode:
+    """A new leader's high watermark may trail its predecessor's, and offsets must not go backwards (KIP-207)."""
+    if (
+        isinstance(result, ErrorCode)
+        or lookup.log.high_watermark >= lookup.hosted.epoch_start_offset
+    ):
+        return result
+    is_search = lookup.timestamp >= 0 or lookup.timestamp == _Special.MAX_TIMESTAMP
+    if lookup.timestamp != _Special.LATEST and not (is_search and result.offset < 0):
+        return result
+    if lookup.version < _OFFSET_NOT_AVAILABLE_SINCE:
+        return ErrorCode.leader_not_available
+    return ErrorCode.offset_not_available
 
 
 def _code(failure: Exception) -> ErrorCode:
@@ -188,9 +202,9 @@ def _of_record(record: TimestampAndOffset | None) -> _Found:
     return _Found(offset=record.offset, timestamp_ms=record.timestamp_ms, leader_epoch=epoch)
 
 
-def _bounded(question: _Question, found: _Found) -> _Found:
+def _bounded(lookup: _Lookup, found: _Found) -> _Found:
     """What the client could not fetch is not told."""
-    return _Found() if found.offset >= question.last_fetchable_offset else found
+    return _Found() if found.offset >= lookup.last_fetchable_offset else found
 
 
 def _epoch_at(log: PartitionLog, offset: int) -> int:
@@ -198,33 +212,33 @@ def _epoch_at(log: PartitionLog, offset: int) -> int:
     return epoch if epoch is not None else -1
 
 
-async def _latest(question: _Question) -> _Found:
-    return _Found(offset=question.last_fetchable_offset, leader_epoch=question.hosted.leader_epoch)
+async def _latest(lookup: _Lookup) -> _Found:
+    return _Found(offset=lookup.last_fetchable_offset, leader_epoch=lookup.hosted.leader_epoch)
 
 
-async def _earliest(question: _Question) -> _Found:
-    offset = question.log.log_start_offset
-    return _Found(offset=offset, leader_epoch=_epoch_at(question.log, offset))
+async def _earliest(lookup: _Lookup) -> _Found:
+    offset = lookup.log.log_start_offset
+    return _Found(offset=offset, leader_epoch=_epoch_at(lookup.log, offset))
 
 
-async def _max_timestamp(question: _Question) -> _Found:
-    return _of_record(await question.log.max_timestamp())
+async def _max_timestamp(lookup: _Lookup) -> _Found:
+    return _of_record(await lookup.log.max_timestamp())
 
 
-async def _earliest_local(question: _Question) -> _Found:
-    offset = question.log.local_log_start_offset
-    return _Found(offset=offset, leader_epoch=_epoch_at(question.log, offset))
+async def _earliest_local(lookup: _Lookup) -> _Found:
+    offset = lookup.log.local_log_start_offset
+    return _Found(offset=offset, leader_epoch=_epoch_at(lookup.log, offset))
 
 
-async def _latest_tiered(question: _Question) -> _Found:
-    offset = question.log.highest_offset_in_remote_storage
-    if not question.log.tiering_enabled or offset < 0:
+async def _latest_tiered(lookup: _Lookup) -> _Found:
+    offset = lookup.log.highest_offset_in_remote_storage
+    if not lookup.log.tiering_enabled or offset < 0:
         return _Found()
-    return _Found(offset=offset, leader_epoch=_epoch_at(question.log, offset))
+    return _Found(offset=offset, leader_epoch=_epoch_at(lookup.log, offset))
 
 
-async def _earliest_pending_upload(question: _Question) -> _Found:
-    log = question.log
+async def _earliest_pending_upload(lookup: _Lookup) -> _Found:
+    log = lookup.log
     if not log.tiering_enabled:
         return _Found()
     highest = log.highest_offset_in_remote_storage
@@ -237,7 +251,7 @@ async def _earliest_pending_upload(question: _Question) -> _Found:
     return _Found(offset=offset, leader_epoch=_epoch_at(log, offset))
 
 
-_ANSWERS: Final[dict[_Special, Callable[[_Question], Awaitable[_Found]]]] = {
+_ANSWERS: Final[dict[_Special, Callable[[_Lookup], Awaitable[_Found]]]] = {
     _Special.LATEST: _latest,
     _Special.EARLIEST: _earliest,
     _Special.MAX_TIMESTAMP: _max_timestamp,

@@ -1,7 +1,6 @@
 """Produce: record bytes go from the request to the log as they are."""
 
-import asyncio
-from dataclasses import dataclass
+from functools import partial
 from typing import Any, ClassVar, Final
 
 import structlog
@@ -15,13 +14,14 @@ from aquifer_core.formats.checksum import Buffer
 from aquifer_core.formats.record_batch import iter_batches, validate_crc
 from kio.schema.errors import ErrorCode
 
-from aquifer_broker.cluster.hosted_partitions import HostedPartition
 from aquifer_broker.handlers.error_codes import error_code_of
-from aquifer_broker.handlers.services import BrokerServices, topic_key
-from aquifer_broker.log.values import AppendInfo
+from aquifer_broker.handlers.services import INTERNAL_TOPICS, BrokerServices, topic_key
+from aquifer_broker.protocol.client import Deferred
 from aquifer_broker.protocol.dispatch import Answer, Call
 from aquifer_broker.protocol.entities import millis
 from aquifer_broker.protocol.traffic_metrics import produced
+from aquifer_broker.replication.commits import PendingCommits
+from aquifer_broker.replication.partition import Partition
 
 __all__ = ["ProduceHandler"]
 
@@ -37,57 +37,50 @@ class _UnregisteredTransactionError(PreconditionError):
     kafka_error_code: ClassVar[int] = ErrorCode.invalid_producer_id_mapping
 
 
-@dataclass(frozen=True, slots=True)
-class _Appended:
-    hosted: HostedPartition
-    info: AppendInfo
-    answer: dict[str, Any]
-
-    @property
-    def pending(self) -> bool:
-        return self.hosted.log.high_watermark <= self.info.last_offset
-
-
 class ProduceHandler:
     """Answers Produce v3 to v13."""
 
     def __init__(self, services: BrokerServices) -> None:
         self._services = services
 
-    async def __call__(self, call: Call) -> Answer | None:
+    async def __call__(self, call: Call) -> Answer | Deferred[Answer] | None:
         """Appends every partition in order; acks=0 gets no answer, and a closed connection on an error."""
         self._services.hot.seen()
         body = call.body
         topics: list[dict[str, Any]] = []
-        appended: list[_Appended] = []
+        commits = PendingCommits(millis(body.timeout) / 1000)
         for requested in body.topic_data:
             partitions = [
-                await self._append(body, requested, data, appended)
+                await self._append(body, requested, data, commits)
                 for data in requested.partition_data
             ]
             topics.append({**topic_key(requested), "partition_responses": partitions})
         if body.acks == 0:
             _close_on_failure(topics)
             return None
-        if body.acks == _ALL and appended:
-            await _await_replicas(appended, millis(body.timeout))
-        return {"responses": topics}
+        response = {"responses": topics}
+        return Deferred(partial(_when_committed, commits, response)) if commits else response
 
     async def _append(
-        self, body: Any, requested: Any, data: Any, appended: list[_Appended]
+        self, body: Any, requested: Any, data: Any, commits: PendingCommits
     ) -> dict[str, Any]:
         hosted = self._leader_or_refusal(body, requested, data)
         if isinstance(hosted, ErrorCode):
             return _refused(data.index, hosted)
+        epoch, acks_all = hosted.leader_epoch, body.acks == _ALL
         try:
             _check_transactions(body.transactional_id, data.records)
-            info = await hosted.log.append(data.records, leader_epoch=hosted.leader_epoch)
+            info = await hosted.append(data.records, leader_epoch=epoch, require_min_isr=acks_all)
         except StaleLeaderEpochError as error:
             # The producer named no epoch, so it cannot be fenced by one: it has to find the leader again.
             return _refused(data.index, ErrorCode.not_leader_or_follower, str(error))
         except AquiferError as error:
             code = error_code_of(error, unavailable=ErrorCode.kafka_storage_error)
-            return _refused(data.index, code, str(error))
+            record_errors = [
+                {"batch_index": index, "batch_index_error_message": message}
+                for index, message in getattr(error, "record_errors", ())
+            ]
+            return {**_refused(data.index, code, str(error)), "record_errors": record_errors}
         except Exception:
             logger.exception("append_failed", partition=str(hosted.topic_id_partition))
             return _refused(data.index, ErrorCode.unknown_server_error)
@@ -99,14 +92,13 @@ class ProduceHandler:
             "log_start_offset": info.log_start_offset,
             "record_errors": (),
         }
-        appended.append(_Appended(hosted, info, answer))
+        if acks_all:
+            commits.add(hosted, info.last_offset, epoch, partial(_set_outcome, answer))
         if info.size_bytes:
             produced(hosted.topic_id_partition.topic, info.size_bytes)
         return answer
 
-    def _leader_or_refusal(
-        self, body: Any, requested: Any, data: Any
-    ) -> HostedPartition | ErrorCode:
+    def _leader_or_refusal(self, body: Any, requested: Any, data: Any) -> Partition | ErrorCode:
         refusal = _refuse(body, data)
         if refusal is not ErrorCode.none:
             return refusal
@@ -114,12 +106,9 @@ class ProduceHandler:
         if topic is None:
             by_id = hasattr(requested, "topic_id")
             return ErrorCode.unknown_topic_id if by_id else ErrorCode.unknown_topic_or_partition
-        hosted = self._services.partitions.leader(topic.name, data.index)
-        if isinstance(hosted, ErrorCode):
-            return hosted
-        if body.acks == _ALL and len(hosted.info.isr) < hosted.log.config.min_insync_replicas:
-            return ErrorCode.not_enough_replicas
-        return hosted
+        if topic.name in INTERNAL_TOPICS:
+            return ErrorCode.invalid_topic_exception
+        return self._services.partitions.leader(topic.name, data.index)
 
 
 def _refuse(body: Any, data: Any) -> ErrorCode:
@@ -143,17 +132,14 @@ def _check_transactions(transactional_id: str | None, records: Buffer) -> None:
         raise _UnregisteredTransactionError("transactions are not served by this cluster")
 
 
-async def _await_replicas(appended: list[_Appended], timeout_ms: int) -> None:
-    """Waits until the high watermark has passed what was appended; what has not in time is timed out."""
-    try:
-        async with asyncio.timeout(timeout_ms / 1000):
-            for done in appended:
-                if done.pending:
-                    await done.hosted.log.wait_for_data(done.info.last_offset)
-    except TimeoutError:
-        for done in appended:
-            if done.pending:
-                done.answer.update(error_code=ErrorCode.request_timed_out, base_offset=-1)
+async def _when_committed(commits: PendingCommits, response: Answer) -> Answer:
+    await commits.wait()
+    return response
+
+
+def _set_outcome(response: dict[str, Any], outcome: ErrorCode) -> None:
+    if outcome is not ErrorCode.none:
+        response.update(error_code=outcome, base_offset=-1)
 
 
 def _close_on_failure(topics: list[dict[str, Any]]) -> None:

@@ -1,7 +1,7 @@
 """What handlers work with."""
 
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, Final
 
 from aquifer_core.cluster import TopicInfo
 from aquifer_core.ids import KafkaUuid
@@ -16,9 +16,19 @@ from aquifer_broker.coordination.producer_ids import ProducerIdAllocator
 from aquifer_broker.handlers.hot_traffic import HotTraffic
 from aquifer_broker.handlers.remote_log import RemoteLog
 from aquifer_broker.log.manager import LogManager
+from aquifer_broker.peers.client import PeerClient
+from aquifer_broker.peers.dispatch import PeerDispatcher
+from aquifer_broker.peers.identity import PeerIdentity
 from aquifer_broker.protocol.budget import ResponseBudget
+from aquifer_broker.protocol.dispatch import Call
+from aquifer_broker.replication.manager import ReplicaManager
 
-__all__ = ["BrokerServices", "topic_key"]
+__all__ = ["INTERNAL_TOPICS", "BrokerServices", "topic_key"]
+
+INTERNAL_TOPICS: Final = frozenset(
+    {"__consumer_offsets", "__transaction_state", "__share_group_state"}
+)
+"""Kafka's own topics, which clients may not write to."""
 
 
 def topic_key(requested: object) -> dict[str, Any]:
@@ -40,8 +50,16 @@ class BrokerServices:
     groups: GroupCoordinator
     producer_ids: ProducerIdAllocator
     response_budget: ResponseBudget
+    identity: PeerIdentity
+    peers: PeerClient
+    peer_requests: PeerDispatcher
+    replication: ReplicaManager
     remote: RemoteLog | None = None
     hot: HotTraffic = field(default_factory=HotTraffic)
+
+    def sender_of(self, call: Call) -> int | None:
+        """The id of the broker that sent a request; None for any other client."""
+        return self.identity.sender(call.client.listener, call.request.client_id)
 
     def topic_of(self, requested: object) -> TopicInfo | None:
         """The topic that an element of a request names by `topic_id`, or by `name` or `topic` in older versions."""

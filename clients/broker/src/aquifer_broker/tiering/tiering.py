@@ -14,11 +14,7 @@ from aquifer_rpc.channel import connect
 from aquifer_rpc.server.lifecycle import GrpcServer
 from aquifer_rpc.settings import GrpcClientSettings, GrpcServerSettings
 
-from aquifer_broker.cluster.hosted_partitions import (
-    HostedPartition,
-    HostedPartitions,
-    LeadershipListener,
-)
+from aquifer_broker.cluster.hosted_partitions import HostedPartitions, LeadershipListener
 from aquifer_broker.config.broker_config import BrokerConfig
 from aquifer_broker.config.remote_keys import (
     GRPC_METADATA_MANAGER,
@@ -29,6 +25,8 @@ from aquifer_broker.config.remote_keys import (
 from aquifer_broker.config.suite_tls import client_tls, role_tls, server_tls
 from aquifer_broker.handlers.hot_traffic import HotTraffic
 from aquifer_broker.log.manager import LogManager
+from aquifer_broker.replication.follower import RemoteBootstrap
+from aquifer_broker.replication.partition import Partition
 from aquifer_broker.tiering.copy.broker_log_service import BrokerLogs
 from aquifer_broker.tiering.copy.broker_log_servicer import BrokerLogServicer
 from aquifer_broker.tiering.manager.announcer import Announcer
@@ -40,6 +38,7 @@ from aquifer_broker.tiering.reads.fetch_paths import DirectFetchPath, FetchPath,
 from aquifer_broker.tiering.reads.purgatory import RemoteReads
 from aquifer_broker.tiering.reads.remote_log import TieredRemoteLog
 from aquifer_broker.tiering.reads.stall_detection import StallDetector, WatchedFetchPath
+from aquifer_broker.tiering.restore.log_restoration import LogRestoration
 from aquifer_broker.tiering.restore.lost_logs import LostLogs
 
 __all__ = ["TieringComponents"]
@@ -63,6 +62,7 @@ class TieringComponents:
 
     Attributes:
         remote_log: For the handlers; valid while the context is open.
+        bootstrap: For followers that are behind their leader's local log; None before the start.
         read_yield: How remote reads give way; None before the start, and when they do not.
     """
 
@@ -99,6 +99,7 @@ class TieringComponents:
         self._hot = hot
         self._make_yield = make_yield
         self.read_yield: ReadBackpressure | None = None
+        self.bootstrap: RemoteBootstrap | None = None
         self._running = AsyncExitStack()
         self._server: GrpcServer | None = None
         self._announcer: Announcer | None = None
@@ -176,6 +177,7 @@ class TieringComponents:
         self._remote_log = TieredRemoteLog(manager, reads, announcer, silence)
         await starting.enter_async_context(announcer.loop)
         self._listen(announcer)
+        self.bootstrap = LogRestoration(metadata, storage).bootstrap_follower
         await starting.enter_async_context(
             LostLogs(self._partitions, metadata, storage, completed=announcer.changed)
         )
@@ -232,7 +234,7 @@ class TieringComponents:
         """Follows what is hosted. Callbacks after the end only set flags."""
         leaders: dict[TopicIdPartition, bool] = {}
 
-        def hosted(partition: HostedPartition) -> None:
+        def hosted(partition: Partition) -> None:
             if partition.log.tiering_enabled:
                 leaders[partition.topic_id_partition] = partition.is_leader
             announcer.changed()

@@ -18,8 +18,8 @@ from aquifer_core.leader_epoch import LeaderEpochEntry
 from aquifer_core.ports import RemoteStorageManager
 from aquifer_core.segment import CopyResult, RemoteLogSegmentMetadata
 
-from aquifer_broker.cluster.hosted_partitions import HostedPartition
 from aquifer_broker.log.values import LogOffsets, RolledSegment
+from aquifer_broker.replication.partition import Partition
 from aquifer_broker.tiering.copy.segment_upload import upload_segment
 
 __all__ = ["BrokerLogs", "LogDescription", "LogQuery"]
@@ -56,7 +56,7 @@ class BrokerLogs:
 
     def __init__(
         self,
-        hosted: Callable[[TopicIdPartition], HostedPartition | None],
+        hosted: Callable[[TopicIdPartition], Partition | None],
         storage: RemoteStorageManager,
     ) -> None:
         """Prepares.
@@ -141,7 +141,7 @@ class BrokerLogs:
         """
         return await self._leader(topic_id_partition, leader_epoch).log.roll_active()
 
-    def _current(self, topic_id_partition: TopicIdPartition, leader_epoch: int) -> HostedPartition:
+    def _current(self, topic_id_partition: TopicIdPartition, leader_epoch: int) -> Partition:
         hosted = self._hosted(topic_id_partition)
         if hosted is None:
             raise RemoteResourceNotFoundError(
@@ -155,14 +155,14 @@ class BrokerLogs:
             )
         return hosted
 
-    def _leader(self, topic_id_partition: TopicIdPartition, leader_epoch: int) -> HostedPartition:
+    def _leader(self, topic_id_partition: TopicIdPartition, leader_epoch: int) -> Partition:
         hosted = self._current(topic_id_partition, leader_epoch)
         if not hosted.is_leader:
             raise NotLeaderError(f"this broker follows {topic_id_partition}")
         return hosted
 
 
-def _describe(hosted: HostedPartition, query: LogQuery) -> LogDescription:
+def _describe(hosted: Partition, query: LogQuery) -> LogDescription:
     log = hosted.log
     segments: Sequence[RolledSegment] = ()
     if query.max_segments > 0:

@@ -4,8 +4,9 @@ from collections.abc import Iterator
 
 from aquifer_core.ids import TopicIdPartition
 
-from aquifer_broker.cluster.hosted_partitions import HostedPartition, HostedPartitions
+from aquifer_broker.cluster.hosted_partitions import HostedPartitions
 from aquifer_broker.log.config import LogConfig
+from aquifer_broker.replication.partition import Partition
 from aquifer_broker.tiering.manager.client import PartitionRole, TieringConfig
 
 __all__ = ["HostedRoles"]
@@ -23,7 +24,7 @@ class HostedRoles:
             if hosted.log.tiering_enabled and not hosted.log.lacks_leader_epochs:
                 yield self.role_of(hosted)
 
-    def role_of(self, hosted: HostedPartition) -> PartitionRole:
+    def role_of(self, hosted: Partition) -> PartitionRole:
         """One partition."""
         return PartitionRole(
             topic_id_partition=hosted.topic_id_partition,
@@ -40,7 +41,7 @@ class HostedRoles:
         config = hosted.log.config
         return not config.tiered and config.remote_log_delete_on_disable
 
-    def find(self, topic_id_partition: TopicIdPartition) -> HostedPartition | None:
+    def find(self, topic_id_partition: TopicIdPartition) -> Partition | None:
         """The partition with exactly this topic id."""
         hosted = self._partitions.get(topic_id_partition.topic, topic_id_partition.partition)
         if hosted is None or hosted.topic_id_partition != topic_id_partition:

@@ -1,7 +1,9 @@
 """Gives a log back what its disk lost: its end, leader epochs and producers from remote storage (Kafka's TierStateMachine)."""
 
-from collections.abc import Sequence
+import asyncio
+from collections.abc import Callable, Sequence
 from functools import partial
+from typing import Final
 
 import structlog
 from aquifer_core.errors import (
@@ -25,15 +27,17 @@ __all__ = ["LogRestoration"]
 
 logger = structlog.get_logger(__name__)
 
+_LOOKUP_TIMEOUT_S: Final = 15.0
+
 
 class LogRestoration:
-    """What a follower that is behind its leader's local log does in Kafka, a leader does here, whose disk was lost."""
+    """Continues a log after its remote part: a leader's whose disk was lost, or a follower's that is behind the leader's local log."""
 
     def __init__(self, metadata: RemoteLogMetadataManager, storage: RemoteStorageManager) -> None:
         self._metadata = metadata
         self._storage = storage
 
-    async def restore(self, awaited: AwaitedLog) -> None:
+    async def restore(self, awaited: AwaitedLog, admit: Callable[[], None]) -> None:
         """Lets the log go on behind the last remote record, unless it reaches further itself. Idempotent.
 
         Raises:
@@ -53,7 +57,47 @@ class LogRestoration:
             )
         if not _reaches_further(remote, log):
             return
-        await self._restart(log, remote)
+        before = log.log_end_offset
+        await self._restart(log, remote, admit)
+        logger.warning(
+            "log_restored_from_remote",
+            partition=str(tip),
+            local_end_offset=before,
+            restored_to=remote.end_offset,
+            log_start_offset=log.log_start_offset,
+            lost="what was appended behind the restored offset and never copied; how much is unknown",
+        )
+
+    async def bootstrap_follower(
+        self,
+        log: PartitionLog,
+        *,
+        offset: int,
+        epoch: int,
+        log_start_offset: int,
+        admit: Callable[[], None],
+    ) -> None:
+        """Implements `replication.follower.RemoteBootstrap` (SR-24).
+
+        Raises:
+            RemoteStorageUnavailableError: The segment is not listed, or remote storage is unavailable; nothing was changed.
+        """
+        tip = log.topic_id_partition
+        async with asyncio.timeout(_LOOKUP_TIMEOUT_S):
+            segment = await self._metadata.remote_log_segment_metadata(tip, epoch, offset)
+        if segment is None:
+            raise RemoteStorageUnavailableError(
+                f"no remote segment of {tip} holds offset {offset} in leader epoch {epoch}",
+                reason=ErrorReason.NOT_READY,
+            )
+        remote = RemotePart(finished=[segment], newest_epoch=epoch, recorded_start=log_start_offset)
+        await self._restart(log, remote, admit)
+        logger.info(
+            "follower_bootstrapped_from_remote",
+            partition=str(tip),
+            log_start_offset=log.log_start_offset,
+            local_log_start_offset=remote.end_offset,
+        )
 
     async def complete_leader_epochs(self, log: PartitionLog) -> None:
         """Finds the leader epochs of the remote part of a log whose checkpoint was lost. Idempotent.
@@ -78,8 +122,10 @@ class LogRestoration:
             epochs={str(epoch): start for epoch, start in log.leader_epochs.as_map().items()},
         )
 
-    async def _restart(self, log: PartitionLog, remote: RemotePart) -> None:
-        before, last = log.log_end_offset, remote.last
+    async def _restart(
+        self, log: PartitionLog, remote: RemotePart, admit: Callable[[], None]
+    ) -> None:
+        last = remote.last
         epochs: Sequence[LeaderEpochEntry] = ()
         snapshot: bytes | None = None
         if last is not None:
@@ -87,7 +133,11 @@ class LogRestoration:
             snapshot = await fetch_producer_snapshot(self._storage, last)
         start = min(remote.start_offset, remote.end_offset)
         restart = partial(
-            log.restart_from_remote, remote.end_offset, log_start_offset=start, epochs=epochs
+            log.restart_from_remote,
+            remote.end_offset,
+            log_start_offset=start,
+            epochs=epochs,
+            admit=admit,
         )
         try:
             await restart(producer_snapshot=snapshot)
@@ -101,14 +151,6 @@ class LogRestoration:
             await restart(producer_snapshot=None)
         if last is not None:
             log.update_highest_offset_in_remote_storage(last.end_offset)
-        logger.warning(
-            "log_restored_from_remote",
-            partition=str(log.topic_id_partition),
-            local_end_offset=before,
-            restored_to=remote.end_offset,
-            log_start_offset=start,
-            lost="what was appended behind the restored offset and never copied; how much is unknown",
-        )
 
 
 def _reaches_further(remote: RemotePart, log: PartitionLog) -> bool:

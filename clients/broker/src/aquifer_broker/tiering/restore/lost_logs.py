@@ -6,16 +6,14 @@ from contextlib import AsyncExitStack
 from typing import Final, Self, TypeVar
 
 import structlog
+from aquifer_core.errors import NotLeaderError
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.ports import RemoteLogMetadataManager, RemoteStorageManager
 from aquifer_rpc.process.supervised import SupervisedLoop
 
 from aquifer_broker.cluster.awaited_logs import AwaitedLog
-from aquifer_broker.cluster.hosted_partitions import (
-    HostedPartition,
-    HostedPartitions,
-    LeadershipListener,
-)
+from aquifer_broker.cluster.hosted_partitions import HostedPartitions, LeadershipListener
+from aquifer_broker.replication.partition import Partition
 from aquifer_broker.tiering.restore.log_restoration import LogRestoration
 from aquifer_broker.tiering.restore.remote_part import find_remote_part
 
@@ -23,7 +21,7 @@ __all__ = ["LostLogs"]
 
 logger = structlog.get_logger(__name__)
 
-T = TypeVar("T", AwaitedLog, HostedPartition)
+T = TypeVar("T", AwaitedLog, Partition)
 
 _AT_ONCE: Final = 16
 _INTERVAL_S: Final = 60.0
@@ -90,7 +88,7 @@ class LostLogs:
         if self._lost:
             self._restoring.wake()
 
-    def _hosted(self, hosted: HostedPartition) -> None:
+    def _hosted(self, hosted: Partition) -> None:
         if _lacks_epochs(hosted):
             self._restoring.wake()
 
@@ -142,14 +140,20 @@ class LostLogs:
         return awaited.is_leader and awaited.topic_id_partition in self._lost
 
     async def _restore_one(self, awaited: AwaitedLog) -> None:
+        def admit() -> None:
+            if awaited not in self._partitions.awaited.logs():
+                raise NotLeaderError(
+                    f"the leader of {awaited.topic_id_partition} changed during its restoration"
+                )
+
         try:
-            await self._restoration.restore(awaited)
+            await self._restoration.restore(awaited, admit)
             await self._partitions.confirm(awaited)
         finally:
             self._partitions.awaited.asked(awaited.topic_id_partition)
         self._lost.discard(awaited.topic_id_partition)
 
-    async def _complete_one(self, hosted: HostedPartition) -> None:
+    async def _complete_one(self, hosted: Partition) -> None:
         await self._restoration.complete_leader_epochs(hosted.log)
         self._completed()
 
@@ -184,5 +188,5 @@ class LostLogs:
             )
 
 
-def _lacks_epochs(hosted: HostedPartition) -> bool:
-    return hosted.is_leader and hosted.log.lacks_leader_epochs
+def _lacks_epochs(hosted: Partition) -> bool:
+    return (hosted.is_leader or hosted.is_in_sync_follower) and hosted.log.lacks_leader_epochs

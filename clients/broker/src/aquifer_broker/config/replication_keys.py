@@ -1,0 +1,120 @@
+"""The keys of `server.properties` for replication between brokers."""
+
+from collections.abc import Mapping, Sequence
+from typing import Any, Final
+
+from aquifer_core.config.definitions import LONG_MAX, ConfigType, at_least, define, one_of, refusal
+
+from aquifer_broker.config.listeners import Listener
+
+__all__ = ["RACK_AWARE_SELECTOR", "REPLICATION_DEFINITIONS", "check_replication"]
+
+RACK_AWARE_SELECTOR: Final = "org.apache.kafka.common.replica.RackAwareReplicaSelector"
+
+_S, _I, _L = ConfigType.STRING, ConfigType.INT, ConfigType.LONG
+
+REPLICATION_DEFINITIONS: Final = (
+    define(
+        "inter.broker.listener.name",
+        _S,
+        None,
+        "The listener that other brokers connect to. Unset: an extra one on a free port, with the host and security protocol of the first listener.",
+    ),
+    define(
+        "ssl.endpoint.identification.algorithm",
+        _S,
+        "https",
+        "`https` checks the host name in another broker's certificate; empty skips that check.",
+        validator=lambda value: (
+            None if value.lower() in ("https", "") else "give https, or nothing"
+        ),
+    ),
+    define(
+        "replica.lag.time.max.ms",
+        _L,
+        30_000,
+        "A follower that has not caught up for this long leaves the ISR.",
+        validator=at_least(1),
+    ),
+    define(
+        "replica.fetch.wait.max.ms",
+        _I,
+        500,
+        "Longest time that a follower's fetch waits for records.",
+        validator=at_least(1),
+    ),
+    define(
+        "replica.fetch.max.bytes",
+        _I,
+        4 << 20,
+        "Bytes that a follower fetches per partition at once; a larger batch is still replicated.",
+        validator=at_least(1),
+    ),
+    define(
+        "replica.fetch.response.max.bytes",
+        _I,
+        10 << 20,
+        "Bytes that a follower fetches from one leader at once; a larger batch is still replicated.",
+        validator=at_least(1),
+    ),
+    define(
+        "replica.fetch.backoff.ms",
+        _I,
+        1_000,
+        "Longest pause before a follower retries a failed fetch.",
+        validator=at_least(1),
+    ),
+    define(
+        "replica.socket.timeout.ms",
+        _I,
+        30_000,
+        "Deadline of a request to another broker.",
+        validator=at_least(1),
+    ),
+    define(
+        "replica.selector.class",
+        _S,
+        None,
+        f"`{RACK_AWARE_SELECTOR}` sends consumers to an in-sync replica in their `client.rack`. Unset: they read from the leader.",
+        validator=one_of(RACK_AWARE_SELECTOR),
+    ),
+    define(
+        "leader.replication.throttled.rate",
+        _L,
+        LONG_MAX,
+        "Bytes per second sent to out-of-sync followers of the replicas in `leader.replication.throttled.replicas`.",
+        validator=at_least(1),
+        dynamic=True,
+    ),
+    define(
+        "follower.replication.throttled.rate",
+        _L,
+        LONG_MAX,
+        "Bytes per second fetched by the out-of-sync replicas in `follower.replication.throttled.replicas`.",
+        validator=at_least(1),
+        dynamic=True,
+    ),
+)
+
+
+def check_replication(values: Mapping[str, Any], listeners: Sequence[Listener]) -> None:
+    """Checks the keys against each other.
+
+    Raises:
+        InvalidConfigurationError: They contradict each other.
+    """
+    key, names = "inter.broker.listener.name", [listener.name for listener in listeners]
+    if values[key] and values[key].upper() not in names:
+        raise refusal(
+            key, values[key], f"give the name of one of the listeners: {', '.join(names)}"
+        )
+    key = "replica.fetch.wait.max.ms"
+    lag_ms, timeout_ms = values["replica.lag.time.max.ms"], values["replica.socket.timeout.ms"]
+    if values[key] > lag_ms:
+        raise refusal(
+            key, str(values[key]), f"it must not exceed replica.lag.time.max.ms ({lag_ms})"
+        )
+    if values[key] >= timeout_ms:
+        raise refusal(
+            key, str(values[key]), f"it must be below replica.socket.timeout.ms ({timeout_ms})"
+        )

@@ -1,0 +1,1 @@
+"""Requests between brokers: identity, client and request kinds beyond the Kafka protocol."""

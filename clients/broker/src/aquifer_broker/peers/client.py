@@ -1,0 +1,234 @@
+"""The client with which a broker calls other brokers."""
+
+import asyncio
+import ssl
+from collections import deque
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import AbstractContextManager, nullcontext
+from typing import Any, Final, Protocol, Self, cast
+
+from aquifer_core.errors import ErrorReason, UnavailableError
+from kio.schema.errors import ErrorCode
+from opentelemetry import propagate, trace
+
+from aquifer_broker.cluster.view import ClusterChange, ClusterView
+from aquifer_broker.peers.identity import INTER_BROKER_ENDPOINT
+from aquifer_broker.peers.messages import REQUEST_HEADER, RESPONSE_HEADER, RequestKind
+from aquifer_broker.protocol.codec import decode_response, encode_request
+from aquifer_broker.protocol.framing import FrameDecoder, FrameTooLargeError
+from aquifer_broker.protocol.versions import ApiKey
+
+__all__ = ["Peer", "PeerClient"]
+
+_TRACER: Final = trace.get_tracer("aquifer_broker")
+_MAX_IN_FLIGHT: Final = 64
+
+
+class Peer(Protocol):
+    """One connection to a broker, opened on demand. Concurrent requests are pipelined in the order of the calls.
+
+    Nothing is retried. Both methods raise `UnavailableError` when there is no response in time; the request may have taken effect.
+    """
+
+    async def request(self, api_key: ApiKey, version: int, values: Mapping[str, Any]) -> Any:
+        """Sends a Kafka request, described as for `protocol.entities.build`; returns the kio response."""
+
+    async def call(self, kind: RequestKind, payload: bytes) -> memoryview:
+        """Sends an inter-broker request; returns the response's payload."""
+
+
+class _Connection(asyncio.BufferedProtocol):
+    def __init__(self, max_response_bytes: int) -> None:
+        self.is_closed = False
+        self._decoder = FrameDecoder(max_response_bytes)
+        self._in_flight: deque[tuple[int, asyncio.Future[memoryview]]] = deque()
+        self._transport: asyncio.Transport
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._transport = cast(asyncio.Transport, transport)
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self.is_closed = True
+        self._fail_requests(str(exc or "the connection was closed"))
+
+    def get_buffer(self, sizehint: int) -> memoryview:
+        del sizehint
+        return self._decoder.buffer()
+
+    def buffer_updated(self, nbytes: int) -> None:
+        try:
+            frames = self._decoder.advance(nbytes)
+        except FrameTooLargeError:
+            self.abort(
+                "invalid response size; check that all inter-broker listeners use one security protocol"
+            )
+            return
+        for frame in frames:
+            if not self._in_flight or self._in_flight[0][0] != int.from_bytes(frame[:4], "big"):
+                self.abort("a response has an unexpected correlation id")
+                return
+            _, response = self._in_flight.popleft()
+            if not response.done():
+                response.set_result(frame)
+
+    def send(
+        self, correlation_id: int, buffers: Sequence[bytes | bytearray | memoryview]
+    ) -> asyncio.Future[memoryview]:
+        if self.is_closed or self._transport.is_closing():
+            raise ConnectionError("the connection was closed")
+        response: asyncio.Future[memoryview] = asyncio.get_running_loop().create_future()
+        self._in_flight.append((correlation_id, response))
+        self._transport.writelines(buffers)
+        return response
+
+    def abort(self, reason: str) -> None:
+        if not self.is_closed:
+            self.is_closed = True
+            self._transport.abort()
+        self._fail_requests(reason)
+
+    def _fail_requests(self, reason: str) -> None:
+        while self._in_flight:
+            _, response = self._in_flight.popleft()
+            if not response.done():
+                response.set_exception(ConnectionError(reason))
+
+
+class _Lane:
+    """Implements `Peer`."""
+
+    def __init__(self, client: "PeerClient", broker_id: int) -> None:
+        self._client = client
+        self._broker_id = broker_id
+        self._connection: _Connection | None = None
+        self._connecting = asyncio.Lock()
+        self._slots = asyncio.Semaphore(_MAX_IN_FLIGHT)
+        self._correlation_id = 0
+
+    async def request(self, api_key: ApiKey, version: int, values: Mapping[str, Any]) -> Any:
+        correlation_id = self._next_id()
+        buffers = encode_request(api_key, version, correlation_id, self._client.client_id, values)
+        # Fetches never cease, and are measured rather than traced.
+        with nullcontext() if api_key is ApiKey.FETCH else _span(api_key.name):
+            return decode_response(api_key, version, await self._exchange(correlation_id, buffers))
+
+    async def call(self, kind: RequestKind, payload: bytes) -> memoryview:
+        correlation_id = self._next_id()
+        with _span(kind.name):
+            carrier: dict[str, str] = {}
+            propagate.inject(carrier)
+            client_id, parent = (
+                self._client.client_id.encode(),
+                carrier.get("traceparent", "").encode(),
+            )
+            header = REQUEST_HEADER.pack(kind, 0, correlation_id, len(client_id), len(parent))
+            request = b"".join((header, client_id, parent, payload))
+            frame = await self._exchange(correlation_id, (len(request).to_bytes(4, "big"), request))
+            _, error = RESPONSE_HEADER.unpack_from(frame)
+            if error:
+                raise self._unavailable(f"{kind.name} failed with {ErrorCode(error).name.upper()}")
+            return frame[RESPONSE_HEADER.size :]
+
+    def disconnect(self, reason: str) -> None:
+        if self._connection is not None:
+            self._connection.abort(reason)
+
+    async def _exchange(
+        self, correlation_id: int, buffers: Sequence[bytes | bytearray | memoryview]
+    ) -> memoryview:
+        try:
+            async with asyncio.timeout(self._client.timeout_s), self._slots:
+                async with self._connecting:
+                    if self._connection is None or self._connection.is_closed:
+                        self._connection = await self._client.connect(self._broker_id)
+                    response = self._connection.send(correlation_id, buffers)
+                return await response
+        except TimeoutError as error:
+            reason = f"no response within {self._client.timeout_s:g} s"
+            self.disconnect(reason)
+            raise self._unavailable(reason) from error
+        except OSError as error:
+            raise self._unavailable(str(error)) from error
+
+    def _next_id(self) -> int:
+        self._correlation_id = (self._correlation_id + 1) % 2**31
+        return self._correlation_id
+
+    def _unavailable(self, cause: str) -> UnavailableError:
+        return UnavailableError(
+            f"broker {self._broker_id} is unavailable: {cause}", reason=ErrorReason.PEER_UNAVAILABLE
+        )
+
+
+class PeerClient:
+    """Connections to the inter-broker listeners of the cluster; leaving the context closes them."""
+
+    def __init__(
+        self,
+        view: ClusterView,
+        *,
+        client_id: str,
+        timeout_s: float,
+        max_response_bytes: int,
+        tls: Callable[[], ssl.SSLContext] | None = None,
+    ) -> None:
+        """`timeout_s` is the deadline of every request; `tls` returns the context for a new connection."""
+        self.client_id = client_id
+        self.timeout_s = timeout_s
+        self._view = view
+        self._max_response_bytes = max_response_bytes
+        self._tls = tls
+        self._lanes: dict[tuple[int, str], _Lane] = {}
+        self._registrations = self._current_registrations()
+        view.on_change(self._drop_stale_connections)
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *exc: object) -> None:
+        for lane in self._lanes.values():
+            lane.disconnect("this broker is stopping")
+
+    def peer(self, broker_id: int, lane: str) -> Peer:
+        """The connection to a broker for one purpose. Responses come in order, so slow requests need a lane of their own."""
+        if (broker_id, lane) not in self._lanes:
+            self._lanes[broker_id, lane] = _Lane(self, broker_id)
+        return self._lanes[broker_id, lane]
+
+    async def connect(self, broker_id: int) -> _Connection:
+        """Opens a connection for a lane.
+
+        Raises:
+            ConnectionError: The broker has no inter-broker listener, or it cannot be reached.
+        """
+        broker = self._view.brokers.get(broker_id)
+        endpoint = broker.endpoint(INTER_BROKER_ENDPOINT) if broker is not None else None
+        if endpoint is None:
+            raise ConnectionError("it has registered no inter-broker listener; start or upgrade it")
+        try:
+            _, connection = await asyncio.get_running_loop().create_connection(
+                lambda: _Connection(self._max_response_bytes),
+                endpoint.host,
+                endpoint.port,
+                ssl=self._tls() if self._tls is not None else None,
+            )
+        except OSError as error:
+            raise ConnectionError(
+                f"cannot connect to its inter-broker listener {endpoint.host}:{endpoint.port}: {error}"
+            ) from error
+        return connection
+
+    def _current_registrations(self) -> dict[int, tuple[int, bool]]:
+        return {key: (each.broker_epoch, each.alive) for key, each in self._view.brokers.items()}
+
+    def _drop_stale_connections(self, change: ClusterChange) -> None:
+        """A machine that vanishes closes no socket, and its successor must not wait for the deadline."""
+        if change.brokers_changed:
+            before, self._registrations = self._registrations, self._current_registrations()
+            for (broker_id, _), lane in self._lanes.items():
+                if before.get(broker_id) != self._registrations.get(broker_id):
+                    lane.disconnect("its registration changed")
+
+
+def _span(name: str) -> AbstractContextManager[object]:
+    return _TRACER.start_as_current_span(f"broker/{name}", kind=trace.SpanKind.CLIENT)

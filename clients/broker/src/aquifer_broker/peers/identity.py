@@ -1,0 +1,41 @@
+"""How brokers recognise each other.
+
+A broker's client id contains its incarnation, a random id that it registers with the metadata service and that no Kafka API reveals.
+So neither a Kafka client nor a replaced process can pass for it.
+"""
+
+import hmac
+from typing import Final
+
+from aquifer_core.cluster import BrokerInfo
+
+from aquifer_broker.cluster.view import ClusterView
+
+__all__ = ["INTER_BROKER_ENDPOINT", "PeerIdentity"]
+
+INTER_BROKER_ENDPOINT: Final = "AQUIFER_INTER_BROKER"
+"""The name under which every broker registers its inter-broker listener."""
+
+
+class PeerIdentity:
+    """This broker's credential, and the check of others' against the cluster view."""
+
+    def __init__(self, view: ClusterView, *, node_id: int, incarnation: str, listener: str) -> None:
+        """`listener` is the only one on which brokers are recognised."""
+        self.client_id = _client_id(BrokerInfo(broker_id=node_id, incarnation=incarnation))
+        self._view = view
+        self._listener = listener
+
+    def sender(self, listener: str, client_id: str | None) -> int | None:
+        """The id of the broker that sent a request; None if no registered broker did."""
+        if listener != self._listener or not client_id:
+            return None
+        given = client_id.encode()
+        for broker in self._view.brokers.values():
+            if broker.incarnation and hmac.compare_digest(given, _client_id(broker).encode()):
+                return broker.broker_id
+        return None
+
+
+def _client_id(broker: BrokerInfo) -> str:
+    return f"broker-{broker.broker_id}-{broker.incarnation}"

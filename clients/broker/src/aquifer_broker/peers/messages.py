@@ -1,0 +1,21 @@
+"""Inter-broker requests that the Kafka protocol lacks. They use its framing, with API keys far above its own.
+
+Request: kind (int16), header version (int16, 0), correlation id (int32), lengths of client id and W3C traceparent (int16 each), those two
+strings, payload. Response: correlation id (int32), Kafka error code (int16), payload. A changed payload format needs a new kind.
+"""
+
+import struct
+from enum import IntEnum
+from typing import Final
+
+__all__ = ["FIRST_KIND", "REQUEST_HEADER", "RESPONSE_HEADER", "RequestKind"]
+
+FIRST_KIND: Final = 0x7000
+REQUEST_HEADER: Final = struct.Struct(">hhiHH")
+RESPONSE_HEADER: Final = struct.Struct(">ih")
+
+
+class RequestKind(IntEnum):
+    """The kinds; a number is never reused."""
+
+    INTERRUPT_FETCH = FIRST_KIND

@@ -1,0 +1,1 @@
+"""Partition replication: leader and follower state, fetching, the ISR and throttles."""

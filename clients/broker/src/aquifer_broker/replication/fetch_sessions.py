@@ -1,0 +1,343 @@
+"""The leader's side of replication: Fetch requests of followers, with incremental sessions (KIP-227)."""
+
+import asyncio
+import itertools
+from collections import defaultdict
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import partial
+from math import inf
+from typing import Any, Final
+from uuid import UUID
+
+from aquifer_core.errors import AquiferError, OffsetOutOfRangeError
+from aquifer_core.formats.checksum import Buffer
+from aquifer_core.ids import KafkaUuid
+from kio.schema.errors import ErrorCode
+from kio.schema.fetch.v17.request import FetchPartition, FetchRequest
+
+from aquifer_broker.cluster.hosted_partitions import HostedPartitions
+from aquifer_broker.log.values import FetchIsolation
+from aquifer_broker.protocol.client import Client
+from aquifer_broker.replication.partition import Partition
+from aquifer_broker.replication.throttle import ReplicationThrottle
+
+__all__ = ["FetchSessions", "SessionKey", "next_session_epoch"]
+
+_MAX_INT32: Final = 2**31 - 1
+_WATERMARK_LINGER_S: Final = 0.01
+"""How long a new high watermark waits for records to travel with, which saves a round trip per append."""
+
+SessionKey = tuple[UUID | None, int]
+"""Topic id and partition."""
+
+
+def next_session_epoch(epoch: int) -> int:
+    """The epoch of the next request of a session; it wraps to 1."""
+    return epoch % _MAX_INT32 + 1
+
+
+@dataclass(slots=True, eq=False)
+class _Entry:
+    topic_id: UUID | None
+    position: FetchPartition
+    partition: Partition
+    unsubscribe: Callable[[], None] = lambda: None
+    sent_watermarks: tuple[int, int] | None = None
+
+    @property
+    def watermarks(self) -> tuple[int, int]:
+        return self.partition.log.high_watermark, self.partition.log.log_start_offset
+
+
+class _Session:
+    """The partitions one follower fetches. A request costs time only for those that changed.
+
+    Attributes:
+        changed: Entries that may have something to send, longest waiting first.
+        outside_isr: Entries for which every request counts as a fetch, so that an idle follower can rejoin.
+        interrupted: The request in flight, or else the next one, must not wait.
+    """
+
+    def __init__(self, session_id: int, replica_id: int) -> None:
+        self.id = session_id
+        self.replica_id = replica_id
+        self.epoch = 0
+        self.entries: dict[SessionKey, _Entry] = {}
+        self.changed: dict[_Entry, None] = {}
+        self.outside_isr: dict[_Entry, None] = {}
+        self.interrupted = False
+        self.wakeup = asyncio.Event()
+
+    def mark(self, entry: _Entry) -> None:
+        self.changed[entry] = None
+        if self.replica_id not in entry.partition.info.isr:
+            self.outside_isr[entry] = None
+        self.wakeup.set()
+
+    def remove(self, key: SessionKey) -> None:
+        entry = self.entries.pop(key, None)
+        if entry is not None:
+            entry.unsubscribe()
+            self.changed.pop(entry, None)
+            self.outside_isr.pop(entry, None)
+
+    def interrupt(self) -> None:
+        self.interrupted = True
+        self.wakeup.set()
+
+    def close(self) -> None:
+        for key in tuple(self.entries):
+            self.remove(key)
+        self.interrupt()
+
+
+class _Response:
+    def __init__(self, max_bytes: int) -> None:
+        self.topics: defaultdict[UUID | None, list[dict[str, Any]]] = defaultdict(list)
+        self.max_bytes = max_bytes
+        self.size_bytes = 0
+
+    def add(self, topic_id: UUID | None, partition: int, **fields: object) -> None:
+        self.topics[topic_id].append(
+            {
+                "partition_index": partition,
+                "error_code": ErrorCode.none,
+                "high_watermark": -1,
+                "aborted_transactions": None,
+                "records": b"",
+                **fields,
+            }
+        )
+
+    def add_entry(self, entry: _Entry, **fields: object) -> None:
+        high_watermark, log_start_offset = entry.sent_watermarks = entry.watermarks
+        self.add(
+            entry.topic_id,
+            entry.position.partition,
+            high_watermark=high_watermark,
+            log_start_offset=log_start_offset,
+            **fields,
+        )
+
+
+class FetchSessions:
+    """Serves followers from the local log only. Each follower has one session and one response in flight.
+
+    A partition that gets an error or a diverging epoch leaves the session until the follower names it again.
+    """
+
+    def __init__(self, partitions: HostedPartitions, throttle: ReplicationThrottle) -> None:
+        self._partitions = partitions
+        self._throttle = throttle
+        self._sessions: dict[int, _Session] = {}
+        self._ids = itertools.count()
+
+    def interrupt(self, replica_id: int) -> None:
+        """Ends a follower's long poll, because it has more partitions to ask for."""
+        if (session := self._sessions.get(replica_id)) is not None:
+            session.interrupt()
+
+    async def fetch(self, request: FetchRequest, client: Client) -> dict[str, Any]:
+        """Answers the Fetch of an authenticated broker."""
+        session = self._session_for(request)
+        if isinstance(session, ErrorCode):
+            return {"error_code": session, "responses": ()}
+        response = _Response(request.max_bytes)
+        self._apply_request(session, request, response)
+        unwatch = client.watch(session.interrupt)
+        try:
+            await self._poll(
+                session, response, 0 if client.hurried else request.max_wait.total_seconds()
+            )
+        finally:
+            unwatch()
+        return {
+            "error_code": ErrorCode.none,
+            "session_id": session.id,
+            "responses": [
+                {"topic_id": topic_id, "partitions": partitions}
+                for topic_id, partitions in response.topics.items()
+            ],
+        }
+
+    def _session_for(self, request: FetchRequest) -> _Session | ErrorCode:
+        replica_id = request.replica_state.replica_id
+        session = self._sessions.get(replica_id)
+        if request.session_epoch <= 0:
+            if session is not None:
+                session.close()
+            session = _Session(next(self._ids) % _MAX_INT32 + 1, replica_id)
+            self._sessions[replica_id] = session
+        elif session is None or session.id != request.session_id:
+            return ErrorCode.fetch_session_id_not_found
+        elif session.epoch != request.session_epoch:
+            return ErrorCode.invalid_fetch_session_epoch
+        session.epoch = next_session_epoch(session.epoch)
+        return session
+
+    def _apply_request(self, session: _Session, request: FetchRequest, response: _Response) -> None:
+        for forgotten in request.forgotten_topics_data:
+            for number in forgotten.partitions:
+                session.remove((forgotten.topic_id, number))
+        named: dict[_Entry, None] = {}
+        for topic in request.topics:
+            for position in topic.partitions:
+                found = self._entry_for(session, topic.topic_id, position)
+                if isinstance(found, ErrorCode):
+                    response.add(topic.topic_id, position.partition, error_code=found)
+                else:
+                    named[found] = None
+        fetched, session.outside_isr = named | session.outside_isr, {}
+        for entry in fetched:
+            if (rejection := _rejection(session, entry)) is not None:
+                _reject(session, entry, response, rejection)
+                continue
+            entry.partition.record_fetch(
+                session.replica_id,
+                request.replica_state.replica_epoch,
+                entry.position.fetch_offset,
+                entry.position.log_start_offset,
+            )
+            session.mark(entry)
+
+    def _entry_for(
+        self, session: _Session, topic_id: UUID | None, position: FetchPartition
+    ) -> _Entry | ErrorCode:
+        key = (topic_id, position.partition)
+        entry = session.entries.get(key)
+        epoch = position.current_leader_epoch
+        if entry is not None and entry.position.current_leader_epoch == epoch:
+            entry.position = position
+            return entry
+        session.remove(key)
+        if topic_id is None:
+            return ErrorCode.unknown_topic_id
+        partition = self._partitions.leader_by_id(
+            KafkaUuid(topic_id.bytes), position.partition, epoch
+        )
+        if isinstance(partition, ErrorCode):
+            return partition
+        entry = session.entries[key] = _Entry(topic_id, position, partition)
+        entry.unsubscribe = partition.subscribe(partial(session.mark, entry))
+        return entry
+
+    async def _poll(self, session: _Session, response: _Response, max_wait_s: float) -> None:
+        loop = asyncio.get_running_loop()
+        deadline_s = loop.time() + max_wait_s
+        moved: dict[_Entry, None] = {}
+        while True:
+            session.wakeup.clear()
+            wait_s = await self._collect(session, response, moved)
+            now_s = loop.time()
+            deadline_s = min(deadline_s, now_s + wait_s)
+            # Timers have a resolution of a millisecond.
+            if response.topics or session.interrupted or deadline_s - now_s < 0.001:
+                break
+            timer = loop.call_at(deadline_s, session.wakeup.set)
+            try:
+                await session.wakeup.wait()
+            finally:
+                timer.cancel()
+        session.interrupted = False
+        for entry in moved:
+            if _is_served(session, entry):
+                response.add_entry(entry)
+
+    async def _collect(
+        self, session: _Session, response: _Response, moved: dict[_Entry, None]
+    ) -> float:
+        """Adds records and errors to the response, and entries with only new watermarks to `moved`.
+
+        Returns:
+            The longest time that an empty response may still be held back.
+        """
+        wait_s = inf
+        for entry in tuple(session.changed):
+            moved.pop(entry, None)
+            if not _is_served(session, entry):
+                _reject(session, entry, response, {"error_code": ErrorCode.not_leader_or_follower})
+            elif entry.position.fetch_offset < entry.partition.log.log_end_offset:
+                wait_s = min(wait_s, await self._read(session, entry, response))
+            else:
+                session.changed.pop(entry, None)
+                if entry.watermarks != entry.sent_watermarks:
+                    moved[entry] = None
+                    wait_s = min(wait_s, _WATERMARK_LINGER_S)
+        return wait_s
+
+    async def _read(self, session: _Session, entry: _Entry, response: _Response) -> float:
+        """Adds the records of an entry if they fit; returns the throttle delay, or infinity."""
+        partition, position = entry.partition, entry.position
+        max_bytes = min(position.partition_max_bytes, response.max_bytes - response.size_bytes)
+        if max_bytes <= 0:
+            return inf
+        is_throttled = self._throttle.applies(partition, session.replica_id)
+        if is_throttled:
+            if (delay_s := self._throttle.delay_s()) > 0:
+                return delay_s
+            max_bytes = self._throttle.limit(max_bytes)
+        records: Buffer = b""
+        error = ErrorCode.none
+        try:
+            read = await partition.log.read(
+                position.fetch_offset,
+                max_bytes,
+                min_one_batch=not response.size_bytes,
+                isolation=FetchIsolation.LOG_END,
+            )
+            records = read.records
+        except OffsetOutOfRangeError:
+            error = _range_error(entry)
+        except AquiferError:
+            error = ErrorCode.kafka_storage_error
+        # A read that waited for the disk may have seen the records of a later leader.
+        if not _is_served(session, entry):
+            error = ErrorCode.not_leader_or_follower
+        if error is not ErrorCode.none:
+            _reject(session, entry, response, {"error_code": error})
+        elif records:
+            session.changed.pop(entry, None)
+            response.add_entry(entry, records=records)
+            response.size_bytes += len(records)
+            if is_throttled:
+                self._throttle.record(len(records))
+        return inf
+
+
+def _is_served(session: _Session, entry: _Entry) -> bool:
+    partition = entry.partition
+    return (
+        partition.leads_in(entry.position.current_leader_epoch)
+        and session.replica_id in partition.followers
+    )
+
+
+def _rejection(session: _Session, entry: _Entry) -> dict[str, object] | None:
+    """The response fields for a position that is not a prefix of the leader's local log."""
+    log, offset = entry.partition.log, entry.position.fetch_offset
+    if not _is_served(session, entry):
+        return {"error_code": ErrorCode.not_leader_or_follower}
+    divergence = entry.partition.divergence(offset, entry.position.last_fetched_epoch)
+    if divergence is not None:
+        epoch, end_offset = divergence
+        if epoch < 0:
+            return {"error_code": ErrorCode.offset_out_of_range}
+        return {"diverging_epoch": {"epoch": epoch, "end_offset": end_offset}}
+    if not log.local_log_start_offset <= offset <= log.log_end_offset:
+        return {"error_code": _range_error(entry)}
+    return None
+
+
+def _range_error(entry: _Entry) -> ErrorCode:
+    log = entry.partition.log
+    if log.log_start_offset <= entry.position.fetch_offset < log.local_log_start_offset:
+        return ErrorCode.offset_moved_to_tiered_storage
+    return ErrorCode.offset_out_of_range
+
+
+def _reject(
+    session: _Session, entry: _Entry, response: _Response, fields: dict[str, object]
+) -> None:
+    response.add_entry(entry, **fields)
+    session.remove((entry.topic_id, entry.position.partition))

@@ -1,0 +1,338 @@
+"""The follower's side of replication: one fetch loop per leader broker (Kafka's ReplicaFetcherThread)."""
+
+import asyncio
+from collections import defaultdict
+from collections.abc import Awaitable, Callable
+from contextlib import AsyncExitStack
+from dataclasses import dataclass
+from functools import partial
+from typing import Any, Final, Self
+from uuid import UUID
+
+import structlog
+from aquifer_core.backoff import Backoff
+from aquifer_core.errors import AquiferError, UnavailableError
+from aquifer_rpc.process.supervised import SupervisedLoop
+from kio.schema.errors import ErrorCode
+from kio.schema.fetch.v17.response import FetchResponse, PartitionData
+
+from aquifer_broker.peers.client import Peer
+from aquifer_broker.peers.messages import RequestKind
+from aquifer_broker.protocol.entities import to_uuid
+from aquifer_broker.protocol.versions import ApiKey
+from aquifer_broker.replication import metrics
+from aquifer_broker.replication.fetch_sessions import SessionKey, next_session_epoch
+from aquifer_broker.replication.follower import FollowerLog, RemoteBootstrap
+from aquifer_broker.replication.partition import Partition
+from aquifer_broker.replication.throttle import ReplicationThrottle
+
+__all__ = ["FETCH_VERSION", "FetcherContext", "ReplicaFetcher"]
+
+logger = structlog.get_logger(__name__)
+
+FETCH_VERSION: Final = 17
+_MIN_BACKOFF_S: Final = 0.02
+_ROUND_S: Final = 5.0
+_CONCURRENT_BOOTSTRAPS: Final = 8
+_QUIET_FAILURES: Final = 8
+"""Error codes are routine while a metadata change spreads; only those that persist are logged."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class FetcherContext:
+    """What all fetchers of a broker share; the numbers are the `replica.fetch.*` settings.
+
+    Attributes:
+        broker_epoch: This broker's current registration.
+        write_checkpoints: Saves the recovery points and log start offsets of all logs.
+        bootstrap: None when tiering is disabled.
+    """
+
+    node_id: int
+    max_wait_ms: int
+    partition_max_bytes: int
+    response_max_bytes: int
+    backoff_s: float
+    throttle: ReplicationThrottle
+    broker_epoch: Callable[[], int]
+    write_checkpoints: Callable[[], Awaitable[None]]
+    bootstrap: RemoteBootstrap | None
+
+
+@dataclass(slots=True, eq=False)
+class _Followed:
+    key: SessionKey
+    follower: FollowerLog
+    is_paused: bool = False
+    failures: int = 0
+    last_error: str = ""
+    sent_offset: int = -1
+    sent_start_offset: int = -1
+
+
+class ReplicaFetcher:
+    """Replicates the partitions that one broker leads, while the context is open.
+
+    A partition that fails, is throttled or needs its log repaired leaves the fetch session for that time, so it never delays others.
+    """
+
+    def __init__(
+        self, leader_id: int, fetches: Peer, control: Peer, context: FetcherContext
+    ) -> None:
+        """`fetches` carries the long polls and `control` every other request to the leader."""
+        self._leader_id = leader_id
+        self._fetches = fetches
+        self._control = control
+        self._context = context
+        self._followed: dict[SessionKey, _Followed] = {}
+        self._changed: dict[SessionKey, None] = {}
+        self._session: dict[SessionKey, _Followed] = {}
+        self._session_id = self._session_epoch = 0
+        self._is_polling = self._has_additions = False
+        self._repairs: set[asyncio.Task[None]] = set()
+        self._bootstraps = asyncio.Semaphore(_CONCURRENT_BOOTSTRAPS)
+        min_backoff_s = min(_MIN_BACKOFF_S, context.backoff_s)
+        self._backoff = Backoff.between(min_backoff_s, context.backoff_s)
+        self._fetch_loop = SupervisedLoop(
+            f"replica fetcher {leader_id}",
+            self._fetch_round,
+            interval_s=_ROUND_S,
+            backoff_min_s=min_backoff_s,
+            backoff_max_s=context.backoff_s,
+        )
+        self._interrupt_loop = SupervisedLoop(
+            f"replica fetch interrupter {leader_id}", self._interrupt_poll, interval_s=_ROUND_S
+        )
+        self._running = AsyncExitStack()
+
+    async def __aenter__(self) -> Self:
+        await self._running.enter_async_context(self._fetch_loop)
+        await self._running.enter_async_context(self._interrupt_loop)
+        return self
+
+    async def __aexit__(self, *exc: object) -> None:
+        await self._running.aclose()
+        for repair in self._repairs:
+            repair.cancel()
+        await asyncio.gather(*self._repairs, return_exceptions=True)
+
+    @property
+    def failed_partitions(self) -> int:
+        """Partitions whose replication keeps failing."""
+        return sum(bool(each.last_error) for each in tuple(self._followed.values()))
+
+    def add(self, partition: Partition) -> None:
+        """Starts following a partition in its current leader epoch."""
+        key = _key(partition)
+        followed = self._followed[key] = _Followed(key, FollowerLog(partition))
+        self._resume(followed)
+
+    def remove(self, partition: Partition) -> None:
+        """Stops following a partition at once. Idempotent."""
+        if (followed := self._followed.pop(_key(partition), None)) is not None:
+            followed.follower.close()
+            self._changed[followed.key] = None
+
+    async def _fetch_round(self) -> None:
+        loop = asyncio.get_running_loop()
+        ends_s = loop.time() + _ROUND_S
+        while self._changed or self._session:
+            try:
+                await self._fetch()
+            except BaseException:
+                self._reset_session()
+                raise
+            if loop.time() >= ends_s or self._fetch_loop.failures_in_a_row:
+                self._fetch_loop.wake()
+                return
+
+    def _reset_session(self) -> None:
+        self._session_id = self._session_epoch = 0
+        self._session.clear()
+        self._changed = dict.fromkeys(self._followed)
+
+    async def _interrupt_poll(self) -> None:
+        """Keeps a new partition, and with it a failover, from waiting for the long poll in flight."""
+        if self._is_polling and self._has_additions:
+            await self._control.call(RequestKind.INTERRUPT_FETCH, b"")
+
+    async def _fetch(self) -> None:
+        request = self._next_request()
+        if not self._session and not self._session_id:
+            return
+        self._is_polling, self._has_additions = True, False
+        try:
+            response: FetchResponse = await self._fetches.request(
+                ApiKey.FETCH, FETCH_VERSION, request
+            )
+        finally:
+            self._is_polling = False
+        if response.error_code is not ErrorCode.none:
+            raise UnavailableError(
+                f"broker {self._leader_id} rejected a replica fetch with {response.error_code.name.upper()}"
+            )
+        self._session_id = response.session_id
+        self._session_epoch = next_session_epoch(self._session_epoch)
+        size_bytes = 0
+        for topic in response.responses:
+            for data in topic.partitions:
+                followed = self._session.get((topic.topic_id, data.partition_index))
+                if followed is None or not followed.follower.is_current:
+                    continue
+                size_bytes += len(data.records or b"")
+                try:
+                    await self._apply(followed, data)
+                except Exception as error:
+                    self._fail(followed, error)
+        if size_bytes:
+            metrics.replicated(size_bytes)
+
+    def _next_request(self) -> dict[str, Any]:
+        context = self._context
+        named: defaultdict[UUID | None, list[dict[str, int]]] = defaultdict(list)
+        forgotten: defaultdict[UUID | None, list[int]] = defaultdict(list)
+        for key in tuple(self._changed):
+            followed = self._followed.get(key)
+            if followed is not None and (position := self._position(followed)) is not None:
+                self._session[key] = followed
+                named[key[0]].append(position)
+            elif self._session.pop(key, None) is not None:
+                forgotten[key[0]].append(key[1])
+        self._changed.clear()
+        return {
+            "replica_state": {
+                "replica_id": context.node_id,
+                "replica_epoch": context.broker_epoch(),
+            },
+            "max_wait": context.max_wait_ms if self._session else 0,
+            "min_bytes": 1,
+            "max_bytes": context.response_max_bytes,
+            "session_id": self._session_id,
+            "session_epoch": self._session_epoch,
+            "topics": [{"topic_id": key, "partitions": each} for key, each in named.items()],
+            "forgotten_topics_data": [
+                {"topic_id": key, "partitions": each} for key, each in forgotten.items()
+            ],
+        }
+
+    def _position(self, followed: _Followed) -> dict[str, int] | None:
+        """What to fetch for a partition; None if it has to stay out of the session."""
+        follower, throttle = followed.follower, self._context.throttle
+        log = follower.log
+        if followed.is_paused or not log.is_online:
+            return None
+        if log.is_restructuring:
+            # The leader counts a position as replicated, so a truncation in progress must be durable first.
+            self._delay(followed, _MIN_BACKOFF_S)
+            return None
+        max_bytes = self._context.partition_max_bytes
+        if throttle.applies(follower.partition, self._context.node_id):
+            if (delay_s := throttle.delay_s()) > 0:
+                self._delay(followed, min(delay_s, self._context.backoff_s))
+                return None
+            max_bytes = throttle.limit(max_bytes)
+        followed.sent_offset, followed.sent_start_offset = log.log_end_offset, log.log_start_offset
+        epoch = log.latest_epoch
+        return {
+            "partition": followed.key[1],
+            "current_leader_epoch": follower.leader_epoch,
+            "fetch_offset": followed.sent_offset,
+            "last_fetched_epoch": -1 if epoch is None else epoch,
+            "log_start_offset": followed.sent_start_offset,
+            "partition_max_bytes": max_bytes,
+        }
+
+    async def _apply(self, followed: _Followed, data: PartitionData) -> None:
+        follower, error = followed.follower, data.error_code
+        if error is ErrorCode.offset_out_of_range:
+            self._repair(followed, partial(follower.restart_at, data.log_start_offset))
+        elif error is ErrorCode.offset_moved_to_tiered_storage:
+            self._repair(followed, partial(self._bootstrap, follower, data.log_start_offset))
+        elif error is not ErrorCode.none:
+            failure = UnavailableError(f"the leader responded with {error.name.upper()}")
+            self._fail(followed, failure, quiet=followed.failures < _QUIET_FAILURES)
+        elif (diverging := data.diverging_epoch).epoch >= 0:
+            self._repair(
+                followed, partial(follower.truncate, diverging.epoch, diverging.end_offset)
+            )
+        else:
+            await self._replicate(followed, data)
+
+    async def _replicate(self, followed: _Followed, data: PartitionData) -> None:
+        follower, log = followed.follower, followed.follower.log
+        if data.records:
+            if self._context.throttle.applies(follower.partition, self._context.node_id):
+                self._context.throttle.record(len(data.records))
+            await follower.append(data.records, followed.sent_offset)
+        await follower.adopt_watermarks(data.high_watermark, data.log_start_offset)
+        followed.failures, followed.last_error = 0, ""
+        if data.records or log.log_start_offset != followed.sent_start_offset:
+            self._changed[followed.key] = None
+        if log.may_lack_records and log.log_end_offset >= data.high_watermark:
+            # Only committed records are tiered, so remote storage has nothing beyond this log.
+            self._repair(followed, log.confirm_records)
+
+    async def _bootstrap(self, follower: FollowerLog, leader_start_offset: int) -> None:
+        async with self._bootstraps:
+            await follower.skip_remote_part(
+                self._control, self._context.bootstrap, leader_start_offset
+            )
+
+    def _repair(self, followed: _Followed, work: Callable[[], Awaitable[None]]) -> None:
+        async def run() -> None:
+            log = followed.follower.log
+            end_offset = log.log_end_offset
+            try:
+                await work()
+                if log.log_end_offset != end_offset:
+                    # A stale recovery point would exempt the records that come next from crash recovery.
+                    await self._context.write_checkpoints()
+            except Exception as error:
+                self._fail(followed, error)
+            else:
+                # Repairs that follow each other without progress slow down like failures.
+                self._delay(
+                    followed, self._backoff.delay_s(followed.failures) if followed.failures else 0
+                )
+                followed.failures += 1
+
+        self._pause(followed)
+        task = asyncio.create_task(run(), name=f"repair {followed.follower.log.topic_id_partition}")
+        self._repairs.add(task)
+        task.add_done_callback(self._repairs.discard)
+
+    def _fail(self, followed: _Followed, error: Exception, *, quiet: bool = False) -> None:
+        if not followed.follower.is_current:
+            return
+        followed.failures += 1
+        if not quiet and followed.last_error != repr(error):
+            followed.last_error = repr(error)
+            logger.warning(
+                "replication_failed",
+                partition=str(followed.follower.log.topic_id_partition),
+                leader=self._leader_id,
+                error=str(error),
+                exc_info=None if isinstance(error, AquiferError) else error,
+            )
+        self._delay(followed, self._backoff.delay_s(followed.failures))
+
+    def _pause(self, followed: _Followed) -> None:
+        followed.is_paused = True
+        self._changed[followed.key] = None
+
+    def _delay(self, followed: _Followed, delay_s: float) -> None:
+        self._pause(followed)
+        asyncio.get_running_loop().call_later(delay_s, self._resume, followed)
+
+    def _resume(self, followed: _Followed) -> None:
+        followed.is_paused = False
+        self._changed[followed.key] = None
+        self._fetch_loop.wake()
+        if not self._has_additions:
+            self._has_additions = True
+            self._interrupt_loop.wake()
+
+
+def _key(partition: Partition) -> SessionKey:
+    tip = partition.topic_id_partition
+    return to_uuid(tip.topic_id), tip.partition

@@ -1,0 +1,179 @@
+"""Changes to a follower's log on its leader's instruction, each fenced by the leader epoch."""
+
+from collections.abc import Callable
+from typing import Protocol
+
+from aquifer_core.errors import OffsetOutOfRangeError, StaleLeaderEpochError, UnavailableError
+from aquifer_core.formats.record_batch import iter_batches
+from kio.schema.errors import ErrorCode
+
+from aquifer_broker.log.partition_log import PartitionLog
+from aquifer_broker.log.values import AppendOrigin
+from aquifer_broker.peers.client import Peer
+from aquifer_broker.protocol.versions import ApiKey
+from aquifer_broker.replication.partition import Partition, Role
+
+__all__ = ["FollowerLog", "RemoteBootstrap"]
+
+_EARLIEST_LOCAL_TIMESTAMP = -4
+
+
+class RemoteBootstrap(Protocol):
+    """Restarts a log after the remote segment that holds `offset` in `epoch`, with its leader epochs and producer state."""
+
+    async def __call__(
+        self,
+        log: PartitionLog,
+        *,
+        offset: int,
+        epoch: int,
+        log_start_offset: int,
+        admit: Callable[[], None],
+    ) -> None:
+        """`admit` runs just before the log is changed, and raises to prevent that."""
+
+
+class FollowerLog:
+    """A partition's log while it follows one leader epoch.
+
+    Once that epoch is over, every change raises `StaleLeaderEpochError` and leaves the log as it is.
+    """
+
+    def __init__(self, partition: Partition) -> None:
+        self.partition = partition
+        self.log = partition.log
+        self.leader_epoch = partition.leader_epoch
+        self._is_closed = False
+
+    def close(self) -> None:
+        """Ends following: responses still in flight are discarded."""
+        self._is_closed = True
+
+    @property
+    def is_current(self) -> bool:
+        """Whether the partition still follows this epoch."""
+        partition = self.partition
+        return (
+            not self._is_closed
+            and partition.role is Role.FOLLOWER
+            and partition.leader_epoch == self.leader_epoch
+        )
+
+    async def append(self, records: bytes, fetch_offset: int) -> None:
+        """Appends the leader's batches, which were fetched from `fetch_offset`."""
+        log = self.log
+        if not log.size_bytes and log.log_start_offset == fetch_offset:
+            # DeleteRecords can leave the log start inside a batch, which is replicated whole.
+            first = next(iter_batches(records), None)
+            if first is not None and first.base_offset < fetch_offset:
+                await log.truncate_fully_and_start_at(first.base_offset, admit=self._admit)
+        await log.append(
+            records,
+            leader_epoch=self.leader_epoch,
+            origin=AppendOrigin.REPLICATION,
+            admit=self._admit,
+        )
+
+    async def adopt_watermarks(self, high_watermark: int, log_start_offset: int) -> None:
+        """Takes over the leader's offsets as far as this log reaches."""
+        self._admit()
+        log = self.log
+        if high_watermark > log.high_watermark:
+            log.set_high_watermark(high_watermark)
+        if log_start_offset > log.log_start_offset:
+            await log.increase_log_start_offset(
+                min(log_start_offset, log.high_watermark), reason="leader's log start"
+            )
+
+    async def truncate(self, epoch: int, end_offset: int) -> None:
+        """Durably drops what follows the end of `epoch` here or on the leader, whichever comes first (KIP-279)."""
+        log = self.log
+        own_epoch, own_end_offset = log.end_offset_for_epoch(epoch)
+        offset = min(end_offset, own_end_offset if own_epoch >= 0 else log.log_end_offset)
+        if offset < log.local_log_start_offset:
+            # No local record survives, so epochs and producer state have to be rebuilt from the start.
+            await log.truncate_fully_and_start_at(
+                min(offset, log.log_start_offset), admit=self._admit
+            )
+        else:
+            await log.truncate_to(offset, admit=self._admit)
+
+    async def restart_at(self, leader_start_offset: int) -> None:
+        """Handles OFFSET_OUT_OF_RANGE: starts over at the leader's log start.
+
+        Raises:
+            OffsetOutOfRangeError: That would discard records that the leader has neither deleted nor replaced.
+        """
+        log = self.log
+        if log.size_bytes and log.log_end_offset > leader_start_offset:
+            raise OffsetOutOfRangeError(
+                f"{log.topic_id_partition} has records of leader epoch {log.latest_epoch}, unknown to its leader in"
+                f" epoch {self.leader_epoch}; they are kept. Check whether the metadata database was rolled back"
+            )
+        await log.truncate_fully_and_start_at(leader_start_offset, admit=self._admit)
+
+    async def skip_remote_part(
+        self, leader: Peer, bootstrap: RemoteBootstrap | None, leader_start_offset: int
+    ) -> None:
+        """Handles OFFSET_MOVED_TO_TIERED_STORAGE: continues at the leader's local log (Kafka's TierStateMachine).
+
+        Raises:
+            UnavailableError: The leader or remote storage cannot supply the state now.
+        """
+        if bootstrap is None or not self.log.tiering_enabled:
+            raise UnavailableError(
+                f"{self.log.topic_id_partition} is tiered on its leader but not on this broker;"
+                " check remote.log.storage.enable"
+            )
+        local_start, epoch = await self._earliest_local(leader)
+        if epoch > 0:
+            previous_epoch, end_offset = await self._end_of_epoch(leader, epoch - 1)
+            if end_offset >= local_start:
+                epoch = previous_epoch
+        await bootstrap(
+            self.log,
+            offset=local_start - 1,
+            epoch=epoch,
+            log_start_offset=leader_start_offset,
+            admit=self._admit,
+        )
+
+    async def _earliest_local(self, leader: Peer) -> tuple[int, int]:
+        tip = self.log.topic_id_partition
+        wanted = {
+            "partition_index": tip.partition,
+            "current_leader_epoch": self.leader_epoch,
+            "timestamp": _EARLIEST_LOCAL_TIMESTAMP,
+        }
+        topics = [{"name": tip.topic, "partitions": [wanted]}]
+        response = await leader.request(
+            ApiKey.LIST_OFFSETS, 8, {"replica_id": -1, "isolation_level": 0, "topics": topics}
+        )
+        found = response.topics[0].partitions[0]
+        self._check(found.error_code)
+        return found.offset, found.leader_epoch
+
+    async def _end_of_epoch(self, leader: Peer, epoch: int) -> tuple[int, int]:
+        tip = self.log.topic_id_partition
+        wanted = {
+            "partition": tip.partition,
+            "current_leader_epoch": self.leader_epoch,
+            "leader_epoch": epoch,
+        }
+        topics = [{"topic": tip.topic, "partitions": [wanted]}]
+        response = await leader.request(ApiKey.OFFSET_FOR_LEADER_EPOCH, 4, {"topics": topics})
+        found = response.topics[0].partitions[0]
+        self._check(found.error_code)
+        return found.leader_epoch, found.end_offset
+
+    def _check(self, error: ErrorCode) -> None:
+        if error is not ErrorCode.none:
+            raise UnavailableError(
+                f"the leader of {self.log.topic_id_partition} responded with {error.name.upper()}"
+            )
+
+    def _admit(self) -> None:
+        if not self.is_current:
+            raise StaleLeaderEpochError(
+                f"{self.log.topic_id_partition} no longer follows leader epoch {self.leader_epoch}"
+            )

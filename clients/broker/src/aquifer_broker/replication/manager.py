@@ -1,0 +1,150 @@
+"""Runs replication for all partitions of a broker (Kafka's ReplicaManager)."""
+
+import asyncio
+from collections.abc import Callable, Mapping
+from contextlib import AsyncExitStack
+from typing import Any, Final, Self
+
+from aquifer_rpc.process.supervised import SupervisedLoop
+
+from aquifer_broker.cluster.hosted_partitions import HostedPartitions
+from aquifer_broker.cluster.view import ClusterView
+from aquifer_broker.log.manager import LogManager
+from aquifer_broker.peers.client import Peer
+from aquifer_broker.replication import metrics
+from aquifer_broker.replication.fetch_sessions import FetchSessions
+from aquifer_broker.replication.fetcher import FetcherContext, ReplicaFetcher
+from aquifer_broker.replication.follower import RemoteBootstrap
+from aquifer_broker.replication.partition import Partition, Role
+from aquifer_broker.replication.throttle import ReplicationThrottle
+
+__all__ = ["ReplicaManager"]
+
+_CHECK_INTERVAL_S: Final = 1.0
+
+
+class ReplicaManager:
+    """Assigns followed partitions to fetchers and checks the ISR of led ones, while the context is open.
+
+    Attributes:
+        sessions: Serves the followers of the partitions led here.
+        bootstrap: To be set before entering when tiering is enabled.
+    """
+
+    def __init__(
+        self,
+        settings: Mapping[str, Any],
+        *,
+        view: ClusterView,
+        logs: LogManager,
+        partitions: HostedPartitions,
+        peer: Callable[[int, str], Peer],
+    ) -> None:
+        """`settings` are the broker's parsed properties; `peer` returns a named connection to a broker."""
+        self._settings = settings
+        self._view = view
+        self._logs = logs
+        self._partitions = partitions
+        self._peer = peer
+        self._leader_throttle = ReplicationThrottle("leader", settings["node.id"], view)
+        self._follower_throttle = ReplicationThrottle("follower", settings["node.id"], view)
+        self.sessions = FetchSessions(partitions, self._leader_throttle)
+        self.bootstrap: RemoteBootstrap | None = None
+        self._fetchers: dict[int, ReplicaFetcher] = {}
+        self._unstarted: list[ReplicaFetcher] = []
+        self._assigned: dict[Partition, ReplicaFetcher] = {}
+        self._checkpointing = asyncio.Lock()
+        self._checkpoints_requested = self._checkpoints_written = 0
+        self._loop = SupervisedLoop(
+            "replica manager",
+            self._check,
+            interval_s=min(_CHECK_INTERVAL_S, settings["replica.lag.time.max.ms"] / 2000),
+        )
+        self._fetching = AsyncExitStack()
+        self._running = AsyncExitStack()
+        self.reconfigure(settings)
+
+    async def __aenter__(self) -> Self:
+        self._partitions.on_role_changed(self._assign)
+        for partition in self._partitions.hosted():
+            self._assign(partition)
+        self._running.enter_context(metrics.observing(self))
+        await self._running.enter_async_context(self._fetching)
+        await self._running.enter_async_context(self._loop)
+        return self
+
+    async def __aexit__(self, *exc: object) -> None:
+        await self._running.aclose()
+
+    def reconfigure(self, settings: Mapping[str, Any]) -> None:
+        """Applies the dynamic settings."""
+        self._leader_throttle.set_rate(settings["leader.replication.throttled.rate"])
+        self._follower_throttle.set_rate(settings["follower.replication.throttled.rate"])
+
+    async def interrupt_fetch(self, replica_id: int, _payload: memoryview) -> bytes:
+        """Handles `RequestKind.INTERRUPT_FETCH`."""
+        self.sessions.interrupt(replica_id)
+        return b""
+
+    def max_lag(self) -> int:
+        """The most records by which a follower trails a partition led here."""
+        return max(
+            (
+                partition.log.log_end_offset - follower.log_end_offset
+                for partition in self._partitions.hosted()
+                for follower in partition.followers.values()
+                if follower.log_end_offset >= 0
+            ),
+            default=0,
+        )
+
+    def failed_partitions(self) -> int:
+        """Followed partitions whose replication keeps failing."""
+        return sum(fetcher.failed_partitions for fetcher in tuple(self._fetchers.values()))
+
+    async def _check(self) -> None:
+        while self._unstarted:
+            await self._fetching.enter_async_context(self._unstarted.pop())
+        for partition in self._partitions.hosted():
+            partition.check_followers()
+
+    def _assign(self, partition: Partition) -> None:
+        if (previous := self._assigned.pop(partition, None)) is not None:
+            previous.remove(partition)
+        if partition.role is Role.FOLLOWER:
+            leader_id = partition.info.leader
+            fetcher = self._fetchers.get(leader_id) or self._new_fetcher(leader_id)
+            self._assigned[partition] = fetcher
+            fetcher.add(partition)
+
+    def _new_fetcher(self, leader_id: int) -> ReplicaFetcher:
+        settings = self._settings
+        context = FetcherContext(
+            node_id=settings["node.id"],
+            max_wait_ms=settings["replica.fetch.wait.max.ms"],
+            partition_max_bytes=settings["replica.fetch.max.bytes"],
+            response_max_bytes=settings["replica.fetch.response.max.bytes"],
+            backoff_s=settings["replica.fetch.backoff.ms"] / 1000,
+            throttle=self._follower_throttle,
+            broker_epoch=lambda: self._view.broker_epoch,
+            write_checkpoints=self._write_checkpoints,
+            bootstrap=self.bootstrap,
+        )
+        fetcher = self._fetchers[leader_id] = ReplicaFetcher(
+            leader_id,
+            self._peer(leader_id, "fetch"),
+            self._peer(leader_id, "fetch control"),
+            context,
+        )
+        self._unstarted.append(fetcher)
+        self._loop.wake()
+        return fetcher
+
+    async def _write_checkpoints(self) -> None:
+        """One write serves all partitions that were truncated before it began."""
+        ticket = self._checkpoints_requested = self._checkpoints_requested + 1
+        async with self._checkpointing:
+            if self._checkpoints_written < ticket:
+                covered = self._checkpoints_requested
+                await self._logs.write_checkpoints()
+                self._checkpoints_written = covered

@@ -1,0 +1,63 @@
+"""Metrics of the replication data path."""
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from typing import Final, Protocol
+
+from aquifer_rpc.telemetry import semconv
+from opentelemetry.metrics import Counter, Observation, get_meter
+
+__all__ = ["isr_changed", "observing", "replicated"]
+
+
+class _Observed(Protocol):
+    """Called from the exporter's thread."""
+
+    def max_lag(self) -> int: ...
+
+    def failed_partitions(self) -> int: ...
+
+
+_METER: Final = get_meter("aquifer_broker")
+_OBSERVED: Final[list[_Observed]] = []
+
+
+def _counter(metric: semconv.Metric) -> Counter:
+    return _METER.create_counter(metric.name, unit=metric.unit, description=metric.doc)
+
+
+def _gauge(metric: semconv.Metric, value: Callable[[_Observed], int]) -> None:
+    _METER.create_observable_gauge(
+        metric.name,
+        callbacks=[lambda _: [Observation(value(each)) for each in tuple(_OBSERVED)]],
+        unit=metric.unit,
+        description=metric.doc,
+    )
+
+
+_BYTES: Final = _counter(semconv.REPLICATION_BYTES)
+_EXPANDS: Final = _counter(semconv.REPLICATION_ISR_EXPANDS)
+_SHRINKS: Final = _counter(semconv.REPLICATION_ISR_SHRINKS)
+_gauge(semconv.REPLICATION_MAX_LAG, lambda each: each.max_lag())
+_gauge(semconv.REPLICATION_FAILED_PARTITIONS, lambda each: each.failed_partitions())
+
+
+@contextmanager
+def observing(source: _Observed) -> Iterator[None]:
+    """Reports a broker's gauges while the context is open."""
+    _OBSERVED.append(source)
+    try:
+        yield
+    finally:
+        _OBSERVED.remove(source)
+
+
+def replicated(size_bytes: int) -> None:
+    """Counts record bytes received from a leader."""
+    _BYTES.add(size_bytes)
+
+
+def isr_changed(added: int, removed: int) -> None:
+    """Counts replicas that joined or left the ISR of a partition led here."""
+    _EXPANDS.add(added)
+    _SHRINKS.add(removed)

@@ -1,0 +1,433 @@
+"""Replication state of one partition on this broker (Kafka's Partition and Replica)."""
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from enum import Enum
+from functools import partial
+from math import inf
+from typing import ClassVar, Final
+
+import structlog
+from aquifer_core.cluster import NO_LEADER, IsrChange, PartitionInfo, PartitionResult
+from aquifer_core.errors import NotLeaderError, PreconditionError
+from aquifer_core.formats.checksum import Buffer
+from kio.schema.errors import ErrorCode
+
+from aquifer_broker.log.partition_log import PartitionLog
+from aquifer_broker.log.values import AppendInfo, AppendOrigin
+from aquifer_broker.log.waiters import LogWaiters
+
+__all__ = [
+    "Follower",
+    "NotEnoughReplicasError",
+    "Partition",
+    "PartitionContext",
+    "Role",
+    "SubmitIsr",
+]
+
+logger = structlog.get_logger(__name__)
+
+_ISR_RETRY_S: Final = 0.5
+_JOIN_WINDOW_S: Final = 1.0
+
+SubmitIsr = Callable[[IsrChange, Callable[[PartitionResult], None]], None]
+OnCommit = Callable[[ErrorCode], None]
+
+
+class NotEnoughReplicasError(PreconditionError):
+    """The ISR is smaller than `min.insync.replicas`; nothing was appended."""
+
+    kafka_error_code: ClassVar[int] = ErrorCode.not_enough_replicas
+
+
+class Role(Enum):
+    """What this broker does for a partition."""
+
+    INACTIVE = "inactive"
+    FOLLOWER = "follower"
+    LEADER = "leader"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PartitionContext:
+    """A partition's only access to the world outside its log. No callback may block.
+
+    Attributes:
+        max_lag_s: `replica.lag.time.max.ms`.
+        now_s: A monotonic clock.
+        live_epoch: The broker epoch of a broker; None if it is not alive.
+        submit_isr: Sends an ISR change and later calls back with a definite result.
+        on_role_changed: The role or the leader epoch changed.
+        on_isr_changed: The ISR of a led partition changed, with the numbers of members added and removed.
+    """
+
+    node_id: int
+    max_lag_s: float
+    now_s: Callable[[], float]
+    live_epoch: Callable[[int], int | None]
+    submit_isr: SubmitIsr
+    on_role_changed: Callable[["Partition"], None]
+    on_isr_changed: Callable[[int, int], None]
+
+
+@dataclass(slots=True, kw_only=True)
+class Follower:
+    """What the leader knows about a follower in the current leader epoch.
+
+    Attributes:
+        caught_up_s: The latest time at which it had the leader's whole log.
+        log_end_offset: -1 until it has fetched without diverging.
+        joining_until_s: Until when the high watermark waits for it although it is outside the ISR.
+    """
+
+    caught_up_s: float
+    log_end_offset: int = -1
+    log_start_offset: int = -1
+    broker_epoch: int = -1
+    last_fetch_s: float = -inf
+    leader_end_at_last_fetch: float = inf
+    joining_until_s: float = -inf
+
+
+class Partition:
+    """Role, leader epoch, ISR, follower positions, high watermark and pending acknowledgements.
+
+    It lives as long as the replica does, so a caller that awaits must compare `leader_epoch` afterwards. It has no sockets, files,
+    tasks or timers: events come in through its methods and go out through the context.
+    """
+
+    def __init__(self, log: PartitionLog, info: PartitionInfo, context: PartitionContext) -> None:
+        """Creates an inactive partition; `start` gives it its role."""
+        self.topic_id_partition = log.topic_id_partition
+        self.log = log
+        self.info = info
+        self.role = Role.INACTIVE
+        self.epoch_start_offset = -1
+        self._context = context
+        self._last_watched = info
+        self._followers: dict[int, Follower] = {}
+        self._proposal: IsrChange | None = None
+        self._next_proposal_s = -inf
+        self._known_end_offset = log.log_end_offset
+        self._pending_acks: dict[OnCommit, int] = {}
+        self._waiters = LogWaiters()
+        self._unsubscribe = log.subscribe(self._on_log_moved)
+
+    @property
+    def is_leader(self) -> bool:
+        """Whether this broker serves the partition as its leader."""
+        return self.role is Role.LEADER
+
+    @property
+    def is_in_sync_follower(self) -> bool:
+        """Whether this broker follows the leader as a member of the ISR."""
+        return self.role is Role.FOLLOWER and self._context.node_id in self.info.isr
+
+    @property
+    def leader_epoch(self) -> int:
+        """Epoch of the leader, this broker or another."""
+        return self.info.leader_epoch
+
+    @property
+    def followers(self) -> Mapping[int, Follower]:
+        """The other replicas by broker id; empty unless this broker leads."""
+        return self._followers
+
+    @property
+    def maximal_isr(self) -> tuple[int, ...]:
+        """Every replica that the metadata service may consider in sync, pending changes included (KIP-497)."""
+        if self._proposal is None:
+            return self.info.isr
+        return tuple({*self.info.isr, *self._proposal.isr})
+
+    @property
+    def min_isr(self) -> int:
+        """`min.insync.replicas`, capped at the replication factor. Replicas that are being added do not count yet."""
+        replicas = len(self.info.replicas) - len(self.info.adding_replicas)
+        return min(self.log.config.min_insync_replicas, replicas)
+
+    @property
+    def is_under_min_isr(self) -> bool:
+        """Whether too few replicas are in sync to commit records."""
+        return len(self.info.isr) < self.min_isr
+
+    @property
+    def is_epoch_established(self) -> bool:
+        """Whether this broker leads and the whole maximal ISR has fetched in this epoch without diverging.
+
+        From then on no electable replica holds a record that the leader lacks.
+        """
+        isr = self.maximal_isr
+        return self.is_leader and all(
+            each.log_end_offset >= 0 for broker, each in self._followers.items() if broker in isr
+        )
+
+    @property
+    def low_watermark(self) -> int:
+        """The lowest log start offset of the live replicas; -1 while one is unknown."""
+        starts = [
+            follower.log_start_offset
+            for broker_id, follower in self._followers.items()
+            if self._live_epoch(broker_id) is not None
+        ]
+        return min([self.log.log_start_offset, *starts])
+
+    def leads_in(self, leader_epoch: int) -> bool:
+        """Whether this broker is the leader in exactly this epoch."""
+        return self.role is Role.LEADER and self.info.leader_epoch == leader_epoch
+
+    def subscribe(self, callback: Callable[[], None]) -> Callable[[], None]:
+        """Calls back when offsets, role, ISR, `low_watermark` or `is_epoch_established` may have changed; returns the undo."""
+        return self._waiters.subscribe(callback)
+
+    async def wait_until(self, condition: Callable[[], bool]) -> None:
+        """Waits for a condition on what `subscribe` reports. Use with `asyncio.timeout`."""
+        await self._waiters.wait_until(condition)
+
+    def update(self, info: PartitionInfo) -> None:
+        """Applies a state from the metadata watch, unless an ISR result has already brought a newer one."""
+        # The watch itself goes backwards only when the database was restored or rebuilt.
+        was_reset = _version(info) < _version(self._last_watched)
+        self._last_watched = info
+        if was_reset:
+            self.stop()
+        if info != self.info and (was_reset or _version(info) >= _version(self.info)):
+            self._adopt(info)
+
+    def start(self) -> None:
+        """Takes the role that the metadata assigns. A leader's log must not be restructuring. Idempotent."""
+        if self.role is not Role.INACTIVE or self.info.leader == NO_LEADER:
+            return
+        if self.info.leader == self._context.node_id:
+            self.log.begin_epoch(self.leader_epoch)
+            self.epoch_start_offset = self._known_end_offset = self.log.log_end_offset
+            self.role = Role.LEADER
+            self._track_followers()
+        else:
+            self.role = Role.FOLLOWER
+        self._context.on_role_changed(self)
+        self.refresh()
+
+    def stop(self) -> None:
+        """Gives up the role and fails pending acknowledgements, whose records may be truncated next. Idempotent."""
+        if self.role is Role.INACTIVE:
+            return
+        self.role = Role.INACTIVE
+        self._followers = {}
+        self._proposal = None
+        pending, self._pending_acks = self._pending_acks, {}
+        for callback in pending:
+            callback(ErrorCode.not_leader_or_follower)
+        self._context.on_role_changed(self)
+        self._waiters.wake()
+
+    def close(self) -> None:
+        """Stops for good: the replica has left this broker."""
+        self.stop()
+        self._unsubscribe()
+
+    def refresh(self) -> None:
+        """Re-evaluates the high watermark and all waiters, as needed after a change of configuration or of live brokers."""
+        # A high watermark that moves comes back here through the log's subscription.
+        if not self._advance_high_watermark():
+            if self._pending_acks:
+                self._complete_acks()
+            self._waiters.wake()
+
+    async def append(
+        self,
+        records: Buffer,
+        *,
+        leader_epoch: int,
+        require_min_isr: bool,
+        origin: AppendOrigin = AppendOrigin.CLIENT,
+    ) -> AppendInfo:
+        """Appends as the leader. Leadership and the ISR are checked in the same step as the write.
+
+        Raises:
+            NotLeaderError: This broker does not lead in that epoch.
+            NotEnoughReplicasError: With `require_min_isr`.
+            AquiferError: See `PartitionLog.append`.
+        """
+
+        def admit() -> None:
+            if not self.leads_in(leader_epoch):
+                raise NotLeaderError(f"this broker no longer leads {self.topic_id_partition}")
+            if require_min_isr and self.is_under_min_isr:
+                raise NotEnoughReplicasError(
+                    f"{self.topic_id_partition} has {len(self.info.isr)} in-sync replicas,"
+                    f" min.insync.replicas requires {self.min_isr}"
+                )
+
+        return await self.log.append(records, leader_epoch=leader_epoch, origin=origin, admit=admit)
+
+    def on_commit(self, last_offset: int, leader_epoch: int, callback: OnCommit) -> None:
+        """Calls back once, possibly at once, with the acks=all outcome of an append made in `leader_epoch`."""
+        if not self.leads_in(leader_epoch):
+            callback(ErrorCode.not_leader_or_follower)
+        elif self.is_under_min_isr:
+            callback(ErrorCode.not_enough_replicas_after_append)
+        elif last_offset < self.log.high_watermark:
+            callback(ErrorCode.none)
+        else:
+            self._pending_acks[callback] = last_offset
+
+    def cancel_on_commit(self, callback: OnCommit) -> None:
+        """Forgets a callback of `on_commit`. Idempotent."""
+        self._pending_acks.pop(callback, None)
+
+    def divergence(self, fetch_offset: int, last_fetched_epoch: int) -> tuple[int, int] | None:
+        """The last common epoch and its end offset if the fetcher's log has diverged (KIP-595); (-1, -1) for an unknown epoch."""
+        if last_fetched_epoch < 0:
+            return None
+        epoch, end_offset = self.log.end_offset_for_epoch(last_fetched_epoch)
+        if epoch < last_fetched_epoch or end_offset < fetch_offset:
+            return epoch, end_offset
+        return None
+
+    def record_fetch(
+        self, replica_id: int, broker_epoch: int, fetch_offset: int, log_start_offset: int
+    ) -> None:
+        """Records the position of a follower that fetched in the current epoch without diverging."""
+        follower = self._followers[replica_id]
+        if broker_epoch < follower.broker_epoch:
+            return
+        now_s, end_offset = self._context.now_s(), self.log.log_end_offset
+        keeps_up = fetch_offset >= follower.leader_end_at_last_fetch
+        if fetch_offset >= end_offset:
+            follower.caught_up_s = now_s
+        elif keeps_up:
+            follower.caught_up_s = max(follower.caught_up_s, follower.last_fetch_s)
+        start_moved = follower.log_start_offset != log_start_offset
+        follower.broker_epoch = broker_epoch
+        follower.log_end_offset, follower.log_start_offset = fetch_offset, log_start_offset
+        follower.last_fetch_s, follower.leader_end_at_last_fetch = now_s, end_offset
+        if replica_id not in self.info.isr and self._live_epoch(replica_id) == broker_epoch:
+            if fetch_offset >= max(self.log.high_watermark, self.epoch_start_offset):
+                follower.caught_up_s = now_s
+                self._propose((*self.info.isr, replica_id))
+            elif keeps_up:
+                # Under steady writes it would never reach a high watermark that does not wait for it.
+                follower.joining_until_s = now_s + _JOIN_WINDOW_S
+        if not self._advance_high_watermark() and start_moved:
+            self._waiters.wake()
+
+    def check_followers(self) -> None:
+        """Proposes an ISR without the followers that have lagged for too long. Called periodically."""
+        if not self._followers:
+            return
+        oldest_s = self._context.now_s() - self._context.max_lag_s
+        isr = self.info.isr
+        lagging = [
+            broker_id
+            for broker_id, follower in self._followers.items()
+            if follower.log_end_offset != self._known_end_offset
+            and follower.caught_up_s < oldest_s
+            and broker_id in isr
+        ]
+        if lagging:
+            self._propose(tuple(member for member in isr if member not in lagging))
+        self._advance_high_watermark()
+
+    def _adopt(self, info: PartitionInfo) -> None:
+        before, self.info = self.info, info
+        # The proposal is a compare-and-set on the previous state, so it can no longer take effect.
+        if _version(info) != _version(before):
+            self._proposal = None
+        is_replica = self._context.node_id in info.replicas
+        if (info.leader, info.leader_epoch) != (
+            before.leader,
+            before.leader_epoch,
+        ) or not is_replica:
+            self.stop()
+        elif self.is_leader:
+            self._track_followers()
+            old, new = set(before.isr), set(info.isr)
+            if old != new:
+                logger.info(
+                    "isr_changed",
+                    partition=str(self.topic_id_partition),
+                    before=before.isr,
+                    after=info.isr,
+                )
+                self._context.on_isr_changed(len(new - old), len(old - new))
+        self.refresh()
+
+    def _track_followers(self) -> None:
+        self._followers = {
+            broker_id: self._followers.get(broker_id) or Follower(caught_up_s=self._context.now_s())
+            for broker_id in self.info.replicas
+            if broker_id != self._context.node_id
+        }
+
+    def _live_epoch(self, broker_id: int) -> int | None:
+        if broker_id in self.info.offline_replicas:
+            return None
+        return self._context.live_epoch(broker_id)
+
+    def _propose(self, isr: tuple[int, ...]) -> None:
+        if self._proposal is not None or self._context.now_s() < self._next_proposal_s:
+            return
+        change = self._proposal = IsrChange(
+            topic_id=self.topic_id_partition.topic_id,
+            partition=self.info.partition,
+            broker_id=self._context.node_id,
+            leader_epoch=self.leader_epoch,
+            partition_epoch=self.info.partition_epoch,
+            isr=isr,
+            broker_epochs={
+                added: self._followers[added].broker_epoch
+                for added in isr
+                if added not in self.info.isr
+            },
+        )
+        self._context.submit_isr(change, partial(self._on_isr_result, change))
+
+    def _on_isr_result(self, change: IsrChange, result: PartitionResult) -> None:
+        if change is not self._proposal:
+            return
+        self._proposal = None
+        if result.partition is not None and _version(result.partition) > _version(self.info):
+            self._adopt(result.partition)
+        else:
+            self._next_proposal_s = self._context.now_s() + _ISR_RETRY_S
+            self.refresh()
+
+    def _on_log_moved(self) -> None:
+        end_offset = self.log.log_end_offset
+        if end_offset != self._known_end_offset:
+            # Fetch sessions leave idle partitions out, so this is where a follower's lag begins.
+            for follower in self._followers.values():
+                if follower.log_end_offset == self._known_end_offset:
+                    follower.caught_up_s = self._context.now_s()
+            self._known_end_offset = end_offset
+        self.refresh()
+
+    def _advance_high_watermark(self) -> bool:
+        log = self.log
+        current, candidate = log.high_watermark, log.log_end_offset
+        # Below the minimum ISR nothing is committed, whatever its acks (KIP-966).
+        if self.role is not Role.LEADER or current == candidate or self.is_under_min_isr:
+            return False
+        isr = self.maximal_isr
+        for broker_id, follower in self._followers.items():
+            if broker_id in isr or self._context.now_s() < follower.joining_until_s:
+                candidate = min(candidate, follower.log_end_offset)
+        if candidate <= current:
+            return False
+        log.set_high_watermark(candidate)
+        return True
+
+    def _complete_acks(self) -> None:
+        if self.is_under_min_isr:
+            bound, outcome = inf, ErrorCode.not_enough_replicas_after_append
+        else:
+            bound, outcome = self.log.high_watermark, ErrorCode.none
+        for callback in [each for each, offset in self._pending_acks.items() if offset < bound]:
+            if self._pending_acks.pop(callback, None) is not None:
+                callback(outcome)
+
+
+def _version(info: PartitionInfo) -> tuple[int, int]:
+    return info.leader_epoch, info.partition_epoch
