@@ -147,11 +147,26 @@ def values_of(api_key: ApiKey, topic_id: uuid.UUID) -> dict[str, Any]:
             "include_cluster_authorized_operations": False,
             "include_fenced_brokers": True,
         },
+        ApiKey.ALTER_REPLICA_LOG_DIRS: {
+            "dirs": [{"path": "/none", "topics": [{**topic, "partitions": [0]}]}]
+        },
+        ApiKey.ELECT_LEADERS: {
+            "election_type": 0,
+            "topic_partitions": [{**topic, "partitions": [0]}],
+        },
+        ApiKey.ALTER_PARTITION_REASSIGNMENTS: {
+            "topics": [{**topic, "partitions": [{"partition_index": 0, "replicas": None}]}]
+        },
+        ApiKey.LIST_PARTITION_REASSIGNMENTS: {"topics": None},
+        ApiKey.DESCRIBE_TOPIC_PARTITIONS: {"topics": [topic]},
     }
     return values[api_key]
 
 
 EXPECTED: Final = {
+    ApiKey.ALTER_REPLICA_LOG_DIRS: ErrorCode.log_dir_not_found,
+    ApiKey.ELECT_LEADERS: ErrorCode.election_not_needed,
+    ApiKey.ALTER_PARTITION_REASSIGNMENTS: ErrorCode.no_reassignment_in_progress,
     ApiKey.PRODUCE: ErrorCode.invalid_record,
     ApiKey.HEARTBEAT: ErrorCode.unknown_member_id,
     ApiKey.SYNC_GROUP: ErrorCode.unknown_member_id,

@@ -18,6 +18,7 @@ from aquifer_broker.cluster.isr_updater import IsrUpdater
 from aquifer_broker.cluster.metadata_client import GrpcClusterMetadata
 from aquifer_broker.cluster.metadata_link import BrokerLease, ClusterWatch
 from aquifer_broker.cluster.ports import ClusterMetadata
+from aquifer_broker.cluster.preferred_leaders import reclaim_leadership
 from aquifer_broker.cluster.replica_reporter import ReplicaReporter
 from aquifer_broker.cluster.view import ClusterChange, ClusterView
 from aquifer_broker.config.broker_config import BrokerConfig
@@ -195,6 +196,13 @@ class BrokerNode:
             metadata=services.metadata,
         )
         await starting.enter_async_context(reporter.loop)
+        if self.config.values["auto.leader.rebalance.enable"]:
+            rebalance = SupervisedLoop(
+                "leader rebalance",
+                lambda: reclaim_leadership(self.config.node_id, self.view, services.metadata),
+                interval_s=self.config.values["leader.imbalance.check.interval.seconds"],
+            )
+            await starting.enter_async_context(rebalance)
 
     async def _await_handover(self) -> None:
         """Controlled shutdown: serves until the new leaders are known, so that clients are sent to them."""
@@ -314,6 +322,9 @@ class BrokerNode:
     ) -> None:
         def apply() -> None:
             services.config = self._with_dynamic()
+            services.logs.limit_moves(
+                services.config.values["replica.alter.log.dirs.io.max.bytes.per.second"]
+            )
             partitions.update_defaults(services.config.log_defaults)
             services.replication.reconfigure(services.config.values)
 

@@ -135,6 +135,34 @@ _NODE: Final = (
 
 _TOPICS: Final = (
     define(
+        "auto.leader.rebalance.enable",
+        _B,
+        True,
+        "Take back leadership of partitions whose preferred replica is on this broker.",
+    ),
+    define(
+        "leader.imbalance.check.interval.seconds",
+        _L,
+        300,
+        "How often to take back preferred leadership.",
+        validator=at_least(1),
+    ),
+    define(
+        "max.request.partition.size.limit",
+        _I,
+        2000,
+        "Maximum number of partitions in one DescribeTopicPartitions response.",
+        validator=at_least(1),
+    ),
+    define(
+        "replica.alter.log.dirs.io.max.bytes.per.second",
+        _L,
+        2**63 - 1,
+        "Rate limit shared by all moves between log directories.",
+        validator=at_least(1),
+        dynamic=True,
+    ),
+    define(
         "num.partitions",
         _I,
         1,

@@ -1,4 +1,4 @@
-"""Metadata, ApiVersions and DescribeCluster."""
+"""Metadata, ApiVersions, DescribeCluster and DescribeTopicPartitions."""
 
 import re
 from typing import Any, Final
@@ -8,12 +8,19 @@ from aquifer_core.cluster import NO_LEADER, BrokerInfo, PartitionInfo, TopicInfo
 from aquifer_core.ids import KafkaUuid
 from kio.schema.errors import ErrorCode
 
+from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.handlers.services import BrokerServices
 from aquifer_broker.handlers.topic_creation import TopicCreation
 from aquifer_broker.protocol.dispatch import Answer, Call
 from aquifer_broker.protocol.versions import ADVERTISED_MIN_VERSIONS, SUPPORTED
 
-__all__ = ["ApiVersionsHandler", "DescribeClusterHandler", "MetadataHandler", "broker_entry"]
+__all__ = [
+    "ApiVersionsHandler",
+    "DescribeClusterHandler",
+    "DescribeTopicPartitionsHandler",
+    "MetadataHandler",
+    "broker_entry",
+]
 
 logger = structlog.get_logger(__name__)
 
@@ -97,34 +104,58 @@ class MetadataHandler:
         return {"error_code": error, "name": name, "topic_id": topic_id, "partitions": ()}
 
     def _describe(self, topic: TopicInfo, listener: str) -> dict[str, Any]:
-        return {
-            "error_code": ErrorCode.none,
-            "name": topic.name,
-            "topic_id": topic.topic_id,
-            "is_internal": topic.name in _INTERNAL_TOPICS,
-            "partitions": [self._partition(each, listener) for each in topic.partitions],
-        }
+        view = self._services.view
+        return _topic(topic, [_partition(view, each, listener) for each in topic.partitions])
 
-    def _partition(self, partition: PartitionInfo, listener: str) -> dict[str, Any]:
-        brokers = self._services.view.brokers
-        leader = brokers.get(partition.leader)
-        error = ErrorCode.none
-        if partition.leader == NO_LEADER or leader is None or not leader.alive:
-            error = ErrorCode.leader_not_available
-        elif leader.endpoint(listener) is None:
-            error = ErrorCode.listener_not_found
-        dead = [
-            each for each in partition.replicas if each not in brokers or not brokers[each].alive
+
+class DescribeTopicPartitionsHandler:
+    """Serves DescribeTopicPartitions v0 (KIP-966)."""
+
+    def __init__(self, services: BrokerServices) -> None:
+        self._services = services
+
+    async def __call__(self, call: Call) -> Answer:
+        """Describes one page of partitions, ordered by topic name and partition."""
+        view, cursor = self._services.view, call.body.cursor
+        named = {each.name for each in call.body.topics}
+        first_topic, first_index = (
+            (cursor.topic_name, cursor.partition_index) if cursor else ("", 0)
+        )
+        if first_index < 0 or (cursor and named and first_topic not in named):
+            return {"topics": [_failed_topic(name, ErrorCode.invalid_request) for name in named]}
+        limit = self._services.config.values["max.request.partition.size.limit"]
+        room = max(1, min(call.body.response_partition_limit, limit))
+        topics: list[dict[str, Any]] = []
+        for name in sorted(each for each in named or view.topics if each >= first_topic):
+            topic = view.topic(name)
+            if topic is None:
+                topics.append(_failed_topic(name, ErrorCode.unknown_topic_or_partition))
+                continue
+            start = first_index if name == first_topic else 0
+            page = topic.partitions[start : start + room]
+            if room:
+                topics.append(self._describe(topic, page, call.client.listener))
+            if start + room < len(topic.partitions):
+                return {
+                    "topics": topics,
+                    "next_cursor": {"topic_name": name, "partition_index": start + room},
+                }
+            room -= len(page)
+        return {"topics": topics}
+
+    def _describe(
+        self, topic: TopicInfo, page: tuple[PartitionInfo, ...], listener: str
+    ) -> dict[str, Any]:
+        partitions = [
+            {
+                **_partition(self._services.view, each, listener),
+                "error_code": ErrorCode.none,
+                "eligible_leader_replicas": (),
+                "last_known_elr": each.last_known_isr if each.leader == NO_LEADER else (),
+            }
+            for each in page
         ]
-        return {
-            "error_code": error,
-            "partition_index": partition.partition,
-            "leader_id": partition.leader if error is ErrorCode.none else NO_LEADER,
-            "leader_epoch": partition.leader_epoch,
-            "replica_nodes": partition.replicas,
-            "isr_nodes": partition.isr,
-            "offline_replicas": dead,
-        }
+        return _topic(topic, partitions)
 
 
 class DescribeClusterHandler:
@@ -170,3 +201,41 @@ def broker_entry(broker: BrokerInfo, listener: str) -> dict[str, Any] | None:
         "port": endpoint.port,
         "rack": broker.rack or None,
     }
+
+
+def _partition(view: ClusterView, partition: PartitionInfo, listener: str) -> dict[str, Any]:
+    brokers = view.brokers
+    leader = brokers.get(partition.leader)
+    error = ErrorCode.none
+    if partition.leader == NO_LEADER or leader is None or not leader.alive:
+        error = ErrorCode.leader_not_available
+    elif leader.endpoint(listener) is None:
+        error = ErrorCode.listener_not_found
+    offline = [
+        each
+        for each in partition.replicas
+        if each in partition.offline_replicas or each not in brokers or not brokers[each].alive
+    ]
+    return {
+        "error_code": error,
+        "partition_index": partition.partition,
+        "leader_id": partition.leader if error is ErrorCode.none else NO_LEADER,
+        "leader_epoch": partition.leader_epoch,
+        "replica_nodes": partition.replicas,
+        "isr_nodes": partition.isr,
+        "offline_replicas": offline,
+    }
+
+
+def _topic(topic: TopicInfo, partitions: list[dict[str, Any]]) -> dict[str, Any]:
+    return {
+        "error_code": ErrorCode.none,
+        "name": topic.name,
+        "topic_id": topic.topic_id,
+        "is_internal": topic.name in _INTERNAL_TOPICS,
+        "partitions": partitions,
+    }
+
+
+def _failed_topic(name: str, code: ErrorCode) -> dict[str, Any]:
+    return {"error_code": code, "name": name, "topic_id": None, "partitions": ()}

@@ -1,10 +1,7 @@
-"""DeleteRecords, OffsetForLeaderEpoch and DescribeLogDirs: what concerns local logs."""
+"""DeleteRecords and OffsetForLeaderEpoch."""
 
 import asyncio
-import shutil
-from collections import defaultdict
 from dataclasses import dataclass
-from pathlib import Path
 from typing import Any
 
 import structlog
@@ -17,7 +14,7 @@ from aquifer_broker.protocol.dispatch import Answer, Call
 from aquifer_broker.protocol.entities import millis
 from aquifer_broker.replication.partition import Partition
 
-__all__ = ["DeleteRecordsHandler", "DescribeLogDirsHandler", "OffsetForLeaderEpochHandler"]
+__all__ = ["DeleteRecordsHandler", "OffsetForLeaderEpochHandler"]
 
 logger = structlog.get_logger(__name__)
 
@@ -165,57 +162,3 @@ class OffsetForLeaderEpochHandler:
             "leader_epoch": epoch,
             "end_offset": end_offset,
         }
-
-
-class DescribeLogDirsHandler:
-    """Answers DescribeLogDirs v1 to v4."""
-
-    def __init__(self, services: BrokerServices) -> None:
-        self._services = services
-
-    async def __call__(self, call: Call) -> Answer:
-        """Sizes of this broker's logs, by directory."""
-        wanted = _wanted(call.body.topics)
-        by_dir: dict[Path, dict[str, list[dict[str, Any]]]] = defaultdict(lambda: defaultdict(list))
-        for log in self._services.logs.logs():
-            topic, partition = log.topic_id_partition.topic, log.topic_id_partition.partition
-            if wanted is None or partition in wanted.get(topic, ()):
-                by_dir[log.directory.parent][topic].append(
-                    {
-                        "partition_index": partition,
-                        "partition_size": log.size_bytes,
-                        "offset_lag": 0,
-                        "is_future_key": False,
-                    }
-                )
-        results = [
-            _log_dir(path, online, by_dir[path])
-            for path, _, online in self._services.logs.log_dir_states()
-        ]
-        return {"error_code": ErrorCode.none, "results": results}
-
-
-def _wanted(topics: Any) -> dict[str, set[int]] | None:
-    return None if topics is None else {each.topic: set(each.partitions) for each in topics}
-
-
-def _log_dir(path: Path, online: bool, topics: dict[str, list[dict[str, Any]]]) -> dict[str, Any]:
-    usage = _usage(path) if online else None
-    answer: dict[str, Any] = {
-        "error_code": ErrorCode.none if usage is not None else ErrorCode.kafka_storage_error,
-        "log_dir": str(path),
-        "topics": [{"name": name, "partitions": partitions} for name, partitions in topics.items()],
-    }
-    if usage is not None:
-        answer["total_bytes"], answer["usable_bytes"] = usage
-    return answer
-
-
-def _usage(path: Path) -> tuple[int, int] | None:
-    """Bytes in all and free; None: the dir failed, which nobody has found out yet by using it."""
-    try:
-        usage = shutil.disk_usage(path)
-        return usage.total, usage.free
-    except OSError as error:
-        logger.warning("log_dir_unreadable", log_dir=str(path), error=str(error))
-        return None

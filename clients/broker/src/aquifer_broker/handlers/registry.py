@@ -19,10 +19,17 @@ from aquifer_broker.handlers.groups import (
     LeaveGroupHandler,
     SyncGroupHandler,
 )
+from aquifer_broker.handlers.leadership import (
+    AlterPartitionReassignmentsHandler,
+    ElectLeadersHandler,
+    ListPartitionReassignmentsHandler,
+)
 from aquifer_broker.handlers.list_offsets import ListOffsetsHandler
+from aquifer_broker.handlers.log_dirs import AlterReplicaLogDirsHandler, DescribeLogDirsHandler
 from aquifer_broker.handlers.metadata import (
     ApiVersionsHandler,
     DescribeClusterHandler,
+    DescribeTopicPartitionsHandler,
     MetadataHandler,
 )
 from aquifer_broker.handlers.offsets import (
@@ -34,7 +41,6 @@ from aquifer_broker.handlers.produce import ProduceHandler
 from aquifer_broker.handlers.producers import InitProducerIdHandler
 from aquifer_broker.handlers.records import (
     DeleteRecordsHandler,
-    DescribeLogDirsHandler,
     OffsetForLeaderEpochHandler,
 )
 from aquifer_broker.handlers.services import BrokerServices
@@ -74,10 +80,15 @@ def build_handlers(services: BrokerServices, creation: TopicCreation) -> dict[Ap
         ApiKey.OFFSET_FOR_LEADER_EPOCH: OffsetForLeaderEpochHandler(services),
         ApiKey.DESCRIBE_CONFIGS: DescribeConfigsHandler(services),
         ApiKey.ALTER_CONFIGS: AlterConfigsHandler(services),
+        ApiKey.ALTER_REPLICA_LOG_DIRS: AlterReplicaLogDirsHandler(services),
         ApiKey.DESCRIBE_LOG_DIRS: DescribeLogDirsHandler(services),
         ApiKey.CREATE_PARTITIONS: CreatePartitionsHandler(services),
         ApiKey.DELETE_GROUPS: DeleteGroupsHandler(services),
+        ApiKey.ELECT_LEADERS: ElectLeadersHandler(services),
         ApiKey.INCREMENTAL_ALTER_CONFIGS: IncrementalAlterConfigsHandler(services),
+        ApiKey.ALTER_PARTITION_REASSIGNMENTS: AlterPartitionReassignmentsHandler(services),
+        ApiKey.LIST_PARTITION_REASSIGNMENTS: ListPartitionReassignmentsHandler(services),
         ApiKey.OFFSET_DELETE: OffsetDeleteHandler(services),
         ApiKey.DESCRIBE_CLUSTER: DescribeClusterHandler(services),
+        ApiKey.DESCRIBE_TOPIC_PARTITIONS: DescribeTopicPartitionsHandler(services),
     }

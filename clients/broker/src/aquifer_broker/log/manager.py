@@ -226,6 +226,10 @@ class LogManager:
                 )
             await self._moves.start(log, target)
 
+    def limit_moves(self, bytes_per_s: int) -> None:
+        """Sets the rate limit that all moves share."""
+        self._moves.throttle.set_rate(bytes_per_s)
+
     def future_logs(self) -> Sequence[FutureLog]:
         """Moves in progress, for DescribeLogDirs."""
         return self._moves.future_logs()

@@ -133,7 +133,18 @@ def _field(kafka_type: str | None, hint: Any, flexible: bool, tags: _Tags) -> _S
         (item, _) = typing.get_args(inner)
         element = _entity(item, tags) if kafka_type is None else _scalar(kafka_type, flexible)
         return _array(element, flexible)
-    return _entity(inner, tags) if kafka_type is None else _scalar(kafka_type, flexible)
+    if kafka_type is not None:
+        return _scalar(kafka_type, flexible)
+    return _entity(inner, tags) if inner is hint else _nullable(_entity(inner, tags))
+
+
+def _nullable(entity: _Shape) -> _Shape:
+    """A struct behind a marker byte: 1 if present, -1 if null."""
+
+    def skip(buffer: memoryview, position: int) -> int:
+        return entity.skip(buffer, position + 1) if buffer[position] == 1 else position + 1
+
+    return _Shape(skip, 1, None)
 
 
 def _scalar(kafka_type: str, flexible: bool) -> _Shape:

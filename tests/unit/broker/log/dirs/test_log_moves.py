@@ -11,6 +11,7 @@ from aquifer_broker.log.recovery.remote_check import REMOTE_CHECK_NAME
 from aquifer_core.errors import InvalidConfigurationError, RemoteResourceNotFoundError
 from aquifer_core.ids import TopicIdPartition
 from fixtures.broker_logs import NOW_MS, TOPIC_ID, client_batch, read_values
+from fixtures.polling import eventually
 
 _TIP = TopicIdPartition(TOPIC_ID, "events", 0)
 _CONFIG = LogConfig(
@@ -177,3 +178,19 @@ async def test_a_log_that_may_lack_records_says_so_in_its_new_log_dir(
     assert log.may_lack_records
     await log.confirm_records()
     assert not (log.directory / REMOTE_CHECK_NAME).exists()
+
+
+async def test_a_throttled_move_follows_a_truncation_and_a_new_rate(manager, dirs):
+    log = await manager.open_log(_TIP, log_dir=dirs[0])
+    await _append(log, 40)
+    manager.limit_moves(200)
+    await manager.move_log("events", 0, dirs[1])
+    await eventually(lambda: 0 < manager.future_logs()[0].lag_bytes < log.size_bytes)
+    await log.truncate_to(1)
+    for _ in range(60):
+        await log.append(client_batch(value=b"new"), leader_epoch=1)
+    manager.limit_moves(1 << 30)
+    await manager.wait_for_move("events", 0)
+
+    assert log.directory.parent == dirs[1]
+    assert [value for _, value in await read_values(log)] == [b"0", *[b"new"] * 60]

@@ -1,5 +1,6 @@
 """Copies a live log to another log dir."""
 
+import asyncio
 import os
 from contextlib import ExitStack
 from pathlib import Path
@@ -12,6 +13,7 @@ from aquifer_core.formats.segment_files import (
     PARTITION_METADATA_NAME,
 )
 from aquifer_core.ids import KafkaUuid
+from aquifer_core.limits import TokenBucket
 
 from aquifer_broker.log.atomic_file import fsync_directory, fsync_path, write_atomically
 from aquifer_broker.log.dirs.guard import LogGuard
@@ -26,6 +28,7 @@ from aquifer_broker.log.state import LogState
 __all__ = ["LogCopy"]
 
 _PIECE_BYTES: Final = 4 << 20
+_THROTTLE_CHECK_S: Final = 0.5
 
 
 class LogCopy:
@@ -42,32 +45,53 @@ class LogCopy:
         self._guard = guard
         self._source_id = source_id
         self.target = target
-        self._copied: dict[int, int] = {}
+        # By base offset: the segment, its count of truncations, and the bytes copied of it.
+        self._copied: dict[int, tuple[LogSegment, int, int]] = {}
 
     @property
     def lag_bytes(self) -> int:
         """Bytes of `.log` files that are not copied yet."""
         return sum(
-            max(segment.size_bytes - self._copied.get(segment.base_offset, 0), 0)
+            max(segment.size_bytes - self._copied_bytes(segment), 0)
             for segment in self._state.segments
         )
 
-    async def copy_new(self) -> int:
-        """Copies the `.log` bytes that have come since the last time; returns how many."""
+    async def copy_new(self, throttle: TokenBucket | None = None) -> int:
+        """Copies the `.log` bytes appended since the last call; returns how many."""
+        throttle = throttle or TokenBucket(None)
         total = 0
         for segment in self._state.segments_in_step():
-            done = self._copied.get(segment.base_offset, 0)
-            if segment.size_bytes < done:
-                # Truncated meanwhile: what was copied behind the new end is not part of the log.
-                done = 0
-            size_bytes = segment.size_bytes
+            truncations, end = segment.log_file.truncations, segment.size_bytes
             with ExitStack() as pins:
                 with self._guard:
                     descriptor = pins.enter_context(segment.log_file.pinned())
-                await on_disk(_copy_range, descriptor, self._path(segment), done, size_bytes)
-            self._copied[segment.base_offset] = size_bytes
-            total += size_bytes - done
+                try:
+                    total += await self._copy_segment(segment, descriptor, end, throttle)
+                except LogStorageError:
+                    if segment.log_file.truncations == truncations:
+                        raise
         return total
+
+    async def _copy_segment(
+        self, segment: LogSegment, descriptor: int, end: int, throttle: TokenBucket
+    ) -> int:
+        truncations = segment.log_file.truncations
+        first = position = self._copied_bytes(segment)
+        while True:
+            while position < end and (delay_s := throttle.delay_s()):  # noqa: ASYNC110 (the rate may change)
+                await asyncio.sleep(min(delay_s, _THROTTLE_CHECK_S))
+            size = min(end - position, _PIECE_BYTES, int(throttle.rate or _PIECE_BYTES))
+            throttle.take(size)
+            await on_disk(_copy_range, descriptor, self._path(segment), position, position + size)
+            position += size
+            self._copied[segment.base_offset] = (segment, truncations, position)
+            if position == end:
+                return end - first
+
+    def _copied_bytes(self, segment: LogSegment) -> int:
+        """Zero after a truncation: a follower may have refilled the segment with other records."""
+        source, truncations, size = self._copied.get(segment.base_offset, (None, 0, 0))
+        return size if source is segment and truncations == segment.log_file.truncations else 0
 
     async def finish(self) -> None:
         """Copies the rest, the indexes, snapshots and checkpoints; everything is durable afterwards."""

@@ -9,6 +9,7 @@ from typing import Final
 import structlog
 from aquifer_core.errors import AquiferError
 from aquifer_core.formats.segment_files import partition_directory
+from aquifer_core.limits import TokenBucket
 
 from aquifer_broker.log.dirs.log_copy import LogCopy
 from aquifer_broker.log.dirs.log_dir import LogDir
@@ -60,6 +61,7 @@ class LogMoves:
         """
         self._resources_of = resources_of
         self._moved = moved
+        self.throttle = TokenBucket(None)
         self._moves: dict[tuple[str, int], _Move] = {}
 
     def future_logs(self) -> list[FutureLog]:
@@ -112,7 +114,7 @@ class LogMoves:
         try:
             with target.guard, needs_free_file(target.path):
                 for _ in range(_ROUNDS):
-                    if await copy.copy_new() < _SMALL_REST_BYTES:
+                    if await copy.copy_new(self.throttle) < _SMALL_REST_BYTES:
                         break
                 final = target.path / partition_directory(*key)
                 await log.switch_to(final, target, copy, self._resources_of(target))

@@ -25,7 +25,7 @@ class LogFile:
     also when the segment is deleted meanwhile.
     """
 
-    __slots__ = ("_descriptor", "_doomed", "_pins", "path", "size_bytes")
+    __slots__ = ("_descriptor", "_doomed", "_pins", "path", "size_bytes", "truncations")
 
     _nowait_supported = hasattr(os, "RWF_NOWAIT")
 
@@ -37,6 +37,7 @@ class LogFile:
         """
         self.path = path
         self._descriptor = -1
+        self.truncations = 0
         self._pins = 0
         self._doomed = False
         if create:
@@ -107,6 +108,7 @@ class LogFile:
 
     def truncate(self, size_bytes: int) -> None:
         """Cuts the file."""
+        self.truncations += 1
         os.ftruncate(self.descriptor, size_bytes)
         self.size_bytes = size_bytes
 

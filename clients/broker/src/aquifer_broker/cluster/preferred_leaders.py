@@ -1,0 +1,21 @@
+"""Automatic leader rebalancing (`auto.leader.rebalance.enable`)."""
+
+from typing import Final
+
+from aquifer_broker.cluster.ports import ClusterMetadata
+from aquifer_broker.cluster.view import ClusterView
+
+__all__ = ["reclaim_leadership"]
+
+_BATCH_SIZE: Final = 1_000
+
+
+async def reclaim_leadership(node_id: int, view: ClusterView, metadata: ClusterMetadata) -> None:
+    """Requests elections wherever this broker is the preferred replica, in sync, and not the leader."""
+    partitions = [
+        (topic.name, info.partition)
+        for topic, info in view.partitions()
+        if info.replicas[0] == node_id != info.leader and node_id in info.isr
+    ]
+    for start in range(0, len(partitions), _BATCH_SIZE):
+        await metadata.elect_leaders(partitions[start : start + _BATCH_SIZE], unclean=False)
