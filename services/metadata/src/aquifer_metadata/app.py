@@ -10,6 +10,9 @@ from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import (
 from aquifer.metadata.v1.remote_log_metadata_service_pb2_grpc import (
     add_RemoteLogMetadataServiceServicer_to_server,
 )
+from aquifer.metadata.v1.remote_store_service_pb2_grpc import (
+    add_RemoteStoreServiceServicer_to_server,
+)
 from aquifer_core.clock import SystemClock
 from aquifer_rpc.process.gc_tuning import collect_less_often
 from aquifer_rpc.process.supervised import SupervisedLoop
@@ -31,6 +34,7 @@ from aquifer_metadata.adapters.postgres.engine.tracing import trace_statements
 from aquifer_metadata.adapters.postgres.remote_log.manager import (
     PostgresRemoteLogMetadataManager,
 )
+from aquifer_metadata.adapters.postgres.remote_log.remote_store import SqlRemoteStore
 from aquifer_metadata.adapters.postgres.schema import check_schema, migrate
 from aquifer_metadata.domain.lease_expiry import LeaseExpiryGuard
 from aquifer_metadata.domain.ports import BrokerStore
@@ -39,6 +43,7 @@ from aquifer_metadata.servicer.cluster_metadata_servicer import (
     ClusterStores,
 )
 from aquifer_metadata.servicer.remote_log_history_servicer import RemoteLogHistoryServicer
+from aquifer_metadata.servicer.remote_store_servicer import RemoteStoreServicer
 from aquifer_metadata.settings import MetadataSettings
 
 logger = structlog.get_logger(__name__)
@@ -82,6 +87,10 @@ async def running_server(settings: MetadataSettings) -> AsyncIterator[GrpcServer
             endless_methods=_ENDLESS_METHODS,
         )
         server.add(add_ClusterMetadataServiceServicer_to_server, ClusterMetadataServicer(stores))
+        server.add(
+            add_RemoteStoreServiceServicer_to_server,
+            RemoteStoreServicer(SqlRemoteStore(database, SystemClock())),
+        )
         manager = _remote_log_manager(settings, database, signal)
         server.add(
             add_RemoteLogMetadataServiceServicer_to_server,

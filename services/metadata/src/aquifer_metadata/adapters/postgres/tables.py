@@ -70,6 +70,15 @@ remote_log_segment = Table(
     Column("updated_at_ms", BigInteger, nullable=False),
     Index("remote_log_segment_by_offset", "topic_id", "partition", "start_offset", "segment_id"),
     Index("remote_log_segment_by_version", "topic_id", "partition", "version"),
+    Index("remote_log_segment_deleting", "segment_id", postgresql_where=text("state = 2")),
+)
+
+remote_store = Table(
+    "remote_store",
+    metadata,
+    Column("id", SmallInteger, primary_key=True, autoincrement=False),
+    Column("store_id", Text, nullable=False),
+    Column("location", Text, nullable=False),
 )
 
 remote_log_segment_epoch = Table(

@@ -1,0 +1,65 @@
+"""RemoteStoreService: converts, calls, converts back."""
+
+from collections.abc import AsyncIterator
+from dataclasses import asdict
+
+from aquifer.metadata.v1 import remote_store_service_pb2 as pb
+from aquifer.metadata.v1.remote_store_service_pb2_grpc import RemoteStoreServiceServicer
+from aquifer_core.store_binding import StoreBinding
+from aquifer_rpc import convert
+
+from aquifer_metadata.domain.remote_store import RemoteStore
+from aquifer_metadata.servicer.remote_log_metadata_servicer import Context
+
+
+class RemoteStoreServicer(RemoteStoreServiceServicer):
+    """Serves a RemoteStore."""
+
+    def __init__(self, store: RemoteStore) -> None:
+        self._store = store
+
+    async def GetStoreBinding(
+        self, request: pb.GetStoreBindingRequest, context: Context
+    ) -> pb.GetStoreBindingResponse:
+        """See the contract."""
+        binding = await self._store.binding()
+        return pb.GetStoreBindingResponse(
+            binding=pb.StoreBinding(**asdict(binding)) if binding else None
+        )
+
+    async def PutStoreBinding(
+        self, request: pb.PutStoreBindingRequest, context: Context
+    ) -> pb.PutStoreBindingResponse:
+        """See the contract."""
+        expected = _binding(request.expected) if request.HasField("expected") else None
+        await self._store.bind(_binding(request.binding), expected)
+        return pb.PutStoreBindingResponse()
+
+    async def SampleSegments(
+        self, request: pb.SampleSegmentsRequest, context: Context
+    ) -> pb.SampleSegmentsResponse:
+        """See the contract."""
+        segments = await self._store.sample_segments()
+        return pb.SampleSegmentsResponse(segments=map(convert.segment_metadata_to_pb, segments))
+
+    async def ListStalledDeletions(
+        self, request: pb.ListStalledDeletionsRequest, context: Context
+    ) -> AsyncIterator[pb.ListStalledDeletionsResponse]:
+        """See the contract."""
+        async for page in self._store.stalled_deletions(request.min_age_ms):
+            yield pb.ListStalledDeletionsResponse(
+                segments=map(convert.segment_metadata_to_pb, page)
+            )
+
+    async def ListRemotePartitions(
+        self, request: pb.ListRemotePartitionsRequest, context: Context
+    ) -> AsyncIterator[pb.ListRemotePartitionsResponse]:
+        """See the contract."""
+        for tip, has_segments in await self._store.partitions(request.topic):
+            yield pb.ListRemotePartitionsResponse(
+                partition=convert.tip_to_pb(tip), has_segments=has_segments
+            )
+
+
+def _binding(message: pb.StoreBinding) -> StoreBinding:
+    return StoreBinding(store_id=message.store_id, location=message.location)

@@ -1,0 +1,181 @@
+"""Storage beside the real metadata service, without a manager: identity, stalled deletions and the sweep."""
+
+import shutil
+import socket
+
+import builders
+import pytest
+from aquifer_core.errors import (
+    ErrorReason,
+    InvalidConfigurationError,
+    PreconditionError,
+    UnavailableError,
+)
+from aquifer_core.state import RemoteLogSegmentState
+from aquifer_rpc.server.lifecycle import GrpcServer
+from aquifer_rpc.settings import GrpcServerSettings
+from aquifer_storage.adapters.filesystem import FilesystemObjectStore
+from aquifer_storage.adapters.metadata_view import GrpcMetadataView
+from aquifer_storage.domain.maintenance.leftover_sweeper import LeftoverSweeper
+from aquifer_storage.domain.object_key import ObjectKeys
+from contract.remote_storage_manager import copied, joined
+from fixtures.linked_storage import linked_services
+from fixtures.polling import eventually
+from psycopg import AsyncConnection
+
+
+@pytest.fixture
+async def services(metadata_server, tmp_path):
+    async with linked_services(f"127.0.0.1:{metadata_server.port}", tmp_path) as services:
+        yield services
+
+
+async def assert_refused(services, cause, **settings):
+    with pytest.raises(InvalidConfigurationError, match=cause):
+        async with services.storage(**settings):
+            pass
+
+
+@pytest.mark.parametrize("wrong", [{"key_prefix": "production/"}, {"folder": "other"}])
+@pytest.mark.parametrize(
+    ("first", "cause"),
+    [({}, "store.json is missing"), ({"endpoints": ""}, "none of the newest segments")],
+    ids=["bound", "written without a marker"],
+)
+async def test_another_bucket_or_prefix_is_refused(services, tmp_path, wrong, first, cause):
+    async with services.storage(**first) as storage:
+        segment = await services.tier(storage)
+    before = services.files()
+    await assert_refused(services, cause, **wrong)
+    assert services.files() == before
+    async with services.storage() as storage:
+        await storage.delete_log_segment_data(segment)
+    assert services.files() == [tmp_path / "store/_aquifer/store.json"]
+
+
+@pytest.mark.parametrize(
+    ("marker", "cause"), [('{"store_id": "other"}', "has id other"), ("{", "restore or delete")]
+)
+async def test_a_foreign_or_corrupt_marker_is_refused(services, tmp_path, marker, cause):
+    async with services.storage():
+        pass
+    (tmp_path / "store/_aquifer/store.json").write_text(marker)
+    await assert_refused(services, cause)
+
+
+async def test_a_whole_copy_works_and_a_stale_one_is_refused(services, tmp_path):
+    async with services.storage() as storage:
+        segment = await services.tier(storage)
+    # copyfile drops the stamps, as many copying tools do.
+    shutil.copytree(tmp_path / "store", tmp_path / "new/p", copy_function=shutil.copyfile)
+    async with services.storage(folder="new", key_prefix="p/") as storage:
+        assert (
+            len(await joined(storage.fetch_log_segment(segment, 0))) == segment.segment_size_bytes
+        )
+        await storage.delete_log_segment_data(segment)
+        assert not list((tmp_path / "new").rglob("*.log"))
+        await services.tier(storage)
+    await assert_refused(services, "incomplete copy")
+
+
+async def test_an_empty_database_adopts_the_id_of_the_store(
+    services, metadata_dsn, metadata_channel
+):
+    view = GrpcMetadataView(metadata_channel)
+    async with services.storage():
+        before = await eventually(view.binding)
+        async with await AsyncConnection.connect(metadata_dsn) as connection:
+            await connection.execute("DELETE FROM remote_store")
+        assert await eventually(view.binding) == before
+
+
+async def test_a_running_service_stops_writing_until_the_store_is_adopted(services, tmp_path):
+    async with services.storage() as storage:
+        segment = await services.tier(storage)
+        (tmp_path / "store/_aquifer/store.json").unlink()
+
+        async def is_refused():
+            try:
+                await storage.delete_log_segment_data(builders.segment().metadata)
+            except PreconditionError as error:
+                return error.reason is ErrorReason.STORE_MISMATCH
+            return False
+
+        async def is_accepted():
+            return not await is_refused()
+
+        await eventually(is_refused)
+        before = services.files()
+        with pytest.raises(PreconditionError):
+            await storage.delete_log_segment_data(segment)
+        with pytest.raises(PreconditionError):
+            await services.tier(storage)
+        assert services.files() == before
+        location = f"file://{tmp_path}/store/"
+        status = await services.admin.run("status", "--json")
+        assert any(location in (each["error"] or "") for each in status.document["services"])
+        await services.admin.json("store", "adopt", location)
+        await eventually(is_accepted)
+    await assert_refused(services, "is missing", folder="other")
+
+
+async def test_status_detects_the_wrong_store_of_an_unlinked_service(services):
+    async with services.storage(endpoints="") as storage:
+        await services.tier(storage)
+    async with services.storage(endpoints="", key_prefix="production/"):
+        status = await services.admin.run("status", "--json")
+    assert f"storage at {services.admin.storage}" in status.document["down"]
+
+
+async def test_an_unverified_service_reads_but_does_not_delete(services):
+    async with services.storage() as storage:
+        segment = await services.tier(storage)
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        async with services.storage(endpoints=f"127.0.0.1:{closed.getsockname()[1]}") as storage:
+            with pytest.raises(UnavailableError):
+                await storage.delete_log_segment_data(segment)
+            assert await joined(storage.fetch_log_segment(segment, 0))
+
+
+async def test_an_older_metadata_service_does_not_stop_copies(services):
+    async with (
+        GrpcServer(GrpcServerSettings(drain_grace_s=0), name="old") as old,
+        services.storage(endpoints=f"127.0.0.1:{old.port}") as storage,
+    ):
+        await services.tier(storage)
+    assert len(services.files(".log")) == 1
+
+
+async def test_deletions_that_kafka_gave_up_are_finished(services):
+    async with services.storage() as storage:
+        kept, deleted = await services.tier(storage), await services.tier(storage)
+    foreign = builders.segment().metadata
+    await services.metadata.add_remote_log_segment_metadata(foreign)
+    for segment in (foreign, deleted):
+        await services.move(segment, RemoteLogSegmentState.DELETE_SEGMENT_STARTED)
+
+    async def state(segment):
+        return (await services.metadata.segment_history(segment.segment_id))[-1].to_state
+
+    async def is_finished():
+        return await state(deleted) is RemoteLogSegmentState.DELETE_SEGMENT_FINISHED
+
+    async with services.storage():
+        await eventually(is_finished)
+    assert [file.stem[-22:] for file in services.files(".log")] == [str(kept.segment_id.id)]
+    assert await state(foreign) is RemoteLogSegmentState.DELETE_SEGMENT_STARTED
+
+
+async def test_the_sweep_keeps_a_live_segment_that_lost_its_manifest(
+    services, metadata_channel, tmp_path
+):
+    async with services.storage() as storage:
+        live = await services.tier(storage)
+        await copied(storage, builders.segment())
+    for manifest in services.files(".manifest"):
+        manifest.unlink()
+    store, view = FilesystemObjectStore(tmp_path / "store"), GrpcMetadataView(metadata_channel)
+    await LeftoverSweeper(store, store, ObjectKeys(), older_than_s=-60, metadata=view).sweep()
+    await store.close()
+    assert services.files(".log") == [tmp_path / "store" / ObjectKeys().of(live).log]
