@@ -1,6 +1,6 @@
 """`make bench`: measures the suite and writes build/bench.json, one flat object of `area.figure: number`.
 
-python -m bench [AREA ...]      all areas but `manager` by default; figures of other areas in the file are kept
+python -m bench [AREA ...]      all areas but `manager` and `tracing` by default; figures of other areas in the file are kept
 python -m bench manager         takes about five minutes by itself
 python -m bench manager.idle    one part of an area that has parts: cold_1p, cold_8p, cold_64p, latency, outages, backlog, idle
 
@@ -23,6 +23,7 @@ from bench.kafka import measure as measure_kafka
 from bench.manager import PARTS as MANAGER_PARTS
 from bench.metadata import measure as measure_metadata
 from bench.storage import measure as measure_storage
+from bench.tracing import measure as measure_tracing
 from rich.console import Console
 from rich.table import Table
 
@@ -33,10 +34,11 @@ AREAS: dict[str, dict[str, Measure]] = {
     "storage": {"": measure_storage},
     "metadata": {"": measure_metadata},
     "manager": dict(MANAGER_PARTS),
+    "tracing": {"": measure_tracing},
     "kafka": {"": measure_kafka},
 }
 """The parts of each area; a part without name is the whole area."""
-LONG = frozenset({"manager"})
+LONG = frozenset({"manager", "tracing"})
 """Only measured when named, so that the others are through within ten minutes."""
 OUTPUT = Path("build/bench.json")
 
