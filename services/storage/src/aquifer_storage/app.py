@@ -25,6 +25,7 @@ from aquifer_storage.adapters.filesystem import FilesystemObjectStore
 from aquifer_storage.adapters.keys.file_key_ring import FileKeyRing
 from aquifer_storage.adapters.limits_file import LimitsFile
 from aquifer_storage.adapters.metadata_view import GrpcMetadataView
+from aquifer_storage.adapters.s3.aws_credentials import default_region
 from aquifer_storage.adapters.s3.client import S3Options
 from aquifer_storage.adapters.s3.store import S3ObjectStore
 from aquifer_storage.adapters.sweep_record import recorded
@@ -128,7 +129,7 @@ def object_store(settings: StorageSettings) -> S3ObjectStore | FilesystemObjectS
     """The store that is chosen."""
     if settings.backend is Backend.FILESYSTEM:
         return FilesystemObjectStore(settings.filesystem.root)
-    return S3ObjectStore(s3_options(settings.s3))
+    return S3ObjectStore(s3_options(settings.s3, settings.key_prefix))
 
 
 def store_location(settings: StorageSettings) -> str:
@@ -261,14 +262,21 @@ def disk_cache(settings: StorageSettings) -> DiskCache | None:
     return None if folder is None else DiskCache(folder, settings.disk_cache.capacity_bytes)
 
 
-def s3_options(settings: S3Settings) -> S3Options:
+def s3_options(settings: S3Settings, key_prefix: str = "") -> S3Options:
     """The settings as the adapter takes them."""
+    given, provider = settings.model_fields_set, settings.credentials_provider
+    has_keys = provider == "static" or bool(given & {"access_key", "secret_key"})
     return S3Options(
         endpoint=settings.endpoint,
         bucket=settings.bucket,
-        access_key=settings.access_key,
-        secret_key=settings.secret_key.get_secret_value(),
-        region=settings.region,
+        access_key=settings.access_key if has_keys else "",
+        secret_key=settings.secret_key.get_secret_value() if has_keys else "",
+        region=settings.region if "region" in given else default_region(provider),
+        credentials_provider=provider,
+        credentials_endpoint=settings.credentials_endpoint,
+        sse=settings.sse,
+        sse_kms_key_id=settings.sse_kms_key_id,
+        key_prefix=key_prefix,
         secure=settings.secure,
         ca_file=None if settings.ca_file is None else str(settings.ca_file),
         credentials_file=None

@@ -2,7 +2,7 @@
 
 from enum import StrEnum
 from pathlib import Path
-from typing import Final, Self
+from typing import Final, Literal, Self
 
 from aquifer_rpc.settings import Group, GrpcClientSettings, GrpcServerSettings, ServiceSettings
 from pydantic import Field, PositiveFloat, PositiveInt, SecretStr, model_validator
@@ -39,7 +39,7 @@ class S3Settings(Group):
     secret_key: SecretStr = SecretStr("aquifer-secret")
     """Secret access key."""
     region: str = "us-east-1"
-    """Region of the bucket; signatures need it."""
+    """Region of the bucket. If unset, providers other than `static` take `AWS_REGION` or `AWS_DEFAULT_REGION` first."""
     secure: bool = False
     """TLS, also without https:// in the endpoint."""
     ca_file: Path | None = None
@@ -48,6 +48,16 @@ class S3Settings(Group):
     """Credentials as AWS tools share them, read again when the file changes; unset: the two keys."""
     profile: str = "default"
     """Section of the credentials file."""
+    credentials_provider: Literal[
+        "static", "environment", "web_identity", "container", "instance"
+    ] = "static"
+    """Source of credentials; `static` uses the two keys or the credentials file. There is no fallback between sources."""
+    credentials_endpoint: str | None = None
+    """URL of STS, the container agent or the instance metadata service; unset: from the provider's `AWS_*` variable."""
+    sse: Literal["none", "s3", "kms"] = "none"
+    """Server-side encryption requested for new objects; `none` leaves it to the bucket's default."""
+    sse_kms_key_id: str | None = None
+    """Key for `kms`; unset: the store's default key."""
     virtual_host_style: bool | None = None
     """Puts the bucket into the host name; unset: into the path, except at AWS."""
     sign_payloads: bool = True
@@ -188,7 +198,7 @@ class StorageSettings(ServiceSettings):
     """Put before every object key."""
     metadata: MetadataLinkSettings = MetadataLinkSettings()
     """The metadata service that describes this store."""
-    s3: S3Settings = S3Settings()
+    s3: S3Settings = Field(default_factory=S3Settings)  # keeps `model_fields_set` meaningful
     """The S3 store."""
     filesystem: FilesystemSettings = FilesystemSettings()
     """The store in files."""

@@ -153,6 +153,11 @@ OBJECT_STORE_SPAN: Final = Span(
     doc="One attempt of an object store request.",
     attributes=(OBJECT_KEY, BYTES, ATTEMPT, OUTCOME),
 )
+CREDENTIALS_SPAN: Final = Span(
+    name="credentials.refresh",
+    doc="One renewal of temporary object store credentials.",
+    attributes=(),
+)
 OBJECT_STORE_REQUESTS: Final = Metric(
     name="aquifer.object_store.requests",
     unit="{request}",

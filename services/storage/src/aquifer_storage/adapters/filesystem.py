@@ -153,6 +153,10 @@ class FilesystemObjectStore:
         """Time by the file system, which may be another machine's."""
         return await self.request("head_bucket", "", self._probe)
 
+    async def keeps_versions(self, key: str) -> bool:
+        """Whether deleting this object would leave a version of it behind."""
+        return False
+
     async def refuses_damage(self, key: str) -> bool:
         """True: nothing is between the process and its file but the kernel."""
         return True

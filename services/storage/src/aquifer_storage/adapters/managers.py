@@ -19,6 +19,7 @@ from aquifer_storage import __version__
 from aquifer_storage.adapters.filesystem import FilesystemObjectStore
 from aquifer_storage.adapters.keys.file_key_ring import FileKeyRing
 from aquifer_storage.adapters.properties import Properties
+from aquifer_storage.adapters.s3.aws_credentials import default_region
 from aquifer_storage.adapters.s3.client import S3Options
 from aquifer_storage.adapters.s3.store import S3ObjectStore
 from aquifer_storage.domain.options import StorageOptions
@@ -136,13 +137,15 @@ class S3RemoteStorageManager(PluggedRemoteStorageManager):
     """Segments in an S3 bucket.
 
     Properties: `s3.endpoint` (host:port or a URL), `s3.bucket`, `s3.access.key` and `s3.secret.key` or `s3.credentials.file`
-    (as AWS tools share it, read again when it changes), `s3.region` (us-east-1), `s3.secure` (false), `s3.create.bucket` (false), `s3.connections` (16), `s3.ca.file`, `s3.retry.timeout.ms` (20000), and
+    (as AWS tools share it, read again when it changes), `s3.region` (us-east-1), `s3.secure` (false), `s3.create.bucket` (false), `s3.connections` (16), `s3.ca.file`, `s3.retry.timeout.ms` (20000),
+    `s3.credentials.provider` (static), `s3.credentials.endpoint`, `s3.sse` (none), `s3.sse.kms.key.id`, and
     those of every one.
     """
 
     def _open_store(self, properties: Properties) -> ObjectStore:
         credentials_file = properties.text("s3.credentials.file", "") or None
-        keys_default = None if credentials_file is None else ""
+        provider = properties.text("s3.credentials.provider", "static")
+        keys_default = None if credentials_file is None and provider == "static" else ""
         return S3ObjectStore(
             S3Options(
                 endpoint=properties.text("s3.endpoint"),
@@ -150,7 +153,12 @@ class S3RemoteStorageManager(PluggedRemoteStorageManager):
                 access_key=properties.text("s3.access.key", keys_default),
                 secret_key=properties.text("s3.secret.key", keys_default),
                 credentials_file=credentials_file,
-                region=properties.text("s3.region", "us-east-1"),
+                region=properties.text("s3.region", default_region(provider)),
+                credentials_provider=provider,
+                credentials_endpoint=properties.text("s3.credentials.endpoint", "") or None,
+                sse=properties.text("s3.sse", "none"),
+                sse_kms_key_id=properties.text("s3.sse.kms.key.id", "") or None,
+                key_prefix=properties.text("key.prefix", ""),
                 secure=properties.boolean("s3.secure", False),
                 create_bucket=properties.boolean("s3.create.bucket", False),
                 connections=properties.positive("s3.connections", 16),

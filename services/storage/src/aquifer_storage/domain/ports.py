@@ -182,6 +182,10 @@ class TestedStore(StoreClock, Protocol):
         """Keys under a prefix that have an incomplete multipart upload, as far as the store lists them."""
         ...
 
+    async def keeps_versions(self, key: str) -> bool:
+        """Whether deleting this object would leave a version of it behind."""
+        ...
+
     async def refuses_damage(self, key: str) -> bool:
         """Whether an object that came other than it was sent is refused; writes one if not."""
         ...

@@ -1,8 +1,4 @@
-"""Extensions of the minio client.
-
-minio keeps single requests of a multipart upload and conditional headers to itself; its subclass may use them. They are the same
-from 7.2.0 on, and the contract tests of the object store cover every one.
-"""
+"""Blocking requests to an S3 bucket, and their options."""
 
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -12,18 +8,20 @@ from pathlib import Path
 from typing import Final
 
 import urllib3
-from aquifer_core.errors import RemoteStorageUnavailableError
+from aquifer_core.errors import InvalidConfigurationError, RemoteStorageUnavailableError
 from minio.credentials.credentials import Credentials
 from minio.credentials.providers import Provider, StaticProvider
 from minio.datatypes import Object
 from minio.error import S3Error
+from minio.helpers import DictType
 from urllib3.exceptions import IncompleteRead
 
+from aquifer_storage.adapters.s3.aws_credentials import RefreshingCredentials, aws_provider
 from aquifer_storage.adapters.s3.connections import connection_pools
 from aquifer_storage.adapters.s3.errors import RETRY_AFTER_MS
 from aquifer_storage.adapters.s3.file_credentials import FileCredentials
 from aquifer_storage.adapters.s3.trusted_cas import RELOAD_INTERVAL_S, TrustedAuthorities
-from aquifer_storage.adapters.s3.writes import STAMP, CheckedWrites
+from aquifer_storage.adapters.s3.writes import SSE_HEADER, STAMP, CheckedWrites
 
 PAGE_OBJECTS: Final = 1000
 _NEVER_MS: Final = 1 << 62
@@ -47,6 +45,11 @@ class S3Options:
         profile: section of that file.
         virtual_host_style: the bucket goes into the host name; none: as the endpoint has it, by path except at AWS.
         sign_payloads: signatures cover the SHA-256 of what is written, if there is no TLS; else only its CRC-32C.
+        credentials_provider: `static` for the keys or the file, else a source of `aws_credentials`.
+        credentials_endpoint: URL of that source.
+        sse: server-side encryption: `none`, `s3` or `kms`.
+        sse_kms_key_id: key for `kms`; None: the store's default.
+        key_prefix: the part of the bucket to which a policy may restrict the credentials.
     """
 
     endpoint: str
@@ -66,6 +69,11 @@ class S3Options:
     profile: str = "default"
     virtual_host_style: bool | None = None
     sign_payloads: bool = True
+    credentials_provider: str = "static"
+    credentials_endpoint: str | None = None
+    sse: str = "none"
+    sse_kms_key_id: str | None = None
+    key_prefix: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -81,6 +89,7 @@ class S3Client(CheckedWrites):
 
     def __init__(self, options: S3Options) -> None:
         secure = options.secure or options.endpoint.startswith("https://")
+        provider = _credentials(options)
         super().__init__(
             options.endpoint.removeprefix("https://").removeprefix("http://").rstrip("/"),
             region=options.region,
@@ -95,35 +104,33 @@ class S3Client(CheckedWrites):
                     "cert_reqs": "CERT_REQUIRED",
                 },
             ),
-            credentials=_credentials(options),
+            credentials=provider,
         )
         self.bucket = options.bucket
         self.sign_payloads = options.sign_payloads
-        if options.virtual_host_style is not None:
-            self._base_url.virtual_style_flag = options.virtual_host_style
+        self.sse_headers = _sse_headers(options)
+        self._credentials = provider
+        self._key_prefix = options.key_prefix
+        self._may_head_bucket = True
+        if options.virtual_host_style:
+            self.enable_virtual_style_endpoint()
+        elif options.virtual_host_style is not None:
+            self.disable_virtual_style_endpoint()
 
     def credentials(self) -> Credentials | None:
-        """Return what the next request is signed with; another object when it has changed."""
-        return None if self._provider is None else self._provider.retrieve()
-
-    def close(self) -> None:
-        """Close idle connections; those in use are closed when their requests end."""
-        self._http.clear()
-
-    def abort_upload(self, key: str, upload_id: str) -> None:
-        """Forget the parts."""
-        self._abort_multipart_upload(self.bucket, key, upload_id)
+        """Return the current credentials without a network request; a new object after each change."""
+        if isinstance(self._credentials, RefreshingCredentials):
+            return self._credentials.current
+        return self._credentials.retrieve()
 
     def upload_ids(self, key: str) -> list[str]:
         """Ids of the unfinished uploads of a key."""
-        found = self._list_multipart_uploads(self.bucket, prefix=key, max_uploads=1000)
+        found = self.list_uploads(key, "", PAGE_OBJECTS)
         return [str(upload.upload_id) for upload in found.uploads if upload.object_name == key]
 
     def uploads_page(self, prefix: str, after_key: str) -> UploadsPage:
         """List up to one page of unfinished uploads after those of a key."""
-        found = self._list_multipart_uploads(
-            self.bucket, prefix=prefix, key_marker=after_key or None, max_uploads=PAGE_OBJECTS
-        )
+        found = self.list_uploads(prefix, after_key, PAGE_OBJECTS)
         keys = [str(upload.object_name) for upload in found.uploads]
         return UploadsPage(keys=keys, is_truncated=found.is_truncated)
 
@@ -172,8 +179,12 @@ class S3Client(CheckedWrites):
 
     def is_stamped(self, key: str) -> bool:
         """Whether Aquifer wrote an object."""
-        headers = self._execute("HEAD", self.bucket, key).headers
+        headers = self.send("HEAD", key).headers
         return all(headers.get(name) == value for name, value in STAMP.items())
+
+    def is_versioned(self, key: str) -> bool:
+        """Whether an object has a version id. Unlike GetBucketVersioning, this needs no extra permission."""
+        return self.send("HEAD", key).headers.get("x-amz-version-id", "null") != "null"
 
     def remove(self, key: str) -> None:
         """Delete an object."""
@@ -188,7 +199,12 @@ class S3Client(CheckedWrites):
 
     def ensure_bucket(self, *, create: bool) -> bool:
         """Whether the bucket is there, made if need be."""
-        if self.bucket_exists(self.bucket):
+        try:
+            self._probe()
+        except S3Error as error:
+            if error.code != "NoSuchBucket":
+                raise
+        else:
             return True
         if create:
             try:
@@ -200,10 +216,27 @@ class S3Client(CheckedWrites):
 
     def time_ms(self) -> int | None:
         """Time at the store by the Date of an answer, taken for the middle of that second."""
-        date = self._execute("HEAD", self.bucket).headers.get("date")
+        date = self._probe().headers.get("date")
         if date is None:
             return None
         return int(parsedate_to_datetime(date).timestamp() * 1000) + 500
+
+    def _probe(self) -> urllib3.BaseHTTPResponse:
+        """Send HeadBucket, or a one-key listing if the policy covers only our prefix."""
+        if self._may_head_bucket:
+            try:
+                return self.send("HEAD", None)
+            except S3Error as error:
+                if error.code != "AccessDenied" or not self._key_prefix:
+                    raise
+        query: DictType = {
+            "list-type": "2",
+            "max-keys": "1",
+            "prefix": f"{self._key_prefix}_aquifer/probe/",
+        }
+        response = self.send("GET", None, query=query)
+        self._may_head_bucket = False
+        return response
 
 
 def modified_ms(listed: Object) -> int:
@@ -217,7 +250,31 @@ def _trust(options: S3Options) -> TrustedAuthorities:
     return TrustedAuthorities(ca_file, interval_s=options.ca_reload_interval_s)
 
 
+def _sse_headers(options: S3Options) -> dict[str, str]:
+    algorithms = {"none": None, "s3": "AES256", "kms": "aws:kms"}
+    if options.sse not in algorithms:
+        raise InvalidConfigurationError(f"unknown sse {options.sse!r}; use none, s3 or kms")
+    if options.sse_kms_key_id and options.sse != "kms":
+        raise InvalidConfigurationError("a KMS key id is set; set sse to kms, or remove it")
+    headers = {
+        SSE_HEADER: algorithms[options.sse],
+        f"{SSE_HEADER}-aws-kms-key-id": options.sse_kms_key_id,
+    }
+    return {name: value for name, value in headers.items() if value}
+
+
 def _credentials(options: S3Options) -> Provider:
+    source = options.credentials_provider
+    if options.credentials_endpoint and source in ("static", "environment"):
+        raise InvalidConfigurationError(
+            f"the {source} credentials provider uses no endpoint; remove it, or choose another provider"
+        )
+    if source != "static":
+        if options.access_key or options.secret_key or options.credentials_file:
+            raise InvalidConfigurationError(
+                f"the {source} credentials provider uses no keys or credentials file; remove them"
+            )
+        return aws_provider(source, options.credentials_endpoint, ca_file=options.ca_file)
     if options.credentials_file is not None:
         return FileCredentials(Path(options.credentials_file), options.profile)
     return StaticProvider(options.access_key, options.secret_key)

@@ -19,7 +19,9 @@ class _SendsInPieces(HTTPConnection):
     request is sent: a large part over a slow link would end with it. Here each piece has `send_timeout_s` of its own.
     """
 
-    send_timeout_s: float | None = None
+    def __init__(self, *args: Any, send_timeout_s: float | None, **options: Any) -> None:
+        super().__init__(*args, **options)
+        self.send_timeout_s = send_timeout_s
 
     def send(self, data: Any) -> None:
         """Send bytes in pieces."""
@@ -34,25 +36,17 @@ class _SendsInPieces(HTTPConnection):
 class _TlsSendsInPieces(_SendsInPieces, HTTPSConnection):
     """The same over TLS."""
 
+    def __init__(self, *args: Any, trust: TrustedAuthorities, **options: Any) -> None:
+        super().__init__(*args, **options)
+        self.ssl_context = trust.context()
+
 
 class _HttpPool(urllib3.HTTPConnectionPool):
     ConnectionCls = _SendsInPieces
 
-    def _new_conn(self) -> Any:
-        return _with_send_timeout(super()._new_conn(), self.timeout)
-
 
 class _HttpsPool(urllib3.HTTPSConnectionPool):
     ConnectionCls = _TlsSendsInPieces
-
-    def __init__(self, *args: Any, trust: TrustedAuthorities, **options: Any) -> None:
-        super().__init__(*args, **options)
-        self._trust = trust
-
-    def _new_conn(self) -> Any:
-        connection: Any = super()._new_conn()
-        connection.ssl_context = self._trust.context()
-        return _with_send_timeout(connection, self.timeout)
 
 
 def connection_pools(
@@ -66,14 +60,9 @@ def connection_pools(
         pool_options: what else urllib3 takes.
     """
     pools = urllib3.PoolManager(timeout=timeout, **pool_options)
-    by_scheme: dict[str, Any] = {"http": _HttpPool}
+    # A pool passes the arguments that it does not know to its connections.
+    by_scheme: dict[str, Any] = {"http": partial(_HttpPool, send_timeout_s=timeout.read_timeout)}
     if trust is not None:
-        by_scheme["https"] = partial(_HttpsPool, trust=trust)
+        by_scheme["https"] = partial(_HttpsPool, send_timeout_s=timeout.read_timeout, trust=trust)
     pools.pool_classes_by_scheme = by_scheme
     return pools
-
-
-def _with_send_timeout(connection: Any, timeout: urllib3.Timeout) -> Any:
-    read_timeout = timeout.read_timeout
-    connection.send_timeout_s = read_timeout if isinstance(read_timeout, int | float) else None
-    return connection

@@ -14,6 +14,8 @@ from aquifer_core.errors import (
 from minio.error import InvalidResponseError, MinioException, S3Error, ServerError
 from urllib3.exceptions import HTTPError
 
+from aquifer_storage.adapters.s3.minio_internals import status_of
+
 RETRY_AFTER_MS: Final = 1_000
 
 _BUSY: Final = frozenset(
@@ -27,6 +29,7 @@ _BUSY: Final = frozenset(
         "TooManyRequests",
         "Throttling",
         "ThrottlingException",
+        "KMS.ThrottlingException",
         "RequestLimitExceeded",
         "RequestThrottled",
         "BandwidthLimitExceeded",
@@ -53,7 +56,12 @@ _REFUSALS: Final[Mapping[str, str]] = {
     "ExpiredToken": _CREDENTIALS,
     "InvalidToken": _CREDENTIALS,
     "TokenRefreshRequired": _CREDENTIALS,
-    "AuthorizationHeaderMalformed": _CREDENTIALS,
+    "AuthorizationHeaderMalformed": "the region or the credentials are wrong",
+    "IllegalLocationConstraintException": _ELSEWHERE,
+    "InvalidLocationConstraint": _ELSEWHERE,
+    "EndpointNotFound": _ELSEWHERE,
+    "InvalidBucketName": "the bucket name is invalid",
+    "BucketAlreadyExists": "the bucket name belongs to another account",
     # The library's name for a 400 without a body: what S3 answers to HEAD with an expired token or for another region.
     "BadRequest": _CREDENTIALS,
     "RequestTimeTooSkewed": "the clock of this service, or of the store, is wrong",
@@ -105,7 +113,13 @@ def translated(error: Exception, operation: str, key: str) -> AquiferError:
     if isinstance(error, AquiferError):
         return error
     if isinstance(error, S3Error):
-        return _from_s3(error, what)
+        # S3 requires a new upload after this conflict; repeating the completion cannot succeed.
+        is_gone = (operation, error.code) == ("complete_upload", "ConditionalRequestConflict")
+        return (
+            UploadGoneError(f"{what}: a concurrent write cancelled the upload")
+            if is_gone
+            else _from_s3(error, what)
+        )
     if isinstance(error, MinioException):
         return _from_status(_status(error), what, str(error))
     if isinstance(error, HTTPError | OSError):
@@ -124,8 +138,10 @@ def _from_s3(error: S3Error, what: str) -> AquiferError:
         return _refused(f"bucket {error.bucket_name} does not exist; {text}")
     if code in _REFUSALS:
         return _refused(f"{_REFUSALS[code]}; {text}")
-    if code in _BUSY or code in DAMAGED:
+    if code in _BUSY or code in DAMAGED or error.response.status == 200:
         return _unavailable(text)
+    if code.upper().startswith("KMS") and error.response.status < 500:
+        return _refused(f"the KMS key is missing, disabled or not permitted; {text}")
     return _from_status(error.response.status, what, text)
 
 
@@ -148,7 +164,7 @@ def _status(error: MinioException) -> int:
     if isinstance(error, ServerError):
         return error.status_code
     if isinstance(error, InvalidResponseError):
-        return int(error._code)
+        return status_of(error)
     return 0
 
 

@@ -223,6 +223,10 @@ class S3ObjectStore:
         """Time at the store, in whole seconds; none when it does not tell."""
         return await self.request("head_bucket", "", lambda client: client.time_ms())
 
+    async def keeps_versions(self, key: str) -> bool:
+        """Whether deleting this object would leave a version of it behind."""
+        return await self.request("head_object", key, lambda client: client.is_versioned(key))
+
     async def refuses_damage(self, key: str) -> bool:
         """Whether the store finds a body that is not what was sent."""
         data = b"damaged on its way"

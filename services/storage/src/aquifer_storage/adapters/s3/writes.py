@@ -8,31 +8,26 @@ import base64
 import hashlib
 from collections.abc import Sequence
 from dataclasses import dataclass
-from datetime import datetime
-from typing import Final, cast
+from typing import Final
 from xml.etree import ElementTree
 
 import structlog
 from aquifer_core.errors import RemoteStorageUnavailableError
 from aquifer_core.formats.checksum import Buffer, crc32c
-from minio import Minio
-from minio.credentials.credentials import Credentials
 from minio.datatypes import CompleteMultipartUploadResult
 from minio.error import S3Error, ServerError
 from minio.helpers import DictType
 from urllib3 import BaseHTTPResponse
 
-from aquifer_storage.adapters.s3.errors import DAMAGED, RETRY_AFTER_MS
+from aquifer_storage.adapters.s3.errors import DAMAGED, RETRY_AFTER_MS, RefusedByStoreError
+from aquifer_storage.adapters.s3.minio_internals import CRC32C_HEADER, MD5_HEADER, BucketRequests
 
 logger = structlog.get_logger(__name__)
 
-CRC32C_HEADER: Final = "x-amz-checksum-crc32c"
+SSE_HEADER: Final = "x-amz-server-side-encryption"
 STAMP: Final = {"x-amz-meta-writer": "aquifer"}
 """User metadata that proves Aquifer wrote an object."""
 _ALGORITHM_HEADER: Final = "x-amz-checksum-algorithm"
-_MD5_HEADER: Final = "Content-MD5"
-# Never sent: takes a digest past the library to where its requests are signed.
-_SHA256_HEADER: Final = "aquifer-sha256"
 _CONTENT_TYPE: Final = "application/octet-stream"
 _NAMESPACE: Final = "http://s3.amazonaws.com/doc/2006-03-01/"
 # How stores answer to a header that they do not know.
@@ -52,12 +47,11 @@ class WrittenPart:
     crc32c: str | None
 
 
-class CheckedWrites(Minio):
+class CheckedWrites(BucketRequests):
     """The requests of the minio client that carry a body."""
 
-    bucket: str
-    sign_payloads: bool
-    """Whether signatures cover the SHA-256 of bodies where there is no TLS; else only their checksum."""
+    sse_headers: dict[str, str]
+    """Server-side encryption headers for each new object."""
     _proved_crc32c = False
     """Whether the store has confirmed the checksum of what was written last."""
     _knows_crc32c = True
@@ -85,18 +79,18 @@ class CheckedWrites(Minio):
         """
         headers: DictType = {**STAMP, "Content-Type": _CONTENT_TYPE, "If-None-Match": "*"}
         if not self._knows_crc32c:
-            self._send("PUT", key, data, {**headers, _MD5_HEADER: _md5(data)}, sha256=sha256)
+            self._send("PUT", key, data, {**headers, MD5_HEADER: _md5(data)}, sha256=sha256)
             return False
         checksum, is_proven = _crc32c(data), self._proved_crc32c
         checked: DictType = {**headers, CRC32C_HEADER: checksum}
         if not is_proven:
-            checked[_MD5_HEADER] = _md5(data)
+            checked[MD5_HEADER] = _md5(data)
         try:
             answer = self._send("PUT", key, data, checked, sha256=sha256)
         except S3Error as error:
             if error.code not in _UNKNOWN_HEADER:
                 raise
-            self._send("PUT", key, data, {**headers, _MD5_HEADER: _md5(data)}, sha256=sha256)
+            self._send("PUT", key, data, {**headers, MD5_HEADER: _md5(data)}, sha256=sha256)
             self._forget_crc32c()
             return False
         confirmed = answer.headers.get(CRC32C_HEADER)
@@ -114,13 +108,13 @@ class CheckedWrites(Minio):
         """Begin an upload in parts; returns its id."""
         if self._knows_crc32c:
             try:
-                return self._create_multipart_upload(
-                    self.bucket, key, {**STAMP, _ALGORITHM_HEADER: "CRC32C"}
+                return self.create_upload(
+                    key, {**STAMP, **self.sse_headers, _ALGORITHM_HEADER: "CRC32C"}
                 )
             except S3Error as error:
                 if error.code not in _UNKNOWN_HEADER:
                     raise
-        return self._create_multipart_upload(self.bucket, key, {**STAMP})
+        return self.create_upload(key, {**STAMP, **self.sse_headers})
 
     def put_part(self, key: str, upload_id: str, number: int, data: Buffer) -> WrittenPart:
         """Write a part."""
@@ -133,18 +127,20 @@ class CheckedWrites(Minio):
     ) -> None:
         """Make an object of the parts; without `replace` unless there is one, which is answered with 412."""
         body = _parts_document(parts)
-        headers: DictType = {"Content-Type": "application/xml", _MD5_HEADER: _md5(body)}
+        headers: DictType = {"Content-Type": "application/xml", MD5_HEADER: _md5(body)}
         if not replace:
             headers["If-None-Match"] = "*"
         answer = self._send("POST", key, body, headers, {"uploadId": upload_id})
         # S3 may fail after it has answered 200; the body tells.
+        if b"<Error>" in answer.data:
+            raise S3Error.fromxml(answer)
         if not CompleteMultipartUploadResult(answer).etag:
             raise ServerError("the upload returned status 200 with an error body", 500)
 
     def refuses_damage(self, key: str, data: Buffer) -> bool:
         """Whether the store refuses a body that does not match its checksum."""
         other = b"other"
-        wrong: DictType = {_MD5_HEADER: _md5(other)}
+        wrong: DictType = {MD5_HEADER: _md5(other)}
         if self._knows_crc32c:
             wrong = {CRC32C_HEADER: _crc32c(other)}
         try:
@@ -162,7 +158,7 @@ class CheckedWrites(Minio):
             answer = self._write_with_crc32c(key, data, headers, query)
             if answer is not None:
                 return answer
-        answer = self._send("PUT", key, data, {**headers, _MD5_HEADER: _md5(data)}, query)
+        answer = self._send("PUT", key, data, {**headers, MD5_HEADER: _md5(data)}, query)
         self._forget_crc32c()
         return answer
 
@@ -203,32 +199,15 @@ class CheckedWrites(Minio):
         *,
         sha256: str | None = None,
     ) -> BaseHTTPResponse:
-        # The library declares bytes; what it does with them works for any buffer.
-        body = cast(bytes, data)
-        if sha256 is not None:
-            headers = {**headers, _SHA256_HEADER: sha256}
-        return self._execute(
-            method, self.bucket, key, body=body, headers=headers, query_params=query
-        )
-
-    def _build_headers(
-        self,
-        host: str,
-        headers: DictType | None = None,
-        body: bytes | None = None,
-        creds: Credentials | None = None,
-    ) -> tuple[DictType, datetime]:
-        """Sign the digest of a body where that protects it and none where a checksum does; the library digests each."""
-        headers = dict(headers or {})
-        known = headers.pop(_SHA256_HEADER, None)
-        if not body or creds is None or not {CRC32C_HEADER, _MD5_HEADER} & headers.keys():
-            return super()._build_headers(host, headers, body, creds)
-        built, date = super()._build_headers(host, headers, None, creds)
-        built["Content-Length"] = str(len(body))
-        is_signed = self.sign_payloads and not self._base_url.is_https
-        digest = (known or hashlib.sha256(body).hexdigest()) if is_signed else "UNSIGNED-PAYLOAD"
-        built["x-amz-content-sha256"] = digest
-        return built, date
+        # S3 rejects encryption headers on parts and on completion, which have a query.
+        sse = {} if query else self.sse_headers
+        response = self.send(method, key, data, {**headers, **sse}, query, sha256=sha256)
+        if sse and SSE_HEADER not in response.headers:
+            raise RefusedByStoreError(
+                f"the store did not confirm server-side encryption of {key}; enable it there, or turn the sse setting off",
+                retry_after_ms=RETRY_AFTER_MS,
+            )
+        return response
 
 
 def _parts_document(parts: Sequence[WrittenPart]) -> bytes:

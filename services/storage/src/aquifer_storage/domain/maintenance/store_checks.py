@@ -232,6 +232,13 @@ async def _deletion(bench: Bench) -> str:
     return "deleting single objects works and is idempotent"
 
 
+async def _versioning(bench: Bench) -> str:
+    key = bench.key("o")
+    await bench.objects.put(key, b"1")
+    _expect(not await bench.tested.keeps_versions(key), "the bucket has versioning enabled")
+    return "deleting an object frees its space"
+
+
 async def _clock(bench: Bench) -> str:
     before_ms = bench.clock.now_ms()
     store_ms = await bench.tested.store_time_ms()
@@ -291,6 +298,11 @@ STORE_CHECKS: Final = (
     ),
     Check(name="listing", run=_listing),
     Check(name="deletion", run=_deletion),
+    Check(
+        name="versioning",
+        run=_versioning,
+        without="retention frees no space unless a lifecycle rule expires noncurrent versions and delete markers",
+    ),
     Check(
         name="clock",
         run=_clock,

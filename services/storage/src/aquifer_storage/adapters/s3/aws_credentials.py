@@ -1,0 +1,212 @@
+"""Credentials from AWS variables, web identity, a container agent or the instance metadata service.
+
+The source and its endpoint are always configured. minio's `IamAwsProvider.retrieve` is avoided because it guesses the source from
+the environment and falls back to the instance's role.
+"""
+
+import os
+import re
+import threading
+from collections.abc import Callable
+from datetime import UTC
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+import structlog
+import urllib3
+from aquifer_core.clock import SystemClock
+from aquifer_core.errors import InvalidConfigurationError, RemoteStorageUnavailableError
+from aquifer_core.ports import Clock
+from aquifer_rpc.telemetry.semconv import CREDENTIALS_SPAN
+from minio.credentials.credentials import Credentials
+from minio.credentials.providers import (
+    EnvAWSProvider,
+    IamAwsProvider,
+    Provider,
+    StaticProvider,
+    WebIdentityProvider,
+)
+from opentelemetry import trace
+
+from aquifer_storage.adapters.s3.errors import RETRY_AFTER_MS
+
+logger = structlog.get_logger(__name__)
+
+_TRACER: Final = trace.get_tracer("aquifer_storage")
+_TIMEOUT_S: Final = 5.0
+_MAX_AGE_S: Final = 900.0
+_RETRY_S: Final = 10.0
+_RETRY_EXPIRED_S: Final = 1.0
+
+_Fetch = Callable[[urllib3.PoolManager], Credentials]
+
+
+def aws_provider(
+    source: str, endpoint: str | None, *, ca_file: str | None = None, clock: Clock | None = None
+) -> Provider:
+    """Create the provider for a source without contacting it.
+
+    Raises:
+        InvalidConfigurationError: the source is unknown, or its endpoint or a variable is missing.
+    """
+    fetch: _Fetch
+    match source:
+        case "environment":
+            _variable("AWS_ACCESS_KEY_ID")
+            _variable("AWS_SECRET_ACCESS_KEY")
+            found = EnvAWSProvider().retrieve()
+            return StaticProvider(found.access_key, found.secret_key, found.session_token)
+        case "web_identity":
+            url = _endpoint(endpoint, "AWS_ENDPOINT_URL_STS", "https://sts.<region>.amazonaws.com")
+            fetch = partial(_web_identity, url, Path(_variable("AWS_WEB_IDENTITY_TOKEN_FILE")))
+        case "container":
+            if endpoint:
+                endpoint = endpoint.rstrip("/") + os.environ.get(
+                    "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI", ""
+                )
+            fetch = partial(
+                _container,
+                _endpoint(endpoint, "AWS_CONTAINER_CREDENTIALS_FULL_URI", "http://169.254.170.2"),
+            )
+        case "instance":
+            url = _endpoint(endpoint, "AWS_EC2_METADATA_SERVICE_ENDPOINT", "http://169.254.169.254")
+            fetch = partial(_instance, url.rstrip("/"))
+        case _:
+            raise InvalidConfigurationError(
+                f"unknown credentials provider {source!r}; use static, environment, web_identity, container or instance"
+            )
+    return RefreshingCredentials(source, fetch, ca_file, clock or SystemClock())
+
+
+def default_region(source: str) -> str:
+    """Return the region to use if none is configured. Static credentials ignore the AWS variables."""
+    found = os.environ.get("AWS_REGION") or os.environ.get("AWS_DEFAULT_REGION")
+    return found if found and source != "static" else "us-east-1"
+
+
+class RefreshingCredentials(Provider):
+    """Temporary credentials, renewed at half their lifetime by one worker thread while the others keep using them."""
+
+    def __init__(self, source: str, fetch: _Fetch, ca_file: str | None, clock: Clock) -> None:
+        self.current: Credentials | None = None
+        """The last credentials fetched; safe to read on the event loop."""
+        self._source = source
+        self._fetch = fetch
+        self._ca_file = ca_file
+        self._clock = clock
+        self._lock = threading.Lock()
+        self._due_s = float("-inf")
+        self._problem = ""
+
+    def retrieve(self) -> Credentials:
+        """Return valid credentials; may block.
+
+        Raises:
+            RemoteStorageUnavailableError: there are none, and the source fails.
+        """
+        if self._lock.acquire(blocking=self._lifetime_s(self.current) <= 0):
+            try:
+                if self._clock.monotonic_s() >= self._due_s:
+                    self._refresh()
+            finally:
+                self._lock.release()
+        if self.current is None or self._lifetime_s(self.current) <= 0:
+            raise RemoteStorageUnavailableError(
+                f"cannot obtain {self._source} credentials: {self._problem}; check the credentials endpoint and the role",
+                retry_after_ms=RETRY_AFTER_MS,
+            )
+        return self.current
+
+    def _refresh(self) -> None:
+        with (
+            _TRACER.start_as_current_span(
+                CREDENTIALS_SPAN.name, kind=trace.SpanKind.CLIENT
+            ) as span,
+            urllib3.PoolManager(timeout=_TIMEOUT_S, retries=False, ca_certs=self._ca_file) as http,
+        ):
+            try:
+                found = self._fetch(http)
+                if self._lifetime_s(found) <= 0:
+                    raise ValueError("they have already expired by this machine's clock")
+                self.current, longest_s = found, _MAX_AGE_S
+            except Exception as error:  # minio lets parser errors of any type through
+                # minio quotes the URL, whose query holds the identity token.
+                self._problem = re.sub(r"\?\S+", "", f"{type(error).__name__}: {error}")
+                span.set_status(trace.StatusCode.ERROR, self._problem)
+                logger.warning(
+                    "credentials_not_refreshed", source=self._source, error=self._problem
+                )
+                longest_s = _RETRY_S
+        delay_s = max(_RETRY_EXPIRED_S, min(longest_s, self._lifetime_s(self.current) / 2))
+        self._due_s = self._clock.monotonic_s() + delay_s
+
+    def _lifetime_s(self, credentials: Credentials | None) -> float:
+        if credentials is None:
+            return 0.0
+        if credentials.expiration is None:
+            return float("inf")
+        return credentials.expiration.replace(tzinfo=UTC).timestamp() - self._clock.now_ms() / 1000
+
+
+def _web_identity(url: str, token_file: Path, http: urllib3.PoolManager) -> Credentials:
+    return WebIdentityProvider(
+        jwt_provider_func=lambda: {"access_token": _token(token_file)},
+        sts_endpoint=url,
+        role_arn=os.environ.get("AWS_ROLE_ARN"),
+        role_session_name=os.environ.get("AWS_ROLE_SESSION_NAME") or "aquifer-storage",
+        http_client=http,
+    ).retrieve()
+
+
+def _container(url: str, http: urllib3.PoolManager) -> Credentials:
+    file = os.environ.get("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE")
+    token = (
+        _token(Path(file))
+        if file
+        else os.environ.get("AWS_CONTAINER_AUTHORIZATION_TOKEN", "").strip()
+    )
+    return IamAwsProvider(http_client=http).fetch(url, {"Authorization": token} if token else None)
+
+
+def _instance(url: str, http: urllib3.PoolManager) -> Credentials:
+    """Use IMDSv2."""
+
+    def text(method: str, path: str, headers: dict[str, str]) -> str:
+        response = http.request(method, url + path, headers=headers)
+        if response.status != 200:
+            raise ValueError(f"{url}{path} failed with HTTP status code {response.status}")
+        return response.data.decode().strip()
+
+    token = text("PUT", "/latest/api/token", {"X-aws-ec2-metadata-token-ttl-seconds": "60"})
+    headers, roles = (
+        {"X-aws-ec2-metadata-token": token},
+        "/latest/meta-data/iam/security-credentials/",
+    )
+    role = text("GET", roles, headers)
+    return IamAwsProvider(http_client=http).fetch(url + roles + role, {**headers})
+
+
+def _token(file: Path) -> str:
+    token = file.read_text("utf-8-sig").strip()
+    if not token or not token.isprintable():
+        raise ValueError(f"{file} must hold one token on one line")
+    return token
+
+
+def _variable(name: str) -> str:
+    if value := os.environ.get(name):
+        return value
+    raise InvalidConfigurationError(
+        f"{name} is not set; set it, or choose another credentials provider", metadata={"key": name}
+    )
+
+
+def _endpoint(given: str | None, variable: str, example: str) -> str:
+    url = given or os.environ.get(variable, "")
+    if not re.fullmatch(r"https?://[^/\s]\S*", url):
+        raise InvalidConfigurationError(
+            f"the credentials provider needs a URL; set the S3 credentials endpoint (on AWS: {example}) or {variable}",
+            metadata={"key": "s3.credentials_endpoint"},
+        )
+    return url

@@ -1,0 +1,89 @@
+"""The only module that uses private members of minio, which is why its version is capped.
+
+minio has no public way to send single multipart requests, conditional headers or a precomputed payload digest.
+"""
+
+import hashlib
+from datetime import datetime
+from typing import Final, cast
+
+from aquifer_core.formats.checksum import Buffer
+from minio import Minio
+from minio.credentials.credentials import Credentials
+from minio.datatypes import ListMultipartUploadsResult
+from minio.error import InvalidResponseError
+from minio.helpers import DictType
+from urllib3 import BaseHTTPResponse
+
+CRC32C_HEADER: Final = "x-amz-checksum-crc32c"
+MD5_HEADER: Final = "Content-MD5"
+# Never sent: carries a known digest to `_build_headers`.
+_SHA256_HEADER: Final = "aquifer-sha256"
+
+
+class BucketRequests(Minio):
+    """Low-level requests to one bucket."""
+
+    bucket: str
+    sign_payloads: bool
+    """Whether signatures cover the SHA-256 of bodies sent without TLS, rather than only their checksum."""
+
+    def send(
+        self,
+        method: str,
+        key: str | None,
+        data: Buffer | None = None,
+        headers: DictType | None = None,
+        query: DictType | None = None,
+        *,
+        sha256: str | None = None,
+    ) -> BaseHTTPResponse:
+        """Sign and send one request, for an object or, without a key, for the bucket."""
+        body = cast("bytes | None", data)  # any buffer works
+        if sha256 is not None:
+            headers = {**(headers or {}), _SHA256_HEADER: sha256}
+        return self._execute(
+            method, self.bucket, key, body=body, headers=headers, query_params=query
+        )
+
+    def create_upload(self, key: str, headers: DictType) -> str:
+        """Start a multipart upload and return its id."""
+        return self._create_multipart_upload(self.bucket, key, headers)
+
+    def abort_upload(self, key: str, upload_id: str) -> None:
+        """Abort a multipart upload."""
+        self._abort_multipart_upload(self.bucket, key, upload_id)
+
+    def list_uploads(self, prefix: str, after_key: str, limit: int) -> ListMultipartUploadsResult:
+        """List one page of incomplete multipart uploads."""
+        return self._list_multipart_uploads(
+            self.bucket, prefix=prefix, key_marker=after_key or None, max_uploads=limit
+        )
+
+    def close(self) -> None:
+        """Close idle connections; those in use are closed when their requests end."""
+        self._http.clear()
+
+    def _build_headers(
+        self,
+        host: str,
+        headers: DictType | None = None,
+        body: bytes | None = None,
+        creds: Credentials | None = None,
+    ) -> tuple[DictType, datetime]:
+        """Digest a body only where that adds to its checksum; minio would digest every body."""
+        headers = dict(headers or {})
+        known = headers.pop(_SHA256_HEADER, None)
+        if not body or creds is None or not {CRC32C_HEADER, MD5_HEADER} & headers.keys():
+            return super()._build_headers(host, headers, body, creds)
+        built, date = super()._build_headers(host, headers, None, creds)
+        built["Content-Length"] = str(len(body))
+        is_signed = self.sign_payloads and not self._base_url.is_https
+        digest = (known or hashlib.sha256(body).hexdigest()) if is_signed else "UNSIGNED-PAYLOAD"
+        built["x-amz-content-sha256"] = digest
+        return built, date
+
+
+def status_of(error: InvalidResponseError) -> int:
+    """Return the HTTP status of a response that was not an S3 error document."""
+    return int(error._code)

@@ -1,0 +1,130 @@
+"""The storage contracts on a real MinIO server under the documented policy, and the features that only it offers in tests."""
+
+import json
+from contextlib import asynccontextmanager
+from uuid import uuid4
+
+import pytest
+from aquifer_core.clock import SystemClock
+from aquifer_core.errors import RemoteStorageUnavailableError
+from aquifer_storage.adapters.managers import S3RemoteStorageManager
+from aquifer_storage.app import object_store
+from aquifer_storage.domain.maintenance.store_check import Outcome, StoreCheck
+from aquifer_storage.domain.maintenance.store_checks import STORE_CHECKS
+from aquifer_storage.settings import StorageSettings
+from contract.object_store import ObjectStoreContract
+from contract.remote_storage_manager import RemoteStorageManagerContract
+from fixtures.members import ROOT
+from fixtures.minio_server import KMS_KEY
+from minio import MinioAdmin
+from minio.credentials import StaticProvider
+from minio.versioningconfig import VersioningConfig
+
+PREFIX = "cluster-a/"
+
+
+@pytest.fixture
+def bucket(minio_server):
+    name = f"test-{uuid4().hex}"
+    minio_server.client().make_bucket(name)
+    return name
+
+
+@pytest.fixture(scope="module")
+def restricted(minio_server):
+    """The keys of a user with the documented policy on every test bucket."""
+    owner = StaticProvider(minio_server.access_key, minio_server.secret_key)
+    admin = MinioAdmin(endpoint=minio_server.endpoint, credentials=owner, secure=False)
+    policy = (ROOT / "deploy/minio/policy.json").read_text().replace(":::aquifer", ":::test-*")
+    user, secret = uuid4().hex[:16], uuid4().hex
+    admin.user_add(user, secret)
+    admin.policy_add(user, policy=json.loads(policy))
+    admin.policy_set(user, user=user)
+    return {"access_key": user, "secret_key": secret}
+
+
+@pytest.fixture
+def opened(minio_server, bucket):
+    @asynccontextmanager
+    async def open_store(prefix=PREFIX, **changes):
+        s3 = {
+            "endpoint": minio_server.endpoint,
+            "bucket": bucket,
+            "access_key": minio_server.access_key,
+            "secret_key": minio_server.secret_key,
+        }
+        store = object_store(StorageSettings(key_prefix=prefix, s3=s3 | changes))
+        try:
+            yield store
+        finally:
+            await store.close()
+
+    return open_store
+
+
+async def findings(store):
+    check = StoreCheck(store, store, STORE_CHECKS, clock=SystemClock(), key_prefix=PREFIX)
+    return {each.name: each async for each in check.run() if each.outcome is not Outcome.OK}
+
+
+class TestObjectStore(ObjectStoreContract):
+    @pytest.fixture
+    async def objects(self, opened):
+        async with opened() as store:
+            yield store
+
+
+class TestRemoteStorageManager(RemoteStorageManagerContract):
+    @pytest.fixture
+    async def rsm(self, minio_server, bucket, restricted):
+        manager = S3RemoteStorageManager()
+        await manager.configure(
+            {
+                "s3.endpoint": minio_server.endpoint,
+                "s3.bucket": bucket,
+                "s3.access.key": restricted["access_key"],
+                "s3.secret.key": restricted["secret_key"],
+                "key.prefix": PREFIX,
+            }
+        )
+        yield manager
+        await manager.close()
+
+
+async def test_the_documented_policy_suffices_for_its_prefix_only(opened, restricted):
+    async with opened(**restricted) as store:
+        assert await findings(store) == {}
+    async with opened("cluster-b/", **restricted) as store:
+        with pytest.raises(RemoteStorageUnavailableError, match="AccessDenied"):
+            await store.check()
+
+
+async def test_the_check_reports_versioning(opened, minio_server, bucket, restricted):
+    minio_server.client().set_bucket_versioning(bucket, VersioningConfig("Enabled"))
+    async with opened(**restricted) as store:
+        found = await findings(store)
+    assert {name: each.outcome for name, each in found.items()} == {"versioning": Outcome.DEGRADED}
+
+
+@pytest.mark.parametrize(
+    ("settings", "algorithm"),
+    [({"sse": "s3"}, "AES256"), ({"sse": "kms", "sse_kms_key_id": KMS_KEY}, "aws:kms")],
+)
+async def test_every_kind_of_write_is_encrypted(opened, minio_server, bucket, settings, algorithm):
+    async with opened(**settings) as store:
+        await store.put("put", b"1")
+        await store.create("created", b"1")
+        upload = await store.start_upload("parts", 5 << 20)
+        await upload.put_part(1, b"1")
+        await upload.complete()
+        for key in ("put", "created", "parts"):
+            headers = minio_server.client().stat_object(bucket, key).metadata
+            assert headers["x-amz-server-side-encryption"] == algorithm
+        assert await findings(store) == {}
+
+
+async def test_an_unknown_kms_key_stores_nothing(opened):
+    async with opened(sse="kms", sse_kms_key_id="missing", retry_timeout_s=0.1) as store:
+        with pytest.raises(RemoteStorageUnavailableError, match="KMS key"):
+            await store.put("key", b"1")
+        assert await store.size_bytes("key") is None
