@@ -74,6 +74,7 @@ services:
       dockerfile: services/storage/Dockerfile
     environment:
       AQUIFER_STORAGE_GRPC__LISTEN: 0.0.0.0:7100
+      AQUIFER_STORAGE_METADATA__ENDPOINTS: metadata:7200
       AQUIFER_STORAGE_S3__ENDPOINT: http://minio:9000
       AQUIFER_STORAGE_S3__BUCKET: ${AQUIFER_S3_BUCKET:-aquifer}
       AQUIFER_STORAGE_S3__ACCESS_KEY: ${AQUIFER_S3_ACCESS_KEY:-aquifer}

@@ -194,6 +194,7 @@ class Stack:
     def _storage_environment(self) -> dict[str, str]:
         return {
             **self._s3_environment(),
+            "AQUIFER_STORAGE_METADATA__ENDPOINTS": self.address("metadata"),
             **self.settings.storage,
         }
 
