@@ -65,6 +65,6 @@ def parse_edited_json(data: bytes) -> Any:
 def _unique_keys(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     found: dict[str, Any] = {}
     for key, value in pairs:
-        if found.setdefault(key, value) != value:
+        if found.setdefault(key, value) is not value and found[key] != value:
             raise ValueError(f"key {key!r} appears twice with different values; keep one")
     return found

@@ -185,9 +185,11 @@ def _bytes(path: Path | None) -> bytes | None:
     # OpenSSL skips a leading byte order mark, but gRPC's BoringSSL would skip the whole block.
     data = data.removeprefix(codecs.BOM_UTF8)
     for number, line in enumerate(data.split(b"\n"), start=1):
-        if line.rfind(b"-----BEGIN") > 0 and not line.startswith(b"#"):
+        if (line.rfind(b"-----BEGIN") > 0 or b"-----\r" in line.rstrip()) and not line.startswith(
+            b"#"
+        ):
             raise _invalid(
-                f"{path}: line {number}: -----BEGIN must start a line; remove indentation or a"
+                f"{path}: line {number}: -----BEGIN must be on its own line; remove indentation or a"
                 " byte order mark before it, and end lines with LF or CRLF"
             )
     return data
