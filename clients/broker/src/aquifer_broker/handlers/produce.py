@@ -16,6 +16,7 @@ from kio.schema.errors import ErrorCode
 
 from aquifer_broker.handlers.error_codes import error_code_of
 from aquifer_broker.handlers.services import INTERNAL_TOPICS, BrokerServices, topic_key
+from aquifer_broker.log.append.client_batch import validate_client_batch_async
 from aquifer_broker.protocol.client import Deferred
 from aquifer_broker.protocol.dispatch import Answer, Call
 from aquifer_broker.protocol.entities import millis
@@ -69,8 +70,14 @@ class ProduceHandler:
             return _refused(data.index, hosted)
         epoch, acks_all = hosted.leader_epoch, body.acks == _ALL
         try:
-            _check_transactions(body.transactional_id, data.records)
-            info = await hosted.append(data.records, leader_epoch=epoch, require_min_isr=acks_all)
+            batch = await validate_client_batch_async(
+                data.records,
+                hosted.log.config,
+                self._services.clock.now_ms(),
+                allow_zstd=body.__version__ >= 7,
+            )
+            _check_transactions(body.transactional_id, batch.data)
+            info = await hosted.append(batch, leader_epoch=epoch, require_min_isr=acks_all)
         except StaleLeaderEpochError as error:
             # The producer named no epoch, so it cannot be fenced by one: it has to find the leader again.
             return _refused(data.index, ErrorCode.not_leader_or_follower, str(error))

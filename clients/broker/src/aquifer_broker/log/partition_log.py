@@ -8,6 +8,7 @@ from pathlib import Path
 import structlog
 from aquifer_core.errors import OffsetOutOfRangeError
 from aquifer_core.formats.checksum import Buffer
+from aquifer_core.formats.record_batch import RecordBatch
 from aquifer_core.formats.transaction_index import AbortedTransaction
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.leader_epoch import LeaderEpochCache, LeaderEpochEntry
@@ -350,7 +351,7 @@ class PartitionLog:
 
     async def append(
         self,
-        records: Buffer,
+        records: Buffer | RecordBatch,
         *,
         leader_epoch: int,
         origin: AppendOrigin = AppendOrigin.CLIENT,

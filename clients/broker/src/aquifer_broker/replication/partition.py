@@ -11,6 +11,7 @@ import structlog
 from aquifer_core.cluster import NO_LEADER, IsrChange, PartitionInfo, PartitionResult
 from aquifer_core.errors import NotLeaderError, PreconditionError
 from aquifer_core.formats.checksum import Buffer
+from aquifer_core.formats.record_batch import RecordBatch
 from kio.schema.errors import ErrorCode
 
 from aquifer_broker.log.partition_log import PartitionLog
@@ -237,7 +238,7 @@ class Partition:
 
     async def append(
         self,
-        records: Buffer,
+        records: Buffer | RecordBatch,
         *,
         leader_epoch: int,
         require_min_isr: bool,
