@@ -95,6 +95,7 @@ def content(client: S3Client) -> list[str]:
     """Keys and unfinished uploads of the bucket."""
     uploads = client._list_multipart_uploads(client.bucket, max_uploads=1000).uploads
     keys = [str(found.object_name) for found in client.list_objects(client.bucket, recursive=True)]
+    keys = [key for key in keys if not key.startswith("_aquifer/")]
     return keys + [f"upload of {upload.object_name}" for upload in uploads]
 
 
