@@ -272,3 +272,23 @@ task_pause = Table(
     Column("paused_by", Text, nullable=False),
     Column("reason", Text, nullable=False),
 )
+
+# --- recovery ------------------------------------------------------------------------------------
+
+cluster_recovery = Table(
+    "cluster_recovery",
+    metadata,
+    Column("id", SmallInteger, primary_key=True, autoincrement=False),
+    Column("manifest_sequence", BigInteger, nullable=False),
+    Column("outdated", Boolean, nullable=False),
+    Column("awaited_brokers", ARRAY(Integer), nullable=False),
+    Column("cluster_id_unknown", Boolean, nullable=False),
+    Column("excluded_topic_ids", ARRAY(Uuid), nullable=False),
+)
+
+recovery_report = Table(
+    "recovery_report",
+    metadata,
+    Column("broker_id", Integer, primary_key=True, autoincrement=False),
+    Column("logs", JSONB, nullable=False),
+)
