@@ -29,6 +29,7 @@ public enum Property {
     CONNECT_TIMEOUT_MS("aquifer.connect.timeout.ms", "2000", "Longest time to establish a connection."),
     KEEPALIVE_MS("aquifer.keepalive.ms", "20000", "Idle time after which a connection is probed; services refuse less than 10000."),
     KEEPALIVE_TIMEOUT_MS("aquifer.keepalive.timeout.ms", "10000", "A probe that is not answered in this time ends the connection."),
+    DNS_REFRESH_MS("aquifer.dns.refresh.ms", "5000", "Interval between lookups of a DNS name, each of whose addresses is an endpoint."),
     ENDPOINT_DOWN_MS("aquifer.endpoint.down.ms", "1000", "With several endpoints: how long one that did not answer is asked last."),
     FETCH_WINDOW_BYTES("aquifer.fetch.window.bytes", "1048576", "Bytes of a stream that may be under way before the broker reads them."),
     FETCH_KEEP_MS("aquifer.fetch.keep.ms", "2000", "How long a stream that the broker closed before its end waits, stopped, for a read that goes on there; then it is ended."),
@@ -39,7 +40,7 @@ public enum Property {
     WATCH_BACKOFF_MAX_MS("aquifer.metadata.watch.backoff.max.ms", "2000", "Longest pause before a broken watch is opened again."),
     LOADS_AT_ONCE("aquifer.metadata.loads.at.once", "16", "Partitions whose view is loaded at the same time."),
     WRITES_AT_ONCE("aquifer.metadata.writes.at.once", "16", "Metadata writes under way at the same time; further ones wait."),
-    TELEMETRY_ENDPOINT("aquifer.telemetry.endpoint", null, "OTLP/gRPC collector as http://host:port; unset: no traces, no metrics but JMX."),
+    TELEMETRY_ENDPOINT("aquifer.telemetry.endpoint", null, "OTLP/gRPC collector as http://host:port; unset: the OTEL_* variables decide."),
     TELEMETRY_SAMPLE_RATIO("aquifer.telemetry.sample.ratio", "1.0", "Share of traces that are recorded."),
     TELEMETRY_INTERVAL_MS("aquifer.telemetry.interval.ms", "15000", "How often metrics are sent.");
 

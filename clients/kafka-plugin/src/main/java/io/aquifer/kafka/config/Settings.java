@@ -79,6 +79,11 @@ public final class Settings {
         return Optional.ofNullable(values.get(property)).or(property::defaultText);
     }
 
+    /** Whether a property was given explicitly. */
+    public boolean isSet(Property property) {
+        return values.containsKey(property);
+    }
+
     /** A property in milliseconds. */
     public Duration duration(Property property) {
         return Duration.ofMillis(number(property));

@@ -21,9 +21,10 @@ final class ChannelFactory {
     /**
      * A connection, made by its first call.
      *
+     * @param target as configured; certificates name it, not the addresses it resolves to.
      * @param material null for plaintext.
      */
-    ManagedChannel open(HostPort address, TlsMaterial material) {
+    ManagedChannel open(HostPort address, HostPort target, TlsMaterial material) {
         NettyChannelBuilder builder = NettyChannelBuilder.forAddress(address.host(), address.port())
                 .maxInboundMessageSize(MAX_MESSAGE_BYTES)
                 .flowControlWindow(settings.number(Property.FETCH_WINDOW_BYTES))
@@ -33,6 +34,9 @@ final class ChannelFactory {
                 .withOption(ChannelOption.CONNECT_TIMEOUT_MILLIS, settings.number(Property.CONNECT_TIMEOUT_MS))
                 // Retries at two levels multiply; ours know RetryInfo.
                 .disableRetry();
+        if (!address.equals(target)) {
+            builder.overrideAuthority(target.toString()).proxyDetector(ignored -> null);
+        }
         if (material == null) {
             return builder.usePlaintext().build();
         }

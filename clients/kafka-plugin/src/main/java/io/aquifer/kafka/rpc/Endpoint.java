@@ -36,6 +36,11 @@ public final class Endpoint {
         return channel.reconnect();
     }
 
+    /** Rejects new calls; calls in flight finish. */
+    void shutdown() {
+        channel.shutdown();
+    }
+
     /** Ends its connections; calls under way fail. */
     void shutdownNow() {
         channel.shutdownNow();

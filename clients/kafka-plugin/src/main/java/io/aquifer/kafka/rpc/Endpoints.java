@@ -1,11 +1,11 @@
 package io.aquifer.kafka.rpc;
 
-import io.aquifer.kafka.config.HostPort;
 import io.aquifer.kafka.config.Property;
 import io.aquifer.kafka.config.Settings;
 import io.aquifer.kafka.config.SettingsException;
 import io.aquifer.kafka.telemetry.Telemetry;
 import io.grpc.ManagedChannel;
+import java.net.InetAddress;
 import java.nio.ByteBuffer;
 import java.nio.charset.StandardCharsets;
 import java.security.MessageDigest;
@@ -17,7 +17,6 @@ import java.util.Comparator;
 import java.util.List;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicInteger;
-import java.util.function.Function;
 
 /**
  * The replicas of one service, and in which order to ask them: those that answer come first.
@@ -26,13 +25,13 @@ import java.util.function.Function;
  * the segments of a replica that is gone move. Calls without one go round.
  */
 public final class Endpoints implements AutoCloseable {
-    private final List<Endpoint> all;
+    private final Resolver resolver;
     private final TlsFiles tlsFiles;
     private final long downNanos;
     private final AtomicInteger next = new AtomicInteger();
 
-    private Endpoints(List<Endpoint> all, TlsFiles tlsFiles, Duration down) {
-        this.all = List.copyOf(all);
+    private Endpoints(Resolver resolver, TlsFiles tlsFiles, Duration down) {
+        this.resolver = resolver;
         this.tlsFiles = tlsFiles;
         this.downNanos = down.toNanos();
     }
@@ -43,11 +42,21 @@ public final class Endpoints implements AutoCloseable {
      * @throws SettingsException the files of {@code aquifer.tls} cannot be read or do not fit together.
      */
     public static Endpoints open(Settings settings) {
+        return open(settings, InetAddress::getAllByName);
+    }
+
+    static Endpoints open(Settings settings, Resolver.Lookup lookup) {
         TlsFiles tlsFiles = settings.tls() ? new TlsFiles(settings) : null;
         ChannelFactory factory = new ChannelFactory(settings);
-        Function<HostPort, Endpoint> made = address ->
-                new Endpoint(address, new RenewedChannel(tlsFiles, material -> factory.open(address, material)));
-        return new Endpoints(settings.endpoints().stream().map(made).toList(), tlsFiles, settings.duration(Property.ENDPOINT_DOWN_MS));
+        Resolver resolver = new Resolver(settings.endpoints(), lookup, (address, target) ->
+                new Endpoint(address, new RenewedChannel(tlsFiles, material -> factory.open(address, target, material))));
+        resolver.start(settings.duration(Property.DNS_REFRESH_MS), settings.duration(Property.CONNECT_TIMEOUT_MS));
+        return new Endpoints(resolver, tlsFiles, settings.duration(Property.ENDPOINT_DOWN_MS));
+    }
+
+    /** Looks the names up now. */
+    void refresh() {
+        resolver.refresh();
     }
 
     /** Shows how often the files of {@code aquifer.tls} were read again, and how often they were refused. */
@@ -60,7 +69,7 @@ public final class Endpoints implements AutoCloseable {
 
     /** Every endpoint. */
     public List<Endpoint> all() {
-        return all;
+        return resolver.current();
     }
 
     /**
@@ -69,12 +78,12 @@ public final class Endpoints implements AutoCloseable {
      * @param affinity calls with the same one go to the same endpoint while it answers; null: any.
      */
     public List<Endpoint> order(String affinity) {
-        List<Endpoint> ordered = new ArrayList<>(all);
-        if (all.size() == 1) {
+        List<Endpoint> ordered = new ArrayList<>(all());
+        if (ordered.size() == 1) {
             return ordered;
         }
         if (affinity == null) {
-            Collections.rotate(ordered, -Math.floorMod(next.getAndIncrement(), all.size()));
+            Collections.rotate(ordered, -Math.floorMod(next.getAndIncrement(), ordered.size()));
         } else {
             ordered.sort(Comparator.comparingLong(each -> weight(each.toString(), affinity)));
         }
@@ -95,6 +104,7 @@ public final class Endpoints implements AutoCloseable {
     /** Ends every connection; calls under way fail. Returns within a few seconds. */
     @Override
     public void close() {
+        List<Endpoint> all = resolver.stop();
         all.forEach(Endpoint::shutdownNow);
         for (ManagedChannel connection : all.stream().flatMap(each -> each.connections().stream()).toList()) {
             try {

@@ -98,6 +98,14 @@ final class RenewedChannel extends Channel {
         return wait;
     }
 
+    /** Rejects new calls; calls in flight finish. */
+    void shutdown() {
+        synchronized (this) {
+            closed = true;
+        }
+        all().forEach(ManagedChannel::shutdown);
+    }
+
     /** Ends every connection; calls under way fail. */
     void shutdownNow() {
         synchronized (this) {

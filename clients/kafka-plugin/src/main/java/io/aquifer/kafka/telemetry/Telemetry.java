@@ -1,30 +1,18 @@
 package io.aquifer.kafka.telemetry;
 
-import io.aquifer.kafka.config.Property;
 import io.aquifer.kafka.config.Settings;
 import io.opentelemetry.api.OpenTelemetry;
-import io.opentelemetry.api.common.AttributeKey;
-import io.opentelemetry.api.common.Attributes;
 import io.opentelemetry.api.trace.Span;
 import io.opentelemetry.api.trace.SpanKind;
 import io.opentelemetry.api.trace.Tracer;
-import io.opentelemetry.exporter.otlp.metrics.OtlpGrpcMetricExporter;
-import io.opentelemetry.exporter.otlp.trace.OtlpGrpcSpanExporter;
 import io.opentelemetry.sdk.OpenTelemetrySdk;
-import io.opentelemetry.sdk.metrics.SdkMeterProvider;
-import io.opentelemetry.sdk.metrics.export.PeriodicMetricReader;
-import io.opentelemetry.sdk.resources.Resource;
-import io.opentelemetry.sdk.trace.SdkTracerProvider;
-import io.opentelemetry.sdk.trace.export.BatchSpanProcessor;
-import io.opentelemetry.sdk.trace.samplers.Sampler;
-import java.time.Duration;
 import java.util.Map;
 import java.util.TreeMap;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.TimeUnit;
 import java.util.function.LongSupplier;
 
-/** Traces and metrics of one manager: JMX always, OTLP when {@code aquifer.telemetry.endpoint} is set. */
+/** Traces and metrics of one manager: JMX always, OTLP when an endpoint is configured. */
 public final class Telemetry implements AutoCloseable {
     private static final String SCOPE = "aquifer-kafka-plugin";
     private static final long FLUSH_S = 3;
@@ -38,9 +26,7 @@ public final class Telemetry implements AutoCloseable {
 
     /** Telemetry as settings ask for; nothing is connected before there is something to send. */
     public Telemetry(Settings settings, String managerName) {
-        openTelemetry = settings.text(Property.TELEMETRY_ENDPOINT)
-                .<OpenTelemetry>map(endpoint -> exporting(settings, endpoint))
-                .orElseGet(OpenTelemetry::noop);
+        openTelemetry = SdkFactory.create(settings, SCOPE);
         tracer = openTelemetry.getTracer(SCOPE);
         brokerId = settings.brokerId();
         jmx = JmxBean.register(managerName, settings.brokerId(), this::snapshot);
@@ -79,26 +65,5 @@ public final class Telemetry implements AutoCloseable {
         operations.forEach((name, metrics) -> metrics.snapshot().forEach((count, value) -> all.put(name + count, value)));
         gauges.forEach((name, value) -> all.put(name, value.getAsLong()));
         return all;
-    }
-
-    private static OpenTelemetrySdk exporting(Settings settings, String endpoint) {
-        Resource resource = Resource.getDefault().merge(Resource.create(Attributes.of(
-                AttributeKey.stringKey("service.name"), SCOPE,
-                AttributeKey.stringKey("service.instance.id"), "broker-" + settings.brokerId())));
-        Duration timeout = Duration.ofSeconds(FLUSH_S);
-        SdkTracerProvider tracing = SdkTracerProvider.builder()
-                .setResource(resource)
-                .setSampler(Sampler.parentBased(Sampler.traceIdRatioBased(settings.sampleRatio())))
-                .addSpanProcessor(BatchSpanProcessor.builder(
-                        OtlpGrpcSpanExporter.builder().setEndpoint(endpoint).setTimeout(timeout).build())
-                        .setScheduleDelay(Duration.ofSeconds(1)).build())
-                .build();
-        SdkMeterProvider metering = SdkMeterProvider.builder()
-                .setResource(resource)
-                .registerMetricReader(PeriodicMetricReader.builder(
-                        OtlpGrpcMetricExporter.builder().setEndpoint(endpoint).setTimeout(timeout).build())
-                        .setInterval(settings.duration(Property.TELEMETRY_INTERVAL_MS)).build())
-                .build();
-        return OpenTelemetrySdk.builder().setTracerProvider(tracing).setMeterProvider(metering).build();
     }
 }
