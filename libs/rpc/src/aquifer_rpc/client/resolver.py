@@ -111,7 +111,10 @@ class Resolver:
             new = [self._endpoint(name.target, None)]
         else:
             authority = f"{name.host}:{name.port}"
-            new = [old.pop(each, None) or self._endpoint(each, authority) for each in addresses]
+            new = [
+                old.pop(each) if each in old else self._endpoint(each, authority)
+                for each in addresses
+            ]
         self._by_target[name.target] = new
         self._retired += old.values()
         self.endpoints.replace(self._current())

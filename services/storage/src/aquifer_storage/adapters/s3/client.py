@@ -113,9 +113,9 @@ class S3Client(CheckedWrites):
         self._key_prefix = options.key_prefix
         self._may_head_bucket = True
         if options.virtual_host_style:
-            self.enable_virtual_style_endpoint()
+            self.enable_virtual_style_endpoint()  # type: ignore[no-untyped-call]
         elif options.virtual_host_style is not None:
-            self.disable_virtual_style_endpoint()
+            self.disable_virtual_style_endpoint()  # type: ignore[no-untyped-call]
 
     def credentials(self) -> Credentials | None:
         """Return the current credentials without a network request; a new object after each change."""
