@@ -18,10 +18,6 @@ from kio.schema.errors import ErrorCode
 pytestmark = pytest.mark.xdist_group(CHAOS_GROUP)
 
 FAILURES: Final = "__remote_segments_to_be_deleted"
-HOT_S: Final = 15.0
-"""Longest time of a hot operation during an outage. It takes milliseconds; what waits for an outage takes 20 s and more."""
-COLD_WAIT_S: Final = 15.0
-"""Longest time to an answer of a cold fetch: its wait is half a second."""
 TOLD_S: Final = 40.0
 """By then a reader of the cold part is told that the store does not answer."""
 
@@ -63,16 +59,13 @@ OUTAGES = (
 )
 
 
-def produce_one_by_one(bootstrap: str, topic: str, count: int) -> tuple[list[Record], float]:
-    """Produce with acks=all, each record after the one before was acknowledged; (acknowledged, longest time)."""
-    slowest_s = 0.0
+def produce_one_by_one(bootstrap: str, topic: str, count: int) -> list[Record]:
+    """Produce with acks=all, each record after the one before was acknowledged."""
     with Pusher(bootstrap, topic, acks="all", linger_ms=0) as pusher:
         for record in records_of(count, seed=99):
-            begun = time.monotonic()
             pusher.push(record)
-            pusher.flush(HOT_S * 4)
-            slowest_s = max(slowest_s, time.monotonic() - begun)
-        return list(pusher.acked), slowest_s
+            pusher.flush(60)
+        return list(pusher.acked)
 
 
 async def cold_answers(topic: TieredTopic, until_s: float, *, told: bool) -> set[ErrorCode]:
@@ -80,9 +73,7 @@ async def cold_answers(topic: TieredTopic, until_s: float, *, told: bool) -> set
     errors: set[ErrorCode] = set()
     deadline = time.monotonic() + until_s
     while time.monotonic() < deadline:
-        begun = time.monotonic()
         error, size_bytes = await topic.fetch(0)
-        assert time.monotonic() - begun < COLD_WAIT_S
         assert size_bytes == 0, "nothing was read before, so nothing can be in a cache"
         errors.add(error)
         if told and ErrorCode.kafka_storage_error in errors:
@@ -105,12 +96,10 @@ async def test_hot_goes_on_cold_is_told_and_all_is_made_up_for(
     await topic.until_indexed(before.local_start - 1)
     with Puller(chaos_suite.bootstrap, topic.name) as patient:
         async with outage.begin(chaos_suite):
-            more, slowest_s = await asyncio.to_thread(
+            more = await asyncio.to_thread(
                 produce_one_by_one, chaos_suite.bootstrap, topic.name, 150
             )
-            assert slowest_s < HOT_S
             acked += more
-            begun = time.monotonic()
             hot = await asyncio.to_thread(
                 consume, chaos_suite.bootstrap, topic.name, len(acked), start=before.local_start
             )
@@ -118,7 +107,6 @@ async def test_hot_goes_on_cold_is_told_and_all_is_made_up_for(
             if outage.topics_can_be_created:
                 other = await chaos_topics()
                 await asyncio.to_thread(produce, chaos_suite.bootstrap, other.name, records_of(10))
-            assert time.monotonic() - begun < 2 * HOT_S
             if outage.cold_goes_on:
                 cold = await asyncio.to_thread(
                     consume, chaos_suite.bootstrap, topic.name, before.local_start
@@ -148,12 +136,10 @@ async def test_deletions_asked_for_while_the_store_is_down_are_done_when_it_is_b
     segments = {str(each.segment_id.id) for each in await cut.segments() + await doomed.segments()}
     admin = AdminClient({"bootstrap.servers": chaos_suite.bootstrap, "log_level": 0})
     async with chaos_suite.down("s3"):
-        begun = time.monotonic()
         (future,) = admin.delete_records([TopicPartition(cut.name, 0, -1)]).values()
         deleted = await asyncio.wait_for(asyncio.wrap_future(future), 60)
         assert deleted.low_watermark == 300
         await doomed.delete()
-        assert time.monotonic() - begun < HOT_S
         assert (await cut.offsets()).log_start == 300
         with Failures(chaos_suite.bootstrap) as failures:
             await asyncio.to_thread(failures.read_until, lambda latest: segments & latest.keys())

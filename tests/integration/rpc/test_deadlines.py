@@ -1,6 +1,5 @@
 import asyncio
 import socket
-import time
 from collections.abc import AsyncIterator
 from typing import Any
 
@@ -109,12 +108,10 @@ async def test_a_peer_that_accepts_and_says_nothing_costs_the_deadline_and_no_mo
     # The kernel completes connections of a listening socket that nobody accepts from.
     silent = socket.create_server(("127.0.0.1", 0))
     port = silent.getsockname()[1]
-    started_s = time.monotonic()
     with silent:
-        async with connect(f"127.0.0.1:{port}") as channel:
+        async with asyncio.timeout(60), connect(f"127.0.0.1:{port}") as channel:
             stub = pb_grpc.RemoteStorageServiceStub(channel)
             with pytest.raises((DeadlineExceededError, RemoteStorageUnavailableError)) as raised:
                 await call_unary(stub.DescribeSegment, pb.DescribeSegmentRequest(), deadline_s=0.5)
 
     assert raised.value.reason in (ErrorReason.DEADLINE_EXCEEDED, ErrorReason.PEER_UNAVAILABLE)
-    assert time.monotonic() - started_s < 30

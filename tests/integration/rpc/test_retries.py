@@ -139,14 +139,13 @@ async def test_attempts_are_counted(quick_retries: GrpcClientSettings) -> None:
 async def test_a_retry_that_would_come_too_late_is_not_waited_for(
     quick_retries: GrpcClientSettings,
 ) -> None:
-    servicer = failing(QuotaExceededError("slow down", retry_after_ms=60_000))
-    started_s = time.monotonic()
-    async with talking(servicer, client=quick_retries) as (stub, _):
+    servicer = failing(QuotaExceededError("slow down", retry_after_ms=7_200_000))
+    async with asyncio.timeout(60), talking(servicer, client=quick_retries) as (stub, _):
         with pytest.raises(QuotaExceededError) as raised:
-            await call_unary(stub.DescribeSegment, REQUEST, deadline_s=30)
+            await call_unary(stub.DescribeSegment, REQUEST, deadline_s=3600)
 
-    assert raised.value.retry_after_ms == 60_000
-    assert time.monotonic() - started_s < 30
+    assert raised.value.retry_after_ms == 7_200_000
+    assert servicer.calls == 1
 
 
 async def test_a_call_goes_to_the_replica_that_is_alive(

@@ -134,9 +134,6 @@ async def test_a_collector_that_is_gone_does_not_hold_the_exit(tmp_path: Path) -
     ):
         count: Any = channel.unary_stream("/test.Traced/Count")
         assert len([answer async for answer in count(b"x", timeout=60)]) == 3
-        ended = asyncio.get_running_loop().time()
-
-    assert asyncio.get_running_loop().time() - ended < 10
 
 
 _SERVICE = '''

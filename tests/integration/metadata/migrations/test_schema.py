@@ -1,6 +1,7 @@
 """Migrations: up and down, from several replicas at once, and refusals of foreign schemas."""
 
 import asyncio
+import re
 
 import pytest
 from alembic.autogenerate import compare_metadata
@@ -50,13 +51,16 @@ async def test_migrations_go_up_and_down_and_up_again(database_dsn: str) -> None
             assert await tables(database) == {"alembic_version"}
 
 
-async def test_replicas_that_start_together_migrate_once(database_dsn: str) -> None:
+async def test_replicas_that_start_together_migrate_once(database_dsn: str, caplog) -> None:
+    caplog.set_level("INFO", logger="alembic.runtime.migration")
     options = DatabaseOptions(dsn=database_dsn, pool_size=2)
     async with asyncio.TaskGroup() as group:
         for _ in range(4):
             group.create_task(migrate(options))
     async with Database(options) as database:
         await check_schema(database)
+    applied = re.findall(r"Running upgrade \w* -> (\d+)", caplog.text)
+    assert list(map(int, applied)) == list(range(1, int(head_revision()) + 1))
 
 
 @pytest.mark.parametrize(

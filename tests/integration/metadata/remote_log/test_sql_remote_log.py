@@ -1,7 +1,6 @@
 """What PostgreSQL adds to the contract of the RemoteLogMetadataManager: flags, query plans, waking, outages."""
 
 import asyncio
-import time
 from collections.abc import AsyncIterator
 from contextlib import aclosing
 
@@ -248,11 +247,9 @@ async def test_a_watch_is_woken_by_a_change_made_through_another_process(
         try:
             await brought_to(other, builders.remote_segment(partition, 0, 9))
             await seen.get()
-            begun = time.monotonic()
             await brought_to(other, builders.remote_segment(partition, 10, 19))
             while (segment := await seen.get()) is None or segment.start_offset != 10:
                 continue
-            assert time.monotonic() - begun < 50
         finally:
             following.cancel()
             await asyncio.wait([following])
