@@ -76,7 +76,7 @@ async def plan(
 async def apply(
     peer: Peer, planned: dict[PartitionKey, list[PlannedSegment]], progress: Progress
 ) -> dict[str, str]:
-    """Writes what is missing; returns the refusals by segment id. May be repeated after it was interrupted."""
+    """Writes what is missing; returns the rejections by segment id. May be repeated after it was interrupted."""
     missing = {key: list(_missing(segments)) for key, segments in planned.items()}
     bar = progress.add_task("writing metadata", total=sum(map(len, missing.values())))
     refused: dict[str, str] = {}
@@ -98,7 +98,7 @@ def _missing(segments: Sequence[PlannedSegment]) -> Iterator[PlannedSegment]:
 
 
 async def _write(peer: Peer, segment: PlannedSegment) -> None:
-    """As an importer: without a leader epoch, since nobody leads while metadata is rebuilt."""
+    """Write without a leader epoch, since there is no leader during a rebuild."""
     stub = RemoteLogMetadataServiceStub(peer.channel)
     metadata = segment.metadata
     if segment.action is Action.ADD:

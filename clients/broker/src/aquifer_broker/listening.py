@@ -1,4 +1,4 @@
-"""The listeners of a broker, what looks after them, and where clients are told that they are."""
+"""Starts the broker's listeners and resolves their advertised addresses."""
 
 import asyncio
 import socket
@@ -68,10 +68,10 @@ async def listen(
 
 
 async def endpoints_told(config: BrokerConfig, ports: Mapping[str, int]) -> tuple[Endpoint, ...]:
-    """Where clients are told that the listeners are.
+    """The advertised endpoints.
 
-    One on all interfaces is at this machine's name, as Kafka has it: told of `localhost`, clients elsewhere would connect to themselves.
-    `ports` are the bound ones by name of the listener.
+    As in Kafka, a wildcard listener advertises this machine's name, since `localhost` would misdirect remote
+    clients. `ports` maps listener names to bound ports.
     """
     own_name = ""
     if any(not each.host for each in config.advertised_listeners):

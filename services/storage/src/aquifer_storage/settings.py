@@ -41,13 +41,13 @@ class S3Settings(Group):
     region: str = "us-east-1"
     """Region of the bucket. If unset, providers other than `static` take `AWS_REGION` or `AWS_DEFAULT_REGION` first."""
     secure: bool = False
-    """TLS, also without https:// in the endpoint."""
+    """Uses TLS even if the endpoint does not start with https://."""
     ca_file: Path | None = None
-    """PEM authorities to trust, read again when the file changes; unset: those of certifi."""
+    """PEM CA certificates to trust, reloaded on change; unset: certifi's roots."""
     credentials_file: Path | None = None
-    """Credentials as AWS tools share them, read again when the file changes; unset: the two keys."""
+    """AWS shared credentials file, reloaded on change; unset: the access key and secret key."""
     profile: str = "default"
-    """Section of the credentials file."""
+    """Profile in the credentials file."""
     credentials_provider: Literal[
         "static", "environment", "web_identity", "container", "instance"
     ] = "static"
@@ -59,19 +59,19 @@ class S3Settings(Group):
     sse_kms_key_id: str | None = None
     """Key for `kms`; unset: the store's default key."""
     virtual_host_style: bool | None = None
-    """Puts the bucket into the host name; unset: into the path, except at AWS."""
+    """Uses virtual-hosted addressing; unset: path style, except on AWS."""
     sign_payloads: bool = True
-    """Signs the SHA-256 of what is written where there is no TLS; without, only its CRC-32C, for a fifth less processor time."""
+    """Signs the payload's SHA-256 on connections without TLS. If off, only its CRC-32C is signed, which uses a fifth less CPU."""
     create_bucket: bool = True
     """Creates the bucket when it is missing."""
     connections: PositiveInt = 16
-    """Most requests at once."""
+    """Maximum concurrent requests."""
     connect_timeout_s: PositiveFloat = 5.0
-    """Longest time to connect."""
+    """Connection timeout."""
     read_timeout_s: PositiveFloat = 30.0
-    """Longest silence of the store within a request; 256 KiB of a body must go out in it."""
+    """Inactivity timeout of a request; an upload must send 256 KiB within it."""
     retry_timeout_s: PositiveFloat = 20.0
-    """How long a request that the store does not answer is tried again."""
+    """How long a request is retried while the store is unavailable."""
 
     @model_validator(mode="after")
     def _files_are_used(self) -> Self:
@@ -84,7 +84,7 @@ class S3Settings(Group):
 
 
 class FilesystemSettings(Group):
-    """The store in files."""
+    """The filesystem store."""
 
     root: Path = Path("/var/lib/aquifer/segments")
     """Directory of the segments."""
@@ -96,43 +96,44 @@ class TopicSettings(Group):
     codec: Codec | None = None
     """Compression of chunks."""
     zstd_level: int | None = Field(default=None, ge=1, le=MAX_LEVEL)
-    """Level of the compression."""
+    """Compression level."""
     chunk_size_bytes: int | None = Field(default=None, ge=1, le=1 << 30)
-    """A chunk ends at the first record batch border at or after it."""
+    """Target chunk size; a chunk ends at the first batch boundary at or after it."""
 
 
 class CopySettings(Group):
     """How segments are copied."""
 
     chunk_size_bytes: int = Field(default=4 * MIB, ge=1, le=1 << 30)
-    """A chunk ends at the first record batch border at or after it."""
+    """Target chunk size; a chunk ends at the first batch boundary at or after it."""
     codec: Codec = Codec.NONE
-    """Compression of chunks. Chunks whose batches are compressed already, or that do not shrink, stay as they are."""
+    """Chunk compression codec. Chunks that are already compressed or do not shrink are stored unchanged."""
     zstd_level: int = Field(default=DEFAULT_LEVEL, ge=1, le=MAX_LEVEL)
-    """Level of the compression; higher is smaller and slower."""
+    """Compression level; higher is smaller and slower."""
     topics: dict[str, TopicSettings] = Field(default_factory=dict)
-    """What differs for topics, by patterns of their names, as JSON: `{"logs-*": {"codec": "zstd"}}`. The first that matches counts."""
+    """Per-topic overrides by name pattern, as JSON: `{"logs-*": {"codec": "zstd"}}`. The first match applies."""
     cpu_threads: PositiveInt | None = None
-    """Threads that digest, compress and encrypt; unset: one per processor."""
+    """Threads for hashing, compression and encryption; unset: one per CPU."""
     part_size_bytes: int = Field(default=32 * MIB, ge=5 * MIB, le=1 << 30)
-    """Size of the parts of a multipart upload; S3 takes none below 5 MiB."""
+    """Part size of multipart uploads; S3 requires at least 5 MiB."""
     single_put_max_bytes: int = Field(default=64 * MIB, ge=0, le=1 << 30)
-    """Logs up to this go up with one request."""
+    """Logs up to this size are uploaded in one request."""
     parallel_parts: int = Field(default=2, ge=1, le=64)
-    """Parts of one copy in upload at once. Managers copy several segments at once, which share the budget; raise it for few, large ones."""
+    """Concurrent part uploads per copy. Concurrent copies share the memory budget; raise this for few, large segments."""
     budget_bytes: PositiveInt = 160 * MIB
-    """Memory of all copies together: parts in upload, chunks at work, indexes."""
+    """Memory budget shared by all copies, for parts, chunks and indexes."""
     timeout_s: PositiveFloat = 6 * 3600.0
-    """Longest time of one copy, whatever deadline its caller has set."""
+    """Maximum duration of a copy, regardless of the caller's deadline."""
     sweep_uploads_after_s: PositiveFloat = 24 * 3600.0
-    """Unfinished uploads of segments older than this are taken for those of crashed processes and deleted; at least `timeout_s`."""
+    """Age at which an unfinished multipart upload counts as abandoned and is aborted; at least `timeout_s`."""
     sweep_interval_s: PositiveFloat = 3600.0
-    """Time between sweeps of unfinished uploads; the first comes at the start."""
+    """Interval between sweeps of unfinished uploads; the first runs at startup."""
     sweep_objects_after_s: PositiveFloat = 24 * 3600.0
-    """Objects of segments without a manifest older than this, by the store's clock, are taken for those of failed copies and deleted;
-    at least twice `timeout_s`."""
+    """Age, by the store's clock, at which objects without a manifest count as failed copies and are
+    deleted; at least twice `timeout_s`.
+    """
     sweep_objects_interval_s: PositiveFloat = 24 * 3600.0
-    """Time between sweeps of such objects, which list the whole store; the first comes at the start."""
+    """Interval between sweeps of leftover objects. Each lists the whole store; the first runs at startup."""
 
     @model_validator(mode="after")
     def _copies_end_before_they_are_garbage(self) -> Self:
@@ -147,29 +148,29 @@ class ReadSettings(Group):
     """How segments are read."""
 
     chunk_cache_bytes: PositiveInt = 256 * MIB
-    """Memory of all chunks, cached or being read."""
+    """Memory budget for chunks, cached or being read."""
     read_ahead_bytes: int = Field(default=32 * MIB, ge=0)
-    """How far a sequential reader is read ahead; 0 turns that off."""
+    """Maximum read-ahead for a sequential reader; 0 disables it."""
     read_size_bytes: PositiveInt = 16 * MIB
-    """A request to the store reads whole chunks up to the first that reaches it."""
+    """Target size of a read request to the store, rounded up to whole chunks."""
     read_timeout_s: PositiveFloat = 60.0
-    """Longest time of one request for chunks, retries included."""
+    """Timeout of a chunk request, including retries."""
 
 
 class DiskCacheSettings(Group):
     """Chunks on disk, as they are stored; all worker processes share them, and they survive restarts."""
 
     folder: Path | None = None
-    """Where to keep them; unset: nowhere."""
+    """Directory of the disk cache; unset: disabled."""
     capacity_bytes: PositiveInt = 10 * 1024 * MIB
-    """Size of all of them together."""
+    """Maximum size of the disk cache."""
 
 
 class EncryptionSettings(Group):
     """Encryption of what is stored."""
 
     key_ring_file: Path | None = None
-    """JSON file that names the key-encryption keys; set: new segments are encrypted. Read again when it changes."""
+    """JSON file that lists the key-encryption keys, reloaded on change. Enables encryption of new segments."""
 
 
 class MetadataLinkSettings(Group):
@@ -189,19 +190,19 @@ class StorageSettings(ServiceSettings):
     """Everything that can be set."""
 
     workers: int = Field(default=1, ge=1, le=64)
-    """Processes that share the port and the disk cache. Memory budgets and connections are those of each."""
+    """Worker processes sharing the port and the disk cache. Memory budgets and connection limits apply per worker."""
     grpc: GrpcServerSettings = GrpcServerSettings(stream_window_bytes=MIB)
-    """How the service listens. Copies that wait for the upload budget have a window's bytes each in memory."""
+    """gRPC server settings. Each copy waiting for the upload budget buffers one flow control window."""
     backend: Backend = Backend.S3
-    """Kind of store."""
+    """Object store backend."""
     key_prefix: str = ""
-    """Put before every object key."""
+    """Prefix of every object key."""
     metadata: MetadataLinkSettings = MetadataLinkSettings()
     """The metadata service that describes this store."""
     s3: S3Settings = Field(default_factory=S3Settings)  # keeps `model_fields_set` meaningful
     """The S3 store."""
     filesystem: FilesystemSettings = FilesystemSettings()
-    """The store in files."""
+    """The filesystem store."""
     copying: CopySettings = CopySettings()
     """Copying."""
     encryption: EncryptionSettings = EncryptionSettings()
@@ -209,9 +210,9 @@ class StorageSettings(ServiceSettings):
     reading: ReadSettings = ReadSettings()
     """Reading."""
     disk_cache: DiskCacheSettings = DiskCacheSettings()
-    """Chunks on disk."""
+    """On-disk chunk cache."""
     limits_file: Path | None = None
     """JSON file with limits of the kinds of work (copy, fetch, verify, delete), applied within seconds when it changes:
     `{"copy": {"bytes_per_s": 104857600, "concurrency": 8}}`; unset: no limits."""
     limits_check_interval_s: PositiveFloat = 1.0
-    """How often that file is looked at."""
+    """Interval between checks of the limits file."""

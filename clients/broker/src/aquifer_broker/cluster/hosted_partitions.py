@@ -1,4 +1,4 @@
-"""Brings the local logs in line with the cluster metadata, and answers who leads what here."""
+"""Reconciles local logs with the cluster metadata and tracks partition leadership."""
 
 import asyncio
 from collections.abc import Callable, Iterable
@@ -31,7 +31,7 @@ _INTERVAL_S: Final = 60.0
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LeadershipListener:
-    """Told of what changed here; must not block."""
+    """Receives leadership changes; must not block."""
 
     on_hosted: Callable[[Partition], None]
     """The partition is new, has another leader, or its topic's configuration may have changed."""
@@ -57,7 +57,7 @@ class HostedPartitions:
         submit_isr: SubmitIsr = lambda _change, _on_result: None,
         max_lag_s: float = 30.0,
     ) -> None:
-        """Prepares.
+        """Initialize.
 
         Args:
             node_id: This broker.
@@ -97,7 +97,7 @@ class HostedPartitions:
         view.on_change(self._changed)
 
     def add_listener(self, listener: LeadershipListener) -> None:
-        """Tells the listener of every change from now on, and of what is hosted already."""
+        """Notify the listener of the hosted partitions and of every later change."""
         self._listeners.append(listener)
         for hosted in self._hosted.values():
             listener.on_hosted(hosted)

@@ -1,4 +1,4 @@
-"""Every key of `server.properties` that this broker knows."""
+"""Definitions of the `server.properties` keys."""
 
 from typing import Final
 

@@ -1,4 +1,4 @@
-"""Fetch: local reads with a long poll, tiered reads through their own wait."""
+"""Fetch: long-polled local reads and remote reads."""
 
 import asyncio
 from collections.abc import AsyncIterator, Sequence
@@ -28,7 +28,7 @@ logger = structlog.get_logger(__name__)
 
 
 class FetchHandler:
-    """Answers Fetch v4 to v17. Only followers get sessions; a consumer that asks for one gets session id 0 (KIP-227)."""
+    """Returns Fetch v4 to v17. Only followers get sessions; a consumer that asks for one gets session id 0 (KIP-227)."""
 
     def __init__(self, services: BrokerServices) -> None:
         self._services = services
@@ -94,7 +94,7 @@ class FetchHandler:
         loop = asyncio.get_running_loop()
         deadline_s = loop.time() + millis(body.max_wait) / 1000
         max_bytes = min(body.max_bytes, self._services.config.fetch_max_bytes)
-        # More than it may get would be waited for in vain.
+        # Never wait for more bytes than the fetch may return.
         min_bytes = min(body.min_bytes, max_bytes)
         while True:
             with self._pass(body, max_bytes, client) as fetch_pass:

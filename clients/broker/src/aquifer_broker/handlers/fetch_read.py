@@ -1,4 +1,4 @@
-"""One pass over the partitions of a fetch: local reads, and what must be read remotely."""
+"""One pass over the partitions of a fetch: reads local data and collects remote reads."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -59,7 +59,7 @@ class PartitionRead:
 
     @property
     def ends_the_wait(self) -> bool:
-        """Whether the client must be told at once."""
+        """Whether the response must be sent immediately."""
         return (
             self.error is not ErrorCode.none
             or self.diverging is not None
@@ -173,7 +173,7 @@ class FetchPass:
             self._min_one_batch = False
 
     def _out_of_range(self, read: PartitionRead, hosted: Partition) -> None:
-        """Below the local log lies what is remote; everything else is outside the log (Kafka's RemoteLogReader)."""
+        """Offsets below the local log may be remote; all others are out of range."""
         log = hosted.log
         offset = read.target.fetch_offset
         is_remote = log.tiering_enabled and (
@@ -186,7 +186,7 @@ class FetchPass:
         elif (granted_bytes := self._granted_bytes(self._wanted_bytes(read))) > 0 or (
             self._min_one_batch
         ):
-            # A client may allow no bytes at all and get the first batch all the same.
+            # A client may allow no bytes at all and get the first batch anyway.
             size_bytes = max(1, granted_bytes)
             read.remote = RemoteReadRequest(
                 log=log,
@@ -200,7 +200,7 @@ class FetchPass:
             self._spend(size_bytes)
 
     def _diverges(self, read: PartitionRead, hosted: Partition) -> bool:
-        """Tells a client that its log branched off, where it says what it has (KIP-595)."""
+        """Report a diverging epoch to a client that sent its last fetched epoch (KIP-595)."""
         divergence = hosted.divergence(read.target.fetch_offset, read.target.last_fetched_epoch)
         if divergence is not None and divergence[0] < 0:
             read.error = ErrorCode.offset_out_of_range

@@ -1,4 +1,4 @@
-"""ListOffsets: earliest, latest, tiered and by time (Kafka's ListOffsets, SR-26, SR-27)."""
+"""ListOffsets: earliest, latest, tiered and by timestamp."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -71,7 +71,7 @@ class _Found:
 
 
 class ListOffsetsHandler:
-    """Answers ListOffsets v1 to v11."""
+    """Returns ListOffsets v1 to v11."""
 
     def __init__(self, services: BrokerServices) -> None:
         self._services = services
@@ -144,7 +144,7 @@ class ListOffsetsHandler:
         except ValueError:
             return ErrorCode.unsupported_version
         if special is _Special.MAX_TIMESTAMP and lookup.names_replica:
-            # The tiered storage proposal's NEXT_LOCAL_TIMESTAMP had this number (SR-27).
+            # The tiered storage proposal's NEXT_LOCAL_TIMESTAMP had this number.
             return await _earliest_local(lookup)
         if lookup.version < _SINCE_VERSION[special]:
             return ErrorCode.unsupported_version
@@ -152,11 +152,11 @@ class ListOffsetsHandler:
         return found if special in _UNBOUNDED else _bounded(lookup, found)
 
     async def _by_time(self, lookup: _Lookup) -> _Found:
-        """Remote first, then local; nothing found is no error (SR-26)."""
+        """Search remote data, then local; no match is not an error."""
         log = lookup.log
         remote = self._services.remote
         record: TimestampAndOffset | None = None
-        # After a restart the highest remote offset is unknown for a while; a local log that starts later tells as much.
+        # The highest remote offset is briefly unknown after a restart, but a later local log start implies remote data.
         has_remote_part = (
             log.highest_offset_in_remote_storage >= 0
             or log.log_start_offset < log.local_log_start_offset
@@ -164,7 +164,7 @@ class ListOffsetsHandler:
         if log.lacks_leader_epochs:
             # Without the lineage nothing remote would be found, and a record behind it would be answered.
             raise RemoteStorageUnavailableError(
-                f"the leader epochs of {log.topic_id_partition} were lost and are not found again yet",
+                f"the leader epochs of {log.topic_id_partition} were lost and are not restored yet",
                 reason=ErrorReason.NOT_READY,
             )
         if remote is not None and log.tiering_enabled and has_remote_part:
@@ -203,7 +203,7 @@ def _of_record(record: TimestampAndOffset | None) -> _Found:
 
 
 def _bounded(lookup: _Lookup, found: _Found) -> _Found:
-    """What the client could not fetch is not told."""
+    """Hide offsets that the client could not fetch."""
     return _Found() if found.offset >= lookup.last_fetchable_offset else found
 
 

@@ -1,4 +1,4 @@
-"""Produce: record bytes go from the request to the log as they are."""
+"""Produce: appends record batches to the log."""
 
 from functools import partial
 from typing import Any, ClassVar, Final
@@ -39,13 +39,13 @@ class _UnregisteredTransactionError(PreconditionError):
 
 
 class ProduceHandler:
-    """Answers Produce v3 to v13."""
+    """Returns Produce v3 to v13."""
 
     def __init__(self, services: BrokerServices) -> None:
         self._services = services
 
     async def __call__(self, call: Call) -> Answer | Deferred[Answer] | None:
-        """Appends every partition in order; acks=0 gets no answer, and a closed connection on an error."""
+        """Appends every partition in order; acks=0 gets no response, and a closed connection on an error."""
         self._services.hot.seen()
         body = call.body
         topics: list[dict[str, Any]] = []
@@ -126,7 +126,7 @@ def _refuse(body: Any, data: Any) -> ErrorCode:
 
 
 def _check_transactions(transactional_id: str | None, records: Buffer) -> None:
-    """Refuses what would hold back the last stable offset for ever, because nobody could end it.
+    """Reject transactions that could never end and would block the last stable offset forever.
 
     Raises:
         _UnregisteredTransactionError: the request, or a batch, is of a transaction.
@@ -136,7 +136,7 @@ def _check_transactions(transactional_id: str | None, records: Buffer) -> None:
     for batch in of_transactions:
         validate_crc(batch)
     if of_transactions or transactional_id is not None:
-        raise _UnregisteredTransactionError("transactions are not served by this cluster")
+        raise _UnregisteredTransactionError("transactions are not supported by this cluster")
 
 
 async def _when_committed(commits: PendingCommits, response: Answer) -> Answer:
@@ -155,7 +155,7 @@ def _close_on_failure(topics: list[dict[str, Any]]) -> None:
             code = partition["error_code"]
             if code is not ErrorCode.none:
                 raise InvalidRequestError(
-                    f"acks=0 and {code.name}: nothing else tells the producer"
+                    f"{code.name} with acks=0: closing the connection to notify the producer"
                 )
 
 

@@ -45,7 +45,7 @@ class _Deletion:
 
 
 class DeleteRecordsHandler:
-    """Answers DeleteRecords v0 to v2 (Kafka's DeleteRecords, SR-25)."""
+    """Returns DeleteRecords v0 to v2 (Kafka's DeleteRecords)."""
 
     def __init__(self, services: BrokerServices) -> None:
         self._services = services
@@ -126,7 +126,7 @@ async def _deletion_result(
 
 
 class OffsetForLeaderEpochHandler:
-    """Answers OffsetForLeaderEpoch v2 to v4 from the leader epoch cache."""
+    """Returns OffsetForLeaderEpoch v2 to v4 from the leader epoch cache."""
 
     def __init__(self, services: BrokerServices) -> None:
         self._services = services

@@ -1,4 +1,4 @@
-"""What handlers work with."""
+"""Dependencies of the request handlers."""
 
 from dataclasses import dataclass, field
 from typing import Any, Final

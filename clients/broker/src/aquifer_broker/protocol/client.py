@@ -11,11 +11,11 @@ U = TypeVar("U")
 
 
 class Client:
-    """Who is at the other end of a connection.
+    """The client of a connection.
 
     Attributes:
         failed_fetches: consecutive fetches that failed or were throttled without records.
-        gone: the connection ended; nobody waits for the answer.
+        gone: the connection is closed.
         hurried: a long poll should be answered now, because the client is gone or the broker stops.
         is_broker: another broker has authenticated itself on this connection.
         remote_until_s: until when its reads of local records are taken for the rest of a remote one.
@@ -45,7 +45,7 @@ class Client:
         self._on_hurry: set[Callable[[], None]] = set()
 
     def watch(self, on_hurry: Callable[[], None]) -> Callable[[], None]:
-        """Calls back when a long poll need not go on; returns the undo."""
+        """Register a callback for when a long poll should end early; return a function that removes it."""
         self._on_hurry.add(on_hurry)
         return lambda: self._on_hurry.discard(on_hurry)
 

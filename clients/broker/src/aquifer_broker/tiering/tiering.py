@@ -1,4 +1,4 @@
-"""Everything of tiered storage in a broker, made only when it is enabled (SR-1)."""
+"""Assembles the broker's tiered storage components."""
 
 from collections.abc import Callable
 from contextlib import AsyncExitStack
@@ -46,7 +46,7 @@ __all__ = ["TieringComponents"]
 logger = structlog.get_logger(__name__)
 
 _READ_DEADLINE_S: Final = 30.0
-# Above what slow stores take for a read, below what clients' own timeouts allow. A read goes on meanwhile, and the next fetch gets it.
+# Longer than a slow store's read, shorter than client timeouts. The read continues, and the next fetch gets its result.
 _STALLED_AFTER_S: Final = 5.0
 _READ_BUDGET_BYTES: Final = 256 << 20
 _LISTENER_KEY: Final = "aquifer.broker.log.service.listener"
@@ -57,8 +57,9 @@ _ADVERTISED_KEY: Final = "aquifer.broker.log.service.advertised"
 class TieringComponents:
     """The plugin object, the client of the manager, the announcements, BrokerLogService and remote reads.
 
-    An async context manager. Entering configures the plugin and starts everything; it does not wait for the manager. Leaving
-    stops in the opposite order: announcements, serving (copies under way may finish within the drain), reads, plugin.
+    An async context manager. Entering configures the plugin and starts everything; it does not wait for the
+    manager. Leaving stops in the opposite order: announcements, serving (copies in progress may finish within
+    the drain), reads, plugin.
 
     Attributes:
         remote_log: For the handlers; valid while the context is open.
@@ -78,15 +79,15 @@ class TieringComponents:
         hot: HotTraffic,
         make_yield: Callable[..., ReadBackpressure] = ReadBackpressure,
     ) -> None:
-        """Prepares; nothing is made yet.
+        """Nothing is made yet.
 
         Args:
             config: Of this broker, with remote storage enabled.
             cluster_id: Passed to the plugin.
             logs: The local logs.
             partitions: What is hosted here.
-            storage_class: `remote.log.storage.manager.class.name`, imported and checked (SR-2).
-            metadata_class: `remote.log.metadata.manager.class.name`, likewise (SR-3).
+            storage_class: `remote.log.storage.manager.class.name`, imported and checked.
+            metadata_class: `remote.log.metadata.manager.class.name`, likewise.
             hot: Traffic that remote reads give way to.
             make_yield: Makes what they give way by.
         """
@@ -207,13 +208,13 @@ class TieringComponents:
             self._config.metadata_manager_configs(self._cluster_id), METADATA_PREFIX
         )
         if self._config.values["remote.log.metadata.manager.class.name"] == GRPC_METADATA_MANAGER:
-            # One service keeps the facts of the cluster and of remote segments.
+            # One service stores both cluster and segment metadata.
             properties.setdefault("endpoints", ",".join(self._config.metadata_endpoints))
             return self._with_tls(properties)
         return properties
 
     def _with_tls(self, properties: dict[str, str]) -> dict[str, str]:
-        """TLS as to all services, unless the role has its own."""
+        """Apply the shared TLS settings unless the plugin has its own."""
         if any(key.startswith("tls.") for key in properties):
             return properties
         return properties | role_tls(self._config.values)

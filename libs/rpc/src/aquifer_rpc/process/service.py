@@ -84,7 +84,7 @@ def run_service(
 
 
 def own_stop_s(settings: ServiceSettings) -> float:
-    """How long a server may take to drain, and to send the last traces and metrics to a collector that does not answer."""
+    """How long a server may take to drain, and to send the last traces and metrics to a collector that does not respond."""
     grpc = settings.grpc
     return grpc.drain_delay_s + grpc.drain_grace_s + 2 * settings.telemetry.export_timeout_s
 

@@ -57,7 +57,7 @@ async def serve(settings: ManagerSettings) -> None:
     """Runs the manager service until SIGTERM, then lets runs end and releases everything in reverse order.
 
     Raises:
-        InvalidConfigurationError: a role's class or property is refused.
+        InvalidConfigurationError: a plugin class or property is invalid.
     """
     async with Manager(settings) as manager:
         await manager.server.run_until_signal()
@@ -66,8 +66,8 @@ async def serve(settings: ManagerSettings) -> None:
 class Manager:
     """A running manager service: the composition root, as an async context manager.
 
-    It is ready as soon as it listens: announcements are taken and reads refused with UNAVAILABLE while metadata or storage is
-    down, so that brokers never wait for those (SR-36).
+    It is ready as soon as it listens: announcements are taken and reads refused with UNAVAILABLE while
+    metadata or storage is down, so that brokers never wait for those.
     """
 
     server: GrpcServer
@@ -82,7 +82,7 @@ class Manager:
         metadata: RemoteLogMetadataManager | None = None,
         clock: Clock | None = None,
     ) -> None:
-        """Prepares.
+        """Initialize.
 
         Args:
             settings: of the service.

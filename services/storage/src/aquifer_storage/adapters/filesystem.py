@@ -322,7 +322,7 @@ class _FileUpload:
 
 
 def _sync_names(path: Path, root: Path) -> None:
-    """Make the name of a file last, and those of its directories, which whoever made them may not have synced yet."""
+    """Fsync the directory entries of a file and of its parents, which their creator may not have synced yet."""
     for folder in path.parents:
         _sync_directory(folder)
         if folder == root:

@@ -46,7 +46,7 @@ class PluggedRemoteStorageManager(RemoteStorageManager):
 
         Raises:
             InvalidConfigurationError: a property is unknown, missing or refused.
-            RemoteStorageUnavailableError: the store does not answer, or refuses the credentials.
+            RemoteStorageUnavailableError: the store does not respond, or refuses the credentials.
         """
         properties = Properties(configs)
         objects = self._open_store(properties)

@@ -59,7 +59,7 @@ class Written(IntEnum):
 
 
 class ObjectUpload(Protocol):
-    """An object that is written in parts; nobody sees it before `complete`.
+    """A multipart upload, invisible until `complete`.
 
     Parts may be written concurrently and in any order. All but the last have the same size.
     """
@@ -74,7 +74,7 @@ class ObjectUpload(Protocol):
     async def complete(self) -> bool:
         """Make the object visible, its parts in the order of their numbers, unless there is one; false when there is.
 
-        After an answer was lost, false may also mean that this very call has made it.
+        After a response was lost, false may also mean that this very call has made it.
         """
         ...
 
@@ -86,9 +86,9 @@ class ObjectUpload(Protocol):
 class ObjectStore(Protocol):
     """Objects under keys.
 
-    Every method raises `RemoteStorageUnavailableError` when the store does not answer in time or
-    refuses load, after retries, and `RemoteResourceNotFoundError` only when the store said that the
-    object is not there.
+    Every method raises `RemoteStorageUnavailableError` when the store does not respond in time or refuses
+    load, after retries, and `RemoteResourceNotFoundError` only when the store said that the object is not
+    there.
     """
 
     async def put(self, key: str, data: Buffer) -> Written:
@@ -98,20 +98,20 @@ class ObjectStore(Protocol):
     async def create(self, key: str, data: Buffer, *, sha256: str | None = None) -> Written:
         """Write an object unless there is one; `Written.NOT` when there is one.
 
-        After an answer was lost, that may also mean that this very call has written it.
+        After a response was lost, that may also mean that this very call has written it.
 
         Args:
             key: the object.
             data: its bytes.
-            sha256: their hex SHA-256 where it is known, so that nobody needs to take it again.
+            sha256: their hex SHA-256 if known, to avoid recomputing it.
         """
         ...
 
     async def replace(self, key: str, data: Buffer, *, found: bytes) -> Written:
         """Write an object in place of the one that was found; `Written.NOT` when another or none is there by now.
 
-        After an answer was lost, that may also mean that this very call has written it. A store without conditional writes is looked
-        at just before.
+        After a response was lost, that may also mean that this very call has written it. A store without
+        conditional writes is looked at just before.
 
         Args:
             key: the object.
@@ -125,7 +125,7 @@ class ObjectStore(Protocol):
         ...
 
     async def abort_uploads(self, key: str) -> int:
-        """Forget every unfinished upload of a key, whoever began it; returns how many."""
+        """Abort all unfinished uploads of a key; return the count."""
         ...
 
     async def get(self, key: str, position: int = 0, length_bytes: int | None = None) -> bytes:
@@ -135,7 +135,7 @@ class ObjectStore(Protocol):
     def read(
         self, key: str, position: int, lengths_bytes: Sequence[int]
     ) -> AsyncGenerator[bytes, None]:
-        """Read adjacent ranges with one request, one after the other, as they are asked for.
+        """Read adjacent ranges with one request, sequentially, as they are asked for.
 
         A range that reaches past the object's end comes short. Closing the iterator ends the
         transfer.
@@ -171,7 +171,7 @@ class StoreClock(Protocol):
     """The clock of a store."""
 
     async def store_time_ms(self) -> int | None:
-        """Time at the store now; none when it does not tell."""
+        """The store's current time; None if not reported."""
         ...
 
 
@@ -215,7 +215,7 @@ class KeyRing(Protocol):
 
         Raises:
             PreconditionError: the active key cannot be used (ENCRYPTION_KEY_UNAVAILABLE).
-            UnavailableError: the provider does not answer.
+            UnavailableError: the provider does not respond.
         """
         ...
 
@@ -224,7 +224,7 @@ class KeyRing(Protocol):
 
         Raises:
             PreconditionError: the key is missing or another one (ENCRYPTION_KEY_UNAVAILABLE).
-            UnavailableError: the provider does not answer.
+            UnavailableError: the provider does not respond.
         """
         ...
 

@@ -1,4 +1,4 @@
-"""One pass of local retention over a log (Kafka's UnifiedLog)."""
+"""Applies local retention to a log."""
 
 from collections.abc import Iterator
 from dataclasses import replace
@@ -50,7 +50,7 @@ def delete_expired_segments(
 
 
 def preview_retention(state: LogState, now_ms: int) -> RetentionPreview:
-    """Returns what retention would delete for good if expiration were not paused."""
+    """Returns what retention would delete permanently if expiration were not paused."""
     config = state.config
     policy = replace(_policy(state), delete=config.delete and not config.copied_to_remote)
     segments = list(_facts(state))

@@ -1,4 +1,4 @@
-"""The tiered partitions of this broker, as the manager is to know them."""
+"""Leader and follower roles of this broker's tiered partitions."""
 
 from collections.abc import Iterator
 

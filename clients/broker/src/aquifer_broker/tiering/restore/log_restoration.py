@@ -1,4 +1,4 @@
-"""Gives a log back what its disk lost: its end, leader epochs and producers from remote storage (Kafka's TierStateMachine)."""
+"""Restores a log's end offset, leader epochs and producer state from remote storage (Kafka's TierStateMachine)."""
 
 import asyncio
 from collections.abc import Callable, Sequence
@@ -38,11 +38,11 @@ class LogRestoration:
         self._storage = storage
 
     async def restore(self, awaited: AwaitedLog, admit: Callable[[], None]) -> None:
-        """Lets the log go on behind the last remote record, unless it reaches further itself. Idempotent.
+        """Continue the log after the last remote record, unless it already extends further. Idempotent.
 
         Raises:
-            RemoteStorageUnavailableError: Remote storage does not answer, or this broker has yet to get a leader epoch above
-                all that are remote; nothing was changed.
+            RemoteStorageUnavailableError: Remote storage does not respond, or this broker has yet to get a
+                leader epoch above all that are remote; nothing was changed.
             AquiferError: What remote storage answered; the log may be empty by then, and is not to be used.
         """
         tip, log = awaited.topic_id_partition, awaited.log
@@ -65,7 +65,7 @@ class LogRestoration:
             local_end_offset=before,
             restored_to=remote.end_offset,
             log_start_offset=log.log_start_offset,
-            lost="what was appended behind the restored offset and never copied; how much is unknown",
+            lost="an unknown number of records after the restored offset that were never copied",
         )
 
     async def bootstrap_follower(
@@ -77,7 +77,7 @@ class LogRestoration:
         log_start_offset: int,
         admit: Callable[[], None],
     ) -> None:
-        """Implements `replication.follower.RemoteBootstrap` (SR-24).
+        """Implements `replication.follower.RemoteBootstrap`.
 
         Raises:
             RemoteStorageUnavailableError: The segment is not listed, or remote storage is unavailable; nothing was changed.
@@ -103,7 +103,7 @@ class LogRestoration:
         """Finds the leader epochs of the remote part of a log whose checkpoint was lost. Idempotent.
 
         Raises:
-            RemoteStorageUnavailableError: Remote storage does not answer; nothing was changed.
+            RemoteStorageUnavailableError: Remote storage does not respond; nothing was changed.
         """
         remote = await find_remote_part(self._metadata, log.topic_id_partition)
         older = [each for each in remote.finished if each.start_offset < log.local_log_start_offset]

@@ -1,4 +1,4 @@
-"""Finds out what lost disks and files have cost, and has it restored; nothing else waits for that (SR-36)."""
+"""Detects logs that lost data and restores them in the background."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
@@ -31,8 +31,8 @@ _BACKOFF_MAX_S: Final = 5.0
 class LostLogs:
     """Works off `HostedPartitions.awaited`, and hosted logs that lack leader epochs, for as long as it takes.
 
-    An async context manager. A log that was merely begun anew needs one question to the metadata role; what has to be restored
-    has a loop of its own, so that new partitions do not wait for it.
+    An async context manager. A newly created log needs only one metadata lookup; restoration has its own
+    loop, so that new partitions do not wait for it.
     """
 
     def __init__(
@@ -43,7 +43,7 @@ class LostLogs:
         *,
         completed: Callable[[], None],
     ) -> None:
-        """Prepares.
+        """Initialize.
 
         Args:
             partitions: What is hosted here, and what is not yet.
@@ -180,7 +180,7 @@ class LostLogs:
         return errors
 
     def _tell(self, topic_id_partition: TopicIdPartition, reason: str) -> None:
-        """One line for each new reason; the loop's own lines tell that it lasts."""
+        """Log once per new reason; the loop logs repeated failures itself."""
         if self._reasons.get(topic_id_partition) != reason:
             self._reasons[topic_id_partition] = reason
             logger.warning(

@@ -1,4 +1,4 @@
-"""The tables; `migrations/` makes them, a test holds both equal."""
+"""Table definitions; a test keeps them in sync with `migrations/`."""
 
 from sqlalchemy import (
     BigInteger,

@@ -36,7 +36,7 @@ class S3Options:
         region: of the bucket; signatures need it.
         connections: connections and threads; more requests at once wait.
         connect_timeout_s: longest time to connect.
-        read_timeout_s: longest silence of the store within a request; 256 KiB of a body must go out in it.
+        read_timeout_s: inactivity timeout of a request; an upload must send 256 KiB within it.
         retry_timeout_s: how long a request is tried again, counted from its first attempt.
         create_bucket: create the bucket when it is missing.
         ca_file: PEM authorities to trust, read again when the file changes; none: certifi's.
@@ -148,7 +148,7 @@ class S3Client(CheckedWrites):
             release(response)
 
     def get_with_etag(self, key: str) -> tuple[bytes, str | None]:
-        """Read a whole object; also its ETag, none where the answer has none that tells its bytes."""
+        """Read a whole object and its ETag; None if the response has no strong ETag."""
         response = self.open(key, 0, None)
         try:
             etag = response.headers.get("etag")
@@ -158,7 +158,7 @@ class S3Client(CheckedWrites):
             release(response)
 
     def open(self, key: str, position: int, length_bytes: int | None) -> urllib3.BaseHTTPResponse:
-        """Begin to read a range; the answer's connection must be given back.
+        """Begin to read a range; the response's connection must be given back.
 
         Raises:
             RemoteStorageUnavailableError: what comes is not that range, or in another form.
@@ -215,7 +215,7 @@ class S3Client(CheckedWrites):
         return create
 
     def time_ms(self) -> int | None:
-        """Time at the store by the Date of an answer, taken for the middle of that second."""
+        """Time at the store by the Date of a response, taken for the middle of that second."""
         date = self._probe().headers.get("date")
         if date is None:
             return None
@@ -283,7 +283,7 @@ def _credentials(options: S3Options) -> Provider:
 def unasked(
     response: urllib3.BaseHTTPResponse, position: int, length_bytes: int | None
 ) -> str | None:
-    """What an answer is instead of the range that was asked for, as its head says; its bytes would pass for a damaged segment."""
+    """What a response is instead of the range that was asked for, as its head says; its bytes would pass for a damaged segment."""
     encoding = response.headers.get("content-encoding", "")
     if encoding not in ("", "identity", "aws-chunked"):
         return f"a body encoded with {encoding}"
@@ -295,7 +295,7 @@ def unasked(
 
 
 def read_piece(response: urllib3.BaseHTTPResponse, length_bytes: int) -> bytes:
-    """Read the next bytes of an answer; fewer only at its announced end.
+    """Read the next bytes of a response; fewer only at its announced end.
 
     Raises:
         IncompleteRead: the connection ended before.
@@ -307,7 +307,7 @@ def read_piece(response: urllib3.BaseHTTPResponse, length_bytes: int) -> bytes:
 
 
 def release(response: urllib3.BaseHTTPResponse) -> None:
-    """Give the connection of an answer back, or close it when the answer was not read to its end."""
+    """Give the connection of a response back, or close it when the response was not read to its end."""
     if response.length_remaining:
         response.close()
     response.release_conn()

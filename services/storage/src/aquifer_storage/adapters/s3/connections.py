@@ -13,7 +13,7 @@ _PIECE_BYTES: Final = 256 * 1024
 
 
 class _SendsInPieces(HTTPConnection):
-    """Bounds the silence while a body is sent, not the whole body.
+    """Applies the timeout to each piece of a body instead of the whole.
 
     `socket.sendall` takes the socket's timeout for all that it is given, and urllib3 leaves the connect timeout in place until the
     request is sent: a large part over a slow link would end with it. Here each piece has `send_timeout_s` of its own.
@@ -55,8 +55,8 @@ def connection_pools(
     """Return urllib3's pool manager over such connections.
 
     Args:
-        timeout: for connecting, and for the store's silence while it is read from or sent to.
-        trust: whose certificates are believed, asked for each new connection; none: TLS is not used.
+        timeout: connect and inactivity timeouts.
+        trust: trusted CAs, consulted for each new connection; None without TLS.
         pool_options: what else urllib3 takes.
     """
     pools = urllib3.PoolManager(timeout=timeout, **pool_options)

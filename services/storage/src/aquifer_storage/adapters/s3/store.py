@@ -145,7 +145,7 @@ class S3ObjectStore:
     async def read(
         self, key: str, position: int, lengths_bytes: Sequence[int]
     ) -> AsyncGenerator[bytes, None]:
-        """Read adjacent ranges with one request, which goes on where it was cut off."""
+        """Read adjacent ranges with one request, resuming if it is interrupted."""
         retries = Retries(self._options.retry_timeout_s, self._clock)
         done = 0
         while done < len(lengths_bytes):
@@ -220,7 +220,7 @@ class S3ObjectStore:
             )
 
     async def store_time_ms(self) -> int | None:
-        """Time at the store, in whole seconds; none when it does not tell."""
+        """The store's time, at one-second resolution; None if not reported."""
         return await self.request("head_bucket", "", lambda client: client.time_ms())
 
     async def keeps_versions(self, key: str) -> bool:
@@ -247,7 +247,7 @@ class S3ObjectStore:
         call: Callable[[S3Client], _T],
         sent_bytes: int = 0,
     ) -> _T:
-        """Make a request in a thread, again while the store does not answer and time is left."""
+        """Make a request in a thread, again while the store does not respond and time is left."""
         retries = Retries(self._options.retry_timeout_s, self._clock)
         while True:
             credentials = self._client.credentials()
@@ -276,7 +276,7 @@ class S3ObjectStore:
     async def _read_once(
         self, key: str, position: int, lengths_bytes: Sequence[int], attempt: int
     ) -> AsyncGenerator[bytes, None]:
-        """Read ranges with one request; its place is given back when the answer begins, since the reader sets the pace then."""
+        """Read ranges with one request. The permit is released when the response starts, since the reader sets the pace from then on."""
         limit = self._limits.of("get_object")
         async with self._read_connections, AsyncExitStack() as stack:
             async with limit.slot():

@@ -1,7 +1,7 @@
 """S3 writes with server-verified checksums.
 
-Nothing else finds a body that was damaged on its way: some stores do not look at the digest in a request's signature. The checksum is
-the CRC-32C that S3 has for this. A store that does not know it gets Content-MD5, which is as old as S3, from then on.
+Only this detects corruption in transit, since some stores ignore the signature's payload digest. The checksum
+is CRC-32C, with a permanent fallback to Content-MD5 for stores that do not support it.
 """
 
 import base64
@@ -131,7 +131,7 @@ class CheckedWrites(BucketRequests):
         if not replace:
             headers["If-None-Match"] = "*"
         answer = self._send("POST", key, body, headers, {"uploadId": upload_id})
-        # S3 may fail after it has answered 200; the body tells.
+        # S3 can return 200 with an error in the body.
         if b"<Error>" in answer.data:
             raise S3Error.fromxml(answer)
         if not CompleteMultipartUploadResult(answer).etag:

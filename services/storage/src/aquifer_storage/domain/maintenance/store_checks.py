@@ -92,7 +92,7 @@ async def _damaged_bodies(bench: Bench) -> str:
 
 
 async def _missing_objects(bench: Bench) -> str:
-    """What is not there is said not to be there: with a 403 nobody could tell it from a lack of rights."""
+    """A missing object must be reported as such; a 403 is indistinguishable from missing permissions."""
     key = bench.key("nothing")
     _expect(await bench.objects.size_bytes(key) is None, "an object that was never written exists")
     try:
@@ -243,7 +243,7 @@ async def _clock(bench: Bench) -> str:
     before_ms = bench.clock.now_ms()
     store_ms = await bench.tested.store_time_ms()
     after_ms = bench.clock.now_ms()
-    _expect(store_ms is not None, "the store does not tell its time")
+    _expect(store_ms is not None, "the store does not report its time")
     skew_ms = (store_ms or 0) - (before_ms + after_ms) // 2
     text = (
         f"the store's clock is {abs(skew_ms) / 1000:.1f} s {'ahead' if skew_ms > 0 else 'behind'}"
