@@ -4,8 +4,8 @@ import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable
 
+from aquifer_core.backoff import Backoff
 from aquifer_core.errors import RemoteStorageUnavailableError
-from aquifer_manager.domain.backoff import Backoff
 from aquifer_manager.domain.scheduling.lane import LaneSettings
 from aquifer_manager.domain.scheduling.scheduler import Scheduler
 from aquifer_manager.domain.scheduling.tasks import TaskKey, TaskOutcome, TaskType

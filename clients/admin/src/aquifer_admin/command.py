@@ -15,8 +15,6 @@ from aquifer_admin.bounds import MAX_SECONDS
 from aquifer_admin.connection import ConnectionOptions, Role, Session
 from aquifer_admin.render import Report, emit
 
-__all__ = ["command"]
-
 P = ParamSpec("P")
 
 _PANEL = "Connection"

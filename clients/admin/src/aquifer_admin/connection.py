@@ -12,8 +12,6 @@ from aquifer_rpc.channel import Channel, connect
 from aquifer_rpc.client.calls import call_stream, call_unary
 from aquifer_rpc.settings import GrpcClientSettings, TlsClientSettings
 
-__all__ = ["ConnectionOptions", "Peer", "Role", "Session", "cause"]
-
 Req = TypeVar("Req")
 Res = TypeVar("Res")
 

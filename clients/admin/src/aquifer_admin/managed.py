@@ -13,8 +13,6 @@ from aquifer_admin.cluster import in_parallel
 from aquifer_admin.connection import Peer, Role, Session
 from aquifer_admin.documents import Document
 
-__all__ = ["find_manager", "managers_of", "read_partitions"]
-
 
 async def read_partitions(
     session: Session, topic: str, managers: Sequence[Peer] | None = None

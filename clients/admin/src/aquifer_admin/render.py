@@ -26,8 +26,6 @@ from rich.text import Text
 
 from aquifer_admin.documents import Document
 
-__all__ = ["Column", "OutputError", "Report", "details", "emit", "progress_by_bytes", "table"]
-
 # What is piped must not be wrapped at the width of a terminal that is not there.
 _WIDTH_WITHOUT_TERMINAL = 240
 _WIDTH_UNBOUNDED = 100_000

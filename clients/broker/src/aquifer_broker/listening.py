@@ -16,8 +16,6 @@ from aquifer_broker.peers.identity import INTER_BROKER_ENDPOINT
 from aquifer_broker.protocol.server import Dispatch, KafkaServer
 from aquifer_broker.protocol.tls import ListenerTls
 
-__all__ = ["endpoints_told", "inter_broker_listener", "listen"]
-
 _REAPER_INTERVAL_S: Final = 10.0
 
 

@@ -4,8 +4,6 @@ import os
 from collections.abc import Callable
 from pathlib import Path
 
-__all__ = ["kept_text", "write_private"]
-
 
 def kept_text(file: Path, make: Callable[[], str]) -> str:
     """Read an owner-only file, creating it if it is missing.

@@ -6,8 +6,6 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import IO, Final
 
-__all__ = ["Ended", "run_program"]
-
 _TAIL_BYTES: Final = 2_000
 
 

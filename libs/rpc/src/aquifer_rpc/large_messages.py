@@ -13,18 +13,6 @@ from typing import Final, NamedTuple, TypeVar, cast
 from aquifer_core.formats.checksum import Buffer, crc32c
 from google.protobuf.message import DecodeError, Message
 
-__all__ = [
-    "MAX_DATA_BYTES",
-    "WireChunk",
-    "WirePiece",
-    "decode_chunk_or",
-    "decode_piece",
-    "encode_chunk_or",
-    "encoded_data",
-    "encoded_pieces",
-    "large_bytes_or",
-]
-
 MAX_DATA_BYTES: Final = 1 << 20
 
 _POSITION: Final = 1  # int64

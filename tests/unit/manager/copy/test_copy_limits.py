@@ -1,11 +1,11 @@
 """What keeps copies back: quota, settings, offsets that contradict each other (SR-16, SR-20)."""
 
 import pytest
+from aquifer_core.backoff import Backoff
 from aquifer_core.errors import (
     ErrorReason,
     PreconditionError,
 )
-from aquifer_manager.domain.backoff import Backoff
 from aquifer_manager.domain.copy.throttle import CopyThrottle
 from aquifer_manager.domain.explain.reasons import WhyQuestion, WhyReason
 from aquifer_manager.domain.partitions.topic_config import TopicConfig

@@ -5,8 +5,8 @@ from collections import Counter
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 
+from aquifer_core.backoff import Backoff
 from aquifer_core.ports import Clock
-from aquifer_manager.domain.backoff import Backoff
 from aquifer_manager.domain.copy.upload_slots import UploadSlots
 from aquifer_manager.domain.scheduling.lane import LaneSettings
 from aquifer_manager.domain.scheduling.scheduler import Scheduler

@@ -5,10 +5,10 @@ from collections.abc import AsyncIterator, Collection
 from contextlib import asynccontextmanager
 
 import pytest
+from aquifer_core.backoff import Backoff
 from aquifer_core.errors import RemoteStorageUnavailableError
 from aquifer_core.fakes.remote_log_metadata import InMemoryRemoteLogMetadataManager
 from aquifer_core.task_pauses import PausesUnsupportedError, PauseTarget, TaskPause
-from aquifer_manager.domain.backoff import Backoff
 from aquifer_manager.domain.scheduling.lane import LaneSettings
 from aquifer_manager.domain.scheduling.pauses import PausedTasks
 from aquifer_manager.domain.scheduling.scheduler import Scheduler

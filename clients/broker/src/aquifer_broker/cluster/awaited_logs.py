@@ -8,8 +8,6 @@ from aquifer_core.ids import TopicIdPartition
 
 from aquifer_broker.log.partition_log import PartitionLog
 
-__all__ = ["AwaitedLog", "AwaitedLogs"]
-
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AwaitedLog:

@@ -21,8 +21,6 @@ from aquifer_broker.log.partition_log import PartitionLog
 from aquifer_broker.replication import metrics
 from aquifer_broker.replication.partition import Partition, PartitionContext, Role, SubmitIsr
 
-__all__ = ["HostedPartitions", "LeadershipListener"]
-
 logger = structlog.get_logger(__name__)
 
 _RETRY_S: Final = 1.0

@@ -10,8 +10,6 @@ from aquifer_rpc.process.supervised import SupervisedLoop
 
 from aquifer_broker.cluster.ports import ClusterMetadata
 
-__all__ = ["IsrUpdater"]
-
 _BATCH_SIZE: Final = 1_000
 
 

@@ -48,8 +48,6 @@ if TYPE_CHECKING:
         ClusterMetadataServiceAsyncStub,
     )
 
-__all__ = ["GrpcClusterMetadata"]
-
 _LEASE_DEADLINE_S: Final = 3.0
 _LEADERSHIP_DEADLINE_S: Final = 10.0
 _OFFSETS_DEADLINE_S: Final = 5.0

@@ -5,8 +5,6 @@ from typing import Final
 from aquifer_broker.cluster.ports import ClusterMetadata
 from aquifer_broker.cluster.view import ClusterView
 
-__all__ = ["reclaim_leadership"]
-
 _BATCH_SIZE: Final = 1_000
 
 

@@ -14,8 +14,6 @@ from aquifer_broker.log.errors import LogStorageError
 from aquifer_broker.log.manager import LogManager
 from aquifer_broker.log.partition_log import PartitionLog
 
-__all__ = ["ReplicaReporter"]
-
 _BATCH_SIZE: Final = 1_000
 
 

@@ -21,8 +21,6 @@ from aquifer_broker.config.replication_keys import check_replication
 from aquifer_broker.config.suite_tls import check_tls
 from aquifer_broker.log.config import LogConfig, parse_server_defaults
 
-__all__ = ["BrokerConfig", "is_known_key"]
-
 _EVERYWHERE: Final = ("0.0.0.0", "::")
 
 

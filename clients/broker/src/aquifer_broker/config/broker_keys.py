@@ -18,8 +18,6 @@ from aquifer_broker.config.remote_keys import REMOTE_DEFINITIONS
 from aquifer_broker.config.replication_keys import REPLICATION_DEFINITIONS
 from aquifer_broker.config.suite_keys import SUITE_DEFINITIONS
 
-__all__ = ["BROKER_DEFINITIONS", "DEFINITIONS_BY_NAME"]
-
 _B, _S, _I, _L, _LIST = (
     ConfigType.BOOLEAN,
     ConfigType.STRING,

@@ -4,8 +4,6 @@ from typing import Any, Final
 
 from aquifer_core.formats.record_batch import TimestampType
 
-__all__ = ["config_text"]
-
 _TIMESTAMP_TYPES: Final = {
     TimestampType.CREATE_TIME: "CreateTime",
     TimestampType.LOG_APPEND_TIME: "LogAppendTime",

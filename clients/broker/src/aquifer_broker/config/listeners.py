@@ -7,8 +7,6 @@ from typing import Final
 
 from aquifer_core.config.definitions import refusal
 
-__all__ = ["Listener", "parse_host_port", "parse_listeners", "parse_protocol_map"]
-
 _LISTENER: Final = re.compile(
     r"(?P<name>[A-Za-z0-9_.-]+)://(?P<host>\[[^\]]*\]|[^:\[\]]*):(?P<port>\d+)"
 )

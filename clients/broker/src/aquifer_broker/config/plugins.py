@@ -7,9 +7,6 @@ from aquifer_core.ports import RemoteLogMetadataManager, RemoteStorageManager
 from aquifer_broker.config.broker_config import BrokerConfig
 from aquifer_broker.config.remote_keys import GRPC_METADATA_MANAGER
 
-__all__ = ["Plugins", "check_plugins"]
-
-
 Plugins = tuple[type[RemoteStorageManager], type[RemoteLogMetadataManager]]
 
 

@@ -10,8 +10,6 @@ from aquifer_core.formats.properties import iter_properties
 
 from aquifer_broker.config.broker_config import BrokerConfig, is_known_key
 
-__all__ = ["load_broker_config", "load_properties", "parse_override"]
-
 
 def load_broker_config(path: Path, overrides: Iterable[str] = ()) -> BrokerConfig:
     """Reads and validates a file, with `key=value` overrides applied.

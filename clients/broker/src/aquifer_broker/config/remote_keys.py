@@ -12,14 +12,6 @@ from aquifer_core.config.definitions import (
     not_empty,
 )
 
-__all__ = [
-    "GRPC_METADATA_MANAGER",
-    "GRPC_STORAGE_MANAGER",
-    "METADATA_PREFIX",
-    "REMOTE_DEFINITIONS",
-    "STORAGE_PREFIX",
-]
-
 STORAGE_PREFIX: Final = "remote.log.storage."
 METADATA_PREFIX: Final = "remote.log.metadata."
 

@@ -7,8 +7,6 @@ from aquifer_core.config.definitions import LONG_MAX, ConfigType, at_least, defi
 
 from aquifer_broker.config.listeners import Listener
 
-__all__ = ["RACK_AWARE_SELECTOR", "REPLICATION_DEFINITIONS", "check_replication"]
-
 RACK_AWARE_SELECTOR: Final = "org.apache.kafka.common.replica.RackAwareReplicaSelector"
 
 _S, _I, _L = ConfigType.STRING, ConfigType.INT, ConfigType.LONG

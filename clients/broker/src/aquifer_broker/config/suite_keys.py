@@ -4,8 +4,6 @@ from typing import Final
 
 from aquifer_core.config.definitions import ConfigType, at_least, define, not_empty, one_of
 
-__all__ = ["SUITE_DEFINITIONS"]
-
 _S, _I, _L, _LIST = ConfigType.STRING, ConfigType.INT, ConfigType.LONG, ConfigType.LIST
 
 SUITE_DEFINITIONS: Final = (

@@ -7,8 +7,6 @@ from typing import Any, Final
 from aquifer_core.config.definitions import refusal
 from aquifer_rpc.settings import TlsClientSettings, TlsServerSettings
 
-__all__ = ["check_tls", "client_tls", "role_tls", "server_tls"]
-
 _PREFIX: Final = "aquifer."
 _CA: Final = "aquifer.tls.ca.file"
 _CERTIFICATE: Final = "aquifer.tls.certificate.file"

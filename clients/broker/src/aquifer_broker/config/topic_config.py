@@ -10,8 +10,6 @@ from aquifer_core.errors import InvalidConfigurationError
 
 from aquifer_broker.log.config import LogConfig, parse_log_config
 
-__all__ = ["effective_log_config", "validate_topic_configs"]
-
 logger = structlog.get_logger(__name__)
 
 

@@ -16,8 +16,6 @@ from aquifer_broker.cluster.ports import OffsetStore
 from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.coordination.group_placement import GroupRefusedError
 
-__all__ = ["CoordinatedOffsets"]
-
 _LOOK_S: Final = 5.0
 
 

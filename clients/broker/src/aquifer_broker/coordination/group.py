@@ -24,8 +24,6 @@ from aquifer_broker.coordination.group_values import (
     SyncResult,
 )
 
-__all__ = ["Group", "JoinReply", "SyncReply"]
-
 JoinReply = Callable[[JoinResult], None]
 SyncReply = Callable[[SyncResult], None]
 

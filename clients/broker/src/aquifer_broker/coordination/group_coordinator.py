@@ -25,8 +25,6 @@ from aquifer_broker.coordination.group_values import (
 )
 from aquifer_broker.coordination.offset_turns import OffsetWriteLocks
 
-__all__ = ["GroupCoordinator"]
-
 logger = structlog.get_logger(__name__)
 
 Result = TypeVar("Result")

@@ -7,8 +7,6 @@ from kio.schema.errors import ErrorCode
 
 from aquifer_broker.coordination.group_values import Member, MemberIdentity
 
-__all__ = ["GroupMembers"]
-
 
 class GroupMembers:
     """Membership of one group, without time and states."""

@@ -9,8 +9,6 @@ from kio.schema.errors import ErrorCode
 from aquifer_broker.cluster.view import ClusterChange, ClusterView
 from aquifer_broker.coordination.placement import coordinator_of
 
-__all__ = ["GroupPlacement", "GroupRefusedError", "Moved"]
-
 Moved = Callable[[str], bool]
 """Whether a group has, or may have had, another coordinator since it was last asked for here."""
 

@@ -6,18 +6,6 @@ from enum import StrEnum
 
 from kio.schema.errors import ErrorCode
 
-__all__ = [
-    "GroupSettings",
-    "GroupState",
-    "JoinRequest",
-    "JoinResult",
-    "JoinedMember",
-    "Member",
-    "MemberIdentity",
-    "SyncRequest",
-    "SyncResult",
-]
-
 NO_GENERATION = -1
 
 

@@ -13,8 +13,6 @@ from aquifer_broker.coordination.group_coordinator import GroupCoordinator
 from aquifer_broker.coordination.group_placement import GroupRefusedError, Moved
 from aquifer_broker.coordination.group_values import GroupState
 
-__all__ = ["OffsetCleanup"]
-
 logger = structlog.get_logger(__name__)
 
 

@@ -6,8 +6,6 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from typing import Final
 
-__all__ = ["OffsetWriteLocks"]
-
 _WAIT_S: Final = 5.0
 
 

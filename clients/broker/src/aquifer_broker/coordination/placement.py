@@ -3,8 +3,6 @@
 import hashlib
 from collections.abc import Iterable
 
-__all__ = ["coordinator_of"]
-
 
 def coordinator_of(key: str, broker_ids: Iterable[int]) -> int | None:
     """The broker for a group; when one broker goes, only its groups move. None: there is no broker."""

@@ -5,8 +5,6 @@ from typing import Final
 
 from aquifer_broker.cluster.ports import ClusterMetadata
 
-__all__ = ["ProducerIdAllocator"]
-
 _BLOCK_SIZE: Final = 1000
 
 

@@ -10,8 +10,6 @@ from kio.serial.readers import read_int16
 from aquifer_broker.coordination.group import Group
 from aquifer_broker.protocol.request_shape import ArrayTooLongError, array_check
 
-__all__ = ["subscribed_topics"]
-
 _read_subscription = entity_reader(ConsumerProtocolSubscription)
 _check_subscription = array_check(ConsumerProtocolSubscription)
 

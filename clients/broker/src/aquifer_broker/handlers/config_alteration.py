@@ -15,8 +15,6 @@ from aquifer_broker.config.topic_config import validate_topic_configs
 from aquifer_broker.handlers.config_resources import ResourceType, no_topic, resource_type
 from aquifer_broker.handlers.services import BrokerServices
 
-__all__ = ["ConfigAlteration"]
-
 _VIEW_WAIT_S: Final = 2.0
 
 

@@ -13,8 +13,6 @@ from aquifer_broker.config.broker_keys import BROKER_DEFINITIONS
 from aquifer_broker.config.config_text import config_text
 from aquifer_broker.log.config import parse_server_defaults
 
-__all__ = ["Dynamic", "broker_entries", "topic_entries"]
-
 
 class _Source(IntEnum):
     """Kafka's `DescribeConfigsResponse.ConfigSource`."""

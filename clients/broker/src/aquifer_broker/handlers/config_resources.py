@@ -8,8 +8,6 @@ from aquifer_core.errors import ErrorReason, InvalidRequestError, RemoteResource
 from aquifer_broker.handlers.config_entries import Dynamic
 from aquifer_broker.handlers.services import BrokerServices
 
-__all__ = ["ResourceType", "dynamic_of", "no_topic", "resource_type"]
-
 
 class ResourceType(IntEnum):
     """Kafka's `ConfigResource.Type`, as far as there are settings here."""

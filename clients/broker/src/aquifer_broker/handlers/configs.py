@@ -21,8 +21,6 @@ from aquifer_broker.handlers.error_codes import error_code_of
 from aquifer_broker.handlers.services import BrokerServices
 from aquifer_broker.protocol.dispatch import Answer, Call
 
-__all__ = ["AlterConfigsHandler", "DescribeConfigsHandler", "IncrementalAlterConfigsHandler"]
-
 logger = structlog.get_logger(__name__)
 
 _Work = Callable[[], Awaitable[Mapping[str, Any]]]

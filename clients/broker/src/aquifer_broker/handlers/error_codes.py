@@ -14,8 +14,6 @@ from aquifer_core.errors import (
 )
 from kio.schema.errors import ErrorCode
 
-__all__ = ["error_code_of", "error_code_of_reason"]
-
 _BY_REASON: Final[Mapping[ErrorReason, ErrorCode]] = {
     ErrorReason.PARTITION_NOT_FOUND: ErrorCode.unknown_topic_or_partition,
     ErrorReason.TOPIC_NOT_FOUND: ErrorCode.unknown_topic_or_partition,

@@ -22,8 +22,6 @@ from aquifer_broker.protocol.entities import millis
 from aquifer_broker.protocol.traffic_metrics import fetched
 from aquifer_broker.replication.fetcher import FETCH_VERSION
 
-__all__ = ["FetchHandler"]
-
 logger = structlog.get_logger(__name__)
 
 

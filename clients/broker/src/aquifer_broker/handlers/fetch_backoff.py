@@ -9,8 +9,6 @@ from aquifer_core.backoff import Backoff
 
 from aquifer_broker.protocol.dispatch import Answer, Call
 
-__all__ = ["FetchBackoff"]
-
 _BACKOFF: Final = Backoff.between(0.01, 0.5, jitter=0.2)
 
 

@@ -19,8 +19,6 @@ from aquifer_broker.protocol.codec import BufferChain
 from aquifer_broker.replication.partition import Partition
 from aquifer_broker.replication.selector import follower_in_rack
 
-__all__ = ["FetchPass", "FetchTarget", "PartitionRead"]
-
 logger = structlog.get_logger(__name__)
 
 

@@ -17,8 +17,6 @@ from aquifer_broker.handlers.error_codes import error_code_of
 from aquifer_broker.handlers.fetch_read import PartitionRead
 from aquifer_broker.handlers.services import BrokerServices
 
-__all__ = ["read_remote"]
-
 logger = structlog.get_logger(__name__)
 
 _DEFAULT_THROTTLE_MS: Final = 100

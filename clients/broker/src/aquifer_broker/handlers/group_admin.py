@@ -11,8 +11,6 @@ from aquifer_broker.handlers.error_codes import error_code_of
 from aquifer_broker.handlers.services import BrokerServices
 from aquifer_broker.protocol.dispatch import Answer, Call
 
-__all__ = ["DeleteGroupsHandler", "DescribeGroupsHandler", "ListGroupsHandler"]
-
 logger = structlog.get_logger(__name__)
 
 _TYPE = "classic"

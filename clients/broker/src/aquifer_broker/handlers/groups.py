@@ -11,14 +11,6 @@ from aquifer_broker.handlers.services import BrokerServices
 from aquifer_broker.protocol.dispatch import Answer, Call
 from aquifer_broker.protocol.entities import millis
 
-__all__ = [
-    "FindCoordinatorHandler",
-    "HeartbeatHandler",
-    "JoinGroupHandler",
-    "LeaveGroupHandler",
-    "SyncGroupHandler",
-]
-
 
 class _KeyType(IntEnum):
     GROUP = 0

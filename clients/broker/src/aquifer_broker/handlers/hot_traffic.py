@@ -6,9 +6,6 @@ from typing import Final
 
 from aquifer_broker.protocol.client import Client
 
-__all__ = ["HotTraffic"]
-
-
 _CATCHING_UP_S: Final = 10.0
 
 

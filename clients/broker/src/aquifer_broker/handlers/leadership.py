@@ -14,12 +14,6 @@ from aquifer_broker.handlers.services import BrokerServices
 from aquifer_broker.protocol.dispatch import Answer, Call
 from aquifer_broker.protocol.entities import millis
 
-__all__ = [
-    "AlterPartitionReassignmentsHandler",
-    "ElectLeadersHandler",
-    "ListPartitionReassignmentsHandler",
-]
-
 _PREFERRED: Final = 0
 _UNCLEAN: Final = 1
 _BATCH_SIZE: Final = 1_000

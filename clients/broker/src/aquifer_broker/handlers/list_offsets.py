@@ -18,8 +18,6 @@ from aquifer_broker.protocol.dispatch import Answer, Call
 from aquifer_broker.protocol.entities import millis
 from aquifer_broker.replication.partition import Partition
 
-__all__ = ["ListOffsetsHandler"]
-
 logger = structlog.get_logger(__name__)
 
 

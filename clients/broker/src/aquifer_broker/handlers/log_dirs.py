@@ -15,8 +15,6 @@ from aquifer_broker.handlers.services import BrokerServices
 from aquifer_broker.log.partition_log import PartitionLog
 from aquifer_broker.protocol.dispatch import Answer, Call
 
-__all__ = ["AlterReplicaLogDirsHandler", "DescribeLogDirsHandler"]
-
 logger = structlog.get_logger(__name__)
 
 

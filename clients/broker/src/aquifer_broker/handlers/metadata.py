@@ -14,14 +14,6 @@ from aquifer_broker.handlers.topic_creation import TopicCreation
 from aquifer_broker.protocol.dispatch import Answer, Call
 from aquifer_broker.protocol.versions import ADVERTISED_MIN_VERSIONS, SUPPORTED
 
-__all__ = [
-    "ApiVersionsHandler",
-    "DescribeClusterHandler",
-    "DescribeTopicPartitionsHandler",
-    "MetadataHandler",
-    "broker_entry",
-]
-
 logger = structlog.get_logger(__name__)
 
 _INTERNAL_TOPICS: Final = frozenset({"__consumer_offsets", "__transaction_state"})

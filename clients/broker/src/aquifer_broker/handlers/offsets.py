@@ -13,8 +13,6 @@ from aquifer_broker.handlers.error_codes import error_code_of
 from aquifer_broker.handlers.services import BrokerServices, topic_key
 from aquifer_broker.protocol.dispatch import Answer, Call
 
-__all__ = ["OffsetCommitHandler", "OffsetDeleteHandler", "OffsetFetchHandler"]
-
 logger = structlog.get_logger(__name__)
 
 

@@ -24,8 +24,6 @@ from aquifer_broker.protocol.traffic_metrics import produced
 from aquifer_broker.replication.commits import PendingCommits
 from aquifer_broker.replication.partition import Partition
 
-__all__ = ["ProduceHandler"]
-
 logger = structlog.get_logger(__name__)
 
 _ALL: Final = -1

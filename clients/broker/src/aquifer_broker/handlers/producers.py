@@ -7,8 +7,6 @@ from aquifer_broker.handlers.error_codes import error_code_of
 from aquifer_broker.handlers.services import BrokerServices
 from aquifer_broker.protocol.dispatch import Answer, Call
 
-__all__ = ["InitProducerIdHandler"]
-
 logger = structlog.get_logger(__name__)
 
 

@@ -14,8 +14,6 @@ from aquifer_broker.protocol.dispatch import Answer, Call
 from aquifer_broker.protocol.entities import millis
 from aquifer_broker.replication.partition import Partition
 
-__all__ = ["DeleteRecordsHandler", "OffsetForLeaderEpochHandler"]
-
 logger = structlog.get_logger(__name__)
 
 _TO_HIGH_WATERMARK = -1

@@ -53,8 +53,6 @@ from aquifer_broker.handlers.topics import (
 from aquifer_broker.protocol.dispatch import Handler
 from aquifer_broker.protocol.versions import ApiKey
 
-__all__ = ["build_handlers"]
-
 
 def build_handlers(services: BrokerServices, creation: TopicCreation) -> dict[ApiKey, Handler]:
     """One handler for every API of the version table."""

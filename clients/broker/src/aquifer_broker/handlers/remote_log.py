@@ -10,8 +10,6 @@ from aquifer_broker.log.partition_log import PartitionLog
 from aquifer_broker.log.values import FetchIsolation, TimestampAndOffset
 from aquifer_broker.protocol.codec import BufferChain
 
-__all__ = ["RemoteLog", "RemoteRead", "RemoteReadRequest"]
-
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RemoteReadRequest:

@@ -23,8 +23,6 @@ from aquifer_broker.protocol.budget import ResponseBudget
 from aquifer_broker.protocol.dispatch import Call
 from aquifer_broker.replication.manager import ReplicaManager
 
-__all__ = ["INTERNAL_TOPICS", "BrokerServices", "topic_key"]
-
 INTERNAL_TOPICS: Final = frozenset(
     {"__consumer_offsets", "__transaction_state", "__share_group_state"}
 )

@@ -14,8 +14,6 @@ from aquifer_broker.config.topic_config import validate_topic_configs
 from aquifer_broker.handlers.error_codes import error_code_of, error_code_of_reason
 from aquifer_broker.handlers.services import BrokerServices
 
-__all__ = ["TopicCreation", "check_topic_name"]
-
 logger = structlog.get_logger(__name__)
 
 _NAME: Final = re.compile(r"[a-zA-Z0-9._-]{1,249}")

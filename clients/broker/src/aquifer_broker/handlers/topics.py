@@ -19,8 +19,6 @@ from aquifer_broker.handlers.topic_creation import TopicCreation
 from aquifer_broker.protocol.dispatch import Answer, Call
 from aquifer_broker.protocol.entities import millis
 
-__all__ = ["CreatePartitionsHandler", "CreateTopicsHandler", "DeleteTopicsHandler"]
-
 logger = structlog.get_logger(__name__)
 
 _Named = tuple[str | None, KafkaUuid | None]

@@ -7,8 +7,6 @@ from aquifer_core.formats.checksum import Buffer
 
 from aquifer_broker.log.segments.open_files import needs_free_file
 
-__all__ = ["fsync_directory", "fsync_path", "write_atomically"]
-
 
 def write_atomically(path: Path, data: Buffer) -> None:
     """Replaces a file: temporary file, fsync, rename, fsync of the directory. Blocks.

@@ -5,8 +5,6 @@ from collections.abc import Callable
 from functools import partial
 from typing import TypeVar
 
-__all__ = ["on_disk"]
-
 _T = TypeVar("_T")
 
 

@@ -44,12 +44,6 @@ class UnsupportedCompressionError(InvalidRequestError):
     kafka_error_code: ClassVar[int] = 76
 
 
-class PolicyViolationError(InvalidRequestError):
-    """The topic's configuration forbids the operation (POLICY_VIOLATION)."""
-
-    kafka_error_code: ClassVar[int] = 44
-
-
 class OutOfOrderSequenceError(PreconditionError):
     """The sequence does not follow the producer's last one (OUT_OF_ORDER_SEQUENCE_NUMBER)."""
 

@@ -25,8 +25,6 @@ from aquifer_broker.log.resources import LogResources
 from aquifer_broker.log.retention.file_cleaner import FileCleaner
 from aquifer_broker.log.segments.open_files import needs_free_file, raise_open_files_limit
 
-__all__ = ["LogManager"]
-
 logger = structlog.get_logger(__name__)
 
 _LOGS_CLOSED_AT_ONCE: Final = 8

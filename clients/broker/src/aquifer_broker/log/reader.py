@@ -9,8 +9,6 @@ from aquifer_broker.log.segments.segment import LogSegment
 from aquifer_broker.log.state import LogState
 from aquifer_broker.log.values import FetchIsolation, LogRead
 
-__all__ = ["local_aborted_transactions", "read_log", "size_between"]
-
 
 async def read_log(
     state: LogState,

@@ -9,8 +9,6 @@ from aquifer_core.ports import Clock
 from aquifer_broker.log.dirs.guard import StorageGuard
 from aquifer_broker.log.retention.file_cleaner import FileCleaner
 
-__all__ = ["LogResources"]
-
 
 def _ignore(_: TopicIdPartition) -> None:
     return

@@ -3,8 +3,6 @@
 import asyncio
 from collections.abc import Callable
 
-__all__ = ["LogWaiters"]
-
 
 class LogWaiters:
     """Callbacks to run after every move of a log's offsets."""

@@ -18,8 +18,6 @@ from aquifer_broker.protocol.codec import decode_response, encode_request
 from aquifer_broker.protocol.framing import FrameDecoder, FrameTooLargeError
 from aquifer_broker.protocol.versions import ApiKey
 
-__all__ = ["Peer", "PeerClient"]
-
 _TRACER: Final = trace.get_tracer("aquifer_broker")
 _MAX_IN_FLIGHT: Final = 64
 

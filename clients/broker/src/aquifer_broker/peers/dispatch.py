@@ -11,8 +11,6 @@ from aquifer_broker.peers.messages import FIRST_KIND, REQUEST_HEADER, RESPONSE_H
 from aquifer_broker.protocol.client import Client, Deferred, Reply
 from aquifer_broker.protocol.codec import MalformedRequestError
 
-__all__ = ["PeerDispatcher", "PeerHandler"]
-
 _TRACER: Final = trace.get_tracer("aquifer_broker")
 
 PeerHandler = Callable[[int, memoryview], Awaitable[bytes | Deferred[bytes]]]

@@ -11,8 +11,6 @@ from aquifer_core.cluster import BrokerInfo
 
 from aquifer_broker.cluster.view import ClusterView
 
-__all__ = ["INTER_BROKER_ENDPOINT", "PeerIdentity"]
-
 INTER_BROKER_ENDPOINT: Final = "AQUIFER_INTER_BROKER"
 """The name under which every broker registers its inter-broker listener."""
 

@@ -8,8 +8,6 @@ import struct
 from enum import IntEnum
 from typing import Final
 
-__all__ = ["FIRST_KIND", "REQUEST_HEADER", "RESPONSE_HEADER", "RequestKind"]
-
 FIRST_KIND: Final = 0x7000
 REQUEST_HEADER: Final = struct.Struct(">hhiHH")
 RESPONSE_HEADER: Final = struct.Struct(">ih")

@@ -1,7 +1,5 @@
 """Memory budget for fetch responses, shared by all connections."""
 
-__all__ = ["ResponseBudget"]
-
 
 class ResponseBudget:
     """Bytes of fetched records held for clients that have not read them yet.

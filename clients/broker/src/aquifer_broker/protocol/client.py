@@ -4,8 +4,6 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Generic, TypeVar
 
-__all__ = ["Client", "Deferred", "Reply"]
-
 T = TypeVar("T")
 U = TypeVar("U")
 

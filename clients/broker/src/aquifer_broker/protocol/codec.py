@@ -20,16 +20,6 @@ from aquifer_broker.protocol.request_shape import (
 )
 from aquifer_broker.protocol.versions import SUPPORTED, ApiKey
 
-__all__ = [
-    "BufferChain",
-    "MalformedRequestError",
-    "Request",
-    "decode",
-    "decode_response",
-    "encode",
-    "encode_request",
-]
-
 _REFERENCE_FROM_BYTES: Final = 4096
 """Buffers of this size and above are handed on by reference, smaller ones are copied together."""
 

@@ -8,8 +8,6 @@ from aquifer_core.limits import WeightedSemaphore
 
 from aquifer_broker.protocol.framing import FrameDecoder
 
-__all__ = ["ConnectionState"]
-
 _MAX_QUEUED_FRAMES: Final = 16
 _MAX_QUEUED_BYTES: Final = 4 * 1024 * 1024
 

@@ -15,8 +15,6 @@ from aquifer_broker.protocol.codec import Request, UnsupportedVersionError, deco
 from aquifer_broker.protocol.traffic_metrics import request_served
 from aquifer_broker.protocol.versions import SUPPORTED, ApiKey
 
-__all__ = ["Answer", "Call", "Dispatcher", "Handler"]
-
 _MANY_TOPICS: Final = 100
 
 Answer = dict[str, Any]

@@ -17,8 +17,6 @@ from aquifer_core.ids import KafkaUuid
 from kio.index import load_response_schema
 from kio.schema.index import api_key_map, schema_name_map
 
-__all__ = ["build", "millis", "to_uuid"]
-
 Entity = TypeVar("Entity")
 _Convert = Callable[[Any], Any]
 

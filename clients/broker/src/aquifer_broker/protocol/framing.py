@@ -5,8 +5,6 @@ from typing import Final
 from aquifer_core.errors import InvalidRequestError
 from kio.serial.readers import read_int32
 
-__all__ = ["SIZE_BYTES", "FrameDecoder", "FrameTooLargeError"]
-
 SIZE_BYTES: Final = 4
 _CHUNK_BYTES: Final = 64 * 1024
 

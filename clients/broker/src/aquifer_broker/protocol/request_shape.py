@@ -14,8 +14,6 @@ from typing import Any, Final, NamedTuple
 
 from aquifer_core.errors import InvalidRequestError
 
-__all__ = ["ArrayTooLongError", "array_check", "without_unknown_tags"]
-
 Skip = Callable[[memoryview, int], int]
 """From the position of a field to the one behind it."""
 _Tags = Callable[[frozenset[int]], Skip]

@@ -17,8 +17,6 @@ from aquifer_broker.protocol.framing import FrameTooLargeError
 from aquifer_broker.protocol.traffic_metrics import connections_changed
 from aquifer_broker.protocol.write_turns import WriteScheduler, slices_of
 
-__all__ = ["Dispatch", "KafkaServer"]
-
 logger = structlog.get_logger(__name__)
 
 _WRITE_HIGH_WATER_BYTES: Final = 1024 * 1024

@@ -9,8 +9,6 @@ import structlog
 from aquifer_core.errors import InvalidConfigurationError
 from aquifer_rpc.tls.files import TlsFiles
 
-__all__ = ["ListenerTls"]
-
 logger = structlog.get_logger(__name__)
 
 _KEYSTORE: Final = "ssl.keystore.location"

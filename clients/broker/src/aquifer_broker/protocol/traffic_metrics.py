@@ -7,8 +7,6 @@ from opentelemetry import metrics
 
 from aquifer_broker.protocol.versions import ApiKey
 
-__all__ = ["connections_changed", "fetched", "produced", "request_served"]
-
 _METER: Final = metrics.get_meter("aquifer_broker")
 _DURATION: Final = _METER.create_histogram(
     semconv.KAFKA_REQUEST_DURATION.name,

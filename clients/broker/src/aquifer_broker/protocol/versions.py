@@ -3,8 +3,6 @@
 from enum import IntEnum
 from typing import Final, NamedTuple
 
-__all__ = ["ADVERTISED_MIN_VERSIONS", "SUPPORTED", "ApiKey", "VersionRange"]
-
 
 class ApiKey(IntEnum):
     """Kafka's numbers of the APIs."""

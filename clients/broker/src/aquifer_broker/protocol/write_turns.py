@@ -4,8 +4,6 @@ import asyncio
 from collections import deque
 from collections.abc import Iterator, Sequence
 
-__all__ = ["WriteScheduler", "slices_of"]
-
 Buffer = bytes | bytearray | memoryview
 
 

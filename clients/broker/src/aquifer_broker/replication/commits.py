@@ -7,8 +7,6 @@ from kio.schema.errors import ErrorCode
 
 from aquifer_broker.replication.partition import Partition
 
-__all__ = ["PendingCommits"]
-
 
 class PendingCommits:
     """Appends with acks=all that share a deadline. Each gets exactly one outcome by the time `wait` returns."""

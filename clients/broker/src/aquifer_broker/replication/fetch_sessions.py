@@ -22,8 +22,6 @@ from aquifer_broker.protocol.client import Client
 from aquifer_broker.replication.partition import Partition
 from aquifer_broker.replication.throttle import ReplicationThrottle
 
-__all__ = ["FetchSessions", "SessionKey", "next_session_epoch"]
-
 _MAX_INT32: Final = 2**31 - 1
 _WATERMARK_LINGER_S: Final = 0.01
 """How long a new high watermark waits for records to travel with, which saves a round trip per append."""

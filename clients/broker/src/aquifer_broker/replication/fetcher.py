@@ -26,8 +26,6 @@ from aquifer_broker.replication.follower import FollowerLog, RemoteBootstrap
 from aquifer_broker.replication.partition import Partition
 from aquifer_broker.replication.throttle import ReplicationThrottle
 
-__all__ = ["FETCH_VERSION", "FetcherContext", "ReplicaFetcher"]
-
 logger = structlog.get_logger(__name__)
 
 FETCH_VERSION: Final = 17

@@ -13,8 +13,6 @@ from aquifer_broker.peers.client import Peer
 from aquifer_broker.protocol.versions import ApiKey
 from aquifer_broker.replication.partition import Partition, Role
 
-__all__ = ["FollowerLog", "RemoteBootstrap"]
-
 _EARLIEST_LOCAL_TIMESTAMP = -4
 
 

@@ -18,8 +18,6 @@ from aquifer_broker.replication.follower import RemoteBootstrap
 from aquifer_broker.replication.partition import Partition, Role
 from aquifer_broker.replication.throttle import ReplicationThrottle
 
-__all__ = ["ReplicaManager"]
-
 _CHECK_INTERVAL_S: Final = 1.0
 
 

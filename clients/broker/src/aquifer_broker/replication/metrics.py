@@ -7,8 +7,6 @@ from typing import Final, Protocol
 from aquifer_rpc.telemetry import semconv
 from opentelemetry.metrics import Counter, Observation, get_meter
 
-__all__ = ["isr_changed", "observing", "replicated"]
-
 
 class _Observed(Protocol):
     """Called from the exporter's thread."""

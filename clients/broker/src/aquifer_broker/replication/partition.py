@@ -18,15 +18,6 @@ from aquifer_broker.log.partition_log import PartitionLog
 from aquifer_broker.log.values import AppendInfo, AppendOrigin
 from aquifer_broker.log.waiters import LogWaiters
 
-__all__ = [
-    "Follower",
-    "NotEnoughReplicasError",
-    "Partition",
-    "PartitionContext",
-    "Role",
-    "SubmitIsr",
-]
-
 logger = structlog.get_logger(__name__)
 
 _ISR_RETRY_S: Final = 0.5

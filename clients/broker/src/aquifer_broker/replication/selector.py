@@ -3,8 +3,6 @@
 from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.replication.partition import Partition
 
-__all__ = ["follower_in_rack"]
-
 
 def follower_in_rack(partition: Partition, view: ClusterView, rack: str, offset: int) -> int | None:
     """The most caught-up in-sync follower in a rack that has an offset; None if the leader should serve it."""

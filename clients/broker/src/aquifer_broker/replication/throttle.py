@@ -10,8 +10,6 @@ from aquifer_core.limits import TokenBucket
 from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.replication.partition import Partition
 
-__all__ = ["ReplicationThrottle"]
-
 
 class ReplicationThrottle:
     """Limits the bytes per second that a broker sends to, or receives as, followers outside the ISR."""

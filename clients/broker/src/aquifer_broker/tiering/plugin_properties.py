@@ -3,8 +3,6 @@
 from collections.abc import Mapping
 from typing import Final
 
-__all__ = ["plugin_properties"]
-
 # Keys under the prefixes that are the broker's own.
 _OWN: Final = frozenset(
     {

@@ -41,8 +41,6 @@ from aquifer_broker.tiering.reads.stall_detection import StallDetector, WatchedF
 from aquifer_broker.tiering.restore.log_restoration import LogRestoration
 from aquifer_broker.tiering.restore.lost_logs import LostLogs
 
-__all__ = ["TieringComponents"]
-
 logger = structlog.get_logger(__name__)
 
 _READ_DEADLINE_S: Final = 30.0

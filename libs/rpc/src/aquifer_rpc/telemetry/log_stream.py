@@ -3,8 +3,6 @@
 from collections.abc import Callable
 from typing import TextIO
 
-__all__ = ["LogStream"]
-
 
 class LogStream:
     """A text file for structlog, which writes a whole line and then flushes, under a lock.

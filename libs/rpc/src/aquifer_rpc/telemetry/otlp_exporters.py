@@ -15,8 +15,6 @@ from aquifer_rpc.telemetry.variables import Destination, otlp_name, variable
 from aquifer_rpc.tls.credentials import client_credentials
 from aquifer_rpc.tls.files import TlsFiles
 
-__all__ = ["metric_exporter", "span_exporter"]
-
 _INTERVAL_S: Final = 5.0
 # A message is refused by collectors above 4 MiB; a point of a histogram takes some 400 bytes.
 _MAX_POINTS: Final = 4_000

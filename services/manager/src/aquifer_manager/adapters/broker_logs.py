@@ -28,8 +28,6 @@ if TYPE_CHECKING:
     # Generated stubs declare the asynchronous class for type checkers alone.
     from aquifer.broker.v1.broker_log_service_pb2_grpc import BrokerLogServiceAsyncStub
 
-__all__ = ["GrpcBrokerConnections", "GrpcBrokerLogs"]
-
 _SILENCE_S: Final = 2.0
 
 

@@ -7,8 +7,6 @@ from aiokafka import AIOKafkaProducer  # type: ignore[import-untyped]
 from aiokafka.admin import AIOKafkaAdminClient, NewTopic  # type: ignore[import-untyped]
 from aiokafka.errors import TopicAlreadyExistsError  # type: ignore[import-untyped]
 
-__all__ = ["KafkaFailureTopic"]
-
 _CLIENT_ID: Final = "aquifer-manager"
 _TIMEOUT_MS: Final = 10_000
 

@@ -21,8 +21,6 @@ from aquifer_core.formats.time_index import TimeIndex
 from aquifer_core.ports import RemoteStorageManager
 from aquifer_core.segment import IndexType, RemoteLogSegmentMetadata
 
-__all__ = ["DiskIndexCache"]
-
 logger = structlog.get_logger(__name__)
 
 _DIRECTORY_NAME: Final = "remote-log-index-cache"

@@ -14,8 +14,6 @@ from opentelemetry.metrics import CallbackOptions, Observation
 from aquifer_manager.domain.partitions.view import CopyLag
 from aquifer_manager.domain.scheduling.tasks import TaskState
 
-__all__ = ["GaugeSource", "OtelTelemetry", "observe"]
-
 _TRACER: Final = trace.get_tracer("aquifer_manager")
 _METER: Final = metrics.get_meter("aquifer_manager")
 

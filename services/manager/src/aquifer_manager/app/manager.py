@@ -45,8 +45,6 @@ from aquifer_manager.domain.scheduling.tasks import TaskState
 from aquifer_manager.servicer import RemoteLogManagerServicer
 from aquifer_manager.settings import ManagerSettings
 
-__all__ = ["Manager", "serve"]
-
 logger = structlog.get_logger(__name__)
 
 _BEFORE_PAUSES_AGE = 0.8

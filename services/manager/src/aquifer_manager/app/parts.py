@@ -1,9 +1,9 @@
 """Assembles the manager's tasks, scheduler and operator queries."""
 
+from aquifer_core.backoff import Backoff
 from aquifer_core.errors import ErrorReason
 from aquifer_core.ports import Clock, RemoteLogMetadataManager, RemoteStorageManager
 
-from aquifer_manager.domain.backoff import Backoff
 from aquifer_manager.domain.copy.segment_copy import SegmentCopy
 from aquifer_manager.domain.copy.task import CopyTask
 from aquifer_manager.domain.copy.throttle import CopyThrottle
@@ -36,8 +36,6 @@ from aquifer_manager.domain.scheduling.tasks import TaskType
 from aquifer_manager.domain.scrub.repair import ScrubRepair
 from aquifer_manager.domain.scrub.task import ScrubTask
 from aquifer_manager.settings import ManagerSettings
-
-__all__ = ["manager_parts"]
 
 _LOOK_AHEAD_S = 1.0
 _CONFIRMED_INTERVALS = 3

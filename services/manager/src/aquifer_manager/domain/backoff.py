@@ -12,8 +12,6 @@ from aquifer_core.errors import (
 )
 from aquifer_core.ports import Clock
 
-__all__ = ["RETRIABLE", "Backoff", "retry_until"]
-
 RETRIABLE: Final = (UnavailableError, DeadlineExceededError, ConcurrentUpdateError)
 """What may succeed when tried again; after the first two the operation may have happened."""
 

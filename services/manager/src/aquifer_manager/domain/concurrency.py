@@ -4,8 +4,6 @@ import asyncio
 from collections.abc import Awaitable, Coroutine
 from typing import TypeVar
 
-__all__ = ["together"]
-
 A = TypeVar("A")
 B = TypeVar("B")
 

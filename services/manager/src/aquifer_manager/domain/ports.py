@@ -9,17 +9,6 @@ from aquifer_core.ids import TopicIdPartition
 from aquifer_core.leader_epoch import LeaderEpochCache, LeaderEpochEntry
 from aquifer_core.segment import CopyResult, IndexType, RemoteLogSegmentMetadata
 
-__all__ = [
-    "BrokerConnections",
-    "BrokerLogs",
-    "IndexSource",
-    "LogDescription",
-    "LogQuery",
-    "NoTelemetry",
-    "RolledSegment",
-    "Telemetry",
-]
-
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RolledSegment:

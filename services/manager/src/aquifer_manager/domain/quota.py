@@ -4,8 +4,6 @@ from aquifer_core.errors import ErrorReason, QuotaExceededError
 from aquifer_core.limits import TokenBucket
 from aquifer_core.ports import Clock
 
-__all__ = ["ByteQuota", "Reservation"]
-
 
 class ByteQuota:
     """Byte-rate quota. A segment above the burst size is admitted and delays later requests."""

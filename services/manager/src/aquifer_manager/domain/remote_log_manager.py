@@ -27,8 +27,6 @@ from aquifer_manager.domain.scheduling.scheduler import Scheduler
 from aquifer_manager.domain.scheduling.tasks import TaskKey, TaskOutcome, TaskState, TaskType
 from aquifer_manager.domain.scrub.task import ScrubTask
 
-__all__ = ["ManagerParts", "RemoteLogManager"]
-
 logger = structlog.get_logger(__name__)
 
 _WATCH_INTERVAL_S: Final = 1.0

@@ -4,8 +4,6 @@ from collections.abc import AsyncIterator
 from contextlib import aclosing, asynccontextmanager
 from typing import Any, TypeVar, cast
 
-__all__ = ["closing"]
-
 T = TypeVar("T")
 
 

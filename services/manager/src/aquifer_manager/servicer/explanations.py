@@ -4,8 +4,6 @@ from aquifer.manager.v1 import remote_log_manager_service_pb2 as pb
 
 from aquifer_manager.domain.explain.reasons import Explanation
 
-__all__ = ["explanation_to_pb"]
-
 
 def explanation_to_pb(explanation: Explanation) -> pb.Explanation:
     """A response to its message."""

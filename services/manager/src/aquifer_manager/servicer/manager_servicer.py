@@ -18,8 +18,6 @@ from aquifer_manager.domain.scheduling.tasks import TaskType
 from aquifer_manager.servicer import messages
 from aquifer_manager.servicer.explanations import explanation_to_pb
 
-__all__ = ["RemoteLogManagerServicer"]
-
 Context = grpc.aio.ServicerContext[Any, Any]
 
 _DATA: Final = pb.FetchResponse.DATA_FIELD_NUMBER

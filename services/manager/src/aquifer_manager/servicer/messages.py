@@ -20,23 +20,6 @@ from aquifer_manager.domain.partitions.topic_config import TopicConfig
 from aquifer_manager.domain.partitions.view import PartitionView
 from aquifer_manager.domain.scheduling.tasks import TaskAction, TaskState, TaskType
 
-__all__ = [
-    "action_to_pb",
-    "fetch_plan_to_pb",
-    "fetch_request_from_pb",
-    "found_offset_to_pb",
-    "plan_request_from_pb",
-    "role_from_pb",
-    "scrub_options_from_pb",
-    "task_type_from_pb",
-    "timestamp_query_from_pb",
-    "tip_of",
-    "topic_config_from_pb",
-    "topic_config_to_pb",
-    "view_pages",
-    "view_to_pb",
-]
-
 _PARTITIONS_A_MESSAGE: Final = 500
 
 

@@ -5,8 +5,6 @@ from aquifer_core.ids import TopicIdPartition
 from aquifer_core.partition_summary import PartitionSummary
 from aquifer_rpc import convert
 
-__all__ = ["summaries_from_request", "summary_to_pb"]
-
 
 def summaries_from_request(
     request: pb.SummarizePartitionsRequest,

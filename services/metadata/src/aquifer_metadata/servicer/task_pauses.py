@@ -8,8 +8,6 @@ from aquifer_core.ports import RemoteLogMetadataManager
 from aquifer_core.task_pauses import TaskPauses
 from aquifer_rpc import convert
 
-__all__ = ["pages_of_pauses", "update_pauses"]
-
 
 async def update_pauses(
     manager: RemoteLogMetadataManager, request: pb.UpdateTaskPausesRequest

@@ -15,8 +15,6 @@ from aquifer_broker.log.segments.segment import LogSegment
 from aquifer_broker.log.state import LogState
 from aquifer_broker.log.values import AppendInfo, AppendOrigin
 
-__all__ = ["append_records"]
-
 
 def append_records(
     state: LogState,

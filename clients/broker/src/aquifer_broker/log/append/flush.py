@@ -14,8 +14,6 @@ from aquifer_broker.log.producers.snapshots import snapshot_path
 from aquifer_broker.log.segments.segment import LogSegment
 from aquifer_broker.log.state import LogState
 
-__all__ = ["flush_log", "save_leader_epochs"]
-
 
 async def flush_log(state: LogState, offset: int) -> None:
     """Makes everything below an offset durable, indexes included, then moves the recovery point there.

@@ -19,8 +19,6 @@ from aquifer_broker.log.append.validation import AnalyzedRecords
 from aquifer_broker.log.errors import OffsetsOutOfOrderError
 from aquifer_broker.log.values import AppendedBatch
 
-__all__ = ["AppendPlan", "plan_leader_append", "plan_replica_append"]
-
 # Base offset, length and leader epoch: the part of a header that the leader sets, outside the CRC.
 _LEADER_PART: Final = struct.Struct(">qii")
 

@@ -10,8 +10,6 @@ from aquifer_broker.log.segments.open_files import needs_free_file
 from aquifer_broker.log.segments.segment import LogSegment
 from aquifer_broker.log.state import LogState
 
-__all__ = ["delete_segments", "roll_log"]
-
 logger = structlog.get_logger(__name__)
 
 

@@ -13,8 +13,6 @@ from aquifer_broker.log.errors import (
 )
 from aquifer_broker.log.values import AppendOrigin
 
-__all__ = ["AnalyzedRecords", "analyze_records"]
-
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AnalyzedRecords:

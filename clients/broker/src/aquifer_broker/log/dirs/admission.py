@@ -14,8 +14,6 @@ from aquifer_broker.log.dirs.known_dirs import KnownDirs
 from aquifer_broker.log.dirs.log_dir import LogDir
 from aquifer_broker.log.errors import LogStorageError
 
-__all__ = ["LOST_DIRS_KEY", "AdmittedDirs", "admit_log_dirs"]
-
 logger = structlog.get_logger(__name__)
 
 LOST_DIRS_KEY = "aquifer.lost.log.dirs"

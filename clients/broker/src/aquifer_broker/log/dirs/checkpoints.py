@@ -18,8 +18,6 @@ from aquifer_core.ids import TopicIdPartition
 from aquifer_broker.log.atomic_file import write_atomically
 from aquifer_broker.log.recovery.loader import LogCheckpoints
 
-__all__ = ["CheckpointedLog", "DirCheckpoints"]
-
 logger = structlog.get_logger(__name__)
 
 _Key = tuple[str, int]

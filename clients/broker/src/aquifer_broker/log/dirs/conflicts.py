@@ -11,8 +11,6 @@ from aquifer_broker.log.dirs.log_dir import STRAY_SUFFIX, LogDir
 from aquifer_broker.log.dirs.move_markers import MOVING_TO_NAME, remove_note
 from aquifer_broker.log.errors import LogStorageError
 
-__all__ = ["ConflictingLogs"]
-
 logger = structlog.get_logger(__name__)
 
 _Key = tuple[str, int]

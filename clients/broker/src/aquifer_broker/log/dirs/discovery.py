@@ -11,8 +11,6 @@ from aquifer_broker.log.dirs.log_dir import LogDir, read_topic_id
 from aquifer_broker.log.dirs.move_markers import MOVED_FROM_NAME, MOVING_TO_NAME, read_note
 from aquifer_broker.log.errors import LogStorageError
 
-__all__ = ["FoundLog", "copies_of_one_move"]
-
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FoundLog:

@@ -11,8 +11,6 @@ from aquifer_core.errors import NotLeaderError
 from aquifer_broker.log.errors import LogStorageError
 from aquifer_broker.log.segments.open_files import NO_FREE_FILE
 
-__all__ = ["LogGuard", "StorageGuard"]
-
 logger = structlog.get_logger(__name__)
 
 

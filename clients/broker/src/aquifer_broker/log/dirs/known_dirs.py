@@ -8,8 +8,6 @@ from typing import Any, Final, Self
 from aquifer_core.errors import CorruptIndexError, InvalidRequestError
 from aquifer_core.ids import KafkaUuid
 
-__all__ = ["KNOWN_DIRS_NAME", "KnownDirs"]
-
 KNOWN_DIRS_NAME: Final = "known-log-dirs"
 """Aquifer's file next to `meta.properties`; Kafka ignores it."""
 _VERSION: Final = 1

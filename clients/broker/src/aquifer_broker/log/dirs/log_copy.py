@@ -25,8 +25,6 @@ from aquifer_broker.log.recovery.remote_check import is_check_due, require_check
 from aquifer_broker.log.segments.segment import LogSegment
 from aquifer_broker.log.state import LogState
 
-__all__ = ["LogCopy"]
-
 _PIECE_BYTES: Final = 4 << 20
 _THROTTLE_CHECK_S: Final = 0.5
 

@@ -35,14 +35,6 @@ from aquifer_broker.log.dirs.checkpoints import DirCheckpoints
 from aquifer_broker.log.dirs.guard import StorageGuard
 from aquifer_broker.log.dirs.known_dirs import KNOWN_DIRS_NAME, KnownDirs
 
-__all__ = [
-    "DELETE_SUFFIX",
-    "FUTURE_SUFFIX",
-    "STRAY_SUFFIX",
-    "LogDir",
-    "read_topic_id",
-]
-
 logger = structlog.get_logger(__name__)
 
 DELETE_SUFFIX: Final = "-delete"

@@ -18,8 +18,6 @@ from aquifer_broker.log.dirs.log_dir import LogDir, read_topic_id
 from aquifer_broker.log.dirs.move_markers import MOVING_TO_NAME, has_note
 from aquifer_broker.log.errors import LogStorageError, TooManyOpenFilesError
 
-__all__ = ["LogDirSet"]
-
 logger = structlog.get_logger(__name__)
 
 _Key = tuple[str, int]

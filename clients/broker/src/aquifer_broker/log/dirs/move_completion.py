@@ -11,8 +11,6 @@ from aquifer_broker.log.recovery.loader import LogCheckpoints, load_log
 from aquifer_broker.log.resources import LogResources
 from aquifer_broker.log.state import LogState
 
-__all__ = ["install_copy"]
-
 
 async def install_copy(
     log: LogState,

@@ -9,15 +9,6 @@ from aquifer_core.ids import KafkaUuid
 
 from aquifer_broker.log.atomic_file import fsync_directory, write_atomically
 
-__all__ = [
-    "MOVED_FROM_NAME",
-    "MOVING_TO_NAME",
-    "has_note",
-    "leave_note",
-    "read_note",
-    "remove_note",
-]
-
 logger = structlog.get_logger(__name__)
 
 # Of our own; Kafka ignores them. Each holds a directory id.

@@ -18,8 +18,6 @@ from aquifer_broker.log.partition_log import PartitionLog
 from aquifer_broker.log.resources import LogResources
 from aquifer_broker.log.segments.open_files import needs_free_file
 
-__all__ = ["FutureLog", "LogMoves"]
-
 logger = structlog.get_logger(__name__)
 
 # Below this the rest is copied while appends wait.

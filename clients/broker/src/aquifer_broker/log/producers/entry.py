@@ -6,8 +6,6 @@ from typing import Final, NamedTuple
 
 from aquifer_core.formats.producer_snapshot import ProducerSnapshotEntry
 
-__all__ = ["BatchMetadata", "ProducerEntry", "is_next_sequence"]
-
 _REMEMBERED_BATCHES: Final = 5
 _MAX_SEQUENCE: Final = 2**31 - 1
 

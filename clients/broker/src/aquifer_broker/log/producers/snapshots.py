@@ -19,17 +19,6 @@ from aquifer_broker.log.segments.batch_scan import BatchLocation, find_batch, ne
 from aquifer_broker.log.segments.segment import LogSegment
 from aquifer_broker.log.values import AppendedBatch
 
-__all__ = [
-    "mark_snapshot_deleted",
-    "rebuild_producer_state",
-    "remove_snapshots_above",
-    "remove_stray_snapshots",
-    "snapshot_offsets",
-    "snapshot_path",
-    "write_missing_snapshot",
-    "write_snapshot",
-]
-
 logger = structlog.get_logger(__name__)
 
 

@@ -21,8 +21,6 @@ from aquifer_broker.log.errors import (
 from aquifer_broker.log.producers.entry import BatchMetadata, ProducerEntry, is_next_sequence
 from aquifer_broker.log.values import AppendedBatch, AppendOrigin
 
-__all__ = ["CompletedTransaction", "ProducerState"]
-
 
 class CompletedTransaction(NamedTuple):
     """A transaction whose marker was appended. `last_offset` is the marker's."""

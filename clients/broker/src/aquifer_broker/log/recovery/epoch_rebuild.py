@@ -8,8 +8,6 @@ from aquifer_core.leader_epoch import LeaderEpochCache, LeaderEpochEntry
 from aquifer_broker.log.segments.batch_scan import next_batch
 from aquifer_broker.log.segments.segment import LogSegment
 
-__all__ = ["add_older_entries", "scan_leader_epochs"]
-
 
 def scan_leader_epochs(segments: Iterable[LogSegment]) -> LeaderEpochCache:
     """The epochs that the batches of sound segments name, by their headers alone. Blocks.

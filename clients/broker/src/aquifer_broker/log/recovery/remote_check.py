@@ -5,8 +5,6 @@ from typing import Final
 
 from aquifer_broker.log.atomic_file import fsync_directory, write_atomically
 
-__all__ = ["REMOTE_CHECK_NAME", "is_check_due", "remove_check", "require_check"]
-
 REMOTE_CHECK_NAME: Final = "remote-check-pending"
 """Of our own; Kafka ignores it. It outlives a crash between the making of an empty log and its restoration."""
 

@@ -12,8 +12,6 @@ from aquifer_broker.log.segments.batch_scan import next_batch, read_batch
 from aquifer_broker.log.segments.segment import LogSegment
 from aquifer_broker.log.values import AppendedBatch
 
-__all__ = ["recover_segment"]
-
 logger = structlog.get_logger(__name__)
 
 

@@ -24,8 +24,6 @@ from aquifer_broker.log.resources import LogResources
 from aquifer_broker.log.segments.segment import LogSegment
 from aquifer_broker.log.state import LogState
 
-__all__ = ["batch_start", "restart_log", "truncate_log"]
-
 logger = structlog.get_logger(__name__)
 
 

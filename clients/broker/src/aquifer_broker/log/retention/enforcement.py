@@ -15,8 +15,6 @@ from aquifer_broker.log.retention.policy import (
 )
 from aquifer_broker.log.state import LogState
 
-__all__ = ["RetentionPreview", "delete_expired_segments", "preview_retention"]
-
 
 class RetentionPreview(NamedTuple):
     """A log's retention limits and the segments that breach them. `end_offset` is inclusive, -1 for none."""

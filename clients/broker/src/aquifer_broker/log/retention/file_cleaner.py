@@ -11,8 +11,6 @@ from aquifer_core.ports import Clock
 
 from aquifer_broker.log.disk_work import on_disk
 
-__all__ = ["FileCleaner"]
-
 logger = structlog.get_logger(__name__)
 
 

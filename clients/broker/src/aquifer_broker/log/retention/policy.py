@@ -5,14 +5,6 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import NamedTuple
 
-__all__ = [
-    "LocalRetentionPolicy",
-    "RetentionDecision",
-    "RetentionReason",
-    "SegmentSummary",
-    "decide_local_retention",
-]
-
 
 class RetentionReason(StrEnum):
     """Why local segments go."""

@@ -9,8 +9,6 @@ from aquifer_core.formats.record_batch import RecordBatch
 
 from aquifer_broker.log.segments.log_file import LogFile
 
-__all__ = ["BatchLocation", "find_batch", "next_batch", "read_batch"]
-
 _HEADER: Final = struct.Struct(">qiibIhiqqq")
 # One read serves the headers of small batches; index entries are about 4 KiB apart.
 _WINDOW_BYTES: Final = 8192

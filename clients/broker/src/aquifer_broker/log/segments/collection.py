@@ -5,8 +5,6 @@ from collections.abc import Iterable, Iterator
 
 from aquifer_broker.log.segments.segment import LogSegment
 
-__all__ = ["LogSegments"]
-
 
 class LogSegments:
     """A sorted sequence of segments; once a log is loaded it is never empty."""

@@ -16,8 +16,6 @@ from aquifer_broker.log.segments.open_files import needs_free_file
 from aquifer_broker.log.state import LogState
 from aquifer_broker.log.values import RolledSegment
 
-__all__ = ["FileLogSource", "describe_rolled_segments", "export_segment"]
-
 _PIECE_BYTES: Final = 1 << 20
 
 

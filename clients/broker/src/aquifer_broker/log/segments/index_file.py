@@ -10,8 +10,6 @@ from aquifer_core.formats.checksum import Buffer
 from aquifer_broker.log.errors import TooManyOpenFilesError
 from aquifer_broker.log.segments.open_files import needs_free_file
 
-__all__ = ["IndexFile"]
-
 _FLUSH_BYTES = 4096
 
 

@@ -11,8 +11,6 @@ from aquifer_core.formats.checksum import Buffer
 from aquifer_broker.log.disk_work import on_disk
 from aquifer_broker.log.segments.open_files import needs_free_file
 
-__all__ = ["LogFile"]
-
 # The kernel takes at most this many pieces in one vectored write.
 _MAX_PIECES = 1024
 _NOWAIT_REFUSED = frozenset({errno.EOPNOTSUPP, errno.EINVAL, errno.ENOSYS})

@@ -11,8 +11,6 @@ import structlog
 
 from aquifer_broker.log.errors import TooManyOpenFilesError
 
-__all__ = ["NO_FREE_FILE", "needs_free_file", "raise_open_files_limit"]
-
 logger = structlog.get_logger(__name__)
 
 NO_FREE_FILE: Final = frozenset({errno.EMFILE, errno.ENFILE})

@@ -28,8 +28,6 @@ from aquifer_broker.log.segments.log_file import LogFile
 from aquifer_broker.log.segments.transaction_index_file import TransactionIndexFile
 from aquifer_broker.log.values import AppendedBatch
 
-__all__ = ["LogSegment"]
-
 _MAX_RELATIVE_OFFSET: Final = 2**31 - 1
 _MAX_SEGMENT_BYTES: Final = 2**31 - 1
 

@@ -14,8 +14,6 @@ from aquifer_broker.log.segments.segment import LogSegment
 from aquifer_broker.log.state import LogState
 from aquifer_broker.log.values import TimestampAndOffset
 
-__all__ = ["find_by_timestamp", "find_max_timestamp"]
-
 logger = structlog.get_logger(__name__)
 
 

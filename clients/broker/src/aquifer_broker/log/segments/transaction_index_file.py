@@ -12,8 +12,6 @@ from aquifer_core.formats.transaction_index import (
     sanity_check,
 )
 
-__all__ = ["TransactionIndexFile"]
-
 
 class TransactionIndexFile:
     """Aborted transactions of one segment in order of their markers."""

@@ -13,8 +13,6 @@ from aquifer_core.segment import (
     RemoteLogSegmentMetadata,
 )
 
-__all__ = ["upload_segment"]
-
 _PROGRESS_INTERVAL_S: Final = 1.0
 
 

@@ -7,8 +7,6 @@ from aquifer_core.ids import KafkaUuid, TopicIdPartition
 
 from aquifer_broker.tiering.manager.client import PartitionRole, TieringConfig
 
-__all__ = ["Announcement", "difference"]
-
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Announcement:

@@ -12,8 +12,6 @@ from aquifer_rpc.process.supervised import SupervisedLoop
 from aquifer_broker.tiering.manager.announcement import difference
 from aquifer_broker.tiering.manager.client import ManagerClient, PartitionRole, Registration
 
-__all__ = ["Announcer"]
-
 logger = structlog.get_logger(__name__)
 
 _INTERVAL_S: Final = 1.0

@@ -23,13 +23,6 @@ if TYPE_CHECKING:
         RemoteLogManagerServiceAsyncStub,
     )
 
-__all__ = [
-    "ManagerClient",
-    "PartitionRole",
-    "Registration",
-    "TieringConfig",
-]
-
 _CALL_DEADLINE_S: Final = 5.0
 _SERVICE: Final = pb.DESCRIPTOR.services_by_name["RemoteLogManagerService"].full_name
 

@@ -9,8 +9,6 @@ from aquifer_broker.log.config import LogConfig
 from aquifer_broker.replication.partition import Partition
 from aquifer_broker.tiering.manager.client import PartitionRole, TieringConfig
 
-__all__ = ["HostedRoles"]
-
 
 class HostedRoles:
     """View of `HostedPartitions` through the eyes of tiering."""

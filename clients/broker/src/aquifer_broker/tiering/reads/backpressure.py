@@ -15,8 +15,6 @@ from aquifer_broker.handlers.hot_traffic import HotTraffic
 from aquifer_broker.tiering.reads.limit import CHEAP_BYTES_PER_S, ReadLimit, Window
 from aquifer_broker.tiering.reads.permits import ReadPermits
 
-__all__ = ["ReadBackpressure"]
-
 logger = structlog.get_logger(__name__)
 
 _METER: Final = metrics.get_meter("aquifer_broker")

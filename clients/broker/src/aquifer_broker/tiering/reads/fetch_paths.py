@@ -16,8 +16,6 @@ from aquifer_broker.tiering.manager.client import ManagerClient
 from aquifer_broker.tiering.reads.planned_runs import PlannedRuns
 from aquifer_broker.tiering.reads.remote_fetch import FetchPlan, RemoteFetch, following
 
-__all__ = ["DirectFetchPath", "FetchPath", "FetchedRecords", "ManagerFetchPath"]
-
 _FETCHED: Final = metrics.get_meter("aquifer_broker").create_counter(
     semconv.FETCH_BYTES.name,
     unit=semconv.FETCH_BYTES.unit,

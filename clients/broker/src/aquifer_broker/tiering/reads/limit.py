@@ -4,8 +4,6 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
-__all__ = ["CHEAP_BYTES_PER_S", "ReadLimit", "Window"]
-
 _PERCENT: Final = 90
 _CALM_WINDOWS: Final = 5
 _FORGET_AFTER_S: Final = 60.0

@@ -7,8 +7,6 @@ from typing import Final
 
 from aquifer_core.limits import WeightedSemaphore
 
-__all__ = ["Permit", "ReadPermits"]
-
 _LINGER_S: Final = 0.02
 
 

@@ -13,8 +13,6 @@ from cachetools import LRUCache
 
 from aquifer_broker.tiering.reads.remote_fetch import FetchPlan, RemoteFetch
 
-__all__ = ["PlannedRuns"]
-
 _TTL_S: Final = 5.0
 _MAX_PARTITIONS: Final = 2000
 _RUNS_PER_PARTITION: Final = 4

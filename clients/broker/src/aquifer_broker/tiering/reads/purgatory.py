@@ -18,8 +18,6 @@ from aquifer_broker.tiering.reads.record_run import RecordRun, RunPart
 from aquifer_broker.tiering.reads.remote_fetch import FetchPlan, RemoteFetch, following
 from aquifer_broker.tiering.reads.shares import ReadShares
 
-__all__ = ["ReadRecords", "RemoteReads"]
-
 logger = structlog.get_logger(__name__)
 
 _TRACER: Final = trace.get_tracer("aquifer_broker")

@@ -6,8 +6,6 @@ from aquifer_core.ids import TopicIdPartition
 from aquifer_core.segment import IsolationLevel
 from cachetools import LRUCache
 
-__all__ = ["ReadSizer", "ReaderPosition"]
-
 _MAX_READERS: Final = 10_000
 _GROWTH: Final = 4
 _QUICK_S: Final = 1.0

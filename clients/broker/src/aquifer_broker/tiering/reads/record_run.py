@@ -8,8 +8,6 @@ from typing import Final, NamedTuple
 from aquifer_core.errors import CorruptRecordError
 from aquifer_core.formats.batch_layout import BATCH_HEADER_BYTES, LOG_OVERHEAD_BYTES
 
-__all__ = ["RecordRun", "RunPart"]
-
 Piece = bytes | memoryview
 
 # Base offset, length, and behind them the delta of the last offset. Storage has checked the rest.

@@ -7,8 +7,6 @@ from aquifer_core.ids import TopicIdPartition
 from aquifer_core.leader_epoch import LeaderEpochCache, LeaderEpochEntry
 from aquifer_core.segment import IsolationLevel, RemoteLogSegmentMetadata
 
-__all__ = ["AbortedRange", "FetchPlan", "RemoteFetch", "following"]
-
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RemoteFetch:

@@ -16,8 +16,6 @@ from aquifer_broker.tiering.reads.purgatory import ReadRecords, RemoteReads
 from aquifer_broker.tiering.reads.remote_fetch import AbortedRange, RemoteFetch
 from aquifer_broker.tiering.reads.stall_detection import StallDetector
 
-__all__ = ["TieredRemoteLog"]
-
 _FIND_OFFSET_DEADLINE_S: Final = 30.0
 
 

@@ -3,8 +3,6 @@
 from collections.abc import Hashable
 from typing import Final
 
-__all__ = ["ReadShares"]
-
 _ALPHA: Final = 4
 
 

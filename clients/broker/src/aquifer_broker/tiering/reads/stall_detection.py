@@ -13,8 +13,6 @@ from aquifer_core.ids import TopicIdPartition
 from aquifer_broker.tiering.reads.fetch_paths import FetchedRecords, FetchPath
 from aquifer_broker.tiering.reads.remote_fetch import RemoteFetch
 
-__all__ = ["StallDetector", "WatchedFetchPath"]
-
 logger = structlog.get_logger(__name__)
 
 # Errors that mean no response was received.

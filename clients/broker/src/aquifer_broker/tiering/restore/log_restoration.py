@@ -23,8 +23,6 @@ from aquifer_broker.tiering.restore.remote_part import (
     find_remote_part,
 )
 
-__all__ = ["LogRestoration"]
-
 logger = structlog.get_logger(__name__)
 
 _LOOKUP_TIMEOUT_S: Final = 15.0

@@ -17,8 +17,6 @@ from aquifer_broker.replication.partition import Partition
 from aquifer_broker.tiering.restore.log_restoration import LogRestoration
 from aquifer_broker.tiering.restore.remote_part import find_remote_part
 
-__all__ = ["LostLogs"]
-
 logger = structlog.get_logger(__name__)
 
 T = TypeVar("T", AwaitedLog, Partition)

@@ -20,8 +20,6 @@ from aquifer_core.ports import RemoteLogMetadataManager, RemoteStorageManager
 from aquifer_core.segment import IndexType, RemoteLogSegmentMetadata
 from aquifer_core.state import RemoteLogSegmentState
 
-__all__ = ["RemotePart", "fetch_leader_epochs", "fetch_producer_snapshot", "find_remote_part"]
-
 logger = structlog.get_logger(__name__)
 
 _ASK_S: Final = 15.0

@@ -19,8 +19,6 @@ from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_manager.adapters.remote_index.index_file import IndexFile
 from aquifer_manager.domain.remote_index.ports import CoveredSegment
 
-__all__ = ["IndexDirectory"]
-
 _MAX_FILE_BYTES: Final = 0x7FFFFFFF
 
 

@@ -17,8 +17,6 @@ from aquifer_manager.adapters.remote_index.segment_records import (
     record_heads,
 )
 
-__all__ = ["clipped", "first_reaching", "sound_entries", "sound_records"]
-
 
 def sound_entries(log: bytes) -> tuple[list[tuple[int, RemoteLogIndexEntry]], int]:
     """Entries before the first one that is damaged or truncated, and where they end."""

@@ -40,8 +40,6 @@ from aquifer_manager.adapters.remote_index.segment_records import (
 )
 from aquifer_manager.domain.remote_index.ports import CoveredSegment
 
-__all__ = ["IndexFile"]
-
 _NO_TIMESTAMP: Final = -1
 
 

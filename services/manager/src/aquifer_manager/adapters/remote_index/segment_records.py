@@ -18,8 +18,6 @@ from aquifer_core.formats.checksum import Buffer, crc32c
 from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_rpc import convert
 
-__all__ = ["RecordHead", "decode_record", "encode_record", "record_heads"]
-
 _FRAME: Final = struct.Struct(">iI")
 _BODY: Final = struct.Struct(">16sqqib")
 _LENGTH_BYTES: Final = 4

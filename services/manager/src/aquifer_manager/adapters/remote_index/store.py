@@ -14,8 +14,6 @@ from aquifer_core.ids import TopicIdPartition
 
 from aquifer_manager.adapters.remote_index.directory import IndexDirectory
 
-__all__ = ["IndexStore"]
-
 logger = structlog.get_logger(__name__)
 
 _DIRECTORY_NAME: Final = "remote-log-index"

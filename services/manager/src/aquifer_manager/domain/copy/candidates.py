@@ -7,8 +7,6 @@ from aquifer_core.segment import RemoteLogSegmentMetadata
 
 from aquifer_manager.domain.ports import LogDescription, RolledSegment
 
-__all__ = ["copy_metadata", "first_offset_to_copy", "select_candidates"]
-
 
 def first_offset_to_copy(copied_offset: int, log_start_offset: int) -> int:
     """Where the next copy begins: after what is remote, and never below the log start."""

@@ -28,8 +28,6 @@ from aquifer_manager.domain.scheduling.tasks import (
     TaskType,
 )
 
-__all__ = ["CopyParts", "CopyRun"]
-
 logger = structlog.get_logger(__name__)
 
 _SHORT_WAIT_S: Final = 0.1

@@ -9,6 +9,7 @@ What may have happened is never assumed not to have happened:
 """
 
 import structlog
+from aquifer_core.backoff import Backoff
 from aquifer_core.errors import (
     AquiferError,
     InvalidRequestError,
@@ -25,15 +26,13 @@ from aquifer_core.segment import (
 from aquifer_core.segment_lifecycle import COPY_FAILED
 from aquifer_core.state import RemoteLogSegmentState
 
-from aquifer_manager.domain.backoff import RETRIABLE, Backoff, retry_until
+from aquifer_manager.domain.backoff import RETRIABLE, retry_until
 from aquifer_manager.domain.copy.upload_slots import UploadSlots
 from aquifer_manager.domain.partitions.assignment import Assignment
 from aquifer_manager.domain.partitions.state import PartitionWork, Uncommitted
 from aquifer_manager.domain.ports import BrokerLogs
 from aquifer_manager.domain.remote_index.indexes import RemoteIndexes
 from aquifer_manager.domain.retention.segment_deletion import SegmentDeletion
-
-__all__ = ["SegmentCopy"]
 
 logger = structlog.get_logger(__name__)
 

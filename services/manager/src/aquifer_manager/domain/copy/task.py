@@ -16,8 +16,6 @@ from aquifer_manager.domain.partitions.registry import Registry
 from aquifer_manager.domain.ports import LogDescription, RolledSegment, Telemetry
 from aquifer_manager.domain.scheduling.tasks import Deferral, TaskKey, TaskOutcome
 
-__all__ = ["CopyTask"]
-
 
 class CopyTask:
     """Runs copies: a few segments a run, oldest first, several at once; the first failure ends the run.

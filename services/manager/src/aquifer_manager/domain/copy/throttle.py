@@ -8,8 +8,6 @@ from aquifer_core.ports import Clock
 from aquifer_manager.domain.quota import ByteQuota
 from aquifer_manager.domain.scheduling.tasks import TaskKey
 
-__all__ = ["CopyThrottle"]
-
 _KEPT_S: Final = 60.0
 
 

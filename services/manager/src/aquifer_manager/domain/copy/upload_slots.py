@@ -15,8 +15,6 @@ from aquifer_core.ports import Clock
 
 from aquifer_manager.domain.scheduling.tasks import TaskKey
 
-__all__ = ["Upload", "UploadSlot", "UploadSlots"]
-
 _CALLED_FOR_S: Final = 5.0
 
 

@@ -19,8 +19,6 @@ from aquifer_manager.domain.ports import LogDescription
 from aquifer_manager.domain.retention.deletion_failures import FailedDeletion
 from aquifer_manager.domain.scheduling.tasks import TaskState, TaskType
 
-__all__ = ["Evidence", "Unknown", "next_run", "paused_text", "reason_of_error"]
-
 _REASONS: Final = {
     ErrorReason.OBJECT_STORE_UNAVAILABLE: WhyReason.STORE_UNREACHABLE,
     ErrorReason.DATABASE_UNAVAILABLE: WhyReason.METADATA_UNREACHABLE,

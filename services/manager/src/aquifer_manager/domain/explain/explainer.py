@@ -38,8 +38,6 @@ from aquifer_manager.domain.scheduling.pauses import PausedTasks
 from aquifer_manager.domain.scheduling.scheduler import Scheduler
 from aquifer_manager.domain.scheduling.tasks import TaskKey, TaskType
 
-__all__ = ["Explainer"]
-
 _MAX_SEGMENTS: Final = 20_000
 _FINISHED: Final = RemoteLogSegmentState.COPY_SEGMENT_FINISHED
 

@@ -18,17 +18,6 @@ from aquifer_manager.domain.partitions.state import PartitionWork
 from aquifer_manager.domain.ports import LogDescription
 from aquifer_manager.domain.streams import closing
 
-__all__ = [
-    "Choice",
-    "Holding",
-    "Listing",
-    "MostOverdue",
-    "OneSegment",
-    "age_mark_ms",
-    "is_in_lineage",
-    "read_listing",
-]
-
 _MOST_CHOSEN: Final = 1000
 _MOST_UNFINISHED: Final = 20
 _FINISHED: Final = RemoteLogSegmentState.COPY_SEGMENT_FINISHED

@@ -16,8 +16,6 @@ from aquifer_manager.domain.partitions.topic_config import TopicConfig
 from aquifer_manager.domain.ports import LogDescription
 from aquifer_manager.domain.scheduling.tasks import Deferral, TaskType
 
-__all__ = ["LocalSegment", "explain_local", "local_segments"]
-
 _AS_TOTAL: Final = -2
 
 

@@ -19,8 +19,6 @@ from aquifer_manager.domain.explain.listing import Holding, read_listing
 from aquifer_manager.domain.explain.reasons import Explanation, WhyQuestion, WhyReason
 from aquifer_manager.domain.streams import closing
 
-__all__ = ["ReadExplainer"]
-
 _READ_S: Final = 10.0
 _State = RemoteLogSegmentState
 _LACKING: Final = (

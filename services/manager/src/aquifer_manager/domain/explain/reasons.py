@@ -5,8 +5,6 @@ from enum import IntEnum, StrEnum, auto
 
 from aquifer_core.ids import KafkaUuid
 
-__all__ = ["Explanation", "WhyQuestion", "WhyReason"]
-
 
 class WhyQuestion(IntEnum):
     """What is asked; values are those of the contract."""

@@ -15,8 +15,6 @@ from aquifer_manager.domain.explain.listing import age_mark_ms, is_in_lineage
 from aquifer_manager.domain.explain.reasons import Explanation, WhyQuestion, WhyReason
 from aquifer_manager.domain.scheduling.tasks import TaskState, TaskType
 
-__all__ = ["explain_not_deleted"]
-
 _State = RemoteLogSegmentState
 
 

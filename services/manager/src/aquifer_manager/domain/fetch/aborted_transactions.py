@@ -15,8 +15,6 @@ from aquifer_core.segment import IndexType, RemoteLogSegmentMetadata
 from aquifer_manager.domain.fetch.segment_finder import SegmentFinder
 from aquifer_manager.domain.ports import IndexSource
 
-__all__ = ["AbortedTransactions", "upper_bound_offset"]
-
 
 @dataclass(slots=True, kw_only=True)
 class _Search:

@@ -5,6 +5,7 @@ from contextlib import asynccontextmanager
 from dataclasses import replace
 from typing import Final
 
+from aquifer_core.backoff import Backoff
 from aquifer_core.errors import (
     AquiferError,
     InvalidRequestError,
@@ -16,7 +17,7 @@ from aquifer_core.ports import Clock, RemoteStorageManager
 from aquifer_core.segment import IsolationLevel, RemoteLogSegmentMetadata
 from aquifer_core.segment_run import SegmentRun
 
-from aquifer_manager.domain.backoff import RETRIABLE, Backoff, retry_until
+from aquifer_manager.domain.backoff import RETRIABLE, retry_until
 from aquifer_manager.domain.concurrency import together
 from aquifer_manager.domain.fetch.aborted_transactions import AbortedTransactions
 from aquifer_manager.domain.fetch.plan import FetchPlan, FetchRequest
@@ -28,8 +29,6 @@ from aquifer_manager.domain.ports import Telemetry
 from aquifer_manager.domain.quota import ByteQuota
 from aquifer_manager.domain.remote_index.indexes import RemoteIndexes
 from aquifer_manager.domain.streams import closing
-
-__all__ = ["FETCH_BACKOFF", "FetchService"]
 
 FETCH_BACKOFF: Final = Backoff(initial_ms=100, max_ms=5000)
 

@@ -5,6 +5,7 @@ from dataclasses import dataclass
 from typing import Final
 
 import structlog
+from aquifer_core.backoff import Backoff
 from aquifer_core.errors import CorruptRecordError, RemoteResourceNotFoundError
 from aquifer_core.formats.record_batch import RecordBatch, TimestampType, iter_batches
 from aquifer_core.formats.record_decompression import open_batch
@@ -13,13 +14,11 @@ from aquifer_core.ids import RemoteLogSegmentId, TopicIdPartition
 from aquifer_core.ports import Clock, RemoteStorageManager
 from aquifer_core.segment import IndexType, RemoteLogSegmentMetadata
 
-from aquifer_manager.domain.backoff import Backoff, retry_until
+from aquifer_manager.domain.backoff import retry_until
 from aquifer_manager.domain.fetch.reader_pool import ReaderPool
 from aquifer_manager.domain.fetch.segment_finder import SegmentFinder
 from aquifer_manager.domain.ports import IndexSource
 from aquifer_manager.domain.streams import closing
-
-__all__ = ["FoundOffset", "OffsetForTimestamp", "TimestampQuery"]
 
 logger = structlog.get_logger(__name__)
 

@@ -4,8 +4,6 @@ from collections.abc import AsyncGenerator, AsyncIterator
 
 from aquifer_manager.domain.fetch.plan import FetchPlan, FetchRequest
 
-__all__ = ["FetchProgress", "Piece"]
-
 Piece = bytes | memoryview
 
 

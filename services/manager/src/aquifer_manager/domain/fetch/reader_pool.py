@@ -7,8 +7,6 @@ from typing import Final
 
 from aquifer_core.errors import ErrorReason, QuotaExceededError
 
-__all__ = ["ReaderPool"]
-
 _RETRY_AFTER_MS: Final = 100
 
 

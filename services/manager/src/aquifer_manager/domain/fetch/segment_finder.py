@@ -25,8 +25,6 @@ from aquifer_manager.domain.ports import Telemetry
 from aquifer_manager.domain.remote_index.indexes import RemoteIndexes
 from aquifer_manager.domain.remote_index.ports import CoveredSegment, RemoteIndex
 
-__all__ = ["SegmentFinder"]
-
 _PATIENCE_S: Final = 2.0
 _ASK_AGAIN_S: Final = 1.0
 

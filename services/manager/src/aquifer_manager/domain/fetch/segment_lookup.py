@@ -10,8 +10,6 @@ from cachetools import LRUCache
 
 from aquifer_manager.domain.fetch.segment_finder import SegmentFinder
 
-__all__ = ["SegmentLookup"]
-
 _KEPT_PER_EPOCH: Final = 4
 
 

@@ -8,8 +8,6 @@ from aquifer_core.segment_run import RunsUnsupportedError, SegmentRun, SegmentRu
 from aquifer_manager.domain.fetch.plan import FetchRequest
 from aquifer_manager.domain.fetch.segment_finder import SegmentFinder
 
-__all__ = ["RunLookup"]
-
 _ASK_AGAIN_S: Final = 60.0
 
 

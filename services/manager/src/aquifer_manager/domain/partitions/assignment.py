@@ -8,8 +8,6 @@ from aquifer_manager.domain.partitions.state import PartitionWork
 from aquifer_manager.domain.partitions.topic_config import TopicConfig
 from aquifer_manager.domain.scheduling.tasks import TaskKey, TaskType
 
-__all__ = ["Assignment", "Broker", "PartitionRole", "RegisteredPartition"]
-
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Broker:

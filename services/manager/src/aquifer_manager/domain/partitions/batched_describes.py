@@ -22,8 +22,6 @@ from aquifer_core.segment import CopyResult, RemoteLogSegmentMetadata
 
 from aquifer_manager.domain.ports import BrokerConnections, BrokerLogs, LogDescription, LogQuery
 
-__all__ = ["BatchedBrokers"]
-
 _CALLS_AHEAD: Final = 2
 """Returns kept at most, as a number of full calls."""
 

@@ -10,8 +10,6 @@ from aquifer_manager.domain.partitions.registry import Registry
 from aquifer_manager.domain.ports import LogQuery
 from aquifer_manager.domain.scheduling.tasks import TaskKey, TaskType
 
-__all__ = ["ExpectedDescribes"]
-
 _REFRESH_SHARE: Final = 0.5
 _USED_UP_SHARE: Final = 0.1
 """When there was more than a look takes, and that is used up."""

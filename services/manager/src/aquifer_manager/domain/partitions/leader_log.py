@@ -17,8 +17,6 @@ from aquifer_manager.domain.ports import BrokerConnections, BrokerLogs, LogDescr
 from aquifer_manager.domain.remote_index.indexes import RemoteIndexes
 from aquifer_manager.domain.streams import closing
 
-__all__ = ["LeaderLogs", "find_highest_remote_offset", "find_log_start_offset"]
-
 logger = structlog.get_logger(__name__)
 
 _NOTHING_REMOTE: Final = -1

@@ -5,8 +5,6 @@ from collections.abc import Sequence
 from aquifer_core.leader_epoch import LeaderEpochCache, LeaderEpochEntry
 from aquifer_core.segment import RemoteLogSegmentMetadata
 
-__all__ = ["first_difference", "valid_until"]
-
 
 def first_difference(
     one: Sequence[LeaderEpochEntry],

@@ -14,8 +14,6 @@ from aquifer_manager.domain.partitions.assignment import Assignment
 from aquifer_manager.domain.partitions.registry import Registry
 from aquifer_manager.domain.ports import BrokerConnections, LogDescription, LogQuery
 
-__all__ = ["LogObserver"]
-
 logger = structlog.get_logger(__name__)
 
 _LOGS_PER_CALL: Final = 500

@@ -9,8 +9,6 @@ from aquifer_core.errors import ErrorReason, PreconditionError
 from aquifer_manager.domain.partitions.state import PartitionWork
 from aquifer_manager.domain.ports import LogDescription
 
-__all__ = ["TierOffsets", "check_offsets"]
-
 logger = structlog.get_logger(__name__)
 
 

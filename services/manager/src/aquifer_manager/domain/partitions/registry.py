@@ -17,8 +17,6 @@ from aquifer_manager.domain.partitions.state import PartitionWork
 from aquifer_manager.domain.partitions.topic_config import TopicConfig
 from aquifer_manager.domain.scheduling.tasks import TaskKey
 
-__all__ = ["Registry"]
-
 
 class Registry:
     """Brokers with leases, and their partitions. Pure memory: brokers announce everything again to a new manager."""

@@ -11,8 +11,6 @@ from aquifer_core.segment_listings import segments_from
 
 from aquifer_manager.domain.streams import closing
 
-__all__ = ["listed_segments", "segment_pages"]
-
 _PAGE: Final = 500
 """As many as a message of the metadata service holds."""
 

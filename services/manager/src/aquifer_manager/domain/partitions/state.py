@@ -9,8 +9,6 @@ from aquifer_core.segment import RemoteLogSegmentMetadata, RemoteLogSegmentMetad
 
 from aquifer_manager.domain.ports import LogDescription
 
-__all__ = ["IdlePlan", "PartitionWork", "Uncommitted"]
-
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Uncommitted:

@@ -15,8 +15,6 @@ from aquifer_core.ports import RemoteLogMetadataManager
 
 from aquifer_manager.domain.backoff import RETRIABLE
 
-__all__ = ["SummaryLookup"]
-
 _PER_CALL: Final = 500
 
 

@@ -3,8 +3,6 @@
 from dataclasses import dataclass
 from typing import Final
 
-__all__ = ["EffectiveRetention", "RetentionOverrides", "TopicConfig", "effective_retention"]
-
 _MS_PER_MINUTE: Final = 60_000
 
 

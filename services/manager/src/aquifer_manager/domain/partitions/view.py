@@ -11,8 +11,6 @@ from aquifer_manager.domain.partitions.topic_config import TopicConfig
 from aquifer_manager.domain.ports import LogDescription, RolledSegment
 from aquifer_manager.domain.scheduling.tasks import TaskState
 
-__all__ = ["CopyLag", "PartitionView", "copy_lag", "lag_of", "view_of"]
-
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CopyLag:

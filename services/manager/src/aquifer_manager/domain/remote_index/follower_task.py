@@ -10,8 +10,6 @@ from aquifer_manager.domain.ports import BrokerConnections, LogQuery
 from aquifer_manager.domain.remote_index.indexes import RemoteIndexes
 from aquifer_manager.domain.scheduling.tasks import TaskKey, TaskOutcome
 
-__all__ = ["FollowerTask"]
-
 
 class FollowerTask:
     """Updates a follower's remote offsets, which its local retention needs, and its local remote index.

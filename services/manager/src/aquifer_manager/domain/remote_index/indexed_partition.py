@@ -13,8 +13,6 @@ from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_manager.domain.partitions.lineages import first_difference
 from aquifer_manager.domain.remote_index.ports import RemoteIndex, RemoteIndexStore
 
-__all__ = ["Coverage", "IndexedPartition"]
-
 T = TypeVar("T")
 
 

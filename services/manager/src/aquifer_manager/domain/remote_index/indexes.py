@@ -10,6 +10,7 @@ from dataclasses import replace
 from typing import Final, TypeVar
 
 import structlog
+from aquifer_core.backoff import Backoff
 from aquifer_core.errors import CorruptIndexError
 from aquifer_core.formats.remote_log_index import RemoteLogIndex
 from aquifer_core.ids import TopicIdPartition
@@ -19,13 +20,10 @@ from aquifer_core.segment import IndexType, RemoteLogSegmentMetadata
 from aquifer_core.segment_listings import segments_from
 from aquifer_core.state import RemoteLogSegmentState
 
-from aquifer_manager.domain.backoff import Backoff
 from aquifer_manager.domain.partitions.lineages import valid_until
 from aquifer_manager.domain.remote_index.indexed_partition import Coverage, IndexedPartition
 from aquifer_manager.domain.remote_index.ports import RemoteIndex, RemoteIndexStore
 from aquifer_manager.domain.streams import closing
-
-__all__ = ["RemoteIndexes"]
 
 logger = structlog.get_logger(__name__)
 

@@ -8,8 +8,6 @@ from aquifer_core.ids import TopicIdPartition
 from aquifer_core.leader_epoch import LeaderEpochEntry
 from aquifer_core.segment import RemoteLogSegmentMetadata
 
-__all__ = ["CoveredSegment", "RemoteIndex", "RemoteIndexStore"]
-
 
 class CoveredSegment(NamedTuple):
     """A segment, and the offsets, both inclusive, for which it is the one to read; its own may reach further on both sides."""

@@ -14,8 +14,6 @@ from aquifer_core.ports import Clock, RemoteStorageManager
 from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_core.state import RemoteLogSegmentState
 
-__all__ = ["DeletionFailures", "FailedDeletion", "FailureTopic"]
-
 logger = structlog.get_logger(__name__)
 
 

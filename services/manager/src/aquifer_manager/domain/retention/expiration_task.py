@@ -29,8 +29,6 @@ from aquifer_manager.domain.retention.idle_partitions import IdlePartitions
 from aquifer_manager.domain.retention.segment_deletion import SegmentDeletion
 from aquifer_manager.domain.scheduling.tasks import ActionKind, TaskAction, TaskKey, TaskOutcome
 
-__all__ = ["ExpirationTask"]
-
 logger = structlog.get_logger(__name__)
 
 _NOTHING = RetentionPlan(candidates=(), new_log_start_offset=None, remote_bytes=0)

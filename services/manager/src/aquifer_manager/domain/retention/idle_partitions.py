@@ -15,8 +15,6 @@ from aquifer_manager.domain.partitions.state import IdlePlan, PartitionWork
 from aquifer_manager.domain.partitions.summaries import SummaryLookup
 from aquifer_manager.domain.ports import LogDescription
 
-__all__ = ["IdlePartitions"]
-
 
 class IdlePartitions:
     """Remembers empty plans with the partition's work, and confirms them."""

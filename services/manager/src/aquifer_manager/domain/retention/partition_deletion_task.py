@@ -23,8 +23,6 @@ from aquifer_manager.domain.retention.segment_deletion import SegmentDeletion
 from aquifer_manager.domain.scheduling.tasks import ActionKind, TaskAction, TaskKey, TaskOutcome
 from aquifer_manager.domain.streams import closing
 
-__all__ = ["PartitionDeletionTask"]
-
 logger = structlog.get_logger(__name__)
 
 _REASON: Final = "PARTITION_DELETED"

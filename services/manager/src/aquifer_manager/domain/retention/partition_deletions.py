@@ -18,8 +18,6 @@ from aquifer_core.state import RemotePartitionDeleteState
 from aquifer_manager.domain.scheduling.tasks import TaskKey, TaskType
 from aquifer_manager.domain.streams import closing
 
-__all__ = ["PartitionDeletions"]
-
 logger = structlog.get_logger(__name__)
 
 _MARKS_AT_ONCE: Final = 8

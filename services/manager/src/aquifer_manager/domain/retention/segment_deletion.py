@@ -9,8 +9,6 @@ from aquifer_core.state import RemoteLogSegmentState
 from aquifer_manager.domain.ports import Telemetry
 from aquifer_manager.domain.retention.deletion_failures import DeletionFailures
 
-__all__ = ["SegmentDeletion"]
-
 logger = structlog.get_logger(__name__)
 
 

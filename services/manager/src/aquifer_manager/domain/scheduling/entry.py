@@ -7,8 +7,6 @@ from aquifer_core.errors import AquiferError, ErrorReason
 
 from aquifer_manager.domain.scheduling.tasks import Deferral, TaskKey, TaskOutcome, TaskState
 
-__all__ = ["TaskEntry"]
-
 
 @dataclass(slots=True, kw_only=True, eq=False)
 class TaskEntry:

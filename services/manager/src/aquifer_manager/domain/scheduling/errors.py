@@ -6,8 +6,6 @@ from aquifer_core.errors import DeadlineExceededError, ErrorReason, RemoteResour
 
 from aquifer_manager.domain.scheduling.tasks import TaskKey
 
-__all__ = ["explained", "foreign_error", "is_really_cancelled", "no_such_task"]
-
 
 def explained(
     lane: str, key: TaskKey, error: BaseException, limit_s: float | None

@@ -9,11 +9,11 @@ from itertools import count
 from typing import Protocol
 
 import structlog
+from aquifer_core.backoff import Backoff
 from aquifer_core.errors import AquiferError
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.ports import Clock
 
-from aquifer_manager.domain.backoff import Backoff
 from aquifer_manager.domain.scheduling.entry import TaskEntry
 from aquifer_manager.domain.scheduling.errors import (
     explained,
@@ -22,8 +22,6 @@ from aquifer_manager.domain.scheduling.errors import (
     no_such_task,
 )
 from aquifer_manager.domain.scheduling.tasks import TaskKey, TaskOutcome, TaskState
-
-__all__ = ["LaneSettings", "TaskGate", "TaskLane", "TaskRunner"]
 
 logger = structlog.get_logger(__name__)
 

@@ -21,8 +21,6 @@ from aquifer_core.task_pauses import (
 from aquifer_manager.domain.backoff import RETRIABLE
 from aquifer_manager.domain.streams import closing
 
-__all__ = ["PausedTasks"]
-
 logger = structlog.get_logger(__name__)
 
 _MOST_TOGETHER: Final = 1000

@@ -13,8 +13,6 @@ from aquifer_core.ports import Clock
 from aquifer_manager.domain.scheduling.lane import LaneSettings, TaskGate, TaskLane, TaskRunner
 from aquifer_manager.domain.scheduling.tasks import TaskKey, TaskOutcome, TaskState, TaskType
 
-__all__ = ["Scheduler"]
-
 logger = structlog.get_logger(__name__)
 
 _RESTART_PAUSE_S: Final = 1.0

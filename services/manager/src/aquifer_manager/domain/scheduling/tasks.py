@@ -6,17 +6,6 @@ from enum import IntEnum, StrEnum
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.segment import RemoteLogSegmentMetadata
 
-__all__ = [
-    "ActionKind",
-    "Deferral",
-    "Remedy",
-    "TaskAction",
-    "TaskKey",
-    "TaskOutcome",
-    "TaskState",
-    "TaskType",
-]
-
 
 class TaskType(IntEnum):
     """Tasks of a partition; values are those of `aquifer.manager.v1.TaskType`."""

@@ -9,8 +9,6 @@ from aquifer_core.state import RemoteLogSegmentState
 
 from aquifer_manager.domain.ports import LogDescription
 
-__all__ = ["Coverage", "Coverages"]
-
 _Range = tuple[int, int]
 
 

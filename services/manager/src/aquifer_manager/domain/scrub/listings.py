@@ -12,8 +12,6 @@ from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_manager.domain.partitions.segment_pages import segment_pages
 from aquifer_manager.domain.streams import closing
 
-__all__ = ["is_stored", "unlisted_segments"]
-
 logger = structlog.get_logger(__name__)
 
 

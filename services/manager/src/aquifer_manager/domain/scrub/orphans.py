@@ -13,8 +13,6 @@ from aquifer_core.state import RemoteLogSegmentState
 from aquifer_manager.domain.ports import LogDescription
 from aquifer_manager.domain.scrub.coverage import Coverage
 
-__all__ = ["ExtraReason", "PartitionKnowledge", "judge_extra", "partition_knowledge"]
-
 
 class ExtraReason(StrEnum):
     """Why a stored segment is extra; the first three are proof enough to remove it."""

@@ -23,8 +23,6 @@ from aquifer_manager.domain.scheduling.tasks import ActionKind, Remedy, TaskActi
 from aquifer_manager.domain.scrub.coverage import Coverage
 from aquifer_manager.domain.streams import closing
 
-__all__ = ["ScrubRepair"]
-
 logger = structlog.get_logger(__name__)
 
 _REASON = "scrub: not in the store"

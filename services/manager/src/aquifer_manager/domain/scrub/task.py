@@ -25,8 +25,6 @@ from aquifer_manager.domain.scrub.orphans import judge_extra
 from aquifer_manager.domain.scrub.repair import ScrubRepair
 from aquifer_manager.domain.streams import closing
 
-__all__ = ["ScrubTask"]
-
 logger = structlog.get_logger(__name__)
 
 _FINISHED: Final = RemoteLogSegmentState.COPY_SEGMENT_FINISHED

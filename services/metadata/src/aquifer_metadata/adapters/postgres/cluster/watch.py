@@ -24,8 +24,6 @@ from aquifer_metadata.adapters.postgres.tables import (
     topic,
 )
 
-__all__ = ["SqlClusterWatch"]
-
 _MAX_VERSIONS_PER_DELTA = 1000
 
 

@@ -13,8 +13,6 @@ from sqlalchemy import Connection, text
 
 from aquifer_metadata.adapters.postgres.engine.session import is_pooled
 
-__all__ = ["build_index", "drop_index"]
-
 logger = structlog.get_logger(__name__)
 
 _IS_VALID = text("""

@@ -25,16 +25,6 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 from aquifer_metadata.adapters.postgres.engine.driver_statement import DriverStatement
 from aquifer_metadata.adapters.postgres.remote_log.rows import partition_key, segment_uuid
 
-__all__ = [
-    "ADD",
-    "FINISH",
-    "add_values",
-    "finish_values",
-    "has_effect",
-    "is_plain_finish",
-    "origin_values",
-]
-
 _STARTED: Final = int(RemoteLogSegmentState.COPY_SEGMENT_STARTED)
 _FINISHED: Final = int(RemoteLogSegmentState.COPY_SEGMENT_FINISHED)
 _FORGOTTEN: Final = int(RemotePartitionDeleteState.DELETE_PARTITION_FINISHED)

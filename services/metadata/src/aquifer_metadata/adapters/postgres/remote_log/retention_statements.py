@@ -14,8 +14,6 @@ from aquifer_core.state import RemoteLogSegmentState, RemotePartitionDeleteState
 from aquifer_metadata.adapters.postgres.engine.driver_statement import DriverStatement
 from aquifer_metadata.adapters.postgres.remote_log.rows import FACT_COLUMNS
 
-__all__ = ["EXPIRY", "PLAN", "SURVEY", "UNFINISHED"]
-
 _STARTED = int(RemoteLogSegmentState.COPY_SEGMENT_STARTED)
 _FINISHED = int(RemoteLogSegmentState.COPY_SEGMENT_FINISHED)
 _DELETING = int(RemoteLogSegmentState.DELETE_SEGMENT_STARTED)

@@ -21,8 +21,6 @@ from aquifer_metadata.adapters.postgres.remote_log.rows import (
     segment_from_row,
 )
 
-__all__ = ["RUNS", "RemoteLogRuns", "RunRequest", "run_values"]
-
 _FORGOTTEN = int(RemotePartitionDeleteState.DELETE_PARTITION_FINISHED)
 
 _FLOOR = FLOOR.format(
