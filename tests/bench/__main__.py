@@ -22,6 +22,7 @@ from bench.e2e import measure as measure_e2e
 from bench.kafka import measure as measure_kafka
 from bench.manager import PARTS as MANAGER_PARTS
 from bench.metadata import measure as measure_metadata
+from bench.replication import measure as measure_replication
 from bench.storage import measure as measure_storage
 from bench.tracing import measure as measure_tracing
 from rich.console import Console
@@ -35,6 +36,7 @@ AREAS: dict[str, dict[str, Measure]] = {
     "metadata": {"": measure_metadata},
     "manager": dict(MANAGER_PARTS),
     "tracing": {"": measure_tracing},
+    "replication": {"": measure_replication},
     "kafka": {"": measure_kafka},
 }
 """The parts of each area; a part without name is the whole area."""
