@@ -1,0 +1,22 @@
+"""A short fault run; tests/soak has the long one."""
+
+import pytest
+from history import faults
+from history.faults import Injection
+from history.run import run_history
+from history.workloads import Workload, standard_workloads
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(600)
+async def test_only_the_topic_with_a_broken_election_rule_loses_records(tmp_path):
+    # Lets an empty replica lead ahead of complete ones: the checker has to notice.
+    broken = Workload("broken", unclean_leader_election_enable="true")
+    rounds = [
+        [Injection(faults.isolate, 1)],
+        [Injection(faults.pause, 2), Injection(faults.kill, 3)],
+        [Injection(faults.kill_all_and_wipe_one, 1)],
+    ]
+    violations = await run_history(tmp_path, [*standard_workloads(), broken], rounds)
+    assert violations.pop("broken").keys() >= {(0, "lost"), (1, "lost"), (2, "lost")}
+    assert violations == {}

@@ -1,0 +1,107 @@
+"""The whole suite as processes, with a proxy on each broker's replication and metadata link."""
+
+import signal
+from contextlib import AsyncExitStack, asynccontextmanager
+from dataclasses import replace
+
+from aquifer_client import ClusterMetadataClient
+from aquifer_standalone.life import ProcessFailedError
+from aquifer_standalone.ports import hold_ports
+from aquifer_standalone.stack import Stack
+from fixtures.network import TcpProxy
+from fixtures.polling import eventually
+from fixtures.suite import quick_settings
+from fixtures.supervised import skip_unless_ci
+
+BROKER_IDS = (1, 2, 3)
+LEASE_S = 2
+RECOVERY_S = 120
+
+
+class Cluster(Stack):
+    """Clients bypass the proxies, so an isolated leader keeps receiving their requests."""
+
+    def __init__(self, settings):
+        self.replication_links = {}
+        self.metadata_links = {}
+        self.metadata = None
+        self._replication_ports = hold_ports(settings.brokers)
+        super().__init__(settings)
+
+    def broker(self, broker_id):
+        return self.supervisor.child(f"broker-{broker_id}")
+
+    async def kill(self, name):
+        """Sends SIGKILL and keeps the supervisor from restarting the process."""
+        child = self.supervisor.child(name)
+        child.signal(signal.SIGKILL)
+        await child.stop()
+
+    async def until(self, condition):
+        """Waits until a snapshot of the cluster metadata meets the condition."""
+
+        async def holds():
+            snapshot = await self.metadata.snapshot()
+            assert condition(snapshot), snapshot
+            return True
+
+        await eventually(holds, timeout_s=RECOVERY_S, interval_s=0.2)
+
+    async def until_in_sync(self):
+        await self.until(
+            lambda snapshot: all(
+                each.leader is not None and set(each.isr) == set(each.replicas)
+                for topic in snapshot.topics
+                for each in topic.partitions
+            )
+        )
+
+    def _broker_spec(self, number):
+        spec = super()._broker_spec(number)
+        return replace(spec, ports=(*spec.ports, self._replication_ports[number]))
+
+    def _broker_properties(self, number):
+        port = self._replication_ports[number].number
+        replication = self.replication_links[number + 1] = TcpProxy(port)
+        metadata = self.metadata_links[number + 1] = TcpProxy(self._ports["metadata"][0].number)
+        clients = f"PLAINTEXT://{self.address('broker', number)}"
+        return super()._broker_properties(number) | {
+            "listeners": f"{clients},REPLICATION://127.0.0.1:{port}",
+            "advertised.listeners": f"{clients},REPLICATION://{replication.address}",
+            "listener.security.protocol.map": "PLAINTEXT:PLAINTEXT,REPLICATION:PLAINTEXT",
+            "inter.broker.listener.name": "REPLICATION",
+            "aquifer.metadata.endpoints": metadata.address,
+        }
+
+
+@asynccontextmanager
+async def running_cluster(data_dir, broker_properties):
+    settings = quick_settings(
+        data_dir,
+        brokers=len(BROKER_IDS),
+        metadata={
+            "AQUIFER_METADATA_CLUSTER__BROKER_LEASE_MS": str(LEASE_S * 1000),
+            "AQUIFER_METADATA_CLUSTER__LEASE_CHECK_INTERVAL_S": "0.2",
+        },
+        manager={"AQUIFER_MANAGER_TASK_INTERVAL_MS": "1000"},
+        broker={
+            "replica.lag.time.max.ms": str(LEASE_S * 1000),
+            "replica.fetch.backoff.ms": "200",
+            "leader.imbalance.check.interval.seconds": "3",
+            **broker_properties,
+        },
+    )
+    cluster = Cluster(settings)
+    async with AsyncExitStack() as running:
+        for link in (*cluster.replication_links.values(), *cluster.metadata_links.values()):
+            await running.enter_async_context(link)
+        try:
+            await running.enter_async_context(cluster)
+        except ProcessFailedError as error:
+            if not str(error).startswith(("postgres ", "s3 ")):
+                raise
+            skip_unless_ci("The suite", error)
+        cluster.metadata = await running.enter_async_context(
+            ClusterMetadataClient.connect(cluster.address("metadata"))
+        )
+        yield cluster

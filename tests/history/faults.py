@@ -1,0 +1,141 @@
+"""Faults. Each is `async fault(cluster, broker_id, duration_s)` and undoes itself before it returns."""
+
+import asyncio
+import os
+import random
+import shutil
+import signal
+from typing import Any, NamedTuple
+
+from history.cluster import BROKER_IDS, LEASE_S
+
+
+class Injection(NamedTuple):
+    fault: Any
+    broker_id: int
+    duration_s: float = 1.5 * LEASE_S
+    delay_s: float = 0.0
+
+    def __str__(self):
+        return f"{self.fault.__name__}({self.broker_id}, {self.duration_s:.1f} s)"
+
+    async def run(self, cluster):
+        await asyncio.sleep(self.delay_s)
+        await self.fault(cluster, self.broker_id, self.duration_s)
+
+
+async def kill(cluster, broker_id, _):
+    await cluster.kill(f"broker-{broker_id}")
+    await cluster.broker(broker_id).start()
+
+
+async def restart(cluster, broker_id, _):
+    await cluster.broker(broker_id).stop()
+    await cluster.broker(broker_id).start()
+
+
+async def wipe_disk(cluster, broker_id, _):
+    await cluster.kill(f"broker-{broker_id}")
+    shutil.rmtree(cluster.log_dir(broker_id))
+    await cluster.broker(broker_id).start()
+
+
+async def lose_page_cache(cluster, broker_id, _):
+    await cluster.kill(f"broker-{broker_id}")
+    for folder in cluster.log_dir(broker_id).iterdir():
+        if active := max(folder.glob("*.log"), default=None):
+            os.truncate(active, max(0, active.stat().st_size - 20_000))
+    await cluster.broker(broker_id).start()
+
+
+async def kill_all_and_wipe_one(cluster, broker_id, _):
+    """The wiped broker returns first, and is the only live one until it has reported its logs."""
+    others = [each for each in BROKER_IDS if each != broker_id]
+    await asyncio.gather(
+        wipe_disk(cluster, broker_id, 0), *(cluster.kill(f"broker-{each}") for each in others)
+    )
+
+    def elections_are_over(snapshot):
+        unclean = [
+            topic
+            for topic in snapshot.topics
+            if topic.configs.get("unclean.leader.election.enable") == "true"
+        ]
+        live = [each.broker_id for each in snapshot.brokers if each.alive]
+        return live == [broker_id] and all(
+            each.leader == broker_id for topic in unclean for each in topic.partitions
+        )
+
+    await cluster.until(elections_are_over)
+    await asyncio.gather(*(cluster.broker(each).start() for each in others))
+
+
+async def pause(cluster, broker_id, duration_s):
+    cluster.broker(broker_id).signal(signal.SIGSTOP)
+    try:
+        await asyncio.sleep(duration_s)
+    finally:
+        cluster.broker(broker_id).signal(signal.SIGCONT)
+
+
+async def cut_followers(cluster, broker_id, duration_s):
+    link = cluster.replication_links[broker_id]
+    await link.refuse()
+    await asyncio.sleep(duration_s)
+    link.resume()
+
+
+async def stall_metadata_link(cluster, broker_id, duration_s):
+    """Requests sent meanwhile arrive late."""
+    link = cluster.metadata_links[broker_id]
+    link.pause()
+    await asyncio.sleep(duration_s)
+    link.resume()
+
+
+async def isolate(cluster, broker_id, duration_s):
+    await asyncio.gather(
+        cut_followers(cluster, broker_id, duration_s),
+        stall_metadata_link(cluster, broker_id, duration_s),
+    )
+
+
+async def kill_metadata(cluster, *_):
+    await cluster.kill("metadata")
+    await cluster.supervisor.child("metadata").start()
+
+
+async def stop_postgres(cluster, _, duration_s):
+    await cluster.supervisor.child("postgres").stop()
+    await asyncio.sleep(duration_s)
+    await cluster.supervisor.child("postgres").start()
+
+
+DESTRUCTIVE = {wipe_disk, lose_page_cache, kill_all_and_wipe_one}
+"""With min.insync.replicas=2 one disk may be lost at a time, so these start from full ISRs."""
+
+_ONCE_PER_ROUND = {
+    wipe_disk: 4,
+    lose_page_cache: 2,
+    kill_all_and_wipe_one: 1,
+    kill_metadata: 1,
+    stop_postgres: 1,
+}
+_REPEATABLE = {kill: 4, restart: 1, pause: 4, cut_followers: 3, stall_metadata_link: 2, isolate: 4}
+
+
+def random_rounds(seed, count):
+    """Rounds of up to three overlapping faults on different brokers, `count` faults in all."""
+    rng = random.Random(seed)
+    while count:
+        injections = []
+        for broker_id in rng.sample(BROKER_IDS, min(count, rng.choice((1, 2, 2, 3, 3, 3)))):
+            weights = _REPEATABLE if injections else _REPEATABLE | _ONCE_PER_ROUND
+            [fault] = rng.choices(list(weights), weights.values())
+            injections.append(
+                Injection(fault, broker_id, rng.uniform(0.2, 2) * LEASE_S, rng.random())
+            )
+            if fault is kill_all_and_wipe_one:
+                break
+        count -= len(injections)
+        yield injections

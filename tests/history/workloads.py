@@ -1,0 +1,197 @@
+"""Traffic of stock clients during a fault run.
+
+A new kind of topic is a `Workload` with other configs. Other client behaviour is a subclass that
+overrides `produce` and, if it promises more, `check`. Add either to `standard_workloads`.
+"""
+
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, contextmanager
+from functools import partial
+
+from confluent_kafka import Consumer, KafkaError, KafkaException, Producer, TopicPartition
+from confluent_kafka.admin import AdminClient, NewTopic
+from fixtures.polling import eventually_sync
+from history.checker import History, violations
+from history.cluster import BROKER_IDS, RECOVERY_S
+
+_CLIENT = {
+    "reconnect.backoff.max.ms": 300,
+    "retry.backoff.max.ms": 300,
+    "topic.metadata.refresh.interval.ms": 1000,
+    "log_level": 0,
+}
+_MAX_IN_FLIGHT = 1000
+
+
+def standard_workloads():
+    return [
+        Workload("classic", identical_replicas=True),
+        Workload(
+            "tiered", remote_storage_enable="true", segment_ms="4000", local_retention_bytes="1"
+        ),
+    ]
+
+
+class Workload:
+    """One topic, an idempotent acks=all producer and a tailing consumer."""
+
+    def __init__(self, topic, *, identical_replicas=False, broker_properties=None, **configs):
+        """`configs` has underscores for dots; `identical_replicas` also compares the log files."""
+        self.topic = topic
+        self.broker_properties = broker_properties or {}
+        self.histories = [History() for _ in BROKER_IDS]
+        self.errors = []
+        self.stopping = threading.Event()
+        self._configs = {"min_insync_replicas": "2", "retention_ms": "-1", **configs}
+        self._identical_replicas = identical_replicas
+
+    def create(self, bootstrap):
+        # Explicit replicas work even while a lease has lapsed on a busy machine.
+        replicas = [[*BROKER_IDS[first:], *BROKER_IDS[:first]] for first in range(len(BROKER_IDS))]
+        configs = {key.replace("_", "."): value for key, value in self._configs.items()}
+        topic = NewTopic(self.topic, len(replicas), replica_assignment=replicas, config=configs)
+        admin = AdminClient({**_CLIENT, "bootstrap.servers": bootstrap})
+        admin.create_topics([topic])[self.topic].result(RECOVERY_S)
+
+    @contextmanager
+    def running(self, bootstrap):
+        """Runs the clients in threads; call `finish` first to let the producer flush."""
+        with ThreadPoolExecutor() as threads:
+            self._clients = [
+                threads.submit(self._guarded, each, bootstrap)
+                for each in (self.produce, self._tail)
+            ]
+            try:
+                yield
+            finally:
+                self.stopping.set()
+
+    def until_progress(self):
+        """Waits until every partition has acknowledged a record sent from now on."""
+        marks = [(history, history.sent) for history in self.histories]
+
+        def progressed():
+            stuck = [
+                number
+                for number, (history, mark) in enumerate(marks)
+                if not history.acknowledged or history.acknowledged[-1][1] < mark
+            ]
+            assert self.errors or not stuck, f"{self.topic}: partitions {stuck} are unavailable"
+            return True
+
+        eventually_sync(progressed, timeout_s=RECOVERY_S)
+
+    def finish(self):
+        self.stopping.set()
+        for client in self._clients:
+            client.result()
+
+    def produce(self, bootstrap):
+        producer = self.producer(bootstrap)
+        while not self.stopping.wait(0.04):
+            if len(producer) < _MAX_IN_FLIGHT:
+                for number, history in enumerate(self.histories):
+                    value, history.sent = history.sent, history.sent + 1
+                    producer.produce(
+                        self.topic,
+                        b"%100d" % value,
+                        partition=number,
+                        on_delivery=partial(self._delivered, history),
+                    )
+            producer.poll(0)
+        # Whatever remains unacknowledged may or may not be in the log.
+        producer.flush(10)
+
+    def producer(self, bootstrap, settings=None):
+        return Producer(
+            {
+                **_CLIENT,
+                "bootstrap.servers": bootstrap,
+                "enable.idempotence": True,
+                "message.timeout.ms": 0,
+                **(settings or {}),
+            }
+        )
+
+    def check(self, cluster):
+        """Violations as {(partition, kind): examples}."""
+        found = {(None, "client error"): self.errors} if self.errors else {}
+        for number, log in enumerate(self.read_all(cluster.bootstrap)):
+            for kind, examples in violations(self.histories[number], log).items():
+                found[number, kind] = examples
+            if self._identical_replicas:
+                # A follower may still be fetching an unacknowledged tail.
+                logs = [self._stored(cluster, each, number) for each in BROKER_IDS]
+                if not all(max(logs, key=len).startswith(each) for each in logs):
+                    found[number, "replicas differ"] = [len(each) for each in logs]
+        return found
+
+    def read_all(self, bootstrap):
+        """Each partition's records as (offset, value) pairs."""
+        logs = [[] for _ in self.histories]
+        deadline = time.monotonic() + RECOVERY_S
+        with closing(self._consumer(bootstrap)) as consumer:
+            # Unlike a fetch, ListOffsets fails while a new leader's high watermark is still behind.
+            ends = {
+                number: eventually_sync(
+                    partial(consumer.get_watermark_offsets, TopicPartition(self.topic, number), 5)
+                )[1]
+                for number in range(len(logs))
+            }
+            while ends:
+                assert time.monotonic() < deadline, f"{self.topic}: cannot read up to {ends}"
+                for message in self._poll(consumer, logs):
+                    if message.offset() >= ends.get(message.partition(), 0):
+                        ends.pop(message.partition(), None)
+        return logs
+
+    def _stored(self, cluster, broker_id, number):
+        folder = cluster.log_dir(broker_id) / f"{self.topic}-{number}"
+        return b"".join(path.read_bytes() for path in sorted(folder.glob("*.log")))
+
+    def _guarded(self, client, bootstrap):
+        try:
+            client(bootstrap)
+        except (KafkaException, SystemError) as error:
+            # confluent-kafka wraps a fatal error raised during a callback in a SystemError.
+            self.errors.append(repr(error.__cause__ or error))
+
+    def _delivered(self, history, error, message):
+        if error is not None:
+            self.errors.append(str(error))
+        else:
+            history.acknowledged.append((message.offset(), int(message.value())))
+
+    def _tail(self, bootstrap):
+        with closing(self._consumer(bootstrap)) as consumer:
+            while not self.stopping.is_set():
+                self._poll(consumer, [history.consumed for history in self.histories])
+
+    def _consumer(self, bootstrap):
+        consumer = Consumer(
+            {
+                **_CLIENT,
+                "bootstrap.servers": bootstrap,
+                "group.id": self.topic,
+                "enable.auto.commit": False,
+                "enable.partition.eof": True,
+                "auto.offset.reset": "earliest",
+                "check.crcs": True,
+            }
+        )
+        consumer.assign(
+            [TopicPartition(self.topic, number, 0) for number in range(len(self.histories))]
+        )
+        return consumer
+
+    def _poll(self, consumer, logs):
+        """Appends records to their partition's log and returns the end-of-partition events."""
+        ends = []
+        for message in consumer.consume(1000, 0.2):
+            if message.error() is None:
+                logs[message.partition()].append((message.offset(), int(message.value())))
+            elif message.error().code() == KafkaError._PARTITION_EOF:
+                ends.append(message)
+        return ends
