@@ -36,7 +36,7 @@ def lose(log: Path, patterns: tuple[str, ...]) -> int:
 async def test_a_broker_without_files_it_can_make_anew_serves_both_tiers(
     chaos_suite: RunningSuite, chaos_topics: MakeTopic, what: str
 ) -> None:
-    """As FetchFromLeaderWithCorruptedCheckpointTest, and further (Kafka's TieredStorageTestHarness)."""
+    """As FetchFromLeaderWithCorruptedCheckpointTest, and further."""
     topic = await chaos_topics()
     acked = await asyncio.to_thread(produce, chaos_suite.bootstrap, topic.name, records_of(300))
     before = await topic.until_cold()

@@ -78,7 +78,7 @@ def check_segment(folder: Path, base_offset: int) -> int:
 async def test_files_of_a_log_are_as_kafka_writes_them(
     suite: RunningSuite, topics: MakeTopic, codec: str
 ) -> None:
-    """Segments, both indexes, producer snapshots, checkpoints, ids (Kafka's LogFileUtils to Kafka's ProducerStateManager, SR-37)."""
+    """Segments, both indexes, producer snapshots, checkpoints, ids (SR-37)."""
     topic = await topics(remote_storage_enable="false", local_retention_bytes="-2")
     acked = await asyncio.to_thread(
         produce,

@@ -33,7 +33,7 @@ async def produce_apart(suite: RunningSuite, topic: TieredTopic, records: list[R
 async def test_offsets_of_a_log_of_three_small_segments(
     suite: RunningSuite, topics: MakeTopic
 ) -> None:
-    """The vector of Kafka's ListOffsetsTest, on one replica (Kafka's TieredStorageTestHarness, SR-26, SR-27)."""
+    """The vector of Kafka's ListOffsetsTest, on one replica (SR-26, SR-27)."""
     value_bytes = 400
     # A batch of one such record takes 472 bytes: two fit into a segment.
     topic = await topics(

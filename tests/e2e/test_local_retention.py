@@ -44,7 +44,7 @@ async def test_local_retention_by_size_keeps_that_much(
 async def test_local_retention_by_time_rolls_copies_and_drops_even_the_active_segment(
     suite: RunningSuite, topics: MakeTopic
 ) -> None:
-    """As in Kafka, an expired active segment is rolled, so that a quiet topic becomes cold as a whole (Kafka's TieredStorageTestHarness)."""
+    """As in Kafka, an expired active segment is rolled, so that a quiet topic becomes cold as a whole."""
     topic = await topics(local_retention_ms="1")
     acked = await asyncio.to_thread(produce, suite.bootstrap, topic.name, records_of(10))
     end = len(acked)

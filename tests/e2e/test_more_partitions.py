@@ -13,7 +13,7 @@ pytestmark = pytest.mark.xdist_group(E2E_GROUP)
 async def test_new_partitions_are_tiered_and_old_ones_go_on(
     suite: RunningSuite, topics: MakeTopic
 ) -> None:
-    """On every broker (PartitionsExpandTest, Kafka's TieredStorageTestHarness)."""
+    """On every broker (PartitionsExpandTest)."""
     topic = await topics()
     acked = {0: await asyncio.to_thread(produce, suite.bootstrap, topic.name, records_of(200))}
     await topic.until_cold()

@@ -17,7 +17,7 @@ pytestmark = pytest.mark.xdist_group(E2E_GROUP)
 async def test_an_existing_topic_is_tiered_from_its_first_record(
     suite: RunningSuite, topics: MakeTopic
 ) -> None:
-    """What was there before is copied as well (EnableRemoteLogOnTopicTest, Kafka's TieredStorageTestHarness)."""
+    """What was there before is copied as well (EnableRemoteLogOnTopicTest)."""
     topic = await topics(remote_storage_enable="false", local_retention_bytes="-2")
     acked = await asyncio.to_thread(produce, suite.bootstrap, topic.name, records_of(300))
     assert not stored_objects(suite, topic.tip())
@@ -51,7 +51,7 @@ async def test_copying_is_paused_and_goes_on_where_it_stopped(
 async def test_tiering_ends_only_together_with_the_remote_data(
     suite: RunningSuite, topics: MakeTopic
 ) -> None:
-    """The log then begins where the local part does (DisableRemoteLogOnTopicTest, Kafka's TieredStorageTestHarness)."""
+    """The log then begins where the local part does (DisableRemoteLogOnTopicTest)."""
     topic = await topics()
     acked = await asyncio.to_thread(produce, suite.bootstrap, topic.name, records_of(300))
     before = await topic.until_cold()

@@ -55,7 +55,7 @@ def test_server_properties(file, save):
         ("\u200blog.retention.ms=-1", "would be ignored"),
         ("log.retention.ms\u00a0=-1", "would be ignored"),
         ("export log.retention.ms=-1", "would be ignored"),
-        ("log.retention.ms=7d", "whole number"),
+        ("log.retention.ms=7d", "integer"),
         ("listener.security.protocol.map=PLAINTEXT:TELNET", "NAME:PROTOCOL"),
     ],
 )

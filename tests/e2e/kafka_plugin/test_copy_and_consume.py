@@ -1,4 +1,4 @@
-"""Apache Kafka with the plugin: what was produced is consumed as it was, whatever tier it lies in (Kafka's TieredStorageTestHarness)."""
+"""Apache Kafka with the plugin: what was produced is consumed as it was, whatever tier it lies in."""
 
 import asyncio
 import time

@@ -1,4 +1,4 @@
-"""Apache Kafka with the plugin: what expires, is deleted or is turned off leaves the store (Kafka's TieredStorageTestHarness)."""
+"""Apache Kafka with the plugin: what expires, is deleted or is turned off leaves the store."""
 
 import asyncio
 import time

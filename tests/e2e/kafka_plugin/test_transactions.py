@@ -1,4 +1,4 @@
-"""Apache Kafka with the plugin: what readers see of transactions in remote storage (TransactionsWithTieredStoreTest, Kafka's TieredStorageTestHarness, RemoteLogManager)."""
+"""Apache Kafka with the plugin: what readers see of transactions in remote storage (TransactionsWithTieredStoreTest)."""
 
 import asyncio
 import time

@@ -1,4 +1,4 @@
-"""Apache Kafka with the plugin, two brokers: whoever leads goes on where the other stopped (Kafka's TieredStorageTestHarness)."""
+"""Apache Kafka with the plugin, two brokers: whoever leads goes on where the other stopped."""
 
 import asyncio
 from collections.abc import Sequence

@@ -1,4 +1,4 @@
-"""Checkpoints, property files and file names of a log directory (Kafka's LogFileUtils, LeaderEpochFileCache)."""
+"""Checkpoints, property files and file names of a log directory."""
 
 import pytest
 from aquifer_core.errors import CorruptIndexError

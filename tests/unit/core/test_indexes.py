@@ -1,4 +1,4 @@
-"""Offset, time and transaction indexes on golden bytes (Kafka's index formats, Kafka's RemoteLogManager)."""
+"""Offset, time and transaction indexes on golden bytes."""
 
 import pytest
 from aquifer_core.errors import CorruptIndexError

@@ -154,7 +154,7 @@ def test_clearing_forgets_everything() -> None:
 
 
 def test_epochs_without_records_are_filtered_out() -> None:
-    """Kafka's RLMExpirationTask's vector."""
+    """Kafka's RLMExpirationTask test case."""
     epochs = {0: 0, 1: 0, 2: 0, 3: 30, 4: 40, 5: 60, 6: 60, 7: 70, 8: 70}
     filtered = build_filtered_leader_epoch_map(epochs)
     assert filtered == {2: 0, 3: 30, 4: 40, 6: 60, 8: 70}
@@ -164,7 +164,7 @@ def test_epochs_without_records_are_filtered_out() -> None:
 
 
 def test_highest_remote_offset_is_bounded_by_the_truncated_epoch() -> None:
-    """Kafka's RLMCopyTask's vector."""
+    """Kafka's RLMCopyTask test case."""
     cache = cache_of({0: 0, 1: 150, 2: 300})
     assert find_highest_remote_offset(cache, 500, {0: 200}) == 149
     assert find_highest_remote_offset(cache, 500, {0: 200}.get) == 149

@@ -62,7 +62,7 @@ def fifty_segments() -> tuple[list[RemoteLogSegmentMetadata], dict[int, int]]:
 
 @pytest.mark.parametrize("count", [0, 1, 23, 50])
 def test_size_retention_deletes_exactly_the_oldest_that_are_too_much(count: int) -> None:
-    """Kafka's RLMExpirationTask, RemoteLogManagerTest."""
+    """As in Kafka's RemoteLogManagerTest."""
     segments, lineage = fifty_segments()
     rules = policy(
         retention_bytes=(50 - count) * 1024 + 512, local_only_bytes=512, log_end_offset=5_000

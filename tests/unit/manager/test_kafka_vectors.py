@@ -57,7 +57,7 @@ async def test_the_highest_remote_offset_after_an_unclean_election(world: TaskWo
 async def test_the_log_start_is_the_first_remote_segment_else_the_first_local_one(
     world: TaskWorld,
 ) -> None:
-    """Kafka's RLMCopyTask, `findLogStartOffset`."""
+    """As in Kafka's `findLogStartOffset`."""
     log = world.leading(epoch=2)
     log.epochs, log.log_end_offset, log.last_stable_offset = EPOCHS, 500, 500
     log.local_log_start_offset = 250
@@ -87,7 +87,7 @@ async def test_segments_that_are_not_finished_or_not_in_the_lineage_have_no_time
 async def test_segments_being_copied_are_skipped_and_deleted_by_the_next_run(
     world: TaskWorld,
 ) -> None:
-    """Kafka's RLMExpirationTask, `testDeletionSkippedForSegmentsBeingCopied`."""
+    """As in Kafka's `testDeletionSkippedForSegmentsBeingCopied`."""
     log = world.leading(config=TopicConfig(retention_ms=0))
     world.roll(log, 2)
     during: list[int] = []
@@ -116,7 +116,7 @@ async def test_segments_being_copied_are_skipped_and_deleted_by_the_next_run(
 async def test_a_deletion_cancelled_between_two_segments_goes_on_with_the_next_run(
     world: TaskWorld,
 ) -> None:
-    """Kafka's RLMExpirationTask, `testDeleteLogSegmentDueToRetentionTimeBreachWithCancellation`."""
+    """As in Kafka's `testDeleteLogSegmentDueToRetentionTimeBreachWithCancellation`."""
     log = world.leading(config=TopicConfig(retention_ms=0))
     world.roll(log, 3)
     await world.copy()

@@ -36,7 +36,7 @@ class Role(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ConnectionOptions:
-    """Where the services are, each `host:port` of one or several replicas, and how long a call may take."""
+    """Service addresses (`host:port` per replica) and the call timeout."""
 
     metadata: tuple[str, ...]
     manager: tuple[str, ...]
@@ -139,7 +139,7 @@ class Peer:
 
 
 class Session:
-    """Everything a command talks to; connects to what is used, when it is used."""
+    """A command's service connections, opened on first use."""
 
     def __init__(self, options: ConnectionOptions) -> None:
         self.options = options

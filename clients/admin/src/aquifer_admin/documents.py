@@ -114,7 +114,7 @@ def topic_partition(known: cluster_pb2.Partition) -> Document:
 
 
 def topic_outcome(result: cluster_pb2.TopicResult) -> Document:
-    """What became of one topic of a request."""
+    """The result for one topic of a request."""
     return {
         "topic": result.name,
         "topic_id": result.topic_id or None,

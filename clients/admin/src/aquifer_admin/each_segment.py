@@ -28,7 +28,7 @@ _ERROR: Final = (
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Outcomes:
-    """What became of the segments.
+    """Results per segment.
 
     Attributes:
         rows: documents of those that it was done with, well or badly.

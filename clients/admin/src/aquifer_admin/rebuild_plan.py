@@ -18,7 +18,7 @@ PartitionKey = tuple[str, str, int]
 
 
 class Action(StrEnum):
-    """What becomes of a stored segment."""
+    """Planned action for a stored segment."""
 
     ADD = "add"
     """Metadata does not know it: it is added and finished."""

@@ -32,7 +32,7 @@ _LISTING_S = 24 * 3600.0
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Holdings:
-    """What the store holds, and what of it cannot be read."""
+    """Stored segments and unreadable manifests."""
 
     segments: Sequence[segment_pb2.StoredSegment]
     damage: str | None

@@ -39,7 +39,7 @@ class OutputError(Exception):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Report:
-    """What a command says: the document, the same for people, and the exit code."""
+    """A command's output: JSON document, human-readable view and exit code."""
 
     document: Document
     body: RenderableType

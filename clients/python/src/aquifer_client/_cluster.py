@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 
 
 class ClusterMetadataClient:
-    """Asks the metadata service about the cluster; an async context manager.
+    """Client of the cluster metadata; an async context manager.
 
     What a broker does for itself (leases, in-sync replicas, producer ids) is not here: it belongs to the broker. Every method
     raises `UnavailableError` when no metadata service answers.
@@ -146,7 +146,7 @@ class ClusterMetadataClient:
         return dict((await call_unary(self._stub.AlterConfigs, request)).configs)
 
     async def describe_configs(self, resource: ConfigResource, name: str) -> dict[str, str]:
-        """What is set; defaults are left out.
+        """Explicitly set values, without defaults.
 
         Raises:
             RemoteResourceNotFoundError: no such topic.

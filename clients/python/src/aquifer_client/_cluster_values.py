@@ -11,7 +11,7 @@ from aquifer_rpc import convert
 
 
 class ConfigResource(IntEnum):
-    """What settings belong to; values as in the contract."""
+    """Configuration resource type, with the protobuf enum's values."""
 
     TOPIC = 1
     BROKER = 2
@@ -19,7 +19,7 @@ class ConfigResource(IntEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Endpoint:
-    """Where a listener of a broker is reached."""
+    """The address of a broker listener."""
 
     listener: str
     host: str

@@ -29,7 +29,7 @@ class Connection:
 
     @property
     def config(self) -> RemoteRoleConfig:
-        """What was configured.
+        """The parsed configuration.
 
         Raises:
             InvalidConfigurationError: nothing yet.

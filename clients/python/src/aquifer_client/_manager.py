@@ -36,7 +36,7 @@ _RUN_DEADLINE_S = 600.0
 
 
 class RemoteLogManagerClient:
-    """Asks one manager, or any of several replicas; an async context manager.
+    """Client of one manager or its replicas; an async context manager.
 
     What a broker announces about itself (registration, leadership, settings) is not here: it belongs to the broker.
     Every method raises the errors that the contract names, and `UnavailableError` when no manager answers.

@@ -49,11 +49,11 @@ class PartitionState:
 
     Attributes:
         leader: whether this manager works for the leader.
-        log_start_offset: Rx.
-        local_log_start_offset: Lx.
-        highest_remote_offset: Ry; None when nothing is remote.
-        last_stable_offset: Ly.
-        log_end_offset: Lz.
+        log_start_offset: first offset, including remote data.
+        local_log_start_offset: first local offset.
+        highest_remote_offset: last copied offset; None when nothing is remote.
+        last_stable_offset: bound of read_committed fetches.
+        log_end_offset: next offset to be written.
         copy_lag_bytes, copy_lag_segments: rolled, and not remote yet.
         copy_lag_ms: age of the oldest rolled segment that is not remote yet, by its newest record; 0 for none.
     """
@@ -93,7 +93,7 @@ class TaskAction:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RemoteFetchPlan:
-    """What a read of the cold part returns, before its data.
+    """The metadata of a remote read, returned before its data.
 
     Attributes:
         segment: None when no batch at or after the offset is remote.
@@ -144,7 +144,7 @@ def partition_state_from_pb(message: pb.PartitionState) -> PartitionState:
 
 
 def action_from_pb(message: pb.TaskAction) -> TaskAction:
-    """What a run did, from its message."""
+    """Convert a task action."""
     return TaskAction(
         segment=convert.segment_metadata_from_pb(message.segment, "segment"),
         action=message.action,

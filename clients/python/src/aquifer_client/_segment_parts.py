@@ -20,7 +20,7 @@ encode_copy_message: Final = encode_chunk_or(
 
 
 class Piece(Protocol):
-    """What the messages of every byte stream have."""
+    """Fields shared by all byte stream messages."""
 
     @property
     def position(self) -> int:

@@ -20,7 +20,7 @@ _LOG_TAIL_BYTES = 4_000
 
 
 class ProcessState(StrEnum):
-    """Where a child process is in its life."""
+    """Lifecycle state of a child process."""
 
     STOPPED = "stopped"
     STARTING = "starting"

@@ -11,7 +11,7 @@ _TAIL_BYTES: Final = 2_000
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Ended:
-    """How a program ended.
+    """Exit code and output of a program.
 
     Attributes:
         exit_code: 0 is success; negative: the signal that ended it.

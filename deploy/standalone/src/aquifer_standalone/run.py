@@ -74,7 +74,7 @@ async def serve_until_signal(
 
 
 def describe(stack: Stack) -> dict[str, Any]:
-    """What runs where, as plain data."""
+    """Running processes and their addresses, as plain data."""
     parts = ("storage", "metadata", "manager", "s3", "postgres")
     return {
         "pid": os.getpid(),

@@ -39,7 +39,7 @@ _FIRST_PORTS: Final = {
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StackSettings:
-    """What to run and how.
+    """Settings of a stack.
 
     Attributes:
         data_dir: everything that is kept, logs included.

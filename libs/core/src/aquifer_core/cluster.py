@@ -17,7 +17,7 @@ REPLICATION_FEATURE: Final = "replication"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Endpoint:
-    """Where a listener of a broker is reached."""
+    """The address of a broker listener."""
 
     listener: str
     host: str

@@ -138,7 +138,7 @@ class InvalidConfigurationError(InvalidRequestError):
 
 
 class AlreadyExistsError(AquiferError):
-    """What should be created exists already with other content."""
+    """The resource already exists with different content."""
 
     default_reason = ErrorReason.TOPIC_ALREADY_EXISTS
 

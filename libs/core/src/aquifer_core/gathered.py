@@ -56,7 +56,7 @@ class RequestBatcher(Generic[Q, A]):
         self._waiting: deque[tuple[Q, _Turn]] = deque()
 
     async def answer(self, question: Q) -> A:
-        """Asks, alone or together with others; raises what asking raises."""
+        """Submit a request and return its result, or raise its error."""
         if self._leaders < self._most_at_once:
             self._leaders += 1
         else:

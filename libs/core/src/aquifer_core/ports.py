@@ -134,7 +134,7 @@ class RemoteStorageManager(ABC):
 
     @abstractmethod
     async def describe_segment(self, metadata: RemoteLogSegmentMetadata) -> StoredSegment:
-        """What the store's manifest says of the segment.
+        """Describe a segment from its manifest.
 
         Raises:
             RemoteResourceNotFoundError: the segment, or its log, is not in the store.

@@ -22,7 +22,7 @@ class RetentionReason(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RetentionPolicy:
-    """What decides the expiration of a partition's remote segments.
+    """Inputs of a partition's remote retention.
 
     Attributes:
         retention_ms: age in ms at which a segment expires; negative: never.

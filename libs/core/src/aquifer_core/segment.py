@@ -26,7 +26,7 @@ class IndexType(IntEnum):
 
 
 class IsolationLevel(IntEnum):
-    """What a consumer sees of transactions; values are Kafka's."""
+    """Consumer isolation level, with Kafka's values."""
 
     READ_UNCOMMITTED = 0
     READ_COMMITTED = 1
@@ -38,7 +38,7 @@ def _invalid(message: str) -> InvalidRequestError:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RemoteLogSegmentMetadata:
-    """Everything that is known about one copy of a log segment (Kafka's RemoteLogSegmentMetadata).
+    """Metadata of one copy of a log segment, as in Kafka.
 
     Attributes:
         segment_id: names the copy.
@@ -175,7 +175,7 @@ class LogSource(Protocol):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LogSegmentData:
-    """What is copied of a segment. Kafka's `LogSegmentData` with the small parts in memory (Kafka's RemoteLogSegmentMetadata).
+    """The files of a segment to copy: Kafka's `LogSegmentData`, with the small parts in memory.
 
     Attributes:
         offset_index, time_index: the files' bytes, trimmed to their entries.

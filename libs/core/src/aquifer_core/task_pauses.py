@@ -73,7 +73,7 @@ class TaskPauses(Protocol):
         ...
 
     def list_task_pauses(self) -> AsyncIterator[TaskPause]:
-        """Everything that is paused, by topic.
+        """All pauses, ordered by topic.
 
         Raises:
             RemoteStorageUnavailableError: the metadata is unavailable.

@@ -64,7 +64,7 @@ class TlsClientSettings(Group):
 
 
 class GrpcServerSettings(Group):
-    """How a server listens and behaves."""
+    """gRPC server settings."""
 
     listen: str = "127.0.0.1:0"
     """Address as host:port; port 0 takes a free one."""
@@ -105,7 +105,7 @@ class GrpcServerSettings(Group):
 
 
 class GrpcClientSettings(Group):
-    """How a client calls."""
+    """gRPC client settings."""
 
     tls: TlsClientSettings | None = None
     """Unset: plaintext."""
@@ -159,7 +159,7 @@ class TelemetrySettings(Group):
 
 
 class LogFormat(StrEnum):
-    """How log lines look."""
+    """Log output format."""
 
     CONSOLE = "console"
     JSON = "json"
@@ -184,7 +184,7 @@ class LogSettings(Group):
 
 
 class ServiceSettings(BaseSettings):
-    """What every service has; services derive theirs with `SettingsConfigDict(env_prefix=...)` left to the loader."""
+    """Base settings of all services; the loader supplies the environment prefix."""
 
     model_config = SettingsConfigDict(
         frozen=True,

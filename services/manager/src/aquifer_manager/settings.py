@@ -34,7 +34,7 @@ class RoleSettings(Group):
         return self.class_name in (_GRPC_STORAGE, _GRPC_METADATA)
 
     def configs(self) -> dict[str, str]:
-        """What `configure` gets."""
+        """Properties for `configure`."""
         given = dict(_FEW_ATTEMPTS) if self.is_grpc else {}
         if self.endpoints:
             given["endpoints"] = self.endpoints

@@ -9,7 +9,7 @@ PREFIX: Final = "AQUIFER_METADATA_"
 
 
 class DatabaseSettings(Group):
-    """How PostgreSQL is used."""
+    """PostgreSQL connection options."""
 
     dsn: SecretStr = SecretStr("postgresql://aquifer@127.0.0.1:5432/aquifer")
     """libpq connection string: postgresql://user:password@host:port/database?option=value, or key=value pairs."""
@@ -34,7 +34,7 @@ class DatabaseSettings(Group):
 
 
 class ClusterSettings(Group):
-    """How a cluster of brokers is looked after."""
+    """Cluster management settings."""
 
     broker_lease_ms: PositiveInt = 9_000
     """A broker that has not renewed its lease for this long loses its leadership."""
@@ -67,7 +67,7 @@ class ClusterSettings(Group):
 
 
 class RemoteLogSettings(Group):
-    """How metadata of remote segments is looked after."""
+    """Segment metadata settings."""
 
     watch_poll_s: PositiveFloat = 1.0
     """Interval of the poll for missed notifications, shared by all watches."""
@@ -88,7 +88,7 @@ class RemoteLogSettings(Group):
 
 
 class MetadataSettings(ServiceSettings):
-    """Everything that can be set."""
+    """Settings of the metadata service."""
 
     database: DatabaseSettings = DatabaseSettings()
     """PostgreSQL."""

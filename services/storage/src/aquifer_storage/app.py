@@ -216,7 +216,7 @@ def leftover_sweeping(
     identity: StoreIdentity | None = None,
     metadata: MetadataView | None = None,
 ) -> SupervisedLoop:
-    """What deletes objects of failed copies."""
+    """Build the sweep of objects left by failed copies."""
     copying = settings.copying
     sweeper = LeftoverSweeper(
         LimitedObjectStore(objects, limits, Work.DELETE),

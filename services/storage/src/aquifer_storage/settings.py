@@ -91,7 +91,7 @@ class FilesystemSettings(Group):
 
 
 class TopicSettings(Group):
-    """What differs for some topics; unset: as for all."""
+    """Per-topic overrides; unset uses the default."""
 
     codec: Codec | None = None
     """Compression of chunks."""
@@ -102,7 +102,7 @@ class TopicSettings(Group):
 
 
 class CopySettings(Group):
-    """How segments are copied."""
+    """Copy settings."""
 
     chunk_size_bytes: int = Field(default=4 * MIB, ge=1, le=1 << 30)
     """Target chunk size; a chunk ends at the first batch boundary at or after it."""
@@ -145,7 +145,7 @@ class CopySettings(Group):
 
 
 class ReadSettings(Group):
-    """How segments are read."""
+    """Read settings."""
 
     chunk_cache_bytes: PositiveInt = 256 * MIB
     """Memory budget for chunks, cached or being read."""
@@ -187,7 +187,7 @@ class MetadataLinkSettings(Group):
 
 
 class StorageSettings(ServiceSettings):
-    """Everything that can be set."""
+    """Settings of the metadata service."""
 
     workers: int = Field(default=1, ge=1, le=64)
     """Worker processes sharing the port and the disk cache. Memory budgets and connection limits apply per worker."""

@@ -1,4 +1,4 @@
-"""Tiering of a topic is turned off with its remote data and on again, under the same topic id (KIP-405, Kafka's TieredStorageTestHarness)."""
+"""Tiering of a topic is turned off with its remote data and on again, under the same topic id (KIP-405)."""
 
 from collections.abc import AsyncIterator, Sequence
 from contextlib import aclosing
@@ -224,7 +224,7 @@ async def test_a_check_alone_neither_marks_nor_reopens(
 async def test_a_topic_that_was_never_tiered_is_enabled_at_once(
     cluster_stub: Stub, rlmm: GrpcRemoteLogMetadataManager
 ) -> None:
-    """EnableRemoteLogOnTopicTest, Kafka's TieredStorageTestHarness."""
+    """EnableRemoteLogOnTopicTest."""
     await register(cluster_stub, 1)
     made = await create(cluster_stub, "orders")
     await enable(cluster_stub)

@@ -285,7 +285,7 @@ async def test_the_search_ends_with_an_entry_whose_stable_offset_covers_the_rang
 
 
 async def test_the_search_crosses_leader_epochs(reads: Reads) -> None:
-    """Epochs 0@10, 1@100, 2@200; only epoch 2 has an index (Kafka's RemoteLogManager vector)."""
+    """Epochs 0@10, 1@100, 2@200; only epoch 2 has an index (Kafka's RemoteLogManager test case)."""
     await reads.put(*(batch(n) for n in range(10, 100)), epochs={0: 10})
     await reads.put(*(batch(n) for n in range(100, 200)), epochs={1: 100})
     await reads.put(

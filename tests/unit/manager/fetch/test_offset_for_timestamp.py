@@ -89,7 +89,7 @@ def searches() -> Searches:
 async def test_the_first_record_at_or_after_the_timestamp(
     searches: Searches, codec: CompressionCodec
 ) -> None:
-    """Records 120..122 of epoch 10 with ts, ts+1, ts+2 (Kafka's ListOffsets vector)."""
+    """Records 120..122 of epoch 10 with ts, ts+1, ts+2 (Kafka's ListOffsets test case)."""
     await searches.put(batch(120, 3, timestamp_ms=TS, epoch=10, codec=codec), epochs={10: 120})
     lineage = {10: 120}
     found = [await searches.find(TS + n, lineage=lineage) for n in (-5, 1, 2, 3)]

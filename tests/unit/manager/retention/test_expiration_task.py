@@ -66,7 +66,7 @@ async def copied(world: TaskWorld, count: int, config: TopicConfig) -> Simulated
 async def test_size_retention_deletes_exactly_the_oldest_in_excess(
     world: TaskWorld, expired: int
 ) -> None:
-    """SR-11, Kafka's RLMExpirationTask vector: retention.bytes = (50 - k) segments + local-only size -> exactly k oldest go."""
+    """SR-11, Kafka's RLMExpirationTask test case: retention.bytes = (50 - k) segments + local-only size -> exactly k oldest go."""
     log = await copied(world, 50, TopicConfig())
     size_bytes = log.segments[0].size_bytes
     log.local_only_bytes = 512
@@ -83,7 +83,7 @@ async def test_size_retention_deletes_exactly_the_oldest_in_excess(
 async def test_zero_retention_deletes_everything_remote_and_raises_the_log_start(
     world: TaskWorld, config: TopicConfig
 ) -> None:
-    """2 segments of 100 records -> both deleted, log start 200 (Kafka's RLMExpirationTask vector)."""
+    """2 segments of 100 records -> both deleted, log start 200 (Kafka's RLMExpirationTask test case)."""
     log = await copied(world, 2, config)
     await world.clock.sleep(1)
     outcome = await world.expire()
@@ -104,7 +104,7 @@ async def test_time_retention_goes_by_the_newest_record(world: TaskWorld) -> Non
 
 
 async def test_overlapping_copies_are_both_deleted(world: TaskWorld) -> None:
-    """Kafka's RLMExpirationTask vector: 0-99 and 0-104 -> both deleted, log start 105."""
+    """Kafka's RLMExpirationTask test case: 0-99 and 0-104 -> both deleted, log start 105."""
     for end in (99, 104):
         await put(
             Segment(tip=TIP, batches=[batch(0), batch(end)], epochs={0: 0}),

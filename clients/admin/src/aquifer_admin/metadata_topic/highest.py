@@ -9,7 +9,7 @@ from aquifer_admin.metadata_topic.records import Segment
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class EpochHighestOffset:
-    """How far copies of a partition reached in a leader epoch: the segment that holds the highest offset, and that offset."""
+    """A leader epoch's highest copied offset and the segment that holds it."""
 
     key: SegmentKey
     segment: Segment
@@ -36,7 +36,7 @@ def peaks_of_gone(
 
 
 def _rank(peak: EpochHighestOffset) -> tuple[int, bool]:
-    """Of two that reach as far, the one that stays is enough."""
+    """On a tie, prefer the segment that is not deleted."""
     return peak.highest_offset, peak.segment.state < DELETING
 
 

@@ -20,7 +20,7 @@ SegmentKey = tuple[str, int, str]
 
 
 class Action(StrEnum):
-    """What becomes of a segment."""
+    """Planned action for a segment."""
 
     ADD = "add"
     """The other side does not know it."""
@@ -51,7 +51,7 @@ class Move:
     states: tuple[State, ...]
 
     def records(self) -> Iterator[Segment | Update]:
-        """What to write: the segment as begun, then changes of its state."""
+        """The records to write: the started segment, then its state updates."""
         for state in self.states:
             yield _begun(self.segment) if state == STARTED else _changed(self.segment, state)
 
@@ -94,7 +94,7 @@ def plan(
     present: Mapping[SegmentKey, Segment],
     peaks: Collection[SegmentKey] = (),
 ) -> dict[PartitionKey, list[Move]]:
-    """What is to be written where `present` is, so that it knows what `wanted` says; by partition, in offset order.
+    """The writes that bring `present` up to `wanted`, by partition and offset.
 
     Args:
         wanted: last states on this side, deleted ones included.

@@ -26,7 +26,7 @@ _REASON = "imported from the metadata topic"
 async def known_segments(
     peer: Peer, partitions: Iterable[PartitionKey]
 ) -> dict[SegmentKey, Segment]:
-    """What metadata knows of partitions, deleted segments left out."""
+    """The partitions' segments in metadata, excluding deleted ones."""
     asked = [
         partition_pb2.TopicIdPartition(topic=topic, topic_id=topic_id, partition=number)
         for topic, topic_id, number in partitions
@@ -36,7 +36,7 @@ async def known_segments(
 
 
 async def deleted_segments(peer: Peer, segments: Sequence[Segment]) -> dict[SegmentKey, Segment]:
-    """Those of the segments that metadata knew and has deleted; each in that state."""
+    """The given segments that metadata has recorded as deleted."""
     stub = RemoteLogMetadataServiceStub(peer.channel)
 
     async def deleted(segment: Segment) -> Segment | None:

@@ -20,7 +20,7 @@ class AwaitedLog:
 
 
 class AwaitedLogs:
-    """What is held back, and whether remote storage was asked about it at least once."""
+    """Logs held offline, and whether remote storage has been queried for each."""
 
     def __init__(self) -> None:
         self._logs: dict[TopicIdPartition, AwaitedLog] = {}
@@ -32,7 +32,7 @@ class AwaitedLogs:
         return topic_id_partition in self._logs
 
     def logs(self) -> Sequence[AwaitedLog]:
-        """Everything that is held back."""
+        """All logs held offline."""
         return tuple(self._logs.values())
 
     def on_added(self, listener: Callable[[], None]) -> None:

@@ -105,7 +105,7 @@ class HostedPartitions:
         self._role_listeners.append(listener)
 
     def hosted(self) -> Iterable[Partition]:
-        """Everything with a replica here."""
+        """All partitions with a replica on this broker."""
         return tuple(self._hosted.values())
 
     def get(self, topic: str, partition: int) -> Partition | None:

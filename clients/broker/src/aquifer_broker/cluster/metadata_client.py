@@ -246,7 +246,7 @@ class GrpcClusterMetadata:
     async def fetch_offsets(
         self, group_id: str, partitions: Sequence[tuple[str, int]] | None
     ) -> list[GroupOffset]:
-        """Those that exist; None: all of the group."""
+        """Existing offsets; None selects all of the group's."""
         answer = await call_unary(
             self._stub.FetchOffsets,
             pb.FetchOffsetsRequest(group_id=group_id, partitions=_partitions(partitions)),

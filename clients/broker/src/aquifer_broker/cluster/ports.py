@@ -39,7 +39,7 @@ __all__ = [
 
 
 class ConfigResource(Enum):
-    """What settings belong to."""
+    """A configurable resource."""
 
     TOPIC = "TOPIC"
     BROKER = "BROKER"
@@ -54,7 +54,7 @@ class ProducerIdBlock:
 
 
 class OffsetStore(Protocol):
-    """Where consumer groups' offsets are kept. Every method raises `UnavailableError` when it cannot be reached.
+    """Stores group offsets. Every method raises `UnavailableError` if it is unreachable.
 
     Writes also raise, and change nothing:
         PreconditionError: (STALE_BROKER_EPOCH) the registration of the coordinator is over.
@@ -70,7 +70,7 @@ class OffsetStore(Protocol):
     async def fetch_offsets(
         self, group_id: str, partitions: Sequence[tuple[str, int]] | None
     ) -> list[GroupOffset]:
-        """Those that exist; None: all of the group."""
+        """Existing offsets; None selects all of the group's."""
         ...
 
     async def delete_offsets(
@@ -88,7 +88,7 @@ class OffsetStore(Protocol):
 
 
 class ClusterMetadata(OffsetStore, Protocol):
-    """What a broker asks of the cluster. Every method raises `UnavailableError` when it cannot be reached."""
+    """Cluster metadata operations. Every method raises `UnavailableError` if it is unreachable."""
 
     async def register_broker(self, broker: BrokerInfo) -> Lease:
         """Registers this incarnation; idempotent.

@@ -28,7 +28,7 @@ __all__ = [
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClusterChange:
-    """What an update changed; topics that look as before are left out."""
+    """The effect of an update, omitting unchanged topics."""
 
     version: int
     topics: tuple[TopicInfo, ...]

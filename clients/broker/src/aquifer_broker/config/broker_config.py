@@ -26,7 +26,7 @@ _EVERYWHERE: Final = ("0.0.0.0", "::")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BrokerConfig:
-    """What `server.properties` says, checked.
+    """The validated contents of `server.properties`.
 
     Attributes:
         values: parsed value of every defined key, defaults included.
@@ -138,11 +138,11 @@ class BrokerConfig:
         return replace(self.parse({**self.properties, **dynamic}), properties=self.properties)
 
     def storage_manager_configs(self, cluster_id: str) -> dict[str, str]:
-        """What the RemoteStorageManager's `configure` gets."""
+        """Properties for the RemoteStorageManager's `configure`."""
         return self._plugin_configs(STORAGE_PREFIX, cluster_id)
 
     def metadata_manager_configs(self, cluster_id: str) -> dict[str, str]:
-        """What the RemoteLogMetadataManager's `configure` gets."""
+        """Properties for the RemoteLogMetadataManager's `configure`."""
         return self._plugin_configs(METADATA_PREFIX, cluster_id)
 
     def _plugin_configs(self, prefix: str, cluster_id: str) -> dict[str, str]:

@@ -24,7 +24,7 @@ REPLICATION_DEFINITIONS: Final = (
         "https",
         "`https` checks the host name in another broker's certificate; empty skips that check.",
         validator=lambda value: (
-            None if value.lower() in ("https", "") else "give https, or nothing"
+            None if value.lower() in ("https", "") else "must be https or empty"
         ),
     ),
     define(

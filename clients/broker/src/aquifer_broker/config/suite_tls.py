@@ -28,7 +28,7 @@ def check_tls(values: Mapping[str, Any]) -> None:
 
 
 def client_tls(values: Mapping[str, Any]) -> TlsClientSettings | None:
-    """How services are called; None: in plaintext."""
+    """TLS settings for calling the services; None for plaintext."""
     if not values[_CA]:
         return None
     return TlsClientSettings(
@@ -40,7 +40,7 @@ def client_tls(values: Mapping[str, Any]) -> TlsClientSettings | None:
 
 
 def server_tls(values: Mapping[str, Any]) -> TlsServerSettings | None:
-    """How BrokerLogService is served; None: in plaintext. It changes logs, so callers must show a certificate."""
+    """TLS settings of BrokerLogService, or None. It modifies logs, so client certificates are required."""
     if not values[_CERTIFICATE]:
         return None
     return TlsServerSettings(

@@ -65,7 +65,7 @@ class GroupCoordinator:
         return self._placement.refusal(group_id)
 
     def coordination(self, group_id: str) -> Coordination:
-        """What a deletion goes with that is decided from here on.
+        """The fencing token for a deletion decided from now on.
 
         Raises:
             GroupRefusedError: this broker does not coordinate the group.

@@ -86,7 +86,7 @@ class GroupMembers:
         return not self.pending and all(member.join_reply is not None for member in self)
 
     def elect_joined_leader(self) -> bool:
-        """Lets a member that joined lead if the leader has not; False: none has joined."""
+        """Elect a joined member if the leader has not joined; False if none has."""
         leader = self._members.get(self.leader_id) if self.leader_id is not None else None
         if leader is not None and leader.join_reply is not None:
             return True

@@ -61,7 +61,7 @@ class GroupPlacement:
         return ErrorCode.none if broker.broker_id == self._node_id else ErrorCode.not_coordinator
 
     def coordination(self, group_id: str) -> Coordination:
-        """What a write goes with that is decided now, before anything else happens.
+        """The fencing token for a write; take it before awaiting anything.
 
         Raises:
             GroupRefusedError: this broker does not coordinate the group.

@@ -32,7 +32,7 @@ class GroupSettings:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MemberIdentity:
-    """How a member names itself in every request after joining."""
+    """A member's identity in requests after joining."""
 
     member_id: str
     group_instance_id: str | None = None

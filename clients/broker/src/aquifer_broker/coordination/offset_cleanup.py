@@ -125,7 +125,7 @@ class OffsetCleanup:
         self._deleted_topics.update((topic.name, now_ms) for topic in change.deleted_topics)
 
     def _note_moved(self, moved: Moved) -> None:
-        """What another broker coordinates, or did for a moment, may have had members there."""
+        """A group coordinated by another broker, even briefly, may have had members there."""
         for group_id in tuple(self._empty):
             if moved(group_id):
                 del self._empty[group_id]

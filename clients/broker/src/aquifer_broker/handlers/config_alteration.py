@@ -19,13 +19,13 @@ _VIEW_WAIT_S: Final = 2.0
 
 
 class ConfigAlteration:
-    """What both ways of altering do once the changes are known."""
+    """Logic shared by AlterConfigs and IncrementalAlterConfigs."""
 
     def __init__(self, services: BrokerServices) -> None:
         self._services = services
 
     def current(self, resource: Any) -> Mapping[str, str]:
-        """What is set now.
+        """The current settings.
 
         Raises:
             RemoteResourceNotFoundError: no such topic.

@@ -45,7 +45,7 @@ class Dynamic:
     cluster_wide: Mapping[str, str]
 
     def layers(self, names: Sequence[str]) -> Iterator[_Layer]:
-        """Those of some names, the strongest first."""
+        """The entries for the given names, highest precedence first."""
         for source, values in (
             (_Source.DYNAMIC_BROKER, self.own),
             (_Source.DYNAMIC_DEFAULT_BROKER, self.cluster_wide),

@@ -31,7 +31,7 @@ def resource_type(resource: Any) -> ResourceType:
 
 
 def dynamic_of(services: BrokerServices) -> Dynamic:
-    """What was altered of this broker's settings."""
+    """This broker's dynamic settings."""
     view = services.view
     return Dynamic(
         own=view.dynamic_configs(str(services.config.node_id)),

@@ -159,7 +159,7 @@ class LeaveGroupHandler:
         self._services = services
 
     async def __call__(self, call: Call) -> Answer:
-        """Lets members go; up to v2 there is one."""
+        """Remove members; up to v2 a request has exactly one."""
         body = call.body
         leaving = body.members if hasattr(body, "members") else (body,)
         codes = self._services.groups.leave(body.group_id, [_identity(each) for each in leaving])

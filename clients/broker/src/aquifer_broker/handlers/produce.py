@@ -117,7 +117,7 @@ class ProduceHandler:
 
 
 def _refuse(body: Any, data: Any) -> ErrorCode:
-    """What is wrong with the request itself."""
+    """The request-level error, if any."""
     if body.acks not in _ACKS:
         return ErrorCode.invalid_required_acks
     return ErrorCode.invalid_record if data.records is None else ErrorCode.none

@@ -130,7 +130,7 @@ class OffsetForLeaderEpochHandler:
         self._services = services
 
     async def __call__(self, call: Call) -> Answer:
-        """Where an epoch ends."""
+        """Return the end offsets of leader epochs."""
         return {
             "topics": [
                 {

@@ -30,7 +30,7 @@ INTERNAL_TOPICS: Final = frozenset(
 
 
 def topic_key(requested: object) -> dict[str, Any]:
-    """How a request names a topic, by id or name, as its response of the same version does."""
+    """A topic's id or name, whichever this API version uses."""
     names = ("topic_id", "name", "topic")
     return {name: getattr(requested, name) for name in names if hasattr(requested, name)}
 

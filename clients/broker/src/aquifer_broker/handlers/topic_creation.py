@@ -22,7 +22,7 @@ _AUTOMATIC_WAIT_S: Final = 2.0
 
 
 def check_topic_name(name: str) -> str | None:
-    """What is wrong with a topic's name; None: nothing (Kafka's `Topic.validate`)."""
+    """Return why a topic name is invalid, or None (Kafka's `Topic.validate`)."""
     if name in (".", ".."):
         return f"Topic name cannot be {name!r}"
     if not _NAME.fullmatch(name):

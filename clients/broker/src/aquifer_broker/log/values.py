@@ -48,7 +48,7 @@ class AppendInfo:
 
 
 class AppendedBatch(NamedTuple):
-    """What indexes and producer state need to know of a batch, with its final offsets."""
+    """Batch metadata with final offsets, for indexes and producer state."""
 
     base_offset: int
     last_offset: int

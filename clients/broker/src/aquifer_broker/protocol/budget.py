@@ -15,7 +15,7 @@ class ResponseBudget:
         self.used_bytes = 0
 
     def grant(self, wanted_bytes: int, held_bytes: int = 0) -> int:
-        """How many of the wanted bytes a fetch may read now that holds some already."""
+        """Bytes that a fetch may read now, given those it already holds."""
         floor_bytes = max(0, self._floor_bytes - held_bytes)
         return min(wanted_bytes, max(floor_bytes, self._limit_bytes - self.used_bytes))
 

@@ -64,7 +64,7 @@ class BufferChain:
 
 
 class _FrameSink:
-    """What kio writes into: small writes are gathered, large buffers kept as they are."""
+    """Output stream for kio that coalesces small writes and does not copy large ones."""
 
     __slots__ = ("_gathered", "_segments")
 

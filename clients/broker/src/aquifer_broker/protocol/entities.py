@@ -126,7 +126,7 @@ _SCALARS: Final[dict[str, _Convert]] = {
 
 
 def _check_known(entity_type: type[Any], name: str) -> None:
-    """Lets a name pass that another version of the entity has."""
+    """Accept a field name that exists in another version of the entity."""
     if (entity_type, name) in _KNOWN_ELSEWHERE:
         return
     api_key: int = entity_type.__api_key__

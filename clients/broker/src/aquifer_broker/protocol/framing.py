@@ -68,7 +68,7 @@ class FrameDecoder:
         return [frame]
 
     def discard(self) -> None:
-        """Lets go of what was received; nothing is decoded afterwards. Idempotent."""
+        """Drop buffered bytes and stop decoding. Idempotent."""
         self._chunk = bytearray(SIZE_BYTES)
         self._filled = self._partial_bytes = 0
         self._frame = None

@@ -61,7 +61,7 @@ class _KafkaConnection(asyncio.BufferedProtocol):
 
     @property
     def host(self) -> str:
-        """Where the client is."""
+        """The client's host."""
         return self._client.host
 
     @property

@@ -22,7 +22,7 @@ _MODES: Final = {
 
 
 class ListenerTls:
-    """What new connections of SSL listeners are made with: key, certificates and authorities as of the last look at the files.
+    """The current key, certificates and CAs for new connections of SSL listeners.
 
     Connections that exist keep what they were made with. Files that do not fit together, or cannot be read, are
     refused, and the former ones stay in use (`TlsFiles`).
@@ -67,7 +67,7 @@ class ListenerTls:
         return self._newest_client
 
     async def look(self) -> None:
-        """Looks at the files; those that changed count from the next connection on. Never fails."""
+        """Reload changed files for subsequent connections. Never raises."""
         self._files.look()
         material = self._files.material
         if material is self._made_of:

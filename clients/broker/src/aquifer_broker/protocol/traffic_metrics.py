@@ -48,7 +48,7 @@ def fetched(topic: str, size_bytes: int) -> None:
 
 
 class _OpenConnections:
-    """How many there are, over all listeners of the process."""
+    """Connection count across all listeners of the process."""
 
     count = 0
 

@@ -125,7 +125,7 @@ async def _consume_with_java(
 
 
 async def _show_segments(suite: Stack) -> bool:
-    """Lets the `aquifer` command list and verify what is remote."""
+    """List and verify the remote segments with the `aquifer` command."""
     where = ("--metadata", suite.address("metadata"), "--storage", suite.address("storage"))
     listed = await _aquifer("segments", "list", TOPIC, "--partition", "0", *where)
     verified = await _aquifer("segments", "verify", "--topic", TOPIC, *where, quiet=True)

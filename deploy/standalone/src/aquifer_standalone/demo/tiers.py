@@ -53,7 +53,7 @@ class TierWatch(ABC):
     async def until(
         self, done: Callable[[list[PartitionTiers]], bool], *, timeout_s: float
     ) -> AsyncIterator[list[PartitionTiers]]:
-        """What is read repeatedly, until all partitions are known and `done` accepts them.
+        """Poll until all partitions are known and `done` accepts them.
 
         Raises:
             TimeoutError: `done` did not accept them in time.

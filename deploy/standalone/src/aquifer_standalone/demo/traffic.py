@@ -28,7 +28,7 @@ Progress = Callable[[int], None]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Outcome:
-    """What was moved, how fast, and what it was.
+    """Size, duration and digests of a transfer.
 
     Attributes:
         cold_bytes: bytes of consumed records that no broker's disk had when consuming began.

@@ -33,7 +33,7 @@ _PLUGIN_PREFIXES: Final = ("remote.", "rsm.", "rlmm.")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class KafkaSettings:
-    """What to run.
+    """Settings of a Kafka cluster.
 
     Attributes:
         installation: the release.
@@ -100,7 +100,7 @@ class KafkaCluster:
         return [self._spec(broker_id, depends_on) for broker_id in self.broker_ids]
 
     def properties(self, broker_id: int) -> dict[str, str]:
-        """Everything that a broker is configured with."""
+        """A broker's full configuration."""
         file = FILES / "server.properties"
         values: dict[str, str | None] = {**parse_properties(file.read_bytes(), file.name), **_SMALL}
         if self.settings.plugin is None:

@@ -162,7 +162,7 @@ class PartitionFacts:
                 await changed.wait()
 
     def _present(self) -> list[PartitionChange]:
-        """What exists now, as changes in the order of their versions."""
+        """The current state, as changes in version order."""
         present = [
             PartitionChange(version=known.version, segment=known.metadata)
             for known in self.segments.values()

@@ -96,7 +96,7 @@ class InMemoryRemoteStorageManager(RemoteStorageManager):
 
     @property
     def segment_ids(self) -> frozenset[RemoteLogSegmentId]:
-        """What is stored."""
+        """Ids of the stored segments."""
         return frozenset(self._segments)
 
     async def configure(self, configs: Mapping[str, str]) -> None:
@@ -201,7 +201,7 @@ class InMemoryRemoteStorageManager(RemoteStorageManager):
         self._segments.pop(metadata.segment_id, None)
 
     async def describe_segment(self, metadata: RemoteLogSegmentMetadata) -> StoredSegment:
-        """What is stored of a segment."""
+        """Describe a stored segment."""
         self._called("describe_segment")
         return _described(self._get(metadata))
 

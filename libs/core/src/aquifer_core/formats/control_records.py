@@ -23,7 +23,7 @@ _VERSION: Final = 0
 
 
 class ControlRecordType(IntEnum):
-    """What a control record does; the values are Kafka's."""
+    """Control record type, with Kafka's values."""
 
     ABORT = 0
     COMMIT = 1

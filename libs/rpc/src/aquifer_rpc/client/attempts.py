@@ -25,7 +25,7 @@ CALL_FAILURES: Final = (
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CallOptions:
-    """How one call is made.
+    """Options of one call.
 
     Attributes:
         deadline_s: for all attempts together; None only for streams without end.

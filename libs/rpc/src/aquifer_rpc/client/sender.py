@@ -64,7 +64,7 @@ class Sender:
         return True
 
     def instead_of(self, error: BaseException) -> BaseException:
-        """What the peer said where the error says only that a message could not be sent, else the error."""
+        """Replace a generic send failure with the peer's status; return other errors unchanged."""
         made_up = isinstance(error, grpc.aio.AioRpcError) and is_made_up(
             error.code(), error.details() or ""
         )

@@ -35,7 +35,7 @@ def task_pause_from_pb(message: pb.TaskPause) -> TaskPause:
 def pause_targets_from_pb(
     partitions: Iterable[pb.TopicIdPartition], topics: Iterable[str]
 ) -> list[PauseTarget]:
-    """What is to be paused or resumed, from the two fields that hold it."""
+    """Convert the topics and partitions to pause or resume."""
     return [*(tip_from_pb(tip, "partitions") for tip in partitions), *topics]
 
 

@@ -15,7 +15,7 @@ def spare_what_was_loaded() -> None:
 
 
 def collect_less_often() -> None:
-    """Lets some 20,000 young objects gather before they are looked at, instead of 700.
+    """Raise the young-generation threshold from 700 to about 20,000 objects.
 
     For processes with many small RPCs, where repeatedly scanning short-lived objects took a tenth of the CPU
     time. Unsuitable if objects hold large buffers, since cycles would keep that memory longer. Idempotent.

@@ -42,7 +42,7 @@ class Readiness:
         await self._announce(False)
 
     async def probe(self) -> None:
-        """Asks every dependency once, all at the same time, and announces the result. Never raises."""
+        """Probe all dependencies concurrently and publish the result. Never raises."""
         results = await asyncio.gather(*(self._ask(name) for name in self._probes))
         await self._announce(all(results))
 

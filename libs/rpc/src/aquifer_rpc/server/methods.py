@@ -187,7 +187,7 @@ class ServedMethods(grpc.GenericRpcHandler):
 
 
 def _unless_encoded(serialize: Callable[[Any], bytes] | None) -> Callable[[Any], bytes]:
-    """Lets handlers of streams of large messages give them in their encoded form, and so save copies."""
+    """Pass pre-encoded messages through, which saves copying large ones."""
 
     def encoded(message: Any) -> bytes:
         return message if serialize is None or type(message) is bytes else serialize(message)

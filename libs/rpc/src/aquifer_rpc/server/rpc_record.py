@@ -58,7 +58,7 @@ _SERVER_FAULTS: Final = frozenset(_LEVELS) - {StatusCode.RESOURCE_EXHAUSTED}
 
 
 class _Names(NamedTuple):
-    """What is the same for every RPC of a method."""
+    """Values shared by all RPCs of a method."""
 
     span: str
     attributes: Mapping[str, str]

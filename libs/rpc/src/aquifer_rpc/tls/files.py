@@ -27,7 +27,7 @@ _Fingerprint = tuple[tuple[int, int, int, int, int], ...]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TlsMaterial:
-    """What files held at one moment; PEM. None: there is no such file."""
+    """A snapshot of the PEM files' contents; None where there is no file."""
 
     authorities: bytes | None
     certificates: bytes | None
@@ -89,7 +89,7 @@ class TlsFiles:
         return self.material
 
     def look(self) -> None:
-        """Looks at the files now, and reads them when they changed. Never fails."""
+        """Reload the files if they changed. Never raises."""
         self._next_look_s = time.monotonic() + self._interval_s
         try:
             found = self._fingerprint()

@@ -62,7 +62,7 @@ class ReloadingChannel(grpc.aio.Channel):
         self._closed = False
 
     def connection(self) -> _Connection:
-        """Where calls begin now."""
+        """The connection for new calls."""
         material = self._files.current()
         if material is not self._material and not self._closed:
             self._material = material

@@ -67,7 +67,7 @@ class OtelTelemetry:
 
 
 class GaugeSource(Protocol):
-    """What the gauges look at, from the exporter's thread."""
+    """Data source of the gauges, read from the exporter's thread."""
 
     def lag_by_topic(self) -> dict[str, CopyLag]:
         """Lag of all partitions of each topic together; the age is the oldest one's."""

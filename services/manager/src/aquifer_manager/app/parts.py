@@ -55,7 +55,7 @@ def manager_parts(
     clock: Clock,
     telemetry: Telemetry,
 ) -> ManagerParts:
-    """Everything behind the RPCs that register, schedule and explain.
+    """Build the components that register, schedule and explain.
 
     Args:
         settings: of the service.
@@ -169,7 +169,7 @@ class _Workshop:
         )
 
     def expiration(self) -> ExpirationTask:
-        """What deletes expired segments."""
+        """Build the expiration task."""
         settings = self._settings
         return ExpirationTask(
             self.registry,
@@ -221,7 +221,7 @@ class _Workshop:
         return scheduler
 
     def scrub(self) -> ScrubTask:
-        """What compares metadata, listing and content, and heals."""
+        """Build the scrub task."""
         healing = ScrubRepair(
             self.registry,
             self.logs,

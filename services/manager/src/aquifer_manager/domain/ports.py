@@ -29,7 +29,7 @@ class RolledSegment:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LogQuery:
-    """Asks for one log; rolled segments that end at or after `segments_from_offset`, at most `max_segments`."""
+    """Query for one log and up to `max_segments` rolled segments ending at or after `segments_from_offset`."""
 
     topic_id_partition: TopicIdPartition
     segments_from_offset: int = 0
@@ -114,7 +114,7 @@ class BrokerLogs(Protocol):
 
 
 class BrokerConnections(Protocol):
-    """Where the logs of brokers are reached."""
+    """Connections to the brokers' log services."""
 
     def logs_at(self, address: str) -> BrokerLogs:
         """The logs of the broker at `host:port`; connects when needed."""

@@ -35,7 +35,7 @@ _VIEWS_AT_A_TIME: Final = 100
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ManagerParts:
-    """What a manager is put together from."""
+    """Components of a manager."""
 
     registry: Registry
     scheduler: Scheduler

@@ -32,7 +32,7 @@ class RenewedLease:
 
 
 class ConfigResourceType(Enum):
-    """What settings belong to."""
+    """A configurable resource."""
 
     TOPIC = "topic"
     BROKER = "broker"

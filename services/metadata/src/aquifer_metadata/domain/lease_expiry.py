@@ -4,7 +4,7 @@ from aquifer_core.ports import Clock
 
 
 class LeaseExpiryGuard:
-    """Says whether overdue leases may be ended.
+    """Decides whether overdue leases may be expired.
 
     Brokers cannot renew leases while this service or its database is down. After startup, a gap between
     checks or a clock change, expiry therefore waits for one lease duration.

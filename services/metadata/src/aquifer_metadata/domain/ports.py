@@ -162,7 +162,7 @@ class GroupStore(Protocol):
     async def fetch(
         self, group_id: str, partitions: Sequence[TopicPartition]
     ) -> Sequence[GroupOffset]:
-        """Those offsets that exist; of all partitions when none are named."""
+        """Existing offsets of the named partitions, or of all."""
         ...
 
     async def delete(
@@ -208,7 +208,7 @@ class ClusterWatch(Protocol):
 
 
 class RemoteLogHistory(Protocol):
-    """How partitions' remote segments stood at past times."""
+    """Past states of partitions' remote segments."""
 
     def segments_at(
         self, tip: TopicIdPartition, timestamp_ms: int

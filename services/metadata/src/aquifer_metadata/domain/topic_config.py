@@ -49,7 +49,9 @@ def apply_changes(
             configs.pop(change.key, None)
             continue
         if change.value is None:
-            raise _refused(change.key, f"{change.key} has no value; give one or delete the setting")
+            raise _refused(
+                change.key, f"{change.key} has no value; provide one or delete the setting"
+            )
         if change.operation is ConfigOperation.SET:
             configs[change.key] = change.value
         elif change.key in lists:

@@ -23,7 +23,7 @@ Context: TypeAlias = "grpc.aio.ServicerContext[Any, Any]"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClusterStores:
-    """Everything the service stands on."""
+    """The service's stores."""
 
     brokers: ports.BrokerStore
     topics: ports.TopicStore

@@ -24,7 +24,7 @@ async def update_pauses(
 async def pages_of_pauses(
     manager: RemoteLogMetadataManager, page_size: int
 ) -> AsyncIterator[pb.ListTaskPausesResponse]:
-    """Everything that is paused."""
+    """All pauses, in pages."""
     page = pb.ListTaskPausesResponse()
     async for pause in _pauses(manager).list_task_pauses():
         page.pauses.append(convert.task_pause_to_pb(pause))

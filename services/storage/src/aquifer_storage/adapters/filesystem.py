@@ -312,7 +312,7 @@ class _FileUpload:
 
     @contextmanager
     def _not_gone(self) -> Iterator[None]:
-        """What is missing is the unfinished file, not the object."""
+        """The temporary file is missing, not the object."""
         try:
             yield
         except RemoteResourceNotFoundError as error:

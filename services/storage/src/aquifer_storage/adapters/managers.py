@@ -69,7 +69,7 @@ class PluggedRemoteStorageManager(RemoteStorageManager):
 
     @property
     def storage(self) -> RemoteStorage:
-        """What does the work, once configured."""
+        """The implementation, available after `configure`."""
         if self._configured is None:
             raise InvalidConfigurationError("not configured yet; call configure first")
         return self._configured
@@ -116,7 +116,7 @@ class PluggedRemoteStorageManager(RemoteStorageManager):
         await self.storage.delete_log_segment_data(metadata)
 
     async def describe_segment(self, metadata: RemoteLogSegmentMetadata) -> StoredSegment:
-        """What the store's manifest says of the segment."""
+        """Describe a segment from its manifest."""
         return await self.storage.describe_segment(metadata)
 
     def verify_segment(self, metadata: RemoteLogSegmentMetadata) -> AsyncIterator[VerifyProgress]:

@@ -24,7 +24,7 @@ class Properties:
         self._read.add(key)
         value = self._values.get(key, default)
         if value is None or (not value and default is None):
-            raise refused(key, f"{key} is missing; give it a value")
+            raise refused(key, f"{key} is missing; set a value")
         return value
 
     def positive(self, key: str, default: int) -> int:

@@ -35,7 +35,7 @@ _DURATION: Final = _METER.create_histogram(
 
 
 class RequestTotals:
-    """What one object store has been asked since it was opened.
+    """Request counters of an object store since it was opened.
 
     Attributes:
         requests: number of requests by operation, retries included.

@@ -17,7 +17,7 @@ _MAX_CHUNK_BYTES: Final = 1 << 30
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TopicOptions:
-    """What differs for some topics; none: as for all.
+    """Per-topic overrides; None uses the default.
 
     Attributes:
         codec: compression of chunks, `none` or `zstd`.
@@ -32,7 +32,7 @@ class TopicOptions:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ChunkOptions:
-    """How the chunks of a topic are made; see `TopicOptions`."""
+    """A topic's effective chunk options; see `TopicOptions`."""
 
     codec: str
     zstd_level: int
@@ -111,7 +111,7 @@ class StorageOptions:
 
     @property
     def ahead_bytes(self) -> int:
-        """How much of the upload budget is lent for chunks at work; enough is left for the largest buffer."""
+        """Upload budget available for chunks being encoded, leaving room for the largest buffer."""
         largest_bytes = max(self.part_size_bytes, self.single_put_max_bytes)
         return min(self.upload_budget_bytes // 8, self.upload_budget_bytes - largest_bytes)
 

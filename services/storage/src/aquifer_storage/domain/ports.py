@@ -50,7 +50,7 @@ class ObjectInfo:
 
 
 class Written(IntEnum):
-    """What became of a write; false when there was an object, which stays."""
+    """Result of a write; falsy if an existing object was kept."""
 
     NOT = 0
     YES = 1
@@ -176,7 +176,7 @@ class StoreClock(Protocol):
 
 
 class TestedStore(StoreClock, Protocol):
-    """What only a check asks of a store."""
+    """Store operations that only checks use."""
 
     def upload_keys(self, prefix: str) -> AsyncIterator[str]:
         """Keys under a prefix that have an incomplete multipart upload, as far as the store lists them."""

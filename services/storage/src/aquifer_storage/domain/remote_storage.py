@@ -241,7 +241,7 @@ class RemoteStorage(RemoteStorageManager):
         return await self.writer.rewrap(metadata)
 
     async def describe_segment(self, metadata: RemoteLogSegmentMetadata) -> StoredSegment:
-        """What the store's manifest says of the segment, not one in memory: another process may have rewrapped or deleted it.
+        """Read a segment's manifest, bypassing the cache: another process may have rewrapped or deleted it.
 
         Raises:
             RemoteResourceNotFoundError: the segment is not in the store, or its log is not, whatever its manifest says.
@@ -266,7 +266,7 @@ class RemoteStorage(RemoteStorageManager):
                 yield stored.stored_segment()
 
     async def close(self) -> None:
-        """Lets clean-ups end, stops reads and closes the store; idempotent."""
+        """Wait for cleanups, stop reads and close the store; idempotent."""
         await self.writer.close()
         await self._reader.close()
         await self.chunks.close()

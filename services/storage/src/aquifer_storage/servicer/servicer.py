@@ -102,7 +102,7 @@ class RemoteStorageServicer(RemoteStorageServiceServicer):
     async def DescribeSegment(
         self, request: pb.DescribeSegmentRequest, context: Context
     ) -> pb.DescribeSegmentResponse:
-        """Says what the manifest says."""
+        """Describe a segment from its manifest."""
         metadata = convert.segment_metadata_from_pb(request.metadata)
         stored = await self._storage.describe_segment(metadata)
         return pb.DescribeSegmentResponse(segment=convert.stored_segment_to_pb(stored))
@@ -168,7 +168,7 @@ class RemoteStorageServicer(RemoteStorageServiceServicer):
     async def GetCapabilities(
         self, request: pb.GetCapabilitiesRequest, context: Context
     ) -> pb.GetCapabilitiesResponse:
-        """Says what the service can do and how it is set."""
+        """Return the service's capabilities and settings."""
         identity = self._storage.identity
         return pb.GetCapabilitiesResponse(
             max_message_data_bytes=MAX_DATA_BYTES,

@@ -86,7 +86,7 @@ class DirCheckpoints:
             self.forget(key)
 
     def of(self, key: _Key, *, clean_shutdown: bool) -> LogCheckpoints:
-        """What is known of a partition."""
+        """A partition's checkpoints."""
         return LogCheckpoints(
             clean_shutdown=clean_shutdown,
             recovery_point=self._offsets[RECOVERY_POINT_CHECKPOINT_NAME].get(key, 0),

@@ -30,7 +30,7 @@ class ConflictingLogs:
         return self._found.keys()
 
     def in_dir(self, log_dir: LogDir) -> Iterable[_Key]:
-        """Those of them that have a directory in a log dir."""
+        """The conflicting partitions that have a directory in a log dir."""
         for key, found in self._found.items():
             if any(each.home is log_dir for each in found):
                 yield key

@@ -32,7 +32,7 @@ class FoundLog:
 
     @classmethod
     def read(cls, home: LogDir, path: Path) -> "FoundLog":
-        """Looks into a directory; of a disk that fails meanwhile nothing is known. Blocks."""
+        """Inspect a directory; a disk failure leaves its state unknown. Blocks."""
         try:
             with home.guard:
                 segments = sorted(each for each in path.iterdir() if each.suffix == LOG_SUFFIX)

@@ -56,7 +56,7 @@ class KnownDirs:
 
     @classmethod
     def merged(cls, each: Iterable["KnownDirs"]) -> "KnownDirs":
-        """What any of them knows."""
+        """The union of the given records."""
         paths: dict[KafkaUuid, str] = {}
         given_up: set[KafkaUuid] = set()
         for known in each:

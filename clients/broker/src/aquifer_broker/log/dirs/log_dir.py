@@ -197,7 +197,7 @@ class LogDir:
         write_atomically(self.path / CLEAN_SHUTDOWN_NAME, content.encode())
 
     def close(self) -> None:
-        """Lets other processes have the dir; idempotent."""
+        """Unlock the dir; idempotent."""
         lock, self._lock = self._lock, -1
         if lock >= 0:
             os.close(lock)

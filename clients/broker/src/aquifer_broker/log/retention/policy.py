@@ -25,7 +25,7 @@ class SegmentSummary(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LocalRetentionPolicy:
-    """What decides; negative limits: unlimited.
+    """Local retention limits; negative means unlimited.
 
     Attributes:
         retention_ms, retention_bytes: the local ones when segments are copied, the total ones otherwise.

@@ -122,7 +122,7 @@ class IndexFile:
         self._view = memoryview(self._map)
 
     def release(self) -> None:
-        """Lets go of the mapping; the data may be asked for again."""
+        """Unmap the file; it is mapped again on demand."""
         if self._view is not None:
             self._view.release()
         if self._map is not None:

@@ -10,7 +10,7 @@ from aquifer_broker.tiering.manager.client import PartitionRole, TieringConfig
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Announcement:
-    """What to send.
+    """Changes to send to the manager.
 
     Attributes:
         roles: New partitions, and those with another role or leader epoch.

@@ -72,7 +72,7 @@ class Announcer:
         return self._registration is not None
 
     def changed(self) -> None:
-        """What is hosted may have changed: look soon."""
+        """Schedule a check for changes to the hosted partitions."""
         self._compare_due_s = 0.0
         self.loop.wake()
 

@@ -117,7 +117,7 @@ class ManagerClient:
         return answer.lease_ms
 
     async def announce(self, roles: Sequence[PartitionRole]) -> None:
-        """Says what this broker leads and follows. Idempotent.
+        """Announce the partitions that this broker leads and follows. Idempotent.
 
         Raises:
             RemoteResourceNotFoundError: (BROKER_NOT_FOUND) as `heartbeat`.
@@ -136,7 +136,7 @@ class ManagerClient:
         )
 
     async def change_configs(self, configs: dict[KafkaUuid, TieringConfig]) -> None:
-        """Says that topics have other settings. Idempotent."""
+        """Announce changed topic settings. Idempotent."""
         await call_unary(
             self._stub.OnTopicConfigChange,
             pb.OnTopicConfigChangeRequest(
@@ -151,7 +151,7 @@ class ManagerClient:
         )
 
     async def stop(self, partitions: Collection[TopicIdPartition], *, delete_remote: bool) -> None:
-        """Says that partitions are no longer this broker's. Idempotent."""
+        """Announce that partitions have left this broker. Idempotent."""
         await call_unary(
             self._stub.StopPartitions,
             pb.StopPartitionsRequest(
@@ -167,7 +167,7 @@ class ManagerClient:
     async def delete_records(
         self, topic_id_partition: TopicIdPartition, leader_epoch: int, log_start_offset: int
     ) -> None:
-        """Says that the log start was raised. Idempotent."""
+        """Announce a new log start offset. Idempotent."""
         await call_unary(
             self._stub.DeleteRecords,
             pb.DeleteRecordsRequest(

@@ -15,7 +15,7 @@ _SMOOTHING: Final = 0.2
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Window:
-    """What was seen for a short time.
+    """Measurements of one sampling window.
 
     Attributes:
         seconds: How long it was.
@@ -31,7 +31,7 @@ class Window:
 
     @property
     def delay_s(self) -> float:
-        """What nine of ten wake-ups did not exceed."""
+        """90th percentile of the event loop lag."""
         ordered = sorted(self.late_s)
         return ordered[len(ordered) * _PERCENT // 100] if ordered else 0.0
 

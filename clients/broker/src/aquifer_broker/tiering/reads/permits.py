@@ -11,7 +11,7 @@ _LINGER_S: Final = 0.02
 
 
 class Permit:
-    """What a read has while it is in progress and while its reader takes what it brought.
+    """Held while a read is in flight and while its result is consumed.
 
     A large read is returned in parts, so the permit limits concurrent work only if held until the last part.
     It is released if the reader does not fetch the next part within 20 ms.

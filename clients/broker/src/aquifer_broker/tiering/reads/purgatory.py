@@ -27,7 +27,7 @@ _RETRY_AFTER_MS: Final = 100
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReadRecords:
-    """What a fetch gets: the plan of the read that it comes from, and its part of the batches."""
+    """Result for one fetch: the read's plan and a slice of its batches."""
 
     plan: FetchPlan
     part: RunPart

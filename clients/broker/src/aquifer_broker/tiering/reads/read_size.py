@@ -32,7 +32,7 @@ class ReadSizer:
         self._windows: LRUCache[ReaderPosition, int] = LRUCache(_MAX_READERS)
 
     def window_bytes(self, place: ReaderPosition) -> int:
-        """How many bytes are worth reading there at once; 0: as many as are asked for."""
+        """Read size for a position; 0 means only the requested bytes."""
         return self._windows.get(place, 0)
 
     def is_slow(self, place: ReaderPosition) -> bool:

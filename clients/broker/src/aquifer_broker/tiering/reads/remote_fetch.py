@@ -53,7 +53,7 @@ class AbortedRange(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FetchPlan:
-    """What a read returns, before its data.
+    """The metadata of a read, returned before its data.
 
     Attributes:
         segment: None when no batch at or after the offset is remote.

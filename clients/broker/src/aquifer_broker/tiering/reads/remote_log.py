@@ -131,7 +131,7 @@ async def _read_behind_hole(request: RemoteReadRequest) -> RemoteRead:
 
 
 def _aborted(request: RemoteReadRequest, read: ReadRecords) -> Sequence[AbortedTransaction]:
-    """What remote segments know, and what only the local segments after them know (Kafka's RemoteLogManager).
+    """Aborted transactions from remote segments and the local segments after them.
 
     The read may be of more than this part. A transaction that ended before the part is left out: a consumer
     would take it for one that is still in progress, and skip what its producer wrote next.

@@ -57,7 +57,7 @@ class RemotePart:
 
     @property
     def start_offset(self) -> int:
-        """Where the log starts (Kafka's RLMCopyTask)."""
+        """The log start offset."""
         if self.recorded_start is not None:
             return self.recorded_start
         return self.finished[0].start_offset if self.finished else 0
@@ -66,7 +66,7 @@ class RemotePart:
 async def find_remote_part(
     metadata: RemoteLogMetadataManager, topic_id_partition: TopicIdPartition
 ) -> RemotePart:
-    """Asks for everything that is listed.
+    """List all remote segments of a partition.
 
     Raises:
         RemoteStorageUnavailableError: There was no response in time.

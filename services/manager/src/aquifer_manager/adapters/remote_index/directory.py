@@ -46,7 +46,7 @@ class IndexDirectory:
 
     @classmethod
     def open(cls, path: Path, *, rotate_bytes: int, rotate_ms: int) -> Self:
-        """What an earlier process left.
+        """Open the existing index files.
 
         Raises:
             CorruptIndexError: it is damaged, and must be deleted.

@@ -36,7 +36,7 @@ _TELL_INTERVAL_S: Final = 5.0
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CopyParts:
-    """What copies are made with.
+    """Dependencies of a copy run.
 
     Attributes:
         registry: provides partition assignments.

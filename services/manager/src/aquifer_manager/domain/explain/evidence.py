@@ -88,11 +88,11 @@ class Evidence:
     copy_abandoned_after_ms: int
 
     def chosen(self) -> list[RemoteLogSegmentMetadata]:
-        """What is asked about; nothing when metadata could not be asked."""
+        """The segments to explain; empty if metadata is unavailable."""
         return [] if isinstance(self.listing, Unknown) else self.listing.chosen
 
     def highest_remote_offset(self) -> int:
-        """Of what is known here and at the broker; -1: nothing."""
+        """The highest remote offset known to this manager or the broker, or -1."""
         heard = -1 if isinstance(self.log, Unknown) else self.log.highest_remote_offset
         copied = self.work.copied_offset if self.work is not None else None
         return heard if copied is None else max(heard, copied)

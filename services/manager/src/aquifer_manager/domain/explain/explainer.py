@@ -82,7 +82,7 @@ class Explainer:
         self._clock = clock
 
     async def explain_partition(self, tip: TopicIdPartition) -> list[Explanation]:
-        """What is most overdue: the oldest local segments, unfinished and oldest remote ones, and the first cold offset."""
+        """Explain the oldest local and remote segments, unfinished ones, and the first cold offset."""
         facts = await self._facts(tip, MostOverdue())
         local = _oldest_local(facts)
         unfinished = [each for each in facts.chosen() if each.state is not _FINISHED]
@@ -135,7 +135,7 @@ class Explainer:
     async def _facts(
         self, tip: TopicIdPartition, choice: Choice, *, to_offset: int | None = None
     ) -> Evidence:
-        """Everything that answers are derived from, as it is now."""
+        """Collect the current evidence."""
         partition = self._registry.get(tip)
         keys = [TaskKey(tip, kind) for kind in TaskType]
         assignment = self._registry.observed_leader(tip)

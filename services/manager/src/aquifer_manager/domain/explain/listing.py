@@ -28,7 +28,7 @@ Choice = Callable[[RemoteLogSegmentMetadata], bool]
 
 @dataclass(slots=True, kw_only=True)
 class Listing:
-    """What was found, by start offset.
+    """The segments found, ordered by start offset.
 
     Attributes:
         chosen: those asked about, at most 1,000.

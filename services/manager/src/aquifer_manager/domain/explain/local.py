@@ -101,7 +101,7 @@ def _remote(facts: Evidence, log: LogDescription, segment: LocalSegment) -> Expl
 
 
 def _kept_by(config: TopicConfig, segment: LocalSegment, now_ms: int) -> str | None:
-    """What keeps a remote segment on the broker's disk; None: nothing does."""
+    """Why a copied segment is still on the broker's disk, or None."""
     limit_ms = _local(config.local_retention_ms, config.retention_ms)
     limit_bytes = _local(config.local_retention_bytes, config.retention_bytes)
     age_ms = now_ms - segment.max_timestamp_ms

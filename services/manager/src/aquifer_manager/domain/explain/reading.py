@@ -67,7 +67,7 @@ class ReadExplainer:
         return await self._not_found(tip, offset, epoch)
 
     async def _not_found(self, tip: TopicIdPartition, offset: int, epoch: int) -> Explanation:
-        """What the segments that hold the offset lack."""
+        """Explain why no segment that holds the offset is usable."""
         try:
             listing = await read_listing(self._metadata, tip, Holding(offset), to_offset=offset)
         except AquiferError as error:

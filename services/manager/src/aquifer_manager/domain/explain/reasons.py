@@ -7,7 +7,7 @@ from aquifer_core.ids import KafkaUuid
 
 
 class WhyQuestion(IntEnum):
-    """What is asked; values are those of the contract."""
+    """Explanation type, with the protobuf enum's values."""
 
     STILL_LOCAL = 1
     NOT_DELETED = 2

@@ -112,7 +112,7 @@ def _finished(facts: Evidence, segment: RemoteLogSegmentMetadata) -> Explanation
 
 
 def _held_up(facts: Evidence, segment: RemoteLogSegmentMetadata) -> Explanation | None:
-    """What keeps expirations from running or from getting through."""
+    """Why expiration is not running or not completing."""
     if isinstance(facts.log, Unknown) and facts.log.reason is WhyReason.LEADER_UNKNOWN:
         return _said(segment, facts.log.reason, facts.log.text)
     if facts.work is not None and facts.work.fenced:

@@ -250,7 +250,7 @@ class FetchService:
     async def _plan_at(
         self, request: FetchRequest, leader_epoch: int, offset: int, *, fresh: bool = False
     ) -> FetchPlan | None:
-        """What to read from an offset on, with all that is known of it; None when no remote segment holds it."""
+        """The complete plan for an offset; None if no remote segment holds it."""
         plan = await self._located(request, leader_epoch, offset, fresh=fresh)
         if plan is None or plan.segment is None:
             return None
@@ -263,7 +263,7 @@ class FetchService:
     async def _located(
         self, request: FetchRequest, leader_epoch: int, offset: int, *, fresh: bool = False
     ) -> FetchPlan | None:
-        """Where to read from an offset on; None when no remote segment holds it."""
+        """Locate an offset; None if no remote segment holds it."""
         segment = await self._lookup.find(
             request.topic_id_partition,
             leader_epoch,
@@ -290,7 +290,7 @@ class FetchService:
     async def _following(
         self, request: FetchRequest, segment: RemoteLogSegmentMetadata
     ) -> FetchPlan:
-        """What to read after a hole at the end of a segment."""
+        """The plan that continues after a gap at the end of a segment."""
         offset = segment.end_offset + 1
         epoch = request.epochs().epoch_for_offset(offset)
         plan = None if epoch is None else await self._located(request, epoch, offset)

@@ -27,7 +27,7 @@ _READ_BYTES: Final = 1024 * 1024
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TimestampQuery:
-    """Asks for the first record at or after `timestamp_ms` and at or after `log_start_offset`.
+    """Query for the first record at or after both `timestamp_ms` and `log_start_offset`.
 
     Attributes:
         lineage: leader epoch -> start offset.

@@ -10,7 +10,7 @@ from aquifer_core.segment import IsolationLevel, RemoteLogSegmentMetadata
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FetchRequest:
-    """What a broker asks for a consumer.
+    """A broker's remote fetch request.
 
     Attributes:
         leader_epoch: that the broker's lineage has for `fetch_offset`.
@@ -41,7 +41,7 @@ class FetchRequest:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FetchPlan:
-    """What is read: `segment` from `fetch_offset` on, at most `max_bytes`.
+    """Plan to read at most `max_bytes` of `segment` from `fetch_offset`.
 
     Attributes:
         segment: None when no batch at or after the offset is remote.

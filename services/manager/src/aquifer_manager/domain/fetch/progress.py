@@ -8,7 +8,7 @@ Piece = bytes | memoryview
 
 
 class FetchProgress:
-    """How far one fetch has come: the plan once it was handed on, and the bytes after it."""
+    """The plan and the bytes already delivered for a fetch."""
 
     def __init__(self, request: FetchRequest) -> None:
         self.request = request
@@ -18,7 +18,7 @@ class FetchProgress:
     async def rest(
         self, plan: FetchPlan, first: Piece | None, pieces: AsyncIterator[Piece]
     ) -> AsyncGenerator[FetchPlan | Piece, None]:
-        """What of a read from the start has not been handed on yet; the plan comes with the first bytes."""
+        """The undelivered remainder of a restarted read; the plan comes with the first bytes."""
         if first is None:
             return
         if self.plan is None:

@@ -272,7 +272,7 @@ async def _first_remote_offset(
 
 
 def _same_epoch(assignment: Assignment) -> None:
-    """What was found out for one leader epoch must not be remembered for the next one."""
+    """Results from one leader epoch must not be cached for the next."""
     if assignment.work.leader_epoch != assignment.leader_epoch:
         raise NotLeaderError(
             f"{assignment.topic_id_partition}: the leader epoch changed from"

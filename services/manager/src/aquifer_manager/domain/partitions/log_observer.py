@@ -69,7 +69,7 @@ class LogObserver:
         return found
 
     async def _observe_some(self, address: str, assignments: list[Assignment]) -> None:
-        """Looks until all segments that are not remote were listed: after a long outage they are more than a page."""
+        """Page through all uncopied segments; a long outage leaves more than one page."""
         found: dict[TopicIdPartition, LogDescription] = {}
         queries = [
             _page(each.topic_id_partition, _next_offset(each.work.copied_offset))

@@ -14,7 +14,7 @@ logger = structlog.get_logger(__name__)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TierOffsets:
-    """Rx, Lx, Ry, Ly and Lz of the requirement.
+    """The offsets of a tiered partition, with their KIP-405 abbreviations.
 
     Attributes:
         log_start: Rx, first offset of the partition, remote included.

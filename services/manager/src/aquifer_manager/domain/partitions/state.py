@@ -105,7 +105,7 @@ class PartitionWork:
 
     @property
     def highest_remote_offset(self) -> int:
-        """How far remote storage reaches, by what the broker and this manager know; -1: nothing, or unknown."""
+        """The highest remote offset known to the broker or this manager; -1 if none or unknown."""
         heard = -1 if self.observed is None else self.observed.highest_remote_offset
         return heard if self.copied_offset is None else max(heard, self.copied_offset)
 

@@ -31,7 +31,7 @@ class RetentionOverrides:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class EffectiveRetention:
-    """What remote segments are judged by; negative: never."""
+    """Retention limits of remote segments; negative means unlimited."""
 
     retention_ms: int
     retention_bytes: int

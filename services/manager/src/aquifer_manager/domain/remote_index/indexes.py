@@ -82,7 +82,7 @@ class RemoteIndexes:
         log_start_offset: int,
         highest_offset: int,
     ) -> None:
-        """Says what a partition's index should cover by now. Cheap, and idempotent.
+        """Set the range that a partition's index should cover. Cheap and idempotent.
 
         Args:
             tip: partition.
@@ -139,7 +139,7 @@ class RemoteIndexes:
                     group.create_task(turn(tip), name=f"remote index {tip}")
 
     def doubt(self, tip: TopicIdPartition, offset: int) -> None:
-        """What was said of an offset is gone: metadata is asked whether the index still knows better than to say so again."""
+        """Recheck the index against metadata after the segment it returned for an offset was missing."""
         partition = self._partitions.get(tip)
         if partition is not None and partition.wanted is not None:
             partition.doubted = min(offset, partition.doubted or offset)
@@ -155,7 +155,7 @@ class RemoteIndexes:
         return tip in self._partitions
 
     async def read(self, tip: TopicIdPartition, question: Callable[[RemoteIndex], T]) -> T | None:
-        """Asks the index of a partition, be it what an earlier process left; None when it cannot be read."""
+        """Query a partition's index, even one from an earlier process; None if it is unreadable."""
         partition = self._partition(tip)
         try:
             return await partition.use(question)
@@ -282,7 +282,7 @@ class RemoteIndexes:
         return last_offset
 
     async def _next_start(self, tip: TopicIdPartition, wanted: Coverage, offset: int) -> int:
-        """Where the next segment of the lineage starts, behind an offset that none holds."""
+        """Start of the lineage's next segment after a gap."""
         async with closing(segments_from(self._metadata, tip, offset + 1)) as listing:
             async for segment in listing:
                 if (
@@ -302,7 +302,7 @@ class RemoteIndexes:
     def _take(
         self, partition: IndexedPartition, start_offset: int
     ) -> tuple[RemoteLogSegmentMetadata, bytes] | None:
-        """What is kept of a copy, which is kept no more."""
+        """Remove and return the data kept for a copy."""
         copied = partition.copied.pop(start_offset, None)
         if copied is not None:
             self._kept_bytes -= len(copied[1])

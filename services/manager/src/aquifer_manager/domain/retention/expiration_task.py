@@ -35,7 +35,7 @@ _NOTHING = RetentionPlan(candidates=(), new_log_start_offset=None, remote_bytes=
 
 
 class ExpirationTask:
-    """Asks metadata what retention deletes, raises the log start, then deletes one segment after the other.
+    """Plans retention in metadata, advances the log start, then deletes segments sequentially.
 
     A segment that cannot be deleted stays DELETE_SEGMENT_STARTED, is counted, and is chosen again by the next run; the others continue.
     """
@@ -139,7 +139,7 @@ class ExpirationTask:
         return TaskOutcome(actions=tuple(actions), more_work=more)
 
     def retention(self, config: TopicConfig) -> EffectiveRetention:
-        """What remote segments of a topic are judged by."""
+        """A topic's effective remote retention."""
         return effective_retention(config, self._overrides)
 
     async def plan(self, assignment: Assignment, log: LogDescription) -> RetentionPlan:

@@ -90,7 +90,7 @@ class IdlePartitions:
         )
 
     async def confirm(self) -> None:
-        """Asks metadata whether versions are still what they were; what changed is looked at by the next run.
+        """Recheck versions in metadata; the next run examines partitions that changed.
 
         Raises:
             AquiferError: metadata did not respond. What is not confirmed for long is not trusted.

@@ -124,7 +124,7 @@ class PartitionDeletionTask:
     async def _delete_all(
         self, segments: list[RemoteLogSegmentMetadata], *, complete: bool
     ) -> tuple[tuple[TaskAction, ...], int]:
-        """What was deleted, and how many copies have to be waited for."""
+        """Return the deletions and the number of copies still in flight."""
         actions: list[TaskAction] = []
         failures: list[AquiferError] = []
         waiting = 0

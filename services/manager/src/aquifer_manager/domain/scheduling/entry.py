@@ -43,7 +43,7 @@ class TaskEntry:
         return bool(self.waiters or self.waiting_for_turn)
 
     def state(self, now_s: float) -> TaskState:
-        """What is known about the task."""
+        """The task's state."""
         scheduled = self.ticket >= 0
         succeeded_s = self.last_success_s
         since_s = self.added_s if succeeded_s is None else succeeded_s

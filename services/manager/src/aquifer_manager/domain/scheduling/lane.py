@@ -30,7 +30,7 @@ TaskRunner = Callable[[TaskKey], Awaitable[TaskOutcome]]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LaneSettings:
-    """How a lane runs its tasks.
+    """Settings of a task lane.
 
     Attributes:
         size: runs at once.
@@ -155,7 +155,7 @@ class TaskLane:
         return await waiter
 
     def state(self, key: TaskKey) -> TaskState | None:
-        """What is known about a task."""
+        """A task's state."""
         entry = self._entries.get(key)
         if entry is None:
             return None
@@ -183,7 +183,7 @@ class TaskLane:
         return self._is_slot_free() and not is_due
 
     def wake(self) -> None:
-        """Looks again whether a run may begin."""
+        """Recheck whether a run can start."""
         self._wake.set()
 
     def stop(self) -> None:

@@ -28,7 +28,7 @@ _MOST_NAMES: Final = 20
 
 
 class PausedTasks:
-    """Asks metadata for all pauses at once, and trusts the response for a while.
+    """Loads all pauses from metadata and caches them briefly.
 
     Pauses are held in memory if metadata is unavailable or too old to store them.
     """
@@ -81,7 +81,7 @@ class PausedTasks:
             await self._looks.answer(None)
 
     async def look(self) -> None:
-        """Asks metadata; the body of a loop.
+        """Refresh from metadata; called periodically.
 
         Raises:
             AquiferError: metadata did not respond. What was known stays known.

@@ -127,7 +127,7 @@ class Scheduler:
         return self._lanes[kind].has_room()
 
     def wake(self, kind: TaskType) -> None:
-        """Looks again whether a run of a kind may begin."""
+        """Recheck whether a run of this type can start."""
         self._lanes[kind].wake()
 
     def states(self, keys: Iterable[TaskKey]) -> list[TaskState]:

@@ -27,7 +27,7 @@ class TaskKey:
 
 
 class Remedy(StrEnum):
-    """What healing does, or would do, about a finding of a scrub."""
+    """Repair for a scrub finding."""
 
     NONE = ""
     REMOVE = "remove"
@@ -35,7 +35,7 @@ class Remedy(StrEnum):
 
 
 class ActionKind(StrEnum):
-    """What a run did with a segment, or would do."""
+    """Action that a run took, or would take, on a segment."""
 
     COPIED = "copied"
     DELETED = "deleted"
@@ -63,7 +63,7 @@ class TaskAction:
 
 
 class Deferral(StrEnum):
-    """What a run would have had to wait for."""
+    """Reason a run was deferred."""
 
     BROKER_PLACES = "broker places"
     COPY_QUOTA = "copy quota"
@@ -89,7 +89,7 @@ class TaskOutcome:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TaskState:
-    """What is known about a task.
+    """A task's state.
 
     Attributes:
         next_run_in_ms: 0: due; -1: not scheduled (running or paused).

@@ -36,7 +36,7 @@ class ExtraReason(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PartitionKnowledge:
-    """What metadata knows of a partition.
+    """A partition's state in metadata.
 
     Attributes:
         deleted: its deletion has finished.
@@ -52,7 +52,7 @@ class PartitionKnowledge:
 async def partition_knowledge(
     metadata: RemoteLogMetadataManager, tip: TopicIdPartition, epochs: Iterable[int]
 ) -> PartitionKnowledge:
-    """Asks metadata what it knows of a partition besides its listed segments.
+    """Load a partition's metadata other than its listed segments.
 
     Args:
         metadata: is asked.
@@ -86,7 +86,7 @@ async def judge_extra(
     *,
     any_listed: bool,
 ) -> ExtraReason | None:
-    """What is to be said of a stored segment; None when metadata knows it as anything but deleted.
+    """Classify a stored segment; None if metadata has it in any state but deleted.
 
     Args:
         metadata: is asked for the segment's history and its partition.

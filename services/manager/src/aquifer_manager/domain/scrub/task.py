@@ -35,7 +35,7 @@ _MOST_FINDINGS: Final = 2500
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Checked:
-    """What was found of the segments that metadata lists.
+    """Check results of the listed segments.
 
     Attributes:
         findings: missing and corrupt segments.
@@ -131,7 +131,7 @@ class ScrubTask:
         return _Checked(findings=found)
 
     async def _last_start_offset(self, tip: TopicIdPartition) -> int:
-        """Where what is looked at ends: a partition may be copied faster than it is looked at."""
+        """Upper bound of the scan, since copying may outpace it."""
         last = -1
         async with closing(listed_segments(self._metadata, tip)) as listing:
             async for segment in listing:
@@ -141,7 +141,7 @@ class ScrubTask:
     async def _looked_at_again(
         self, tip: TopicIdPartition, unlisted: list[RemoteLogSegmentMetadata], checked: _Checked
     ) -> tuple[list[TaskAction], Coverages]:
-        """Those findings that metadata still has as finished, and which records the sound segments hold."""
+        """Findings whose segments are still finished in metadata, and the coverage of intact segments."""
         suspects = {each.segment.segment_id.id: each for each in checked.findings}
         coverages = Coverages([*unlisted, *(each.segment for each in checked.findings)])
         still: set[KafkaUuid] = set()

@@ -29,7 +29,7 @@ _NEVER_MS: Final = 1 << 62
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class S3Options:
-    """How to reach a bucket.
+    """Connection options of a bucket.
 
     Attributes:
         endpoint: host:port; with https:// in front, or `secure`, over TLS.
@@ -283,7 +283,7 @@ def _credentials(options: S3Options) -> Provider:
 def unasked(
     response: urllib3.BaseHTTPResponse, position: int, length_bytes: int | None
 ) -> str | None:
-    """What a response is instead of the range that was asked for, as its head says; its bytes would pass for a damaged segment."""
+    """Describe a response whose headers do not match the requested range; its body would look like corruption."""
     encoding = response.headers.get("content-encoding", "")
     if encoding not in ("", "identity", "aws-chunked"):
         return f"a body encoded with {encoding}"

@@ -32,7 +32,7 @@ class PartBuffer:
 
     @property
     def data(self) -> memoryview:
-        """What has been filled in."""
+        """The filled bytes."""
         return memoryview(self._buffer)[: self.filled_bytes]
 
     def take_memory(self) -> bytearray:

@@ -12,7 +12,7 @@ from aquifer_core.limits import TokenBucket, WeightedSemaphore
 
 
 class Work(StrEnum):
-    """What requests to the store are made for."""
+    """Purpose of an object store request."""
 
     COPY = "copy"
     FETCH = "fetch"

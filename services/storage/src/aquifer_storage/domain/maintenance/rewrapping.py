@@ -26,7 +26,7 @@ _ATTEMPTS: Final = 3
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Rewrapped:
-    """What was done; no key ids when the segment is not encrypted."""
+    """Result of a rewrap; the key ids are absent for an unencrypted segment."""
 
     previous_key_id: str | None = None
     key_id: str | None = None

@@ -22,7 +22,7 @@ _LEFTOVER_MS: Final = 3_600_000
 
 
 class Outcome(StrEnum):
-    """What a check has found."""
+    """Outcome of a check."""
 
     OK = "ok"
     DEGRADED = "degraded"
@@ -48,7 +48,7 @@ class UnmetError(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Bench:
-    """Where a check works.
+    """Context of a check.
 
     Attributes:
         objects: the store.

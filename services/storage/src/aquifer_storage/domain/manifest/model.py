@@ -59,7 +59,7 @@ class StoredLog:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Manifest:
-    """What the store holds of one segment.
+    """Describes the stored objects of one segment.
 
     Attributes:
         metadata: as it was when copied.

@@ -48,7 +48,7 @@ class StoredManifest:
 
     @property
     def memory_bytes(self) -> int:
-        """How much memory it takes, about."""
+        """Approximate memory use."""
         return _PARSED_BYTES + len(self.manifest.bundle or b"")
 
 

@@ -12,7 +12,7 @@ from aquifer_storage.domain.read.chunk_tables import ChunkTables
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WarmProgress:
-    """How far a warming has come.
+    """Progress of cache warming.
 
     Attributes:
         warmed_bytes: original bytes of the chunks that are cached now.

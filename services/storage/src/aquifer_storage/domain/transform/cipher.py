@@ -28,7 +28,7 @@ _VERSION: Final = 1
 
 
 class ContentKind(IntEnum):
-    """What is sealed."""
+    """Type of encrypted content."""
 
     CHUNK = 0
     INDEX_PART = 1
@@ -36,7 +36,7 @@ class ContentKind(IntEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ContentPosition:
-    """Where sealed bytes belong in their segment.
+    """Position of encrypted content within its segment.
 
     Attributes:
         kind: chunk or index part.

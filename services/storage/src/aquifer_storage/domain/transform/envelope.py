@@ -26,7 +26,7 @@ class WrappedKey:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Envelope:
-    """How a segment is encrypted.
+    """Encryption parameters of a segment.
 
     Attributes:
         cipher: how its chunks and indexes are sealed.

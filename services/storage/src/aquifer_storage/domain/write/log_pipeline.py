@@ -22,7 +22,7 @@ from aquifer_storage.domain.write.log_upload import LogUpload
 
 @dataclass(slots=True)
 class CopiedLog:
-    """What is known of the `.log` object while it is written."""
+    """State of the `.log` object being written."""
 
     chunks: list[RemoteLogIndexEntry] = field(default_factory=list)
     sha256: str = ""

@@ -25,7 +25,7 @@ _ROW = 1
 
 @dataclass(slots=True)
 class ClusterTransaction:
-    """What one transaction changes; `version` is the one before it."""
+    """The changes of one transaction; `version` is the preceding version."""
 
     connection: AsyncConnection
     cluster_id: str

@@ -15,7 +15,7 @@ from aquifer_metadata.domain import leadership, placement
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TopicDefaults:
-    """What a new topic gets when its creator does not say.
+    """Defaults of new topics.
 
     Attributes:
         max_partitions: most partitions of one topic.

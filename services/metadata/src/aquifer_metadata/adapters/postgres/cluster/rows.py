@@ -92,7 +92,7 @@ def broker_from_row(row: Row[Any]) -> BrokerInfo:
 
 
 def broker_values(value: BrokerInfo) -> dict[str, Any]:
-    """What a broker says of itself, as columns."""
+    """Column values of a broker registration."""
     return {
         "broker_id": value.broker_id,
         "incarnation": value.incarnation,

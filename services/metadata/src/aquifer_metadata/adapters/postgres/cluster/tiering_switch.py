@@ -57,7 +57,7 @@ async def check_deletions_finished(connection: AsyncConnection, topic_id: uuid.U
 async def reopen(
     connection: AsyncConnection, topic_id: uuid.UUID, *, now_ms: int, trace_id: str
 ) -> None:
-    """Lets the partitions whose deletion has finished take segments again, as if they had never had any."""
+    """Reset fully deleted partitions so that they accept segments again."""
     values: dict[str, Any] = {"topic_id": topic_id, "now_ms": now_ms, "trace_id": trace_id}
     await connection.execute(_REOPEN, values)
 

@@ -88,7 +88,7 @@ async def _snapshot(connection: AsyncConnection, version: int) -> ClusterUpdate:
 
 
 async def _delta(connection: AsyncConnection, after: int, until: int) -> ClusterUpdate | None:
-    """What changed in (after, until]; None when the log does not reach back that far, or it is too much."""
+    """Changes in (after, until]; None if they were pruned or are too many."""
     if not 0 < after < until <= after + _MAX_VERSIONS_PER_DELTA:
         return None
     logged = (

@@ -74,7 +74,7 @@ class ChangeSignal:
         await self._stack.aclose()
 
     def changed(self, key: str) -> None:
-        """Says that a change of `key` was committed."""
+        """Signal that a change to `key` was committed."""
         self._wake([key])
         self._unsent.add(key)
         self._sender.wake()

@@ -63,7 +63,7 @@ _OUTAGE_CLASSES = ("08", "53", "57P", "58")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DatabaseOptions:
-    """How PostgreSQL is used.
+    """PostgreSQL connection options.
 
     Attributes:
         dsn: `postgresql://user:password@host:port/name?...`, as libpq takes it.

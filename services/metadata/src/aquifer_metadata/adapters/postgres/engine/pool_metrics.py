@@ -110,7 +110,7 @@ class PoolRecord:
         return {self._name: self._pool().size()}
 
     def waiting(self) -> dict[_Labels, int]:
-        """How many wait."""
+        """Number of waiters."""
         return {self._name: self._pending}
 
     def _pool(self) -> QueuePool:
@@ -146,7 +146,7 @@ class PoolRecord:
 
 
 def pool_name(url: URL) -> str:
-    """What a pool of this address is called."""
+    """The pool name for an address."""
     return f"{url.host or 'localhost'}:{url.port or 5432}/{url.database or ''}"
 
 

@@ -102,7 +102,7 @@ async def unreference(connection: AsyncConnection, values: Mapping[str, Any]) ->
 
 
 def _newly_uncovered(rows: Iterable[Columns]) -> list[Columns]:
-    """Those without a reference that nothing else covers. Ordered so that what covers comes before what is covered."""
+    """Unreferenced segments that no other covers, ordered with covering ones first."""
     ordered = sorted(
         rows,
         key=lambda row: (

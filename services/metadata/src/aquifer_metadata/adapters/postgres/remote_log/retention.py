@@ -44,7 +44,7 @@ _Rows = Sequence[Sequence[Any]]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RetentionSizes:
-    """How much is done at once.
+    """Batch sizes of retention queries.
 
     Attributes:
         whole: partitions of fewer segments, nearly all, are decided with one statement.
@@ -61,7 +61,7 @@ class RetentionSizes:
 
 @dataclass(slots=True, kw_only=True)
 class _Survey:
-    """What the pages so far weigh, and what of them goes whatever the size."""
+    """Total size of the pages so far, and their segments that expire regardless of size."""
 
     after: int = _NO_OFFSET
     covered_until: int = _NO_OFFSET
@@ -79,7 +79,7 @@ class _Survey:
         self.chosen.add(rows, 4)
 
     def parameters(self) -> dict[str, Any]:
-        """Of the next page."""
+        """Parameters of the next page."""
         return {
             "after": self.after,
             "covered_until": self.covered_until,
@@ -112,7 +112,7 @@ class _Expiry:
         self.chosen.add(rows, 7)
 
     def parameters(self) -> dict[str, Any]:
-        """Of the next page."""
+        """Parameters of the next page."""
         return {
             "after": self.after,
             "covered_until": self.covered_until,
@@ -144,7 +144,7 @@ class _Chosen:
 
     @property
     def candidates(self) -> tuple[RetentionCandidate, ...]:
-        """What was found."""
+        """The candidates found."""
         return tuple(candidate for _, _, candidate in self.found)
 
     @property

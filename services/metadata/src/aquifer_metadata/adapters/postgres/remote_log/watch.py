@@ -110,7 +110,7 @@ class RemoteLogWatch:
     async def _events(
         self, tip: TopicIdPartition, version: int, subscription: Subscription
     ) -> AsyncGenerator[PartitionChange, None]:
-        """What the history has after a version, and then what is added to it."""
+        """Yield the history after a version, then new changes."""
         while True:
             rows = await self._rows(_EVENTS, tip, after=version, page_size=self._page_size)
             for row in rows:
@@ -122,7 +122,7 @@ class RemoteLogWatch:
                 await subscription.wait()
 
     async def _present(self, tip: TopicIdPartition, until: int) -> AsyncIterator[PartitionChange]:
-        """What exists now, in the order of versions. Segments that change meanwhile come with their later version."""
+        """The current state in version order; concurrently changed segments appear with their later version."""
         waiting = deque(
             _partition_change(row) for row in await self._rows(_PRESENT_STATE, tip, until=until)
         )
