@@ -1,0 +1,91 @@
+"""Replication under seeded delay, loss, reordering, pauses and crashes."""
+
+import asyncio
+
+import pytest
+from aquifer_broker.replication.partition import Partition
+from fixtures.broker_logs import client_batch
+from fixtures.polling import eventually
+from fixtures.replication_simulation import run_faults, simulate
+
+
+@pytest.mark.parametrize("seed", range(8))
+def test_no_committed_record_is_lost_duplicated_or_reordered(tmp_path, seed):
+    assert run_faults(tmp_path, seed)
+
+
+@pytest.mark.parametrize(
+    ("rule", "broken"),
+    [
+        ("maximal_isr", property(lambda partition: (partition.info.leader,))),
+        ("divergence", lambda *_: None),
+    ],
+    ids=["commit without followers", "never truncate"],
+)
+def test_simulation_detects_a_broken_rule(tmp_path, monkeypatch, rule, broken):
+    monkeypatch.setattr(Partition, rule, broken)
+
+    def run_seeds():
+        for seed in range(30):
+            run_faults(tmp_path / str(seed), seed)
+
+    with pytest.raises(AssertionError):
+        run_seeds()
+
+
+def test_idle_partitions_are_left_out_of_fetches_and_stay_in_sync(tmp_path):
+    async def scenario(cluster):
+        await cluster.start(1, 2)
+        await cluster.create((1, 2), {}, partitions=5)
+        await asyncio.sleep(10)
+        cluster.fetches.clear()
+        await asyncio.sleep(10)
+        assert 15 <= len(cluster.fetches) <= 21
+        assert not any(request.topics for request in cluster.fetches)
+        assert await cluster.produce(1, client_batch()) == 0
+        assert cluster.state.partition_epoch == 0
+
+    simulate(tmp_path, 0, scenario)
+
+
+def test_resumed_partition_does_not_wait_for_the_long_poll_in_flight(tmp_path):
+    async def scenario(cluster):
+        await cluster.start(1, 2, replica_fetch_wait_max_ms="1400")
+        await cluster.create((1,), {}, partitions=2)
+        await cluster.metadata.reassign({("t", 1): (1, 2)})
+        await asyncio.sleep(10)
+        cluster.fetches.clear()
+        await eventually(lambda: cluster.fetches)
+        await cluster.metadata.reassign({("t", 0): (1, 2)})
+        await eventually(lambda: cluster.state.isr == (1, 2), timeout_s=1)
+
+    simulate(tmp_path, 0, scenario)
+
+
+@pytest.mark.parametrize(
+    ("side", "replicas", "is_throttled"),
+    [
+        ("leader", "0:1", True),
+        ("follower", "1:1,0:2", True),
+        ("follower", "*", True),
+        ("leader", "0:2", False),
+    ],
+)
+def test_throttle_limits_listed_replicas_until_they_are_in_sync(
+    tmp_path, side, replicas, is_throttled
+):
+    async def scenario(cluster):
+        now_s = asyncio.get_running_loop().time
+        await cluster.start(1, 2, **{f"{side}_replication_throttled_rate": "10000"})
+        await cluster.create((1,), {f"{side}.replication.throttled.replicas": replicas})
+        for _ in range(200):
+            await cluster.produce(1, client_batch(value=bytes(930)))
+        started_s = now_s()
+        await cluster.metadata.reassign({("t", 0): (1, 2)})
+        await eventually(lambda: cluster.state.isr == (1, 2))
+        assert now_s() - started_s == pytest.approx(20 if is_throttled else 0, abs=3)
+        await asyncio.sleep(2)
+        for _ in range(3):
+            assert await cluster.produce(1, client_batch(value=bytes(100_000)), timeout_s=1)
+
+    simulate(tmp_path, 0, scenario)
