@@ -55,7 +55,7 @@ def test_nothing_is_written_to_standard_output_when_json_was_asked_for(capsys: C
         (("topics", "list", "--timeout", "0"), "--timeout"),
         (("topics", "alter", "t"), "nothing to change; pass --set"),
         (("topics", "alter", "t", "--set", "retention.ms"), "use --set KEY=VALUE"),
-        (("topics", "create", "t", "--config", "=5"), "give --config KEY=VALUE"),
+        (("topics", "create", "t", "--config", "=5"), "use --config KEY=VALUE"),
         (("segments", "verify"), "pass segment ids, or --topic"),
         (("segments", "describe", "short"), "expected 22 characters"),
         (

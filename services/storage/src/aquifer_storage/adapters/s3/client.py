@@ -20,7 +20,7 @@ from aquifer_storage.adapters.s3.aws_credentials import RefreshingCredentials, a
 from aquifer_storage.adapters.s3.connections import connection_pools
 from aquifer_storage.adapters.s3.errors import RETRY_AFTER_MS
 from aquifer_storage.adapters.s3.file_credentials import FileCredentials
-from aquifer_storage.adapters.s3.trusted_cas import RELOAD_INTERVAL_S, TrustedAuthorities
+from aquifer_storage.adapters.s3.trusted_cas import RELOAD_INTERVAL_S, TrustedCas
 from aquifer_storage.adapters.s3.writes import SSE_HEADER, STAMP, CheckedWrites
 
 PAGE_OBJECTS: Final = 1000
@@ -245,9 +245,9 @@ def modified_ms(listed: Object) -> int:
     return _NEVER_MS if written is None else int(written.timestamp() * 1000)
 
 
-def _trust(options: S3Options) -> TrustedAuthorities:
+def _trust(options: S3Options) -> TrustedCas:
     ca_file = None if options.ca_file is None else Path(options.ca_file)
-    return TrustedAuthorities(ca_file, interval_s=options.ca_reload_interval_s)
+    return TrustedCas(ca_file, interval_s=options.ca_reload_interval_s)
 
 
 def _sse_headers(options: S3Options) -> dict[str, str]:

@@ -7,7 +7,7 @@ from typing import Any, Final
 import urllib3
 from urllib3.connection import HTTPConnection, HTTPSConnection
 
-from aquifer_storage.adapters.s3.trusted_cas import TrustedAuthorities
+from aquifer_storage.adapters.s3.trusted_cas import TrustedCas
 
 _PIECE_BYTES: Final = 256 * 1024
 
@@ -36,7 +36,7 @@ class _SendsInPieces(HTTPConnection):
 class _TlsSendsInPieces(_SendsInPieces, HTTPSConnection):
     """The same over TLS."""
 
-    def __init__(self, *args: Any, trust: TrustedAuthorities, **options: Any) -> None:
+    def __init__(self, *args: Any, trust: TrustedCas, **options: Any) -> None:
         super().__init__(*args, **options)
         self.ssl_context = trust.context()
 
@@ -50,7 +50,7 @@ class _HttpsPool(urllib3.HTTPSConnectionPool):
 
 
 def connection_pools(
-    timeout: urllib3.Timeout, trust: TrustedAuthorities | None, pool_options: Mapping[str, Any]
+    timeout: urllib3.Timeout, trust: TrustedCas | None, pool_options: Mapping[str, Any]
 ) -> Any:
     """Return urllib3's pool manager over such connections.
 

@@ -11,7 +11,7 @@ from urllib3.util.ssl_ import create_urllib3_context
 RELOAD_INTERVAL_S: Final = 5.0
 
 
-class TrustedAuthorities:
+class TrustedCas:
     """The authorities of a file, read again when it changes, as a TLS context for connections to come.
 
     A file that is half written or cannot be read is refused, and what was read before stays in use. Used by many threads at once.

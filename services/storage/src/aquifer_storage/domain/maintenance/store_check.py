@@ -42,12 +42,12 @@ class CheckResult:
     total: int
 
 
-class UnmetError(Exception):
+class CheckFailedError(Exception):
     """The store does not do what is needed; the text says what it does instead."""
 
 
 @dataclass(frozen=True, slots=True)
-class Bench:
+class CheckContext:
     """Context of a check.
 
     Attributes:
@@ -80,12 +80,12 @@ class Check:
 
     Attributes:
         name: for people and programs.
-        run: returns what was found, or raises `UnmetError`.
+        run: returns what was found, or raises `CheckFailedError`.
         without: what it means to be without; none: the store cannot be used.
     """
 
     name: str
-    run: Callable[[Bench], Awaitable[str]]
+    run: Callable[[CheckContext], Awaitable[str]]
     without: str | None = None
 
 
@@ -128,7 +128,7 @@ class StoreCheck:
         yield await self._check(_CLEAN_UP, run, total, total)
 
     async def _check(self, check: Check, folder: str, number: int, total: int) -> CheckResult:
-        bench = Bench(self._objects, self._tested, self._clock, self._prefix, folder)
+        bench = CheckContext(self._objects, self._tested, self._clock, self._prefix, folder)
         began_s = self._clock.monotonic_s()
         outcome = Outcome.OK
         try:
@@ -155,15 +155,15 @@ class StoreCheck:
 def _text(error: Exception) -> str:
     while isinstance(error, ExceptionGroup):
         error = error.exceptions[0]
-    return str(error) if isinstance(error, UnmetError | AquiferError) else repr(error)
+    return str(error) if isinstance(error, CheckFailedError | AquiferError) else repr(error)
 
 
-async def _reachable(bench: Bench) -> str:
+async def _reachable(bench: CheckContext) -> str:
     await bench.objects.check()
     return "the store responds and accepts the credentials"
 
 
-async def _clean_up(bench: Bench) -> str:
+async def _clean_up(bench: CheckContext) -> str:
     """Delete the objects of this run, and of runs that ended without doing so."""
     oldest_ms = bench.clock.now_ms() - _LEFTOVER_MS
     found = [

@@ -7,7 +7,7 @@ from typing import Final
 
 from aquifer_core.errors import RemoteResourceNotFoundError
 
-from aquifer_storage.domain.maintenance.store_check import Bench, Check, UnmetError
+from aquifer_storage.domain.maintenance.store_check import Check, CheckContext, CheckFailedError
 from aquifer_storage.domain.object_key import ObjectKeys
 from aquifer_storage.domain.write.upload_claims import UploadClaims
 
@@ -21,10 +21,10 @@ _SKEW_REFUSED_MS: Final = 15 * 60_000
 
 def _expect(condition: bool, otherwise: str) -> None:
     if not condition:
-        raise UnmetError(otherwise)
+        raise CheckFailedError(otherwise)
 
 
-async def _consistency(bench: Bench) -> str:
+async def _consistency(bench: CheckContext) -> str:
     """Read after write, after overwrite and after delete, and in listings."""
     objects = bench.objects
     for number in range(5):
@@ -44,7 +44,7 @@ async def _consistency(bench: Bench) -> str:
     return "writes, overwrites and deletions are visible immediately, including in listings"
 
 
-async def _ranged_reads(bench: Bench) -> str:
+async def _ranged_reads(bench: CheckContext) -> str:
     key, data = bench.key("o"), os.urandom(_MIB)
     await bench.objects.put(key, data)
     for start, length in ((0, 1), (5, 1000), (_MIB - 1, 1), (123_456, 345_678)):
@@ -68,7 +68,7 @@ async def _ranged_reads(bench: Bench) -> str:
     return "ranges are exact and truncated at the end of the object"
 
 
-async def _checksums(bench: Bench) -> str:
+async def _checksums(bench: CheckContext) -> str:
     """Bodies of several sizes come back with the digest they went in with."""
     for size in (0, 1, 4095, 65_537, 3 * _MIB + 1):
         key, data = bench.key(f"o{size}"), os.urandom(size)
@@ -81,7 +81,7 @@ async def _checksums(bench: Bench) -> str:
     return "bodies of 0 bytes to 3 MiB read back with the same SHA-256"
 
 
-async def _damaged_bodies(bench: Bench) -> str:
+async def _damaged_bodies(bench: CheckContext) -> str:
     """Whether the store looks at checksums of what it gets: a segment leaves its broker's disk once the store has it."""
     await bench.objects.put(bench.key("o"), b"sound")
     _expect(
@@ -91,7 +91,7 @@ async def _damaged_bodies(bench: Bench) -> str:
     return "a body that does not match its checksum is refused"
 
 
-async def _missing_objects(bench: Bench) -> str:
+async def _missing_objects(bench: CheckContext) -> str:
     """A missing object must be reported as such; a 403 is indistinguishable from missing permissions."""
     key = bench.key("nothing")
     _expect(await bench.objects.size_bytes(key) is None, "an object that was never written exists")
@@ -99,10 +99,10 @@ async def _missing_objects(bench: Bench) -> str:
         await bench.objects.get(key, 5, 10)
     except RemoteResourceNotFoundError:
         return "a missing object is reported as not found"
-    raise UnmetError("an object that was never written can be read")
+    raise CheckFailedError("an object that was never written can be read")
 
 
-async def _multipart(bench: Bench) -> str:
+async def _multipart(bench: CheckContext) -> str:
     key = bench.key("o")
     parts = [os.urandom(_PART_BYTES), os.urandom(_PART_BYTES), os.urandom(1)]
     upload = await bench.objects.start_upload(key, _PART_BYTES)
@@ -122,7 +122,7 @@ async def _multipart(bench: Bench) -> str:
     return "parts upload concurrently in any order and appear atomically"
 
 
-async def _multipart_abort(bench: Bench) -> str:
+async def _multipart_abort(bench: CheckContext) -> str:
     key = bench.key("o")
     upload = await bench.objects.start_upload(key, _PART_BYTES)
     await upload.put_part(1, bytes(_PART_BYTES))
@@ -132,7 +132,7 @@ async def _multipart_abort(bench: Bench) -> str:
     return "aborting an upload works and is idempotent"
 
 
-async def _upload_listing(bench: Bench) -> str:
+async def _upload_listing(bench: CheckContext) -> str:
     key = bench.key("o")
     upload = await bench.objects.start_upload(key, _PART_BYTES)
     try:
@@ -143,7 +143,7 @@ async def _upload_listing(bench: Bench) -> str:
     return "unfinished uploads are listed"
 
 
-async def _unclaimed_uploads(bench: Bench) -> str:
+async def _unclaimed_uploads(bench: CheckContext) -> str:
     keys, claims = ObjectKeys(bench.key_prefix), UploadClaims(bench.objects, bench.key_prefix)
     async for key in bench.tested.upload_keys(keys.prefix):
         _expect(
@@ -153,7 +153,7 @@ async def _unclaimed_uploads(bench: Bench) -> str:
     return "no incomplete segment upload of unknown origin is listed"
 
 
-async def _stamps(bench: Bench) -> str:
+async def _stamps(bench: CheckContext) -> str:
     key = bench.key("o")
     await bench.objects.put(key, b"stamped")
     _expect(
@@ -163,7 +163,7 @@ async def _stamps(bench: Bench) -> str:
     return "objects keep the stamp that identifies them as Aquifer's"
 
 
-async def _conditional_put(bench: Bench) -> str:
+async def _conditional_put(bench: CheckContext) -> str:
     key = bench.key("o")
     async with asyncio.TaskGroup() as group:
         tasks = [
@@ -181,7 +181,7 @@ async def _conditional_put(bench: Bench) -> str:
     return "If-None-Match lets exactly one writer succeed"
 
 
-async def _conditional_upload(bench: Bench) -> str:
+async def _conditional_upload(bench: CheckContext) -> str:
     key = bench.key("o")
     upload = await bench.objects.start_upload(key, _PART_BYTES)
     try:
@@ -194,7 +194,7 @@ async def _conditional_upload(bench: Bench) -> str:
     return "If-None-Match stops a multipart upload from replacing an object"
 
 
-async def _conditional_replace(bench: Bench) -> str:
+async def _conditional_replace(bench: CheckContext) -> str:
     key = bench.key("o")
     await bench.objects.put(key, b"first")
     async with asyncio.TaskGroup() as group:
@@ -209,7 +209,7 @@ async def _conditional_replace(bench: Bench) -> str:
     return "If-Match lets exactly one writer replace what it has read"
 
 
-async def _listing(bench: Bench) -> str:
+async def _listing(bench: CheckContext) -> str:
     keys = sorted(bench.key(f"{number % 3}/{number:02}.log") for number in range(_LISTED))
     for number, key in enumerate(keys):
         await bench.objects.put(key, bytes(number))
@@ -221,7 +221,7 @@ async def _listing(bench: Bench) -> str:
     return "listings are complete, sorted by key and include sizes"
 
 
-async def _deletion(bench: Bench) -> str:
+async def _deletion(bench: CheckContext) -> str:
     keys = [bench.key(name) for name in ("a", "b", "c")]
     for key in keys:
         await bench.objects.put(key, b"1")
@@ -232,14 +232,14 @@ async def _deletion(bench: Bench) -> str:
     return "deleting single objects works and is idempotent"
 
 
-async def _versioning(bench: Bench) -> str:
+async def _versioning(bench: CheckContext) -> str:
     key = bench.key("o")
     await bench.objects.put(key, b"1")
     _expect(not await bench.tested.keeps_versions(key), "the bucket has versioning enabled")
     return "deleting an object frees its space"
 
 
-async def _clock(bench: Bench) -> str:
+async def _clock(bench: CheckContext) -> str:
     before_ms = bench.clock.now_ms()
     store_ms = await bench.tested.store_time_ms()
     after_ms = bench.clock.now_ms()
@@ -249,7 +249,7 @@ async def _clock(bench: Bench) -> str:
         f"the store's clock is {abs(skew_ms) / 1000:.1f} s {'ahead' if skew_ms > 0 else 'behind'}"
     )
     if abs(skew_ms) >= _SKEW_REFUSED_MS:
-        raise UnmetError(f"{text}; signatures are rejected at 15 min of skew")
+        raise CheckFailedError(f"{text}; signatures are rejected at 15 min of skew")
     _expect(abs(skew_ms) <= _SKEW_NOTED_MS, text)
     return text
 

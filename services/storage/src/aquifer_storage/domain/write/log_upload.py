@@ -17,7 +17,7 @@ from aquifer_storage.domain.write.stored_bytes import is_stored
 _END_BYTES: Final = 16
 
 
-class OvertakenError(ConcurrentUpdateError):
+class ConcurrentCopyError(ConcurrentUpdateError):
     """Another copy of the same segment has written the object."""
 
 
@@ -117,7 +117,7 @@ class LogUpload:
             sha256: hex SHA-256 of all bytes, where it is known.
 
         Raises:
-            OvertakenError: another copy was finished, or has made an object that is stored otherwise.
+            ConcurrentCopyError: another copy was finished, or has made an object that is stored otherwise.
         """
         if self._upload is not None:
             if self._buffer is not None and self._buffer.filled_bytes:
@@ -127,7 +127,7 @@ class LogUpload:
         self.is_visible = True
         if not await self._make_visible(sha256) and not await self._stands():
             self.is_visible = False
-            raise OvertakenError(f"another copy has written {self._key}")
+            raise ConcurrentCopyError(f"another copy has written {self._key}")
 
     async def abort(self) -> None:
         """Forget the parts. Call it after the context was left."""

@@ -36,7 +36,7 @@ from aquifer_storage.domain.transform.chunk_transform import SegmentTransform
 from aquifer_storage.domain.transform.data_keys import SegmentTransforms
 from aquifer_storage.domain.write.copy_deadline import copy_deadline
 from aquifer_storage.domain.write.log_pipeline import CopiedLog, LogPipeline
-from aquifer_storage.domain.write.log_upload import LogUpload, OvertakenError
+from aquifer_storage.domain.write.log_upload import ConcurrentCopyError, LogUpload
 from aquifer_storage.domain.write.segment_deleter import SegmentDeleter
 from aquifer_storage.domain.write.stored_bytes import is_stored
 from aquifer_storage.domain.write.upload_claims import UploadClaims
@@ -173,7 +173,7 @@ class SegmentWriter:
                 copied = await self._finish(metadata, data, log, table, transform)
                 await self._check_still_there(copied)
                 return _copy_result(copied, table)
-        except OvertakenError:
+        except ConcurrentCopyError:
             await upload.abort()
             return _copy_result(await self._wait_for_other(metadata))
         except BaseException as error:
@@ -271,13 +271,13 @@ class SegmentWriter:
         corrupt its copy, whose manifest may already exist.
 
         Raises:
-            OvertakenError: there is another one.
+            ConcurrentCopyError: there is another one.
         """
         if await self._objects.create(key, data):
             return
         is_same_size = await self._objects.size_bytes(key) == len(data)
         if not is_same_size or not await is_stored(self._objects, key, data):
-            raise OvertakenError(f"another copy has written {key}")
+            raise ConcurrentCopyError(f"another copy has written {key}")
 
     async def _clean_up(self, metadata: RemoteLogSegmentMetadata, upload: LogUpload) -> None:
         """Delete what a failed copy wrote, unless another copy of the same id has succeeded.
