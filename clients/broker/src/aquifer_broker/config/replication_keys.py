@@ -51,7 +51,7 @@ REPLICATION_DEFINITIONS: Final = (
     define(
         "replica.fetch.response.max.bytes",
         _I,
-        10 << 20,
+        6 << 20,  # Small enough for the allocator to reuse the buffer.
         "Bytes that a follower fetches from one leader at once; a larger batch is still replicated.",
         validator=at_least(1),
     ),

@@ -19,6 +19,7 @@ from aquifer_broker.protocol.framing import FrameDecoder, FrameTooLargeError
 from aquifer_broker.protocol.versions import ApiKey
 
 _TRACER: Final = trace.get_tracer("aquifer_broker")
+_CONNECT_TIMEOUT_S: Final = 10.0
 _MAX_IN_FLIGHT: Final = 64
 
 
@@ -204,15 +205,16 @@ class PeerClient:
         if endpoint is None:
             raise ConnectionError("it has registered no inter-broker listener; start or upgrade it")
         try:
-            _, connection = await asyncio.get_running_loop().create_connection(
-                lambda: _Connection(self._max_response_bytes),
-                endpoint.host,
-                endpoint.port,
-                ssl=self._tls() if self._tls is not None else None,
-            )
+            async with asyncio.timeout(_CONNECT_TIMEOUT_S):
+                _, connection = await asyncio.get_running_loop().create_connection(
+                    lambda: _Connection(self._max_response_bytes),
+                    endpoint.host,
+                    endpoint.port,
+                    ssl=self._tls() if self._tls is not None else None,
+                )
         except OSError as error:
             raise ConnectionError(
-                f"cannot connect to its inter-broker listener {endpoint.host}:{endpoint.port}: {error}"
+                f"cannot connect to its inter-broker listener {endpoint.host}:{endpoint.port}: {str(error) or 'timed out'}"
             ) from error
         return connection
 

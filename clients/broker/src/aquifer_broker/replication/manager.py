@@ -96,6 +96,10 @@ class ReplicaManager:
             default=0,
         )
 
+    def under_min_isr_partitions(self) -> int:
+        """Partitions led here that cannot commit records."""
+        return sum(each.is_leader and each.is_under_min_isr for each in self._partitions.hosted())
+
     def failed_partitions(self) -> int:
         """Followed partitions whose replication keeps failing."""
         return sum(fetcher.failed_partitions for fetcher in tuple(self._fetchers.values()))

@@ -13,6 +13,8 @@ class _Observed(Protocol):
 
     def max_lag(self) -> int: ...
 
+    def under_min_isr_partitions(self) -> int: ...
+
     def failed_partitions(self) -> int: ...
 
 
@@ -37,6 +39,7 @@ _BYTES: Final = _counter(semconv.REPLICATION_BYTES)
 _EXPANDS: Final = _counter(semconv.REPLICATION_ISR_EXPANDS)
 _SHRINKS: Final = _counter(semconv.REPLICATION_ISR_SHRINKS)
 _gauge(semconv.REPLICATION_MAX_LAG, lambda each: each.max_lag())
+_gauge(semconv.REPLICATION_UNDER_MIN_ISR, lambda each: each.under_min_isr_partitions())
 _gauge(semconv.REPLICATION_FAILED_PARTITIONS, lambda each: each.failed_partitions())
 
 

@@ -142,7 +142,8 @@ class Partition:
     @property
     def is_under_min_isr(self) -> bool:
         """Whether too few replicas are in sync to commit records."""
-        return len(self.info.isr) < self.min_isr
+        in_sync = len(self.info.isr)
+        return in_sync < self.log.config.min_insync_replicas and in_sync < self.min_isr
 
     @property
     def is_epoch_established(self) -> bool:

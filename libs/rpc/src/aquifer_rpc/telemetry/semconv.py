@@ -399,6 +399,12 @@ REPLICATION_MAX_LAG: Final = Metric(
     kind=InstrumentKind.GAUGE,
     doc="Most records by which a follower trails a partition that this broker leads.",
 )
+REPLICATION_UNDER_MIN_ISR: Final = Metric(
+    name="aquifer.replication.under_min_isr_partitions",
+    unit="{partition}",
+    kind=InstrumentKind.GAUGE,
+    doc="Partitions that this broker leads with fewer in-sync replicas than `min.insync.replicas`.",
+)
 REPLICATION_FAILED_PARTITIONS: Final = Metric(
     name="aquifer.replication.failed_partitions",
     unit="{partition}",
