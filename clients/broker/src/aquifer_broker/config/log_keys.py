@@ -41,6 +41,28 @@ LOG_DEFINITIONS: Final = (
         validator=not_empty,
     ),
     *(_broker_default(each) for each in TOPIC_DEFINITIONS.values() if each.synonyms),
+    define("log.cleaner.enable", ConfigType.BOOLEAN, True, "Whether this broker compacts logs."),
+    define(
+        "log.cleaner.backoff.ms",
+        _L,
+        15_000,
+        "Interval between checks for logs to compact; at least 10 is used.",
+        validator=at_least(0),
+    ),
+    define(
+        "log.cleaner.dedupe.buffer.size",
+        _L,
+        128 << 20,
+        "Memory for the keys of one round of compaction, at 32 bytes per key.",
+        validator=at_least(1024),
+    ),
+    define(
+        "log.cleaner.io.max.bytes.per.second",
+        ConfigType.DOUBLE,
+        None,
+        "Rate limit for the reads and writes of compaction together.",
+        validator=at_least(1),
+    ),
     define("log.roll.hours", _I, 168, "`log.roll.ms` in hours.", validator=at_least(1)),
     define("log.roll.jitter.hours", _I, 0, "`log.roll.jitter.ms` in hours.", validator=at_least(0)),
     define(

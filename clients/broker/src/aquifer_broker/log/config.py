@@ -42,6 +42,10 @@ class LogConfig:
     min_insync_replicas: int = 1
     cleanup_policy: frozenset[str] = frozenset({"delete"})
     aquifer_expiration_paused: bool = False
+    delete_retention_ms: int = 86_400_000
+    min_cleanable_dirty_ratio: float = 0.5
+    min_compaction_lag_ms: int = 0
+    max_compaction_lag_ms: int = LONG_MAX
     remote_storage_enable: bool = False
     remote_log_copy_disable: bool = False
     remote_log_delete_on_disable: bool = False

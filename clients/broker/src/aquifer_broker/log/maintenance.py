@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Awaitable, Callable, Collection
 from contextlib import AsyncExitStack
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final, Self
 
 import structlog
@@ -11,6 +11,7 @@ from aquifer_core.errors import AquiferError, NotLeaderError
 from aquifer_core.ids import TopicIdPartition
 from aquifer_rpc.process.supervised import SupervisedLoop
 
+from aquifer_broker.log.compaction.compactor import CleanerSettings
 from aquifer_broker.log.dirs.log_dir_set import LogDirSet
 from aquifer_broker.log.disk_work import on_disk
 from aquifer_broker.log.errors import LogStorageError
@@ -43,6 +44,7 @@ class LogManagerSettings:
     checkpoint_interval_ms: int = 60_000
     flush_scheduler_interval_ms: int = _NO_FLUSH_INTERVAL_MS
     producer_id_expiration_ms: int = 86_400_000
+    cleaner: CleanerSettings = field(default_factory=CleanerSettings)
 
 
 class LogMaintenance:
@@ -78,6 +80,11 @@ class LogMaintenance:
             ),
             SupervisedLoop("log_cleaner", cleaner.remove_due, interval_s=_CLEAN_INTERVAL_S),
         ]
+        self._compaction_loop = SupervisedLoop(
+            "log_compaction", self.run_compaction, interval_s=settings.cleaner.backoff_ms / 1000
+        )
+        if settings.cleaner.enable:
+            self._loops.append(self._compaction_loop)
         if settings.flush_scheduler_interval_ms < _NO_FLUSH_INTERVAL_MS:
             interval_s = settings.flush_scheduler_interval_ms / 1000
             self._loops.append(
@@ -142,6 +149,14 @@ class LogMaintenance:
             # Thousands of logs must not hold up requests.
             await asyncio.sleep(0)
         return deleted
+
+    async def run_compaction(self) -> None:
+        """Gives each compacted log a round if one is due, and runs again at once if any was."""
+        for log in self._logs():
+            if log.config.compact:
+                if await log.compact(self._settings.cleaner):
+                    self._compaction_loop.wake()
+                await asyncio.sleep(0)
 
     async def write_checkpoints(self) -> None:
         """Writes recovery points, log start offsets and high watermarks of every online dir."""

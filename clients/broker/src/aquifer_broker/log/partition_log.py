@@ -18,6 +18,7 @@ from aquifer_broker.log.append.appender import append_records
 from aquifer_broker.log.append.flush import flush_log, save_leader_epochs
 from aquifer_broker.log.append.roll import roll_log
 from aquifer_broker.log.atomic_file import fsync_directory
+from aquifer_broker.log.compaction.compactor import CleanerSettings, LogCompactor
 from aquifer_broker.log.config import LogConfig
 from aquifer_broker.log.dirs.guard import LogGuard
 from aquifer_broker.log.dirs.log_copy import LogCopy
@@ -83,6 +84,9 @@ class PartitionLog:
         self._flushed_ms = resources.clock.now_ms()
         # Held while the log is truncated or flushed by force; an append waits for it, but never takes it.
         self._restructuring = asyncio.Lock()
+        self._compactor = LogCompactor(
+            state, self._guard, self._restructuring, lambda: self._resources
+        )
 
     @classmethod
     async def open(
@@ -441,6 +445,7 @@ class PartitionLog:
             with self._guard:
                 state = self._state
                 offset = batch_start(state, offset)
+                await self._compactor.before_truncation(offset)
                 start = min(state.log_start_offset, offset)
                 if offset < state.segments.first.base_offset:
                     await self._restart(offset, start)
@@ -551,6 +556,10 @@ class PartitionLog:
         if deleted:
             self._waiters.wake()
         return deleted
+
+    async def compact(self, settings: CleanerSettings) -> bool:
+        """Runs a round of compaction if one is due; returns whether one completed."""
+        return await self._compactor.compact(settings)
 
     async def flush(self) -> None:
         """fsync up to the end offset; moves the recovery point."""
@@ -665,6 +674,7 @@ class PartitionLog:
         producer_snapshot: bytes | None = None,
     ) -> None:
         state = self._state
+        await self._compactor.before_truncation(0)
         await restart_log(
             state, self._resources, offset, epochs=epochs, producer_snapshot=producer_snapshot
         )

@@ -8,6 +8,7 @@ from pathlib import Path
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.leader_epoch import LeaderEpochCache
 
+from aquifer_broker.log.compaction.checkpoint import CleanerCheckpoint
 from aquifer_broker.log.config import LogConfig
 from aquifer_broker.log.producers.state import ProducerState
 from aquifer_broker.log.segments.collection import LogSegments
@@ -26,6 +27,7 @@ class LogState:
         first_local_offset: Where the local part starts; counts only when the topic is tiered.
         recovery_point: Everything below is on the disk with its indexes, but for what `finished` says.
         finished: Segments that were ended, so that their indexes got their last entries, and were not flushed since.
+        cleaned: Progress of compaction.
         closed: No more segments will be ended.
         highest_offset_in_remote_storage: -1: none known.
         epochs_saved: Whether the checkpoint file has the leader epochs as they are.
@@ -47,6 +49,7 @@ class LogState:
     recovery_point: int
     highest_offset_in_remote_storage: int = -1
     finished: list[LogSegment] = field(default_factory=list)
+    cleaned: CleanerCheckpoint = field(default_factory=CleanerCheckpoint)
     closed: bool = False
     epochs_saved: bool = True
     may_lack_records: bool = False

@@ -36,7 +36,6 @@ _B, _S, _I, _L = ConfigType.BOOLEAN, ConfigType.STRING, ConfigType.INT, ConfigTy
 _LIST = ConfigType.LIST
 _SAME_AS_TOTAL: Final = -2
 _FREE_FORM_PREFIX: Final = "aquifer."
-_NO_COMPACTION: Final = "No effect: logs are not compacted."
 _NO_COPY_LAG: Final = "No effect: a segment is copied as soon as it is eligible."
 _THROTTLED: Final = "Replicas subject to the replication rate limit: `*` or partition:broker pairs."
 _REMOVED: Final = "No effect: removed in Kafka 4.0."
@@ -46,13 +45,13 @@ _TABLE: Final = (
         "aquifer.expiration.paused",
         _B,
         False,
-        "Suspends retention by time and size. Set by `aquifer metadata rebuild`, removed by `aquifer metadata confirm`.",
+        "Suspends compaction and retention by time and size. Set by `aquifer metadata rebuild`, removed by `aquifer metadata confirm`.",
     ),
     define(
         "cleanup.policy",
         _LIST,
         ("delete",),
-        "`delete` applies retention. `compact` requires record keys and excludes tiering, but logs are not compacted.",
+        "`delete` applies retention. `compact` keeps the latest record of each key and excludes tiering. Both can be set.",
         validator=each_of("delete", "compact"),
         synonyms=("log.cleanup.policy",),
     ),
@@ -88,7 +87,14 @@ _TABLE: Final = (
         validator=between(-131_072, 22),
         synonyms=("compression.zstd.level",),
     ),
-    define("delete.retention.ms", _L, 86_400_000, _NO_COMPACTION, validator=at_least(0)),
+    define(
+        "delete.retention.ms",
+        _L,
+        86_400_000,
+        "How long tombstones and transaction markers stay readable after compaction reaches them.",
+        synonyms=("log.cleaner.delete.retention.ms",),
+        validator=at_least(0),
+    ),
     define(
         "file.delete.delay.ms",
         _L,
@@ -146,7 +152,14 @@ _TABLE: Final = (
         validator=at_least(-2),
         synonyms=("log.local.retention.ms",),
     ),
-    define("max.compaction.lag.ms", _L, LONG_MAX, _NO_COMPACTION, validator=at_least(1)),
+    define(
+        "max.compaction.lag.ms",
+        _L,
+        LONG_MAX,
+        "Age at which an uncompacted record forces a segment roll and compaction.",
+        synonyms=("log.cleaner.max.compaction.lag.ms",),
+        validator=at_least(1),
+    ),
     define(
         "max.message.bytes",
         _I,
@@ -183,9 +196,21 @@ _TABLE: Final = (
         synonyms=("log.message.timestamp.type",),
     ),
     define(
-        "min.cleanable.dirty.ratio", ConfigType.DOUBLE, 0.5, _NO_COMPACTION, validator=between(0, 1)
+        "min.cleanable.dirty.ratio",
+        ConfigType.DOUBLE,
+        0.5,
+        "Uncompacted fraction of a log at which compaction starts.",
+        synonyms=("log.cleaner.min.cleanable.ratio",),
+        validator=between(0, 1),
     ),
-    define("min.compaction.lag.ms", _L, 0, _NO_COMPACTION, validator=at_least(0)),
+    define(
+        "min.compaction.lag.ms",
+        _L,
+        0,
+        "Minimum age of a record before it is compacted.",
+        synonyms=("log.cleaner.min.compaction.lag.ms",),
+        validator=at_least(0),
+    ),
     define(
         "min.insync.replicas",
         _I,

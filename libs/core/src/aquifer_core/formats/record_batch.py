@@ -39,6 +39,7 @@ __all__ = [
     "iter_headers",
     "patch_header",
     "patch_max_timestamp_and_type",
+    "rebuild_batch",
     "validate_crc",
 ]
 
@@ -330,6 +331,31 @@ def patch_max_timestamp_and_type(
     end = position + LOG_OVERHEAD_BYTES + length
     crc = crc32c(memoryview(buffer)[position + ATTRIBUTES_POSITION : end])
     _CRC.pack_into(buffer, position + CRC_POSITION, crc)
+
+
+def rebuild_batch(
+    batch: RecordBatch,
+    payload: Buffer,
+    *,
+    codec: CompressionCodec | None = None,
+    record_count: int | None = None,
+    max_timestamp_ms: int | None = None,
+    delete_horizon_ms: int | None = None,
+) -> RecordBatch:
+    """Return a batch with another payload and a valid CRC; header fields that are not given are kept."""
+    header = list(batch._header)
+    header[1] = BATCH_HEADER_BYTES - LOG_OVERHEAD_BYTES + len(payload)
+    if codec is not None:
+        header[5] = header[5] & ~CODEC_MASK | codec
+    if delete_horizon_ms is not None:
+        header[5] |= DELETE_HORIZON_MASK
+        header[7] = delete_horizon_ms
+    if max_timestamp_ms is not None:
+        header[8] = max_timestamp_ms
+    if record_count is not None:
+        header[12] = record_count
+    header[4] = crc32c(payload, crc32c(BATCH_HEADER.pack(*header)[ATTRIBUTES_POSITION:]))
+    return RecordBatch(BATCH_HEADER.pack(*header) + payload)
 
 
 def _refuse_short(view: memoryview, position: int, available: int) -> None:

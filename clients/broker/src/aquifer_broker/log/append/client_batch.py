@@ -12,11 +12,8 @@ from typing import Final
 
 from aquifer_core.errors import CorruptRecordError
 from aquifer_core.formats.batch_layout import (
-    BATCH_HEADER,
-    BATCH_HEADER_BYTES,
     BATCH_PREFIX,
     CODEC_MASK,
-    LOG_OVERHEAD_BYTES,
     MAGIC,
     CompressionCodec,
     TimestampType,
@@ -25,7 +22,7 @@ from aquifer_core.formats.checksum import Buffer
 from aquifer_core.formats.record_batch import (
     RecordBatch,
     iter_batches,
-    patch_max_timestamp_and_type,
+    rebuild_batch,
     validate_crc,
 )
 from aquifer_core.formats.record_compression import compress_records
@@ -113,8 +110,8 @@ def _validate_header(records: Buffer, config: LogConfig) -> RecordBatch:
         raise InvalidRecordError(
             f"record count {batch.record_count} does not match offset deltas 0..{batch.last_offset_delta}"
         )
-    if batch.is_control:
-        raise InvalidRecordError("clients may not write control records")
+    if batch.is_control or batch.has_delete_horizon:
+        raise InvalidRecordError("clients may not write control records or a delete horizon")
     if batch.producer_id >= 0 and (batch.base_sequence < 0 or batch.producer_epoch < 0):
         raise InvalidRecordError(
             f"producer {batch.producer_id} sent epoch {batch.producer_epoch} and sequence {batch.base_sequence}"
@@ -147,10 +144,10 @@ def _validate_records(
     if codec is not batch.codec or not sequential:
         level = getattr(config, f"compression_{codec.name.lower()}_level", None)
         payload = compress_records(codec, data if sequential else renumber_records(data), level)
-        batch = _rebuild(batch, codec, payload, max_timestamp_ms)
+        batch = rebuild_batch(batch, payload, codec=codec, max_timestamp_ms=max_timestamp_ms)
         check_batch_size(batch, config)
     elif max_timestamp_ms != batch.max_timestamp_ms:
-        batch = _rebuild(batch, codec, batch.records_data, max_timestamp_ms)
+        batch = rebuild_batch(batch, batch.records_data, max_timestamp_ms=max_timestamp_ms)
     return batch
 
 
@@ -193,15 +190,3 @@ def _record_errors(
     error = kind(f"record {errors[0][0]}: {errors[0][1]}")
     error.record_errors = errors
     return error
-
-
-def _rebuild(
-    batch: RecordBatch, codec: CompressionCodec, payload: Buffer, max_timestamp_ms: int
-) -> RecordBatch:
-    offset, _, epoch, magic, crc, attributes, *rest = BATCH_HEADER.unpack_from(batch.data)
-    length = BATCH_HEADER_BYTES - LOG_OVERHEAD_BYTES + len(payload)
-    attributes = attributes & ~CODEC_MASK | codec
-    buffer = bytearray(BATCH_HEADER.pack(offset, length, epoch, magic, crc, attributes, *rest))
-    buffer += payload
-    patch_max_timestamp_and_type(buffer, 0, max_timestamp_ms, TimestampType.CREATE_TIME)
-    return RecordBatch(buffer)

@@ -19,6 +19,8 @@ from aquifer_core.formats.segment_files import (
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.leader_epoch import LeaderEpochCache, LeaderEpochEntry
 
+from aquifer_broker.log.compaction.checkpoint import CleanerCheckpoint
+from aquifer_broker.log.compaction.swap import recover_swaps
 from aquifer_broker.log.config import LogConfig
 from aquifer_broker.log.producers.snapshots import (
     rebuild_producer_state,
@@ -69,6 +71,7 @@ def load_log(
     Raises:
         OSError: The disk failed.
     """
+    recover_swaps(directory)
     _remove_leftovers(directory)
     segments = [
         LogSegment(directory, base_offset, config, now_ms=now_ms, create=False)
@@ -139,6 +142,7 @@ def _load(
         recovery_point=min(checkpoints.recovery_point, end_offset) if recovered else end_offset,
         epochs_saved=epochs.entries == saved_epochs,
         may_lack_records=may_lack_records,
+        cleaned=CleanerCheckpoint.load(directory, segments[-1].base_offset),
     )
 
 

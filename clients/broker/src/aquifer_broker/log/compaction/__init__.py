@@ -1,0 +1,1 @@
+"""Log compaction: keeps the latest record of each key (Kafka's LogCleaner)."""

@@ -1,0 +1,163 @@
+"""Decides which records and batches survive a round of compaction. Runs in a worker thread."""
+
+import time
+from bisect import bisect_right
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Final
+
+from aquifer_core.config.definitions import LONG_MAX
+from aquifer_core.errors import CorruptRecordError
+from aquifer_core.formats.batch_layout import CompressionCodec, TimestampType
+from aquifer_core.formats.record_batch import RecordBatch, rebuild_batch
+from aquifer_core.formats.record_compression import compress_records
+from aquifer_core.formats.record_decompression import decompress_records
+from aquifer_core.formats.transaction_index import AbortedTransaction
+from aquifer_core.formats.varint import append_varint, read_varint, read_varlong
+
+from aquifer_broker.log.compaction.offset_map import OffsetMap
+
+__all__ = ["BatchFilter"]
+
+_YIELD_EVERY: Final = 64
+
+
+class BatchFilter:
+    """Call `index` with the dirty batches, then `filter` with every batch from the log's start.
+
+    Tombstones, and markers of transactions without remaining batches, go in two steps (KIP-534):
+    one round writes a delete horizon into the batch, and a round after that time removes them.
+
+    Attributes:
+        end_offset: Records below it are indexed. `index` lowers it if the map fills up.
+        next_horizon_ms: The earliest delete horizon that is still pending.
+    """
+
+    def __init__(
+        self,
+        *,
+        end_offset: int,
+        aborted: Iterable[AbortedTransaction],
+        producers: Mapping[int, tuple[int, int]],
+        now_ms: int,
+        delete_retention_ms: int,
+    ) -> None:
+        """`producers` maps each active producer id to its epoch and last data offset."""
+        self.end_offset = end_offset
+        self.next_horizon_ms = LONG_MAX
+        self._aborted = sorted(
+            (each.producer_id, each.first_offset, each.last_offset) for each in aborted
+        )
+        self._producers = producers
+        self._now_ms = now_ms
+        # Capped so that timestamp deltas from the horizon fit in 64 bits.
+        self._new_horizon_ms = min(now_ms + delete_retention_ms, LONG_MAX // 2)
+        self._latest = OffsetMap(0, 0)
+        self._open_transactions: set[int] = set()
+
+    def index(self, batches: Iterable[RecordBatch], start_offset: int, max_bytes: int) -> None:
+        """Records the latest committed offset of each key from `start_offset` on."""
+        self._latest = OffsetMap(max_bytes, self.end_offset - start_offset)
+        for batch in batches:
+            if batch.next_offset <= start_offset or batch.is_control or self._is_aborted(batch):
+                continue
+            for offset, _, key, _, _ in _records(batch):
+                if key is not None and offset >= start_offset and not self._latest.put(key, offset):
+                    self.end_offset = offset
+                    return
+
+    def filter(self, batch: RecordBatch) -> RecordBatch | None:
+        """Returns the same batch, a rewritten one with the same offset range, or None to drop it."""
+        if batch.base_offset >= self.end_offset:
+            return batch
+        epoch, last_offset = self._producers.get(batch.producer_id, (None, -1))
+        # Replicas rebuild producer state from a producer's last batch, and consumers need the
+        # round's last batch to advance past removed offsets.
+        required = batch.next_offset >= self.end_offset or (
+            batch.producer_epoch == epoch and batch.last_offset >= last_offset
+        )
+        if batch.is_control:
+            has_data = batch.producer_id in self._open_transactions
+            self._open_transactions.discard(batch.producer_id)
+            return batch if has_data or required else self._retain(batch)
+        kept = None if self._is_aborted(batch) else self._retain(batch)
+        if kept is None and required:
+            kept = (
+                rebuild_batch(batch, b"", codec=CompressionCodec.NONE, record_count=0)
+                if batch.record_count
+                else batch
+            )
+        if kept is not None and batch.is_transactional:
+            self._open_transactions.add(batch.producer_id)
+        return kept
+
+    def _is_aborted(self, batch: RecordBatch) -> bool:
+        index = bisect_right(self._aborted, (batch.producer_id, batch.base_offset, LONG_MAX))
+        if not (index and batch.is_transactional):
+            return False
+        producer_id, _, marker_offset = self._aborted[index - 1]
+        return producer_id == batch.producer_id and batch.base_offset < marker_offset
+
+    def _retain(self, batch: RecordBatch, new_horizon_ms: int | None = None) -> RecordBatch | None:
+        # A tombstone may expire only once it is indexed, or an older value would outlive it.
+        indexed, control = batch.next_offset <= self.end_offset, batch.is_control
+        has_horizon = batch.has_delete_horizon
+        expired = indexed and has_horizon and batch.base_timestamp_ms <= self._now_ms
+        base_ms = batch.base_timestamp_ms if new_horizon_ms is None else new_horizon_ms
+        out, count, max_ms = bytearray(), 0, -1
+        for offset, timestamp_ms, key, is_null, tail in _records(batch):
+            if key is not None and not control and offset < self._latest.get(key):
+                continue
+            if indexed and (control or (is_null and key is not None)):
+                if expired:
+                    continue
+                if not has_horizon and new_horizon_ms is None:
+                    return self._retain(batch, self._new_horizon_ms)
+                self.next_horizon_ms = min(self.next_horizon_ms, base_ms)
+            head = bytearray(1)
+            append_varint(head, timestamp_ms - base_ms)
+            append_varint(out, len(head) + len(tail))
+            out += head + tail
+            count, max_ms = count + 1, max(max_ms, timestamp_ms)
+        if not count:
+            return None
+        if count == batch.record_count and new_horizon_ms is None:
+            return batch
+        return rebuild_batch(
+            batch,
+            compress_records(batch.codec, bytes(out)),
+            record_count=count,
+            max_timestamp_ms=max_ms,
+            delete_horizon_ms=new_horizon_ms,
+        )
+
+
+def _records(batch: RecordBatch) -> Iterator[tuple[int, int, bytes | None, bool, bytes]]:
+    """Yields offset, timestamp, key, whether the value is null, and the bytes after the timestamp."""
+    data = decompress_records(batch.codec, batch.records_data)
+    base_offset, base_ms, last_delta = (
+        batch.base_offset,
+        batch.base_timestamp_ms,
+        batch.last_offset_delta,
+    )
+    append_time = batch.timestamp_type is TimestampType.LOG_APPEND_TIME
+    end, previous = 0, -1
+    try:
+        for number in range(1, batch.record_count + 1):
+            size, at = read_varint(data, end)
+            end = at + size
+            delta_ms, tail_at = read_varlong(data, at + 1)
+            delta, at = read_varint(data, tail_at)
+            size, at = read_varint(data, at)
+            key = None if size < 0 else data[at : (at := at + size)]
+            if not (at < end and previous < delta <= last_delta):
+                raise CorruptRecordError(f"{batch!r} has a malformed record")
+            previous = delta
+            timestamp_ms = batch.max_timestamp_ms if append_time else base_ms + delta_ms
+            yield base_offset + delta, timestamp_ms, key, bool(data[at] & 1), data[tail_at:end]
+            if not number % _YIELD_EVERY:
+                # Releases the GIL, for which the event loop would wait 5 ms after each system call.
+                time.sleep(0)
+    except IndexError:
+        end = -1
+    if end != len(data):
+        raise CorruptRecordError(f"the records of {batch!r} do not match its length")

@@ -1,0 +1,39 @@
+"""A partition's compaction progress. Losing the file only causes the log to be compacted again."""
+
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from aquifer_core.config.definitions import LONG_MAX
+from aquifer_core.errors import CorruptIndexError
+from aquifer_core.formats.checkpoint import format_checkpoint, parse_checkpoint
+
+from aquifer_broker.log.atomic_file import write_atomically
+
+__all__ = ["CleanerCheckpoint"]
+
+_NAME: Final = "cleaner-checkpoint"
+
+
+class CleanerCheckpoint(NamedTuple):
+    """Keys are unique below `first_dirty_offset`; a tombstone expires at `next_horizon_ms`."""
+
+    first_dirty_offset: int = 0
+    next_horizon_ms: int = LONG_MAX
+
+    @classmethod
+    def load(cls, directory: Path, active_base_offset: int) -> "CleanerCheckpoint":
+        """Reads the file, and resets it if it is damaged or ahead of the log. Blocks."""
+        try:
+            [(_, fields)] = parse_checkpoint((directory / _NAME).read_bytes(), _NAME, 2)
+            found = cls(*map(int, fields))
+        except FileNotFoundError:
+            return cls()
+        except (CorruptIndexError, ValueError):
+            return cls().save(directory)
+        return found if found.first_dirty_offset <= active_base_offset else cls().save(directory)
+
+    def save(self, directory: Path) -> "CleanerCheckpoint":
+        """Writes the file durably and returns this checkpoint. Blocks."""
+        line = f"{self.first_dirty_offset} {self.next_horizon_ms}"
+        write_atomically(directory / _NAME, format_checkpoint([line]))
+        return self

@@ -1,0 +1,298 @@
+"""Compaction of one log: when a round is due, and running it."""
+
+import asyncio
+import os
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing
+from dataclasses import dataclass
+from typing import Final
+
+import structlog
+from aquifer_core.config.definitions import INT_MAX, LONG_MAX
+from aquifer_core.errors import AquiferError, CorruptIndexError, CorruptRecordError
+from aquifer_core.formats.record_batch import RecordBatch, validate_crc
+from aquifer_core.formats.transaction_index import encode_entry
+from aquifer_core.limits import TokenBucket
+
+from aquifer_broker.log.append.flush import flush_log
+from aquifer_broker.log.append.roll import roll_log
+from aquifer_broker.log.atomic_file import fsync_directory, fsync_path
+from aquifer_broker.log.compaction.batch_filter import BatchFilter
+from aquifer_broker.log.compaction.checkpoint import CleanerCheckpoint
+from aquifer_broker.log.compaction.swap import STAGING_NAME, discard_staging, swap_segments
+from aquifer_broker.log.dirs.guard import LogGuard
+from aquifer_broker.log.disk_work import on_disk
+from aquifer_broker.log.resources import LogResources
+from aquifer_broker.log.segments.batch_scan import next_batch, read_batch
+from aquifer_broker.log.segments.log_file import LogFile
+from aquifer_broker.log.segments.segment import LogSegment
+from aquifer_broker.log.segments.transaction_index_file import TransactionIndexFile
+from aquifer_broker.log.state import LogState
+from aquifer_broker.log.values import AppendedBatch
+
+__all__ = ["CleanerSettings", "LogCompactor"]
+
+logger = structlog.get_logger(__name__)
+
+_THROTTLE_STEP_S: Final = 0.05
+# Bounds the renames that one swap performs on the event loop.
+_MAX_GROUP_SEGMENTS: Final = 64
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CleanerSettings:
+    """The broker's `log.cleaner.*` properties."""
+
+    enable: bool = True
+    backoff_ms: int = 15_000
+    dedupe_buffer_size: int = 128 << 20
+    io_max_bytes_per_second: float | None = None
+
+
+class _RoundAbortedError(Exception):
+    """The log changed in a way that invalidates the round."""
+
+
+class LogCompactor:
+    """Compacts one log, one round at a time.
+
+    A worker thread reads and writes through its own descriptors, without a lock. The log's lock is
+    held only to swap a finished segment in, after checking that its sources are unchanged.
+    """
+
+    def __init__(
+        self,
+        state: LogState,
+        guard: LogGuard,
+        lock: asyncio.Lock,
+        resources: Callable[[], LogResources],
+    ) -> None:
+        self._state = state
+        self._guard = guard
+        self._lock = lock
+        self._resources = resources
+        self._corrupt = False
+        self._truncated_at = LONG_MAX
+        self._round_end = 0
+        self._directory = state.directory
+        self._task: asyncio.Task[object] | None = None
+        self._throttle = TokenBucket(None)
+
+    async def before_truncation(self, offset: int) -> None:
+        """Aborts a round that reaches `offset` and lowers the checkpoint. The caller holds the lock."""
+        state = self._state
+        self._truncated_at = min(self._truncated_at, offset)
+        if offset < state.cleaned.first_dirty_offset:
+            state.cleaned = await on_disk(CleanerCheckpoint().save, state.directory)
+
+    async def compact(self, settings: CleanerSettings) -> bool:
+        """Runs a round if one is due; returns whether one completed. A failure is logged."""
+        if not self._enabled():
+            return False
+        state = self._state
+        self._truncated_at, self._directory = LONG_MAX, state.directory
+        self._task = asyncio.current_task()
+        self._throttle.set_rate(settings.io_max_bytes_per_second)
+        segments: list[LogSegment] = []
+        try:
+            segments = await self._due_segments()
+            if segments:
+                await self._run(segments, settings)
+        except (_RoundAbortedError, FileNotFoundError):
+            logger.info("compaction_interrupted", partition=str(state.topic_id_partition))
+            return False
+        except (AquiferError, OSError) as error:
+            if self._is_valid():
+                self._corrupt = isinstance(error, CorruptRecordError | CorruptIndexError)
+                logger.error(
+                    "compaction_failed",
+                    partition=str(state.topic_id_partition),
+                    error=str(error),
+                    will_retry=not self._corrupt,
+                )
+            return False
+        finally:
+            if segments:
+                await on_disk(discard_staging, self._directory)
+        return bool(segments)
+
+    def _enabled(self) -> bool:
+        config = self._state.config
+        return (
+            config.compact
+            and self._guard.online
+            and not (config.aquifer_expiration_paused or self._corrupt)
+        )
+
+    def _is_valid(self) -> bool:
+        return (
+            self._enabled()
+            and self._truncated_at >= self._round_end
+            and self._directory is self._state.directory
+            and not (self._task and self._task.cancelling())
+        )
+
+    def _check(self) -> None:
+        if not self._is_valid():
+            raise _RoundAbortedError
+
+    def _first_dirty_offset(self) -> int:
+        return max(self._state.cleaned.first_dirty_offset, self._state.log_start_offset)
+
+    def _is_overdue(self, segment: LogSegment, now_ms: int) -> bool:
+        lag_ms = self._state.config.max_compaction_lag_ms
+        if lag_ms >= now_ms or (first := next_batch(segment.log_file, 0)) is None:
+            return False
+        return (
+            segment.last_modified_ms < now_ms - lag_ms
+            or 0 <= first.max_timestamp_ms < now_ms - lag_ms
+        )
+
+    async def _due_segments(self) -> list[LogSegment]:
+        """The segments to compact, from the first one; empty if no round is due."""
+        state, now_ms = self._state, self._resources().clock.now_ms()
+        with self._guard:
+            if not self._lock.locked() and self._is_overdue(state.segments.active, now_ms):
+                roll_log(state, self._resources(), state.log_end_offset)
+            await flush_log(state, state.segments.active.base_offset)
+        # A record may replace an older one only if it is committed and survives a power failure.
+        async with self._lock:
+            bound = min(state.last_stable_offset, state.checkpointed_recovery_point)
+        min_lag_ms = state.config.min_compaction_lag_ms
+        segments, dirty = [], []
+        for segment in list(state.segments)[:-1]:
+            if state.end_of(segment) > bound:
+                break
+            if state.end_of(segment) > self._first_dirty_offset():
+                if min_lag_ms and segment.largest_timestamp_ms > now_ms - min_lag_ms:
+                    break
+                dirty.append(segment)
+            segments.append(segment)
+        due = (
+            _size(dirty) >= max(1, _size(segments) * state.config.min_cleanable_dirty_ratio)
+            or any(self._is_overdue(each, now_ms) for each in dirty[:1])
+            or state.cleaned.next_horizon_ms <= now_ms
+        )
+        # After a restart the high watermark can be below the checkpoint for a while.
+        return segments if due and bound >= state.cleaned.first_dirty_offset else []
+
+    async def _run(self, segments: Sequence[LogSegment], settings: CleanerSettings) -> None:
+        state, start, started_s = self._state, self._first_dirty_offset(), time.monotonic()
+        self._round_end = state.end_of(segments[-1])
+        batches = BatchFilter(
+            end_offset=self._round_end,
+            aborted=(entry for each in state.segments for entry in each.transaction_index.entries),
+            producers={
+                each.producer_id: (each.epoch, each.last_offset)
+                for each in state.producers.entries()
+            },
+            now_ms=self._resources().clock.now_ms(),
+            delete_retention_ms=state.config.delete_retention_ms,
+        )
+        dirty = [each for each in segments if state.end_of(each) > start]
+        await on_disk(batches.index, self._read(dirty), start, settings.dedupe_buffer_size)
+        removed_bytes = 0
+        # Oldest first, so that a value is gone before its tombstone, and data before its marker.
+        for group in self._groups(
+            [each for each in segments if each.base_offset < batches.end_offset]
+        ):
+            staged = await on_disk(self._rewrite, group, batches)
+            async with self._lock:
+                self._check()
+                if any(state.segments.get(each.base_offset) is not each for each in group):
+                    raise _RoundAbortedError
+                if staged is not None:
+                    with self._guard:
+                        await swap_segments(state, self._resources(), group, staged)
+                    removed_bytes += _size(group) - staged.size_bytes
+        async with self._lock:
+            self._check()
+            state.cleaned = CleanerCheckpoint(batches.end_offset, batches.next_horizon_ms)
+            await on_disk(state.cleaned.save, state.directory)
+        logger.info(
+            "log_compacted",
+            partition=str(state.topic_id_partition),
+            end_offset=batches.end_offset,
+            removed_bytes=removed_bytes,
+            duration_s=round(time.monotonic() - started_s, 3),
+        )
+
+    def _groups(self, segments: Sequence[LogSegment]) -> list[list[LogSegment]]:
+        """Runs of segments that together fit in one."""
+        groups: list[list[LogSegment]] = []
+        for segment in segments:
+            group = groups[-1] if groups else []
+            if (
+                0 < len(group) < _MAX_GROUP_SEGMENTS
+                and _size(group) + segment.size_bytes <= self._state.config.segment_bytes
+                and self._state.end_of(segment) - group[0].base_offset <= INT_MAX
+            ):
+                group.append(segment)
+            else:
+                groups.append([segment])
+        return groups
+
+    def _read(self, segments: Sequence[LogSegment]) -> Iterator[RecordBatch]:
+        """Yields verified batches. Runs in the worker thread."""
+        for segment in segments:
+            with closing(LogFile(segment.log_file.path)) as file:
+                position, next_offset = 0, segment.base_offset
+                while position < file.size_bytes:
+                    while self._is_valid() and (delay_s := self._throttle.delay_s()):
+                        time.sleep(min(delay_s, _THROTTLE_STEP_S))
+                    self._check()
+                    location = next_batch(file, position)
+                    # The checksum does not cover the base offset.
+                    if (
+                        location is None
+                        or not next_offset <= location.base_offset < self._round_end
+                    ):
+                        raise CorruptRecordError(f"{file.path}: no valid batch at {position}")
+                    batch = read_batch(file, location)
+                    validate_crc(batch)
+                    self._throttle.take(batch.size_bytes)
+                    position, next_offset = location.end_position, batch.next_offset
+                    yield batch
+
+    def _rewrite(self, group: Sequence[LogSegment], batches: BatchFilter) -> LogSegment | None:
+        """Writes the durable, compacted copy of a group; None if nothing changed. Runs in the worker thread."""
+        discard_staging(self._directory)
+        staging = self._directory / STAGING_NAME
+        staging.mkdir()
+        staged = LogSegment(
+            staging,
+            group[0].base_offset,
+            self._state.config,
+            now_ms=group[0].created_ms,
+            create=True,
+        )
+        aborts = {
+            entry.last_offset: entry for each in group for entry in each.transaction_index.entries
+        }
+        changed = len(group) > 1
+        with closing(staged.log_file):
+            for batch in self._read(group):
+                kept = batches.filter(batch)
+                changed = changed or kept is not batch
+                if kept is None:
+                    aborts.pop(batch.base_offset, None)
+                else:
+                    staged.append([kept.data], [AppendedBatch.of(kept)], kept.size_bytes)
+                    self._throttle.take(kept.size_bytes)
+        if not changed:
+            return None
+        staged.finish()
+        if aborts:
+            staged.transaction_index.path.write_bytes(b"".join(map(encode_entry, aborts.values())))
+            staged.transaction_index = TransactionIndexFile(staged.transaction_index.path)
+        # Retention falls back on the modification time.
+        os.utime(staged.log_file.path, (group[-1].last_modified_ms / 1000,) * 2)
+        for path in staged.files():
+            fsync_path(path)
+        fsync_directory(staging)
+        return staged
+
+
+def _size(segments: Sequence[LogSegment]) -> int:
+    return sum(each.size_bytes for each in segments)

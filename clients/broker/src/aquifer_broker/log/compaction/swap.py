@@ -1,0 +1,100 @@
+"""Crash-safe replacement of segments by their compacted copy.
+
+The copy is written to `cleaning/` and flushed. Renaming that directory to `swap-BASE-END` commits
+it. The old segments are then removed and the new files move up, the `.log` file first. After a
+crash, `cleaning/` is discarded and a swap directory is completed.
+"""
+
+import os
+import re
+import shutil
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Final
+
+from aquifer_core.formats.segment_files import (
+    LOG_SUFFIX,
+    PRODUCER_SNAPSHOT_SUFFIX,
+    parse_base_offset,
+    segment_file_name,
+)
+
+from aquifer_broker.log.append.roll import delete_segments
+from aquifer_broker.log.atomic_file import fsync_directory
+from aquifer_broker.log.disk_work import on_disk
+from aquifer_broker.log.resources import LogResources
+from aquifer_broker.log.segments.open_files import needs_free_file
+from aquifer_broker.log.segments.segment import LogSegment
+from aquifer_broker.log.state import LogState
+
+__all__ = ["STAGING_NAME", "discard_staging", "recover_swaps", "swap_segments"]
+
+STAGING_NAME: Final = "cleaning"
+
+
+def discard_staging(directory: Path) -> None:
+    """Removes an uncommitted copy. Blocks."""
+    shutil.rmtree(directory / STAGING_NAME, ignore_errors=True)
+
+
+async def swap_segments(
+    state: LogState, resources: LogResources, old: Sequence[LogSegment], staged: LogSegment
+) -> None:
+    """Replaces consecutive segments. The caller excludes truncation, retention and moves.
+
+    Raises:
+        TooManyOpenFilesError: Nothing was changed.
+        OSError: The disk failed; the log must be loaded again.
+    """
+    swap = state.directory / f"swap-{staged.base_offset}-{state.end_of(old[-1])}"
+    with needs_free_file(state.directory):
+        descriptor = os.open(state.directory, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        (state.directory / STAGING_NAME).rename(swap)
+        try:
+            await on_disk(os.fsync, descriptor)
+        finally:
+            # Also when cancelled: the log must not change while a committed swap is pending.
+            delete_segments(state, resources, old[1:], "compaction")
+            resources.cleaner.schedule(
+                old[0].mark_deleted(), state.config.file_delete_delay_ms, old[0].release
+            )
+            for file in (
+                staged.log_file,
+                staged.offset_index_file,
+                staged.time_index_file,
+                staged.transaction_index,
+            ):
+                file.path = state.directory / file.path.name
+                if (swap / file.path.name).exists():
+                    (swap / file.path.name).rename(file.path)
+            state.segments.add(staged)
+            swap.rmdir()
+        await on_disk(os.fsync, descriptor)
+    finally:
+        os.close(descriptor)
+
+
+def recover_swaps(directory: Path) -> None:
+    """Completes or discards an interrupted swap before the log is loaded. Blocks."""
+    discard_staging(directory)
+    for swap in list(directory.glob("swap-*")):
+        if (match := re.fullmatch(r"swap-(\d+)-(\d+)", swap.name)) is None:
+            continue
+        base, end = map(int, match.groups())
+        log_file = swap / segment_file_name(base, LOG_SUFFIX)
+        if log_file.exists():
+            for path in list(directory.iterdir()):
+                offset = parse_base_offset(path.name)
+                if (
+                    offset is not None
+                    and base <= offset < end
+                    and path.suffix != PRODUCER_SNAPSHOT_SUFFIX
+                ):
+                    path.unlink()
+            fsync_directory(directory)
+            log_file.rename(directory / log_file.name)
+        for path in list(swap.iterdir()):
+            path.rename(directory / path.name)
+        swap.rmdir()
+        fsync_directory(directory)

@@ -1,0 +1,265 @@
+"""Compaction of a log on disk: what is kept, when it runs, crashes and concurrent changes."""
+
+import asyncio
+import itertools
+import random
+import shutil
+from contextlib import suppress
+from dataclasses import replace
+
+import pytest
+from aquifer_broker.log.compaction.compactor import CleanerSettings
+from aquifer_broker.log.config import LogConfig
+from aquifer_broker.log.values import AppendOrigin, FetchIsolation
+from aquifer_core.formats.record_batch import CompressionCodec, iter_batches, validate_crc
+from aquifer_core.formats.record_decompression import open_batch
+from aquifer_core.formats.records import Record
+from fixtures.broker_logs import NOW_MS, client_batch, end_marker
+from fixtures.raw_batches import raw_batch
+from fixtures.sudden_end import Ended, SuddenEnd
+
+CONFIG = LogConfig(
+    cleanup_policy=frozenset({"compact"}),
+    min_cleanable_dirty_ratio=0,
+    delete_retention_ms=1000,
+    index_interval_bytes=100,
+)
+SETTINGS = CleanerSettings()
+
+
+async def write(log, text, *, roll=True, **header):
+    """Append `a=1 b=` as one batch; an empty value is a tombstone."""
+    pairs = (each.encode().split(b"=") for each in text.split())
+    records = [
+        Record(
+            offset=n, timestamp_ms=NOW_MS - n, key=key, value=value or None, headers=(("h", key),)
+        )
+        for n, (key, value) in enumerate(pairs)
+    ]
+    info = await log.append(raw_batch(records, **header), leader_epoch=0)
+    if roll:
+        await log.roll_active()
+    return info
+
+
+async def batches(log):
+    found, offset = [], log.log_start_offset
+    while offset < log.log_end_offset:
+        read = await log.read(offset, 1 << 20, isolation=FetchIsolation.LOG_END)
+        assert read.records, f"a consumer would be stuck at {offset}"
+        found += iter_batches(read.records)
+        offset = found[-1].next_offset
+    for batch in found:
+        validate_crc(batch)
+    return found
+
+
+async def records(log):
+    return [
+        record
+        for batch in await batches(log)
+        if not batch.is_control
+        for record in open_batch(batch)
+    ]
+
+
+async def contents(log):
+    return b" ".join(
+        (each.key or b"") + b"=" + (each.value or b"") for each in await records(log)
+    ).decode()
+
+
+async def table(log):
+    latest = {each.key: each for each in await records(log)}
+    return {key: each for key, each in latest.items() if each.value}
+
+
+def producer(number, sequence=0, *, flags=0x10):
+    return {"producer_id": number, "producer_epoch": 0, "base_sequence": sequence, "flags": flags}
+
+
+async def end(log, number, *, commit):
+    await log.append(
+        end_marker(number, 0, commit=commit), leader_epoch=0, origin=AppendOrigin.COORDINATOR
+    )
+    await log.roll_active()
+
+
+@pytest.mark.parametrize("codec", CompressionCodec)
+async def test_latest_records_stay_and_tombstones_expire(workshop, codec):
+    log = await workshop.open(CONFIG)
+    await write(log, "a=1 b=1 c=1", codec=codec)
+    await write(log, "a=2 b=", codec=codec)
+    await write(log, "c=2", roll=False)
+    before = await records(log)
+    assert await log.compact(SETTINGS)
+    assert (await records(log), log.segment_count) == (before[2:], 2)
+    await log.close()
+    log = await workshop.open(CONFIG, clean=True)
+    workshop.clock.now += 999
+    assert not await log.compact(SETTINGS)
+    workshop.clock.now += 1
+    assert await log.compact(SETTINGS)
+    assert await contents(log) == "c=1 a=2 c=2"
+    assert not await log.compact(SETTINGS)
+
+
+@pytest.mark.parametrize(
+    "setting",
+    [
+        {"min_compaction_lag_ms": 5},
+        {"aquifer_expiration_paused": True},
+        {"cleanup_policy": frozenset({"delete"})},
+        {"min_cleanable_dirty_ratio": 0.9},
+    ],
+)
+async def test_settings_that_defer_compaction(workshop, setting):
+    log = await workshop.open(CONFIG)
+    await write(log, "a=1")
+    assert await log.compact(SETTINGS)
+    await write(log, "a=2")
+    log.update_config(replace(CONFIG, **setting))
+    assert not await log.compact(SETTINGS)
+    assert await contents(log) == "a=1 a=2"
+
+
+async def test_max_lag_rolls_an_idle_log_and_overrides_the_ratio(workshop):
+    log = await workshop.open(
+        replace(CONFIG, max_compaction_lag_ms=50, min_cleanable_dirty_ratio=1)
+    )
+    await write(log, "a=1")
+    assert await log.compact(SETTINGS)
+    await write(log, "a=2", roll=False)
+    workshop.clock.now += 51
+    assert await log.compact(SETTINGS)
+    assert await contents(log) == "a=2"
+
+
+async def test_uncommitted_records_replace_nothing_and_keyless_records_stay(workshop):
+    log = await workshop.open(replicated=True)
+    await log.append(client_batch(), leader_epoch=0)
+    await write(log, "a=1")
+    await write(log, "a=2")
+    log.update_config(CONFIG)
+    log.set_high_watermark(2)
+    assert await log.compact(SETTINGS)
+    assert await contents(log) == "=value a=1 a=2"
+
+
+async def test_transactions(workshop):
+    log = await workshop.open(CONFIG)
+    await write(log, "a=committed", **producer(1))
+    await write(log, "a=aborted", **producer(2))
+    await end(log, 1, commit=True)
+    await end(log, 2, commit=False)
+    await write(log, "b=1")
+    await write(log, "a=open", **producer(3))
+    assert await log.compact(SETTINGS)
+    assert await contents(log) == "a=committed b=1 a=open"
+    assert [each.producer_id for each in log.aborted_transactions(0, 9)] == [2]
+
+    log.remove_expired_producers(0)
+    await end(log, 3, commit=False)
+    for markers in ([1, 2, 3], [1, 3]):
+        assert await log.compact(SETTINGS)
+        assert [each.producer_id for each in await batches(log) if each.is_control] == markers
+        assert [each.producer_id for each in log.aborted_transactions(0, 9)] == markers[1:]
+        workshop.clock.now += 1000
+    assert await contents(log) == "a=committed b=1"
+
+
+async def test_follower_of_a_compacted_log_recognizes_duplicates(workshop):
+    log, follower = await workshop.open(CONFIG), await workshop.open(CONFIG, name="copy-0")
+    await write(log, "a=1", **producer(1, flags=0))
+    await write(log, "a=2", **producer(1, 1, flags=0))
+    await write(log, "a=3")
+    assert await log.compact(SETTINGS)
+    for batch in await batches(log):
+        await follower.append(batch.data, leader_epoch=0, origin=AppendOrigin.REPLICATION)
+    assert (await write(follower, "a=2", **producer(1, 1, flags=0))).duplicate
+    assert await contents(follower) == "a=3"
+
+
+async def test_records_written_after_a_truncation_are_compacted(workshop):
+    log = await workshop.open(CONFIG)
+    for text in ("a=1", "b=1", "c=1"):
+        await write(log, text)
+    assert await log.compact(SETTINGS)
+    await log.truncate_to(1)
+    await write(log, "a= d=1")
+    log = await workshop.open(CONFIG)
+    assert await log.compact(SETTINGS)
+    assert await contents(log) == "a= d=1"
+
+
+@pytest.mark.parametrize("change", ["truncate", "retire", "cancel"])
+async def test_round_in_progress_is_abandoned(workshop, change):
+    log = await workshop.open(CONFIG)
+    await write(log, "a=1")
+    await write(log, "a=2")
+    await log.flush()
+    stalled = asyncio.create_task(log.compact(CleanerSettings(io_max_bytes_per_second=1e-6)))
+    await asyncio.sleep(0)
+    if change == "cancel":
+        stalled.cancel()
+    else:
+        await (log.truncate_to(1) if change == "truncate" else log.retire())
+    with suppress(asyncio.CancelledError):
+        assert not await stalled
+    assert workshop.guard.online
+    assert (await contents(await workshop.open(CONFIG))).startswith("a=1")
+
+
+async def test_damaged_log_is_left_unchanged(workshop):
+    log = await workshop.open(CONFIG)
+    await write(log, "a=1 a=2")
+    file = min(log.directory.glob("*.log"))
+    file.write_bytes(damaged := file.read_bytes()[:-1] + b"?")
+    assert not await log.compact(SETTINGS)
+    assert (file.read_bytes(), workshop.guard.online) == (damaged, True)
+
+
+@pytest.mark.parametrize("seed", range(3))
+async def test_small_offset_map_converges_without_changing_the_table(workshop, seed):
+    rng, settings = random.Random(seed), CleanerSettings(dedupe_buffer_size=200)
+    log = await workshop.open(replace(CONFIG, segment_bytes=600))
+    for step in range(25):
+        await write(
+            log,
+            " ".join(
+                f"{rng.randrange(20)}={rng.choice([step, step, ''])}"
+                for _ in range(rng.randint(1, 14))
+            ),
+        )
+        expected = await table(log)
+        workshop.clock.now += 600
+        await log.compact(settings)
+        assert await table(log) == expected
+    workshop.clock.now += 1000
+    while await log.compact(settings):
+        workshop.clock.now += 1000
+    assert await records(log) == sorted(expected.values(), key=lambda each: each.offset)
+
+
+async def test_crash_before_any_file_operation(workshop):
+    original = await workshop.open(CONFIG)
+    await write(original, "a=1 b=1")
+    await write(original, "a=aborted", roll=False, **producer(1))
+    await end(original, 1, commit=False)
+    await write(original, "b=2")
+    await original.close()
+    for operation in itertools.count(1):
+        name = f"crash-{operation}"
+        shutil.copytree(original.directory, workshop.root / name)
+        log = await workshop.open(CONFIG, name=name, clean=True)
+        with SuddenEnd(workshop.root, operation) as crash, suppress(Ended):
+            await log.compact(SETTINGS)
+        log = await workshop.open(CONFIG, name=name, recovery_point=5 * (operation % 2))
+        assert await contents(log) in ("a=1 b=1 a=aborted b=2", "a=1 b=2")
+        assert len(log.aborted_transactions(0, 5)) == 1
+        await log.compact(SETTINGS)
+        assert await contents(log) == "a=1 b=2"
+        assert not any(each.is_dir() for each in log.directory.iterdir())
+        if not crash.came:
+            break
+    assert operation > 20
