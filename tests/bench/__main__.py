@@ -18,6 +18,7 @@ from pathlib import Path
 
 from aquifer_rpc.settings import LogLevel, LogSettings
 from aquifer_rpc.telemetry.log_setup import configure_logging
+from bench.compaction import measure as measure_compaction
 from bench.e2e import measure as measure_e2e
 from bench.kafka import measure as measure_kafka
 from bench.manager import PARTS as MANAGER_PARTS
@@ -32,6 +33,7 @@ Measure = Callable[[], Awaitable[Mapping[str, float]]]
 
 AREAS: dict[str, dict[str, Measure]] = {
     "e2e": {"": measure_e2e},
+    "compaction": {"": measure_compaction},
     "storage": {"": measure_storage},
     "metadata": {"": measure_metadata},
     "manager": dict(MANAGER_PARTS),
