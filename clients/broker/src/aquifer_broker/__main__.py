@@ -103,6 +103,11 @@ async def _serve(config: BrokerConfig) -> None:
             gc.collect()
             gc.freeze()
             await node.stopping.wait()
+        if node.database_replaced:
+            raise InvalidConfigurationError(
+                "the metadata database was replaced or rolled back, so the broker stopped to protect"
+                " its logs; stop all brokers and run `aquifer metadata rebuild` (docs/recovery.md)"
+            )
         if node.superseded:
             raise PreconditionError(
                 f"another broker has registered with node.id={config.node_id}; each broker needs a unique id"

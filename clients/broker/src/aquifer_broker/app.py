@@ -19,6 +19,7 @@ from aquifer_broker.cluster.metadata_client import GrpcClusterMetadata
 from aquifer_broker.cluster.metadata_link import BrokerLease, ClusterWatch
 from aquifer_broker.cluster.ports import ClusterMetadata
 from aquifer_broker.cluster.preferred_leaders import reclaim_leadership
+from aquifer_broker.cluster.recovery import report_local_logs
 from aquifer_broker.cluster.replica_reporter import ReplicaReporter
 from aquifer_broker.cluster.view import ClusterChange, ClusterView
 from aquifer_broker.config.broker_config import BrokerConfig
@@ -72,6 +73,7 @@ class BrokerNode:
         self.servers: dict[str, KafkaServer] = {}
         self.stopping = asyncio.Event()
         self.superseded = False
+        self.database_replaced = False
         self._serving = asyncio.Event()
         self._metadata = metadata
         self._plugins: Plugins | None = None
@@ -113,7 +115,8 @@ class BrokerNode:
 
     async def _start(self, starting: AsyncExitStack) -> None:
         metadata = await self._connect(starting)
-        await starting.enter_async_context(ClusterWatch(metadata, self.view))
+        watch = ClusterWatch(metadata, self.view, on_replaced=self._database_replaced)
+        await starting.enter_async_context(watch)
         # Retention runs while logs are opened, so the first of them has to have what is in force.
         config = self._with_dynamic()
         logs = await starting.enter_async_context(self._log_manager(config))
@@ -168,6 +171,7 @@ class BrokerNode:
         channel = await starting.enter_async_context(
             connect(self.config.metadata_endpoints, settings=settings)
         )
+        await report_local_logs(channel, self.config.node_id, self.config.log_dirs)
         return GrpcClusterMetadata(channel, deadline_s=self.config.request_timeout_ms / 1000)
 
     def _log_manager(self, config: BrokerConfig) -> LogManager:
@@ -219,6 +223,10 @@ class BrokerNode:
     def _registered(self, broker_epoch: int) -> None:
         self.services.logs.registered_as(broker_epoch)
         self.services.groups.registered_as(broker_epoch)
+
+    def _database_replaced(self) -> None:
+        self.database_replaced = True
+        self.stopping.set()
 
     def _superseded(self) -> None:
         self.superseded = True

@@ -7,6 +7,9 @@ import structlog
 from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import (
     add_ClusterMetadataServiceServicer_to_server,
 )
+from aquifer.metadata.v1.cluster_recovery_service_pb2_grpc import (
+    add_ClusterRecoveryServiceServicer_to_server,
+)
 from aquifer.metadata.v1.remote_log_metadata_service_pb2_grpc import (
     add_RemoteLogMetadataServiceServicer_to_server,
 )
@@ -31,6 +34,7 @@ from aquifer_metadata.adapters.postgres.cluster.watch import SqlClusterWatch
 from aquifer_metadata.adapters.postgres.engine.change_signal import ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database, DatabaseOptions
 from aquifer_metadata.adapters.postgres.engine.tracing import trace_statements
+from aquifer_metadata.adapters.postgres.recovery.store import SqlRecoveryStore
 from aquifer_metadata.adapters.postgres.remote_log.manager import (
     PostgresRemoteLogMetadataManager,
 )
@@ -42,6 +46,7 @@ from aquifer_metadata.servicer.cluster_metadata_servicer import (
     ClusterMetadataServicer,
     ClusterStores,
 )
+from aquifer_metadata.servicer.cluster_recovery_servicer import ClusterRecoveryServicer
 from aquifer_metadata.servicer.remote_log_history_servicer import RemoteLogHistoryServicer
 from aquifer_metadata.servicer.remote_store_servicer import RemoteStoreServicer
 from aquifer_metadata.settings import MetadataSettings
@@ -91,6 +96,10 @@ async def running_server(settings: MetadataSettings) -> AsyncIterator[GrpcServer
             add_RemoteStoreServiceServicer_to_server,
             RemoteStoreServicer(SqlRemoteStore(database, SystemClock())),
         )
+        recovery = SqlRecoveryStore(
+            database, signal, max_partitions=settings.cluster.max_partitions_per_topic
+        )
+        server.add(add_ClusterRecoveryServiceServicer_to_server, ClusterRecoveryServicer(recovery))
         manager = _remote_log_manager(settings, database, signal)
         server.add(
             add_RemoteLogMetadataServiceServicer_to_server,

@@ -17,6 +17,7 @@ from aquifer_core.errors import (
 from aquifer_rpc.process.supervised import SupervisedLoop
 
 from aquifer_broker.cluster.ports import ClusterMetadata, Lease
+from aquifer_broker.cluster.recovery import is_from_replaced_database
 from aquifer_broker.cluster.view import BrokerInfo, ClusterView
 
 __all__ = ["BrokerLease", "ClusterWatch"]
@@ -32,7 +33,11 @@ _UNREGISTER_S: Final = 2.0
 class ClusterWatch:
     """Feeds a `ClusterView`; an async context manager that is entered once the first snapshot has come."""
 
-    def __init__(self, metadata: ClusterMetadata, view: ClusterView) -> None:
+    def __init__(
+        self, metadata: ClusterMetadata, view: ClusterView, *, on_replaced: Callable[[], None]
+    ) -> None:
+        """`on_replaced` is called when the database was lost or rolled back: the process must stop."""
+        self._on_replaced = on_replaced
         self._metadata = metadata
         self._view = view
         # The pause after a failure stays short: what is not seen here is not led here.
@@ -62,6 +67,9 @@ class ClusterWatch:
         stream = cast(Any, self._metadata.watch(self._view.version))
         async with aclosing(stream), asyncio.timeout(_SILENCE_S) as silence:
             async for update in stream:
+                if is_from_replaced_database(update, self._view):
+                    self._on_replaced()
+                    raise PreconditionError("the metadata database was replaced or rolled back")
                 self._view.apply(update)
                 if loop.time() >= ends_s or self.loop.failures_in_a_row:
                     return

@@ -18,6 +18,7 @@ from aquifer_core.leader_epoch import LeaderEpochEntry
 from aquifer_core.ports import RemoteStorageManager
 from aquifer_core.segment import CopyResult, RemoteLogSegmentMetadata
 
+from aquifer_broker.log.retention.enforcement import RetentionPreview
 from aquifer_broker.log.values import LogOffsets, RolledSegment
 from aquifer_broker.replication.partition import Partition
 from aquifer_broker.tiering.copy.segment_upload import upload_segment
@@ -34,6 +35,7 @@ class LogQuery:
     topic_id_partition: TopicIdPartition
     segments_from_offset: int
     max_segments: int
+    preview_retention: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -49,6 +51,7 @@ class LogDescription:
     local_only_bytes: int
     local_bytes: int
     local_segments: int
+    retention_preview: RetentionPreview | None = None
 
 
 class BrokerLogs:
@@ -177,6 +180,7 @@ def _describe(hosted: Partition, query: LogQuery) -> LogDescription:
         local_only_bytes=log.local_only_bytes,
         local_bytes=log.size_bytes,
         local_segments=log.segment_count,
+        retention_preview=log.preview_retention() if query.preview_retention else None,
     )
 
 

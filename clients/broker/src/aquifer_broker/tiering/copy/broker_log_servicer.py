@@ -33,6 +33,7 @@ class BrokerLogServicer(BrokerLogServiceServicer):
                 topic_id_partition=convert.tip_from_pb(each.topic_id_partition),
                 segments_from_offset=each.segments_from_offset,
                 max_segments=each.max_segments,
+                preview_retention=each.preview_retention,
             )
             for each in request.logs
         ]
@@ -98,7 +99,7 @@ def _description_to_pb(query: LogQuery, log: LogDescription | None) -> pb.LogDes
     tip = convert.tip_to_pb(query.topic_id_partition)
     if log is None:
         return pb.LogDescription(topic_id_partition=tip, missing=True)
-    offsets = log.offsets
+    offsets, preview = log.offsets, log.retention_preview
     return pb.LogDescription(
         topic_id_partition=tip,
         leader=log.is_leader,
@@ -125,4 +126,5 @@ def _description_to_pb(query: LogQuery, log: LogDescription | None) -> pb.LogDes
         local_only_bytes=log.local_only_bytes,
         local_bytes=log.local_bytes,
         local_segments=log.local_segments,
+        retention_preview=None if preview is None else pb.RetentionPreview(**preview._asdict()),
     )

@@ -19,6 +19,7 @@ from aquifer_metadata.adapters.postgres.cluster.rows import (
 )
 from aquifer_metadata.adapters.postgres.engine.change_signal import CLUSTER, ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database
+from aquifer_metadata.adapters.postgres.recovery.state import check_not_recovering
 from aquifer_metadata.adapters.postgres.tables import broker, topic_partition
 from aquifer_metadata.domain import leadership
 from aquifer_metadata.domain.cluster import RenewedLease
@@ -44,6 +45,7 @@ class SqlBrokerStore:
 
         async def work(connection: AsyncConnection) -> Lease:
             changes = await cluster_log.begin(connection)
+            await check_not_recovering(connection)
             found = await self._find(connection, broker_.broker_id, lock=True)
             if found is not None and found.incarnation == broker_.incarnation and found.alive:
                 return await self._registered_again(changes, found, broker_)

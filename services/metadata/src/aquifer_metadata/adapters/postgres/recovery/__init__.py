@@ -1,0 +1,1 @@
+"""Export of the cluster manifest and recovery of a lost or outdated database."""

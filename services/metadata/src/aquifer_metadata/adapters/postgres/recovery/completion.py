@@ -1,0 +1,112 @@
+"""Second transaction of a recovery: assigns partitions once every broker has reported its logs."""
+
+from collections.abc import Sequence
+from typing import Final
+
+from aquifer_core.cluster import TopicInfo
+from aquifer_core.recovery import LocalLog
+from aquifer_core.state import RemoteLogSegmentState
+from sqlalchemy import select, text
+from sqlalchemy.ext.asyncio import AsyncConnection
+
+from aquifer_metadata.adapters.postgres.cluster.change_log import ClusterTransaction
+from aquifer_metadata.adapters.postgres.cluster.rows import from_uuid, load_topics, to_uuid
+from aquifer_metadata.adapters.postgres.recovery.restore import replace_topics
+from aquifer_metadata.adapters.postgres.recovery.state import RecoveryState
+from aquifer_metadata.adapters.postgres.tables import recovery_report
+from aquifer_metadata.domain.recovery.ports import LogReport
+from aquifer_metadata.domain.recovery.reconciliation import (
+    RemotePartition,
+    TopicEvidence,
+    recovered_topics,
+    select_topics,
+)
+
+_FINISHED: Final = int(RemoteLogSegmentState.COPY_SEGMENT_FINISHED)
+
+_REMOTE_PARTITIONS: Final = text("""
+SELECT p.topic_id, p.topic, p.partition, p.highest_leader_epoch >= 0 AS has_leader, last.event_timestamp_ms AS copied_ms,
+  greatest(p.highest_leader_epoch, (
+    SELECT max(leader_epoch) FROM remote_log_epoch e WHERE e.topic_id = p.topic_id AND e.partition = p.partition)) AS leader_epoch
+FROM remote_log_partition p, LATERAL (
+  SELECT event_timestamp_ms FROM remote_log_segment s WHERE s.topic_id = p.topic_id AND s.partition = p.partition
+  ORDER BY start_offset DESC LIMIT 1) last
+WHERE p.delete_state IS NULL
+""")
+_DELETE_OFFSETS: Final = text("DELETE FROM group_offset WHERE topic = ANY(:names)")
+# Without this, a group would skip the new records that take the offsets of lost ones.
+_REWIND_OFFSETS: Final = text("""
+WITH log AS (
+  SELECT greatest(0,
+    (SELECT highest_offset + 1 FROM remote_log_epoch WHERE topic_id = :topic_id AND partition = :partition
+     ORDER BY leader_epoch DESC LIMIT 1),
+    (SELECT earliest_log_offset FROM remote_log_partition WHERE topic_id = :topic_id AND partition = :partition)) AS end_offset)
+UPDATE group_offset SET "offset" = end_offset, leader_epoch = -1 FROM log
+WHERE topic = :topic AND partition = :partition AND "offset" > end_offset
+""")
+# Segments are uploaded concurrently, so a rebuild can find one whose predecessor never arrived. Lowering the highest remote offset
+# makes the leader copy the gap instead of deleting it locally.
+_RESUME_COPY_AT_GAP: Final = text(f"""
+WITH segments AS (
+  SELECT start_offset, max(end_offset + 1) OVER (
+    ORDER BY start_offset ROWS BETWEEN UNBOUNDED PRECEDING AND 1 PRECEDING) AS covered
+  FROM remote_log_segment WHERE topic_id = :topic_id AND partition = :partition AND state = {_FINISHED}),
+gap AS (
+  SELECT greatest(covered, :local_start, p.earliest_log_offset) AS start_offset, covered IS NULL AS at_log_start
+  FROM segments s, remote_log_partition p
+  WHERE p.topic_id = :topic_id AND p.partition = :partition
+    AND s.start_offset > greatest(covered, :local_start, p.earliest_log_offset)
+  ORDER BY 1 LIMIT 1),
+log_start AS (
+  UPDATE remote_log_partition SET earliest_log_offset = gap.start_offset FROM gap
+  WHERE topic_id = :topic_id AND partition = :partition AND at_log_start)
+UPDATE remote_log_epoch SET highest_offset = gap.start_offset - 1 FROM gap
+WHERE topic_id = :topic_id AND partition = :partition AND highest_offset >= gap.start_offset
+""")
+
+
+async def complete(changes: ClusterTransaction, state: RecoveryState) -> None:
+    """Writes the recovered topics. Leaders are elected when the brokers register."""
+    connection = changes.connection
+    reports = [
+        LogReport(
+            broker_id=row.broker_id,
+            cluster_id=changes.cluster_id,
+            logs=[LocalLog(**each) for each in row.logs],
+        )
+        for row in await connection.execute(select(recovery_report))
+    ]
+    remote = [
+        RemotePartition(**(row._asdict() | {"topic_id": from_uuid(row.topic_id)}))
+        for row in await connection.execute(_REMOTE_PARTITIONS)
+    ]
+    restored = await load_topics(connection)
+    excluded = set(map(from_uuid, state.excluded_topic_ids))
+    evidence = select_topics(restored, reports, remote, excluded)
+    topics = recovered_topics(evidence, sorted(each.broker_id for each in reports))
+    await replace_topics(connection, topics)
+    changes.topic_ids.update(to_uuid(each.topic_id) for each in topics)
+    replaced = [each for each in restored if to_uuid(each.topic_id) not in changes.topic_ids]
+    if replaced:
+        changes.deleted_topic_ids.update(to_uuid(each.topic_id) for each in replaced)
+        await connection.execute(_DELETE_OFFSETS, {"names": [each.name for each in replaced]})
+    await _align_offsets(connection, evidence, topics)
+    await changes.finish()
+
+
+async def _align_offsets(
+    connection: AsyncConnection, evidence: Sequence[TopicEvidence], topics: Sequence[TopicInfo]
+) -> None:
+    lost, tiered = [], []
+    for found, topic in zip(evidence, topics, strict=True):
+        for number in range(len(topic.partitions)):
+            key = {"topic_id": to_uuid(topic.topic_id), "topic": topic.name, "partition": number}
+            if number not in found.local:
+                lost.append(key)
+            elif number in found.remote:
+                local_start = max(each.start_offset for each in found.local[number].values())
+                tiered.append(key | {"local_start": local_start})
+    if lost:
+        await connection.execute(_REWIND_OFFSETS, lost)
+    if tiered:
+        await connection.execute(_RESUME_COPY_AT_GAP, tiered)

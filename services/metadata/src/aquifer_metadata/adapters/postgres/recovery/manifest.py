@@ -1,0 +1,150 @@
+"""The cluster manifest: its format, and reading it from the database.
+
+To add a table, give `ClusterManifest` a field with a default and list it in `COPIED_TABLES`. Readers ignore unknown fields, so
+`FORMAT` changes only when an older reader would restore something incorrectly.
+"""
+
+import gzip
+import io
+import uuid
+import zlib
+from collections.abc import Mapping
+from typing import Any, Final
+
+from aquifer_core.errors import CorruptDataError, InvalidRequestError
+from pydantic import BaseModel, ValidationError
+from sqlalchemy import Executable, Table, select, text
+from sqlalchemy.ext.asyncio import AsyncConnection
+
+from aquifer_metadata.adapters.postgres import tables
+
+FORMAT: Final = 1
+_MAX_JSON_BYTES: Final = 1024**3
+_ROWS_PER_STEP: Final = 1000
+
+
+class _Header(BaseModel):
+    format: int
+
+
+class _Partition(BaseModel):
+    partition: int
+    replicas: tuple[int, ...]
+    leader_epoch: int
+    partition_epoch: int
+    log_start_offset: int | None
+
+
+class _Topic(BaseModel):
+    topic_id: uuid.UUID
+    name: str
+    configs: dict[str, str]
+    partitions: list[_Partition]
+
+
+class _BrokerConfig(BaseModel):
+    name: str
+    configs: dict[str, str]
+
+
+class _GroupOffset(BaseModel):
+    group_id: str
+    topic: str
+    partition: int
+    offset: int
+    leader_epoch: int
+    metadata: str
+    commit_timestamp_ms: int
+
+
+class _TaskPause(BaseModel):
+    topic: str
+    topic_id: uuid.UUID
+    partition: int
+    since_ms: int
+    paused_by: str
+    reason: str
+
+
+class ClusterManifest(_Header):
+    """The cluster metadata that segments cannot supply. Leaders and ISRs are omitted: a stale copy of them is unsafe.
+
+    Attributes:
+        brokers: Brokers that are alive or have a replica.
+        excluded_topic_ids: Deleted topics and topics of Apache Kafka clusters, which recovery must not adopt.
+    """
+
+    cluster_id: str
+    version: int
+    next_producer_id: int
+    brokers: list[int]
+    topics: list[_Topic]
+    excluded_topic_ids: list[uuid.UUID] = []
+    broker_configs: list[_BrokerConfig] = []
+    group_offsets: list[_GroupOffset] = []
+    task_pauses: list[_TaskPause] = []
+
+
+COPIED_TABLES: Final[Mapping[str, Table]] = {
+    "broker_configs": tables.broker_config,
+    "group_offsets": tables.group_offset,
+    "task_pauses": tables.task_pause,
+}
+"""Manifest fields that hold the rows of a table. A restore replaces the table's contents."""
+
+# Remote partitions without a leader or a deletion were added by a rebuild, and may belong to this cluster.
+_CLUSTER: Final = text("""
+SELECT cluster_id, version, next_producer_id,
+  ARRAY(SELECT broker_id FROM broker WHERE alive UNION SELECT unnest(replicas) FROM topic_partition ORDER BY 1) AS brokers,
+  ARRAY(SELECT topic_id FROM remote_log_partition WHERE highest_leader_epoch >= 0 OR delete_state IS NOT NULL
+        UNION SELECT unnest(deleted_topic_ids) FROM cluster_change
+        UNION SELECT unnest(excluded_topic_ids) FROM cluster_recovery
+        EXCEPT SELECT topic_id FROM topic ORDER BY 1) AS excluded_topic_ids
+FROM cluster, producer_id_block
+""")
+_TOPICS: Final = text("""
+SELECT t.topic_id, t.name, t.configs, (
+  SELECT json_agg(json_build_object('partition', p.partition, 'replicas', p.replicas, 'leader_epoch', p.leader_epoch,
+    'partition_epoch', p.partition_epoch, 'log_start_offset', r.earliest_log_offset) ORDER BY p.partition)
+  FROM topic_partition p LEFT JOIN remote_log_partition r USING (topic_id, partition)
+  WHERE p.topic_id = t.topic_id) AS partitions
+FROM topic t ORDER BY t.name
+""")
+
+
+async def read_manifest(connection: AsyncConnection) -> ClusterManifest:
+    """Builds the manifest of the database's current state."""
+
+    async def rows(query: Executable) -> list[dict[str, Any]]:
+        result = (await connection.stream(query)).mappings()
+        return [dict(row) async for step in result.partitions(_ROWS_PER_STEP) for row in step]
+
+    (fields,) = await rows(_CLUSTER)
+    fields |= {"format": FORMAT, "topics": await rows(_TOPICS)}
+    for name, table in COPIED_TABLES.items():
+        fields[name] = await rows(select(table).order_by(*table.primary_key))
+    return ClusterManifest.model_validate(fields)
+
+
+def encode(manifest: ClusterManifest) -> bytes:
+    """Returns gzip-compressed JSON. Equal manifests give equal bytes."""
+    return gzip.compress(manifest.model_dump_json().encode(), compresslevel=6, mtime=0)
+
+
+def decode(data: bytes) -> ClusterManifest:
+    """Parses a stored manifest.
+
+    Raises:
+        CorruptDataError: The checksum or the content is invalid.
+        InvalidRequestError: A newer release wrote it.
+    """
+    try:
+        with gzip.open(io.BytesIO(data)) as file:
+            content = file.read(_MAX_JSON_BYTES)
+        if (found := _Header.model_validate_json(content).format) > FORMAT:
+            raise InvalidRequestError(
+                f"the cluster manifest has format {found} and this release reads {FORMAT}; upgrade the metadata service"
+            )
+        return ClusterManifest.model_validate_json(content)
+    except (OSError, EOFError, zlib.error, ValidationError) as error:
+        raise CorruptDataError(f"the cluster manifest is corrupt: {error}") from error

@@ -1,0 +1,174 @@
+"""First transaction of a recovery: restores the manifest and raises every counter."""
+
+from collections.abc import Sequence
+from typing import Final
+
+from aquifer_core.cluster import NO_LEADER, PartitionInfo, TopicInfo
+from aquifer_core.errors import ErrorReason, PreconditionError
+from aquifer_core.recovery import EXPIRATION_PAUSED, RESTORE_VERSION_GAP
+from sqlalchemy import delete, insert, text
+from sqlalchemy.ext.asyncio import AsyncConnection
+
+from aquifer_metadata.adapters.postgres import tables
+from aquifer_metadata.adapters.postgres.cluster import change_log
+from aquifer_metadata.adapters.postgres.cluster.rows import from_uuid, partition_values, to_uuid
+from aquifer_metadata.adapters.postgres.recovery.manifest import (
+    COPIED_TABLES,
+    ClusterManifest,
+    read_manifest,
+)
+from aquifer_metadata.adapters.postgres.recovery.state import (
+    RecoveryState,
+    load_state,
+    running_brokers,
+    save_state,
+)
+from aquifer_metadata.domain.recovery.ports import RestoreOptions, RestoreResult
+from aquifer_metadata.domain.topic_names import collision_name
+
+_PRODUCER_ID_GAP: Final = 2**40
+
+# The clock in microseconds is the floor that holds even when no copy of a counter survives. Broker epochs follow the version.
+_RAISE_COUNTERS: Final = text("""
+WITH clock AS (SELECT (extract(epoch FROM now()) * 1000000)::bigint AS micros),
+producers AS (UPDATE producer_id_block SET next_producer_id = greatest(next_producer_id, :next_producer_id)),
+watches AS (UPDATE remote_log_partition SET version = greatest(version, micros) FROM clock)
+UPDATE cluster SET cluster_id = :cluster_id, version = greatest(:version, micros) FROM clock
+""")
+# Also cancels a deletion that was undone after the database's backup was taken.
+_RESTORE_REMOTE_PARTITION: Final = text("""
+INSERT INTO remote_log_partition AS p (topic_id, partition, topic, highest_leader_epoch, version, earliest_log_offset)
+VALUES (:topic_id, :partition, :topic, -1, 0, :log_start_offset)
+ON CONFLICT (topic_id, partition) DO UPDATE
+SET earliest_log_offset = greatest(p.earliest_log_offset, excluded.earliest_log_offset), delete_state = NULL
+""")
+
+
+async def restore(
+    connection: AsyncConnection, stored: ClusterManifest | None, options: RestoreOptions
+) -> RestoreResult:
+    """Restores from the stored manifest or the database, whichever is newer. See `RecoveryStore.restore`."""
+    await change_log.begin(connection)
+    state, current = await load_state(connection), await read_manifest(connection)
+    newest = current
+    if stored is not None and stored.cluster_id != current.cluster_id:
+        if current.topics:
+            raise PreconditionError(
+                f"the database has topics of cluster {current.cluster_id}; restore cluster"
+                f" {stored.cluster_id} into an empty database, or use --segments-only",
+                reason=ErrorReason.NOT_READY,
+            )
+        newest = stored
+    elif stored is not None and options.sequence > state.manifest_sequence:
+        newest = stored
+    unknown = stored is None and not current.topics
+    kept = {each.topic_id for each in newest.topics}
+    dropped = [each for each in current.topics if each.topic_id not in kept]
+    known_brokers = newest.brokers or (stored.brokers if stored else options.segment_brokers)
+    result = RestoreResult(
+        cluster_id="" if unknown else newest.cluster_id,
+        source="logs" if unknown else "database" if newest is current else "manifest",
+        brokers=sorted(set(options.brokers or known_brokers)),
+        topics=[each.name for each in newest.topics],
+        dropped_topics=[each.name for each in dropped],
+        group_offsets=len(newest.group_offsets),
+        retention_ms={
+            str(from_uuid(each.topic_id)): int(each.configs["retention.ms"])
+            for each in newest.topics
+            if "retention.ms" in each.configs
+        },
+    )
+    if options.dry_run or (unknown and not result.brokers):
+        return result
+    if running := await running_brokers(connection):
+        raise PreconditionError(
+            f"brokers {running} are running; stop them, wait for their leases to expire, and retry",
+            reason=ErrorReason.NOT_READY,
+        )
+    if newest is not current:
+        await _copy_tables(connection, newest)
+    await _restore_topics(connection, newest)
+    await connection.execute(
+        _RAISE_COUNTERS,
+        {
+            "cluster_id": newest.cluster_id,
+            "version": max(current.version, newest.version) + 2 * RESTORE_VERSION_GAP,
+            "next_producer_id": newest.next_producer_id + _PRODUCER_ID_GAP,
+        },
+    )
+    for table in (tables.broker, tables.cluster_change, tables.recovery_report):
+        await connection.execute(delete(table))
+    await save_state(
+        connection,
+        RecoveryState(
+            manifest_sequence=max(state.manifest_sequence, options.stored_sequence) + 1,
+            awaited_brokers=result.brokers,
+            cluster_id_unknown=unknown,
+            excluded_topic_ids=[*newest.excluded_topic_ids, *(each.topic_id for each in dropped)],
+        ),
+    )
+    return result
+
+
+async def replace_topics(connection: AsyncConnection, topics: Sequence[TopicInfo]) -> None:
+    """Replaces all topics and partitions. Remote segments are not affected."""
+    await connection.execute(delete(tables.topic_partition))
+    await connection.execute(delete(tables.topic))
+    if not topics:
+        return
+    rows = [
+        {
+            "topic_id": to_uuid(each.topic_id),
+            "name": each.name,
+            "collision_name": collision_name(each.name),
+            "configs": dict(each.configs),
+        }
+        for each in topics
+    ]
+    await connection.execute(insert(tables.topic), rows)
+    await connection.execute(
+        insert(tables.topic_partition),
+        [
+            partition_values(to_uuid(each.topic_id), partition)
+            for each in topics
+            for partition in each.partitions
+        ],
+    )
+
+
+async def _copy_tables(connection: AsyncConnection, manifest: ClusterManifest) -> None:
+    for name, rows in manifest.model_dump(include=set(COPIED_TABLES)).items():
+        await connection.execute(delete(COPIED_TABLES[name]))
+        if rows:
+            await connection.execute(insert(COPIED_TABLES[name]), rows)
+
+
+async def _restore_topics(connection: AsyncConnection, manifest: ClusterManifest) -> None:
+    topics = [
+        TopicInfo(
+            topic_id=from_uuid(topic.topic_id),
+            name=topic.name,
+            configs=topic.configs | {EXPIRATION_PAUSED: "true"},
+            partitions=tuple(
+                PartitionInfo(
+                    isr=(), leader=NO_LEADER, **each.model_dump(exclude={"log_start_offset"})
+                )
+                for each in topic.partitions
+            ),
+        )
+        for topic in manifest.topics
+    ]
+    await replace_topics(connection, topics)
+    tiered = [
+        {
+            "topic_id": topic.topic_id,
+            "topic": topic.name,
+            "partition": each.partition,
+            "log_start_offset": each.log_start_offset,
+        }
+        for topic in manifest.topics
+        if topic.configs.get("remote.storage.enable", "").lower() == "true"
+        for each in topic.partitions
+    ]
+    if tiered:
+        await connection.execute(_RESTORE_REMOTE_PARTITION, tiered)

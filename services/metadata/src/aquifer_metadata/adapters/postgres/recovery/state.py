@@ -1,0 +1,64 @@
+"""The single row of `cluster_recovery`. Writers hold the cluster's row lock."""
+
+import uuid
+from collections.abc import Sequence
+from dataclasses import asdict, dataclass, fields
+
+from aquifer_core.errors import UnavailableError
+from sqlalchemy import func, select
+from sqlalchemy.dialects.postgresql import insert
+from sqlalchemy.ext.asyncio import AsyncConnection
+
+from aquifer_metadata.adapters.postgres.tables import broker, cluster_recovery
+
+
+@dataclass(slots=True, kw_only=True)
+class RecoveryState:
+    """Progress of exports and of a recovery.
+
+    Attributes:
+        manifest_sequence: Of the last export. A stored manifest with a higher one proves that the database lost commits.
+        outdated: Such a manifest was seen, and no restore has followed.
+        awaited_brokers: Not empty while a recovery is in progress.
+        cluster_id_unknown: The first broker with a surviving disk supplies the cluster id.
+        excluded_topic_ids: See `ClusterManifest`.
+    """
+
+    manifest_sequence: int = 0
+    outdated: bool = False
+    awaited_brokers: Sequence[int] = ()
+    cluster_id_unknown: bool = False
+    excluded_topic_ids: Sequence[uuid.UUID] = ()
+
+
+async def load_state(connection: AsyncConnection) -> RecoveryState:
+    """Reads the state."""
+    query = select(*(cluster_recovery.c[each.name] for each in fields(RecoveryState)))
+    row = (await connection.execute(query)).one_or_none()
+    return RecoveryState() if row is None else RecoveryState(**row._asdict())
+
+
+async def save_state(connection: AsyncConnection, state: RecoveryState) -> None:
+    """Writes the state."""
+    values = asdict(state)
+    statement = insert(cluster_recovery).values(id=1, **values)
+    await connection.execute(statement.on_conflict_do_update(index_elements=["id"], set_=values))
+
+
+async def running_brokers(connection: AsyncConnection) -> Sequence[int]:
+    """Brokers with an unexpired lease. In a restored backup, `alive` alone is out of date."""
+    query = select(broker.c.broker_id).where(broker.c.alive, broker.c.lease_expires_at > func.now())
+    return sorted(await connection.scalars(query))
+
+
+async def check_not_recovering(connection: AsyncConnection) -> None:
+    """Keeps brokers from registering before a recovery is complete.
+
+    Raises:
+        UnavailableError: A recovery is in progress.
+    """
+    if awaited := await connection.scalar(select(cluster_recovery.c.awaited_brokers)):
+        raise UnavailableError(
+            f"recovery is waiting for brokers {awaited}; restart them with this release",
+            retry_after_ms=1000,
+        )

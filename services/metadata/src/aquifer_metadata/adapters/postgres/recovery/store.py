@@ -1,0 +1,201 @@
+"""`RecoveryStore` on PostgreSQL."""
+
+import asyncio
+from dataclasses import asdict
+from typing import Final
+
+from aquifer_core.errors import (
+    ConcurrentUpdateError,
+    ErrorReason,
+    InvalidConfigurationError,
+    PreconditionError,
+)
+from aquifer_core.recovery import EXPIRATION_PAUSED
+from sqlalchemy import exists, func, select, update
+from sqlalchemy.dialects.postgresql import insert
+from sqlalchemy.ext.asyncio import AsyncConnection
+
+from aquifer_metadata.adapters.postgres.cluster import change_log
+from aquifer_metadata.adapters.postgres.cluster.change_log import ClusterTransaction
+from aquifer_metadata.adapters.postgres.cluster.rows import from_uuid
+from aquifer_metadata.adapters.postgres.engine.change_signal import CLUSTER, ChangeSignal
+from aquifer_metadata.adapters.postgres.engine.database import Database
+from aquifer_metadata.adapters.postgres.recovery import manifest
+from aquifer_metadata.adapters.postgres.recovery.completion import complete
+from aquifer_metadata.adapters.postgres.recovery.restore import restore
+from aquifer_metadata.adapters.postgres.recovery.state import (
+    RecoveryState,
+    load_state,
+    running_brokers,
+    save_state,
+)
+from aquifer_metadata.adapters.postgres.tables import (
+    broker,
+    cluster,
+    recovery_report,
+    topic,
+    topic_partition,
+)
+from aquifer_metadata.domain.recovery.ports import (
+    LogReport,
+    RecoveryStatus,
+    ReportResult,
+    RestoreOptions,
+    RestoreResult,
+)
+
+_REMEDY: Final = "stop all brokers and run `aquifer metadata rebuild` (docs/recovery.md)"
+_OUTDATED: Final = f"the database is older than the cluster manifest in the object store; {_REMEDY}"
+
+
+class SqlRecoveryStore:
+    """Implements `RecoveryStore`."""
+
+    def __init__(self, database: Database, signal: ChangeSignal, *, max_partitions: int) -> None:
+        self._database = database
+        self._signal = signal
+        self._max_partitions = max_partitions
+
+    async def status(self) -> RecoveryStatus:
+        """See `RecoveryStore.status`."""
+
+        async def work(connection: AsyncConnection) -> RecoveryStatus:
+            row = (await connection.execute(select(cluster))).one()
+            state = await load_state(connection)
+            return RecoveryStatus(
+                cluster_id=row.cluster_id,
+                version=row.version,
+                manifest_sequence=state.manifest_sequence,
+                outdated=state.outdated,
+                awaited_brokers=state.awaited_brokers,
+                live_brokers=await running_brokers(connection),
+            )
+
+        return await self._database.read(work)
+
+    async def export(self, cluster_id: str, stored_sequence: int) -> tuple[int, bytes]:
+        """See `RecoveryStore.export`.
+
+        The sequence number is committed before the snapshot is read, so a manifest is newer than any backup with a lower number.
+        """
+
+        async def advance(connection: AsyncConnection) -> RecoveryState:
+            changes = await change_log.begin(connection)
+            if changes.cluster_id != cluster_id:
+                raise ConcurrentUpdateError(f"the cluster id is now {changes.cluster_id}")
+            state = await load_state(connection)
+            if state.outdated:
+                return state
+            if stored_sequence > state.manifest_sequence:
+                state.outdated = True
+                await _pause_expiration(changes)
+            else:
+                state.manifest_sequence += 1
+            await save_state(connection, state)
+            return state
+
+        async def snapshot(connection: AsyncConnection) -> manifest.ClusterManifest | None:
+            overtaken = (await load_state(connection)).manifest_sequence != state.manifest_sequence
+            # There are no brokers in a new database, nor during a recovery.
+            if overtaken or not await connection.scalar(select(exists(broker.select()))):
+                return None
+            return await manifest.read_manifest(connection)
+
+        state = await self._database.write(advance)
+        if state.outdated:
+            raise PreconditionError(_OUTDATED, reason=ErrorReason.NOT_READY)
+        found = await self._database.snapshot(snapshot)
+        if found is None or not (found.topics or stored_sequence):
+            return state.manifest_sequence, b""
+        return state.manifest_sequence, await asyncio.to_thread(manifest.encode, found)
+
+    async def restore(self, data: bytes, options: RestoreOptions) -> RestoreResult:
+        """See `RecoveryStore.restore`."""
+        stored = await asyncio.to_thread(manifest.decode, data) if options.sequence else None
+        result = await self._database.write(lambda connection: restore(connection, stored, options))
+        self._signal.changed(CLUSTER)
+        return result
+
+    async def report(self, report: LogReport) -> ReportResult:
+        """See `RecoveryStore.report`."""
+
+        async def work(connection: AsyncConnection) -> ReportResult:
+            changes = await change_log.begin(connection)
+            state = await load_state(connection)
+            if state.awaited_brokers:
+                await self._record(changes, state, report)
+            else:
+                _check_cluster_id(changes, report)
+                await _check_up_to_date(connection, state, report)
+            first_start = select(
+                exists().where(recovery_report.c.broker_id == report.broker_id)
+                & ~exists().where(broker.c.broker_id == report.broker_id)
+            )
+            return ReportResult(
+                awaited_brokers=state.awaited_brokers,
+                recovered=bool(await connection.scalar(first_start)),
+            )
+
+        return await self._database.write(work)
+
+    async def _record(
+        self, changes: ClusterTransaction, state: RecoveryState, report: LogReport
+    ) -> None:
+        connection = changes.connection
+        if state.cluster_id_unknown and report.cluster_id:
+            changes.cluster_id, state.cluster_id_unknown = report.cluster_id, False
+            await connection.execute(update(cluster).values(cluster_id=report.cluster_id))
+        _check_cluster_id(changes, report)
+        for log in report.logs:
+            if not 0 <= log.partition < self._max_partitions:
+                raise InvalidConfigurationError(
+                    f"directory {log.topic}-{log.partition} exceeds the limit of {self._max_partitions}"
+                    " partitions per topic; move it out of log.dirs"
+                )
+        values = {"logs": [asdict(each) for each in report.logs]}
+        await connection.execute(
+            insert(recovery_report)
+            .values(broker_id=report.broker_id, **values)
+            .on_conflict_do_update(index_elements=["broker_id"], set_=values)
+        )
+        state.awaited_brokers = [each for each in state.awaited_brokers if each != report.broker_id]
+        if not state.awaited_brokers:
+            await complete(changes, state)
+        await save_state(connection, state)
+
+
+async def _pause_expiration(changes: ClusterTransaction) -> None:
+    paused = update(topic).values(configs=topic.c.configs.concat({EXPIRATION_PAUSED: "true"}))
+    changes.topic_ids.update(await changes.connection.scalars(paused.returning(topic.c.topic_id)))
+    await changes.finish()
+
+
+def _check_cluster_id(changes: ClusterTransaction, report: LogReport) -> None:
+    if report.cluster_id not in ("", changes.cluster_id):
+        raise InvalidConfigurationError(
+            f"log.dirs belongs to cluster {report.cluster_id!r}, but the metadata service has cluster"
+            f" {changes.cluster_id!r}; check log.dirs and aquifer.metadata.endpoints. If the database was lost, {_REMEDY}"
+        )
+
+
+async def _check_up_to_date(
+    connection: AsyncConnection, state: RecoveryState, report: LogReport
+) -> None:
+    if state.outdated:
+        raise InvalidConfigurationError(_OUTDATED)
+    columns = topic_partition.c
+    # A partition without an ISR takes its next epoch from its replicas' logs.
+    query = select(columns.topic_id, columns.partition, columns.leader_epoch).where(
+        columns.replicas.contains([report.broker_id]), func.cardinality(columns.isr) > 0
+    )
+    epochs = {
+        (str(from_uuid(row.topic_id)), row.partition): row.leader_epoch
+        for row in await connection.execute(query)
+    }
+    for log in report.logs:
+        known = epochs.get((log.topic_id, log.partition), log.leader_epoch)
+        if log.leader_epoch > known:
+            raise InvalidConfigurationError(
+                f"the database is out of date: {log.topic}-{log.partition} has leader epoch"
+                f" {log.leader_epoch} on disk and {known} in the database; {_REMEDY}"
+            )

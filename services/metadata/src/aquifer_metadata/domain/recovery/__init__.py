@@ -1,0 +1,1 @@
+"""Recovery of a lost or outdated database."""

@@ -1,0 +1,80 @@
+"""The operations behind `ClusterRecoveryService`."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Literal, Protocol
+
+from aquifer_core.recovery import LocalLog
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RecoveryStatus:
+    """See `DescribeRecoveryResponse`."""
+
+    cluster_id: str
+    version: int
+    manifest_sequence: int
+    outdated: bool
+    awaited_brokers: Sequence[int]
+    live_brokers: Sequence[int]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RestoreOptions:
+    """See `RestoreClusterRequest`."""
+
+    dry_run: bool
+    sequence: int
+    stored_sequence: int
+    brokers: Sequence[int]
+    segment_brokers: Sequence[int]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RestoreResult:
+    """See `RestoreClusterResponse`."""
+
+    cluster_id: str
+    source: Literal["manifest", "database", "logs"]
+    brokers: Sequence[int]
+    topics: Sequence[str]
+    dropped_topics: Sequence[str]
+    group_offsets: int
+    retention_ms: dict[str, int]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LogReport:
+    """The contents of a broker's log directories. `cluster_id` is empty if they are new."""
+
+    broker_id: int
+    cluster_id: str
+    logs: Sequence[LocalLog]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ReportResult:
+    """See `ReportLocalLogsResponse`."""
+
+    awaited_brokers: Sequence[int] = ()
+    recovered: bool = False
+
+
+class RecoveryStore(Protocol):
+    """Backup and restore of the cluster metadata. Errors are those of the matching RPCs."""
+
+    async def status(self) -> RecoveryStatus:
+        """Returns the state of recovery."""
+        ...
+
+    async def export(self, cluster_id: str, stored_sequence: int) -> tuple[int, bytes]:
+        """Returns a new sequence number and the manifest, which is empty if nothing should be stored."""
+        ...
+
+    async def restore(self, data: bytes, options: RestoreOptions) -> RestoreResult:
+        """Restores the cluster and starts waiting for the brokers' reports."""
+        ...
+
+    async def report(self, report: LogReport) -> ReportResult:
+        """Checks a starting broker's logs. The last expected report completes a recovery."""
+        ...

@@ -1,0 +1,66 @@
+"""gRPC front end of `RecoveryStore`."""
+
+from collections.abc import AsyncIterator
+from dataclasses import asdict
+
+from aquifer.metadata.v1 import cluster_recovery_service_pb2 as pb
+from aquifer.metadata.v1.cluster_recovery_service_pb2_grpc import ClusterRecoveryServiceServicer
+from aquifer_core.errors import InvalidRequestError
+from aquifer_core.recovery import LocalLog, join_manifest, split_manifest
+from aquifer_rpc.convert import uuid_from_pb
+
+from aquifer_metadata.domain.recovery.ports import LogReport, RecoveryStore, RestoreOptions
+
+
+class ClusterRecoveryServicer(ClusterRecoveryServiceServicer):
+    """Serves `ClusterRecoveryService`."""
+
+    def __init__(self, store: RecoveryStore) -> None:
+        self._store = store
+
+    async def DescribeRecovery(
+        self, request: pb.DescribeRecoveryRequest, context: object
+    ) -> pb.DescribeRecoveryResponse:
+        """Returns the state of recovery."""
+        return pb.DescribeRecoveryResponse(**asdict(await self._store.status()))
+
+    async def ExportManifest(
+        self, request: pb.ExportManifestRequest, context: object
+    ) -> AsyncIterator[pb.ExportManifestResponse]:
+        """Streams the manifest."""
+        sequence, data = await self._store.export(request.cluster_id, request.stored_sequence)
+        for part in split_manifest(data):
+            yield pb.ExportManifestResponse(sequence=sequence, data=part)
+
+    async def RestoreCluster(
+        self, request_iterator: AsyncIterator[pb.RestoreClusterRequest], context: object
+    ) -> pb.RestoreClusterResponse:
+        """Restores the cluster."""
+        first, data = await join_manifest(request_iterator)
+        if first is None:
+            raise InvalidRequestError("the request stream is empty; send the options first")
+        options = RestoreOptions(
+            dry_run=first.dry_run,
+            sequence=first.sequence,
+            stored_sequence=first.stored_sequence,
+            brokers=tuple(first.brokers),
+            segment_brokers=tuple(first.segment_brokers),
+        )
+        return pb.RestoreClusterResponse(**asdict(await self._store.restore(data, options)))
+
+    async def ReportLocalLogs(
+        self, request: pb.ReportLocalLogsRequest, context: object
+    ) -> pb.ReportLocalLogsResponse:
+        """Takes a starting broker's report."""
+        logs = [
+            LocalLog(
+                topic=each.topic,
+                topic_id=each.topic_id and str(uuid_from_pb(each.topic_id, "logs.topic_id")),
+                partition=each.partition,
+                leader_epoch=each.leader_epoch,
+                start_offset=each.start_offset,
+            )
+            for each in request.logs
+        ]
+        report = LogReport(broker_id=request.broker_id, cluster_id=request.cluster_id, logs=logs)
+        return pb.ReportLocalLogsResponse(**asdict(await self._store.report(report)))

@@ -1,0 +1,116 @@
+"""Which topics and replicas a recovery derives from the manifest, the disks and the segments."""
+
+import gzip
+import json
+
+import pytest
+from aquifer_core.cluster import NO_LEADER, PartitionInfo, TopicInfo
+from aquifer_core.errors import CorruptDataError, InvalidRequestError
+from aquifer_core.ids import KafkaUuid
+from aquifer_core.recovery import LocalLog
+from aquifer_metadata.adapters.postgres.recovery.manifest import decode, encode
+from aquifer_metadata.domain.recovery.ports import LogReport
+from aquifer_metadata.domain.recovery.reconciliation import (
+    EPOCH_GAP,
+    RemotePartition,
+    recovered_topics,
+    select_topics,
+)
+
+OLD, NEW = KafkaUuid(b"o" * 16), KafkaUuid(b"n" * 16)
+MANIFEST = {
+    "format": 1,
+    "cluster_id": "c",
+    "version": 3,
+    "next_producer_id": 9,
+    "brokers": [1],
+    "topics": [],
+}
+
+
+def known(replicas=(1,), epoch=0, configs=None):
+    partition = PartitionInfo(
+        partition=0, replicas=replicas, isr=(), leader=NO_LEADER, leader_epoch=epoch
+    )
+    return TopicInfo(topic_id=OLD, name="t", partitions=(partition,), configs=configs or {})
+
+
+def on_disk(broker_id, topic_id=OLD, partition=0, epoch=0):
+    log = LocalLog(topic="t", topic_id=str(topic_id), partition=partition, leader_epoch=epoch)
+    return LogReport(broker_id=broker_id, cluster_id="c", logs=[log])
+
+
+def remote(topic_id=OLD, **fields):
+    fields = {"partition": 0, "leader_epoch": 0, "copied_ms": 1} | fields
+    return RemotePartition(topic_id=topic_id, topic="t", **fields)
+
+
+def recover(restored=(), reports=(), segments=(), excluded=(), brokers=(1, 2, 3)):
+    return recovered_topics(select_topics(restored, reports, segments, excluded), brokers)
+
+
+@pytest.mark.parametrize(
+    ("assigned", "holders", "brokers", "replicas"),
+    [
+        ((2, 1), (1, 2), (1, 2, 3), (2, 1)),
+        ((2, 1), (), (1, 2, 3), (2, 1)),
+        ((1,), (3,), (1, 2, 3), (3,)),
+        ((1,), (1, 3), (1, 2, 3), (1, 3)),
+        ((1, 2), (2,), (2, 7), (2, 7)),
+        ((1, 2, 3), (), (7,), (7,)),
+    ],
+)
+def test_every_holder_of_a_log_is_a_replica(assigned, holders, brokers, replicas):
+    (topic,) = recover([known(assigned)], list(map(on_disk, holders)), brokers=brokers)
+    assert (topic.partitions[0].replicas, topic.partitions[0].leader) == (replicas, NO_LEADER)
+
+
+@pytest.mark.parametrize("epochs", [(9, 1, 1), (1, 9, 1), (1, 1, 9)])
+def test_the_leader_epoch_exceeds_every_source(epochs):
+    (topic,) = recover(
+        [known(epoch=epochs[0])], [on_disk(1, epoch=epochs[1])], [remote(leader_epoch=epochs[2])]
+    )
+    assert topic.partitions[0].leader_epoch == 9 + EPOCH_GAP
+
+
+def test_partitions_and_tiering_added_after_the_manifest_are_found():
+    (topic,) = recover([known((1, 2))], [on_disk(3, partition=1)], [remote(partition=3)])
+    assert [len(each.replicas) for each in topic.partitions] == [2, 2, 2, 2]
+    assert topic.configs["remote.storage.enable"] == "true"
+
+
+def test_leftover_segments_do_not_switch_tiering_back_on():
+    off = {"remote.storage.enable": "false", "remote.log.delete.on.disable": "true"}
+    (topic,) = recover([known(configs=off)], segments=[remote()])
+    assert topic.configs["remote.storage.enable"] == "false"
+
+
+@pytest.mark.parametrize(
+    ("evidence", "expected"),
+    [
+        ({"restored": [known()], "reports": [on_disk(1, NEW)], "segments": [remote()]}, [NEW]),
+        ({"restored": [known()], "reports": [on_disk(1), on_disk(2, NEW)]}, [OLD]),
+        ({"restored": [known()], "reports": [on_disk(1, "")]}, [OLD]),
+        ({"segments": [remote(), remote(NEW, copied_ms=2)]}, [NEW]),
+        ({"reports": [on_disk(1)], "segments": [remote()], "excluded": [OLD]}, []),
+        ({"segments": [remote(has_leader=True)]}, []),
+    ],
+    ids=["recreated", "stale disk", "unreadable id", "newest copy", "deleted", "Apache Kafka"],
+)
+def test_one_id_is_chosen_for_a_name(evidence, expected):
+    assert [each.topic_id for each in recover(**evidence)] == expected
+
+
+def test_a_manifest_may_have_unknown_fields_but_not_a_newer_format():
+    assert decode(gzip.compress(json.dumps(MANIFEST | {"later": []}).encode())).version == 3
+    with pytest.raises(InvalidRequestError, match="format 2"):
+        decode(gzip.compress(b'{"format": 2}'))
+
+
+def test_a_truncated_or_altered_manifest_is_detected():
+    data = encode(decode(gzip.compress(json.dumps(MANIFEST).encode())))
+    for position in range(10, len(data)):
+        altered = data[:position] + bytes([data[position] ^ 0xFF]) + data[position + 1 :]
+        for damaged in (altered, data[:position]):
+            with pytest.raises(CorruptDataError):
+                decode(damaged)
