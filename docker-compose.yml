@@ -147,7 +147,7 @@ services:
     command:
       - /etc/aquifer/server.properties
       - --override=node.id=1
-      - --override=advertised.listeners=INTERNAL://broker-1:19092,EXTERNAL://${AQUIFER_HOST:-localhost}:9092
+      - --override=advertised.listeners=INTERNAL://broker-1:19092,REPLICATION://broker-1:19093,EXTERNAL://${AQUIFER_HOST:-localhost}:9092
       - --override=aquifer.broker.log.service.advertised=broker-1:7400
     volumes:
       - broker-1:/var/lib/aquifer/data
@@ -160,7 +160,7 @@ services:
     command:
       - /etc/aquifer/server.properties
       - --override=node.id=2
-      - --override=advertised.listeners=INTERNAL://broker-2:19092,EXTERNAL://${AQUIFER_HOST:-localhost}:9093
+      - --override=advertised.listeners=INTERNAL://broker-2:19092,REPLICATION://broker-2:19093,EXTERNAL://${AQUIFER_HOST:-localhost}:9093
       - --override=aquifer.broker.log.service.advertised=broker-2:7400
     volumes:
       - broker-2:/var/lib/aquifer/data
@@ -173,7 +173,7 @@ services:
     command:
       - /etc/aquifer/server.properties
       - --override=node.id=3
-      - --override=advertised.listeners=INTERNAL://broker-3:19092,EXTERNAL://${AQUIFER_HOST:-localhost}:9094
+      - --override=advertised.listeners=INTERNAL://broker-3:19092,REPLICATION://broker-3:19093,EXTERNAL://${AQUIFER_HOST:-localhost}:9094
       - --override=aquifer.broker.log.service.advertised=broker-3:7400
     volumes:
       - broker-3:/var/lib/aquifer/data

@@ -218,8 +218,8 @@ def test_clients_reach_a_broker_where_it_says_it_is(name: str) -> None:
     config = _broker_config(name)
     listening = {each.name: each.port for each in config.listeners}
     advertised = {each.name: each for each in config.advertised_listeners}
-    assert advertised["INTERNAL"].host == name
-    assert advertised["INTERNAL"].port == listening["INTERNAL"]
+    for listener in ("INTERNAL", config.values["inter.broker.listener.name"]):
+        assert (advertised[listener].host, advertised[listener].port) == (name, listening[listener])
     [published] = resolved(SERVICES[name]["ports"])
     _, outside, inside = published.rsplit(":", 2)
     assert int(inside) == listening["EXTERNAL"]
