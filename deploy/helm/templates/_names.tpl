@@ -1,0 +1,42 @@
+{{/* Names, labels and addresses. Templates take (list $ COMPONENT). */}}
+
+{{/* The prefix leaves room for the suffixes that a StatefulSet adds within 63 characters. */}}
+{{- define "aquifer.name" -}}
+{{- $release := (first .).Release.Name -}}
+{{- $prefix := contains "aquifer" $release | ternary $release (printf "%s-aquifer" $release) -}}
+{{- if gt (len $prefix) 40 -}}
+{{- $prefix = printf "%s-%s" (trunc 33 $prefix) (sha256sum $release | trunc 6) -}}
+{{- end -}}
+{{ $prefix | replace "." "-" }}-{{ last . }}
+{{- end }}
+
+{{- define "aquifer.selector" -}}
+app.kubernetes.io/name: aquifer
+app.kubernetes.io/instance: {{ (first .).Release.Name | quote }}
+app.kubernetes.io/component: {{ last . }}
+{{- end }}
+
+{{- define "aquifer.metadata" -}}
+name: {{ include "aquifer.name" . }}
+namespace: {{ (first .).Release.Namespace | quote }}
+labels:
+  {{- include "aquifer.selector" . | nindent 2 }}
+  app.kubernetes.io/managed-by: {{ (first .).Release.Service }}
+{{- end }}
+
+{{- define "aquifer.port" -}}
+{{ get (dict "storage" 7100 "metadata" 7200 "manager" 7300 "broker" 7400 "bootstrap" 9092) (last .) }}
+{{- end }}
+
+{{- define "aquifer.host" -}}
+{{ include "aquifer.name" . }}.{{ (first .).Release.Namespace }}.svc.{{ (first .).Values.clusterDomain }}
+{{- end }}
+
+{{- define "aquifer.address" -}}
+{{ include "aquifer.host" . }}:{{ include "aquifer.port" . }}
+{{- end }}
+
+{{/* The deployed components, separated by spaces. Takes $. */}}
+{{- define "aquifer.components" -}}
+storage metadata{{ if .Values.broker.enabled }} manager broker{{ end }}
+{{- end }}

@@ -1,0 +1,81 @@
+{{/* Parts of a pod that the workloads and the migration Job share. Templates take (list $ COMPONENT). */}}
+
+{{- define "aquifer.podOptions" -}}
+{{- $values := (first .).Values -}}
+automountServiceAccountToken: false
+enableServiceLinks: false
+securityContext: {{ toJson $values.podSecurityContext }}
+imagePullSecrets: {{ toJson $values.image.pullSecrets }}
+{{- with pick (get $values (last .)) "nodeSelector" "tolerations" "priorityClassName" }}
+{{ toYaml . }}
+{{- end }}
+{{- end }}
+
+{{- define "aquifer.container" -}}
+{{- $root := first . -}}
+{{- $image := $root.Values.image -}}
+{{- $own := get $root.Values (last .) -}}
+{{- $repository := required "set image.repository to where you pushed the images" $image.repository -}}
+image: {{ printf "%s/%s:%s" (trimSuffix "/" $repository) (last .) (coalesce $own.imageTag $image.tag $root.Chart.AppVersion) | quote }}
+imagePullPolicy: {{ $image.pullPolicy }}
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities: {drop: [ALL]}
+{{- with pick $own "resources" "envFrom" }}
+{{ toYaml . }}
+{{- end }}
+{{- end }}
+
+{{/* The chart's settings, overridden by the component's `env`. Takes (list $ SETTINGS COMPONENT). */}}
+{{- define "aquifer.env" -}}
+{{- $variables := dict -}}
+{{- range $key, $value := index . 1 | fromYaml -}}
+{{- $_ := set $variables (printf "AQUIFER_%s_%s" (upper (last $)) $key) $value -}}
+{{- end -}}
+{{- range $key, $value := (get (first .).Values (last .)).env -}}
+{{- $_ := set $variables $key $value -}}
+{{- end -}}
+- name: POD_NAME
+  valueFrom: {fieldRef: {fieldPath: metadata.name}}
+{{- range $name, $value := $variables }}
+- name: {{ quote $name }}
+  {{- if kindIs "map" $value }}
+  valueFrom: {secretKeyRef: {{ toJson $value }}}
+  {{- else }}
+  value: {{ include "aquifer.text" $value | quote }}
+  {{- end }}
+{{- end }}
+{{- end }}
+
+{{/* Liveness checks only the port: a restart does not help while the store or the database is down. */}}
+{{- define "aquifer.probes" -}}
+{{- $tls := (first .).Values.tls -}}
+{{- $port := eq (last .) "broker" | ternary "kafka" "grpc" -}}
+startupProbe:
+  tcpSocket: {port: {{ $port }}}
+  periodSeconds: 5
+  # Log recovery and migrations can take long.
+  failureThreshold: 720
+livenessProbe:
+  tcpSocket: {port: {{ $port }}}
+  timeoutSeconds: 5
+  failureThreshold: 6
+readinessProbe:
+  timeoutSeconds: 10
+  {{- if $tls.existingSecret }}
+  # The kubelet's gRPC probe cannot present a certificate.
+  exec:
+    command:
+      - python
+      - -m
+      - aquifer_rpc.health_check
+      - 127.0.0.1:{{ include "aquifer.port" . }}
+      - --ca=/etc/aquifer/tls/ca.crt
+      - --certificate=/etc/aquifer/tls/tls.crt
+      - --key=/etc/aquifer/tls/tls.key
+      - {{ printf "--server-name=%s" $tls.serverName | quote }}
+  {{- else }}
+  grpc: {port: {{ include "aquifer.port" . }}}
+  {{- end }}
+{{- end }}

@@ -1,0 +1,133 @@
+{{/* The processes' settings. */}}
+
+{{/* A scalar as text. Helm would print 1073741824 as 1.073741824e+09. */}}
+{{- define "aquifer.text" -}}
+{{ kindIs "string" . | ternary . (toJson .) }}
+{{- end }}
+
+{{/* The TLS properties of a gRPC client. Takes $. */}}
+{{- define "aquifer.clientTls" -}}
+{{- if .Values.tls.existingSecret -}}
+tls.ca.file: /etc/aquifer/tls/ca.crt
+tls.certificate.file: /etc/aquifer/tls/tls.crt
+tls.key.file: /etc/aquifer/tls/tls.key
+tls.server.name: {{ .Values.tls.serverName | quote }}
+{{- end -}}
+{{- end }}
+
+{{/* The same as variables. Takes (list $ GROUP). */}}
+{{- define "aquifer.clientTlsVariables" -}}
+{{- range $key, $value := include "aquifer.clientTls" (first .) | fromYaml }}
+{{ last $ }}__TLS__{{ trimPrefix "tls." $key | replace "." "_" | upper }}: {{ quote $value }}
+{{- end }}
+{{- end }}
+
+{{/* A service's variables without their prefix; a map is a secretKeyRef. Takes (list $ COMPONENT). */}}
+{{- define "aquifer.settings" -}}
+{{- $root := first . -}}
+GRPC__LISTEN: 0.0.0.0:{{ include "aquifer.port" . }}
+LOG__FORMAT: json
+{{- with $root.Values.otlpEndpoint }}
+TELEMETRY__OTLP_ENDPOINT: {{ quote . }}
+{{- end }}
+{{- if $root.Values.tls.existingSecret }}
+GRPC__TLS__CERTIFICATE_FILE: /etc/aquifer/tls/tls.crt
+GRPC__TLS__KEY_FILE: /etc/aquifer/tls/tls.key
+GRPC__TLS__CLIENT_CA_FILE: /etc/aquifer/tls/ca.crt
+{{- end }}
+{{ include (printf "aquifer.settings.%s" (last .)) $root }}
+{{- end }}
+
+{{- define "aquifer.settings.storage" -}}
+{{- $s3 := .Values.s3 -}}
+S3__ENDPOINT: {{ required "set s3.endpoint to the object store's URL" $s3.endpoint | quote }}
+S3__BUCKET: {{ quote $s3.bucket }}
+S3__REGION: {{ quote $s3.region }}
+{{- if eq $s3.credentialsProvider "static" }}
+{{- $secret := $s3.existingSecret | default (include "aquifer.name" (list . "storage")) }}
+S3__ACCESS_KEY: {name: {{ quote $secret }}, key: access-key}
+S3__SECRET_KEY: {name: {{ quote $secret }}, key: secret-key}
+{{- else }}
+S3__CREDENTIALS_PROVIDER: {{ $s3.credentialsProvider }}
+{{- end }}
+METADATA__ENDPOINTS: {{ include "aquifer.address" (list . "metadata") }}
+{{- include "aquifer.clientTlsVariables" (list . "METADATA__CLIENT") }}
+{{- end }}
+
+{{/* Takes (list $ COMPONENT). */}}
+{{- define "aquifer.dsn" -}}
+{{- $database := (first .).Values.database -}}
+DATABASE__DSN:
+  name: {{ $database.existingSecret | default (include "aquifer.name" .) | quote }}
+  key: {{ quote $database.secretKey }}
+{{- end }}
+
+{{- define "aquifer.settings.metadata" -}}
+{{ include "aquifer.dsn" (list . "metadata") }}
+DATABASE__AUTO_MIGRATE: {{ not .Values.migration.enabled }}
+{{- end }}
+
+{{- define "aquifer.settings.manager" -}}
+DATA_DIR: /var/lib/aquifer/data/manager
+STORAGE__ENDPOINTS: {{ include "aquifer.address" (list . "storage") }}
+METADATA__ENDPOINTS: {{ include "aquifer.address" (list . "metadata") }}
+DELETION_FAILURE_BOOTSTRAP_SERVERS: {{ include "aquifer.address" (list . "bootstrap") }}
+{{- with include "aquifer.clientTls" . | fromYaml }}
+STORAGE__PROPERTIES: {{ toJson . | quote }}
+METADATA__PROPERTIES: {{ toJson . | quote }}
+{{- end }}
+{{- include "aquifer.clientTlsVariables" (list . "BROKER_CLIENT") }}
+{{- end }}
+
+{{- define "aquifer.brokerDefaults" -}}
+{{- $manager := list . "manager" -}}
+{{- $managers := list -}}
+{{- range until (int .Values.manager.replicas) -}}
+{{- $managers = append $managers (printf "%s-%d.%s" (include "aquifer.name" $manager) . (include "aquifer.address" $manager)) -}}
+{{- end -}}
+{{- $replicas := min 3 .Values.broker.replicas -}}
+listeners: PLAINTEXT://:9092,REPLICATION://:9091
+listener.security.protocol.map: PLAINTEXT:PLAINTEXT,REPLICATION:PLAINTEXT
+inter.broker.listener.name: REPLICATION
+log.dirs: /var/lib/aquifer/data/logs
+default.replication.factor: {{ $replicas }}
+min.insync.replicas: {{ max 1 (sub $replicas 1) }}
+remote.log.storage.enable: true
+remote.log.storage.manager.class.name: aquifer_client.GrpcRemoteStorageManager
+remote.log.storage.endpoints: {{ include "aquifer.address" (list . "storage") }}
+remote.log.metadata.manager.class.name: aquifer_client.GrpcRemoteLogMetadataManager
+remote.log.metadata.endpoints: {{ include "aquifer.address" (list . "metadata") }}
+aquifer.metadata.endpoints: {{ include "aquifer.address" (list . "metadata") }}
+aquifer.manager.endpoints: {{ join "," $managers }}
+aquifer.broker.log.service.listener: 0.0.0.0:7400
+aquifer.log.format: json
+{{- with .Values.otlpEndpoint }}
+aquifer.telemetry.endpoint: {{ quote . }}
+{{- end }}
+{{- range $key, $value := include "aquifer.clientTls" . | fromYaml }}
+aquifer.{{ $key }}: {{ quote $value }}
+{{- end }}
+{{- end }}
+
+{{- define "aquifer.serverProperties" -}}
+{{- $properties := include "aquifer.brokerDefaults" . | fromYaml -}}
+{{- range $key, $value := .Values.broker.config -}}
+{{- if has $key (list "node.id" "broker.id" "aquifer.broker.log.service.advertised") -}}
+{{- fail (printf "remove %s from broker.config: the chart sets it for each pod" $key) -}}
+{{- end -}}
+{{- $_ := set $properties $key $value -}}
+{{- end -}}
+{{- range $key, $value := omit $properties "advertised.listeners" -}}
+{{ $key }}={{ regexReplaceAll `[\\"'#!;]` (include "aquifer.text" $value) `\$0` | replace "\n" "\\n" }}
+{{ end -}}
+{{- end }}
+
+{{/* Kubernetes expands $(POD_NAME) and $(POD_INDEX) in arguments. */}}
+{{- define "aquifer.brokerArguments" -}}
+{{- $host := printf "$(POD_NAME).%s" (include "aquifer.host" (list . "broker")) -}}
+{{- $advertised := get .Values.broker.config "advertised.listeners" | default (printf "PLAINTEXT://%s:9092,REPLICATION://%s:9091" $host $host) -}}
+- /etc/aquifer/config/server.properties
+- --override=node.id=$(POD_INDEX)
+- {{ printf "--override=advertised.listeners=%s" $advertised | quote }}
+- --override=aquifer.broker.log.service.advertised={{ $host }}:7400
+{{- end }}

@@ -1,0 +1,30 @@
+{{- $database := .Values.database }}
+{{- if eq (empty $database.dsn) (empty $database.existingSecret) }}
+{{- fail "set exactly one of database.existingSecret and database.dsn" }}
+{{- end }}
+{{- $s3 := .Values.s3 }}
+{{- $inline := or $s3.accessKey $s3.secretKey }}
+{{- if ne $s3.credentialsProvider "static" }}
+{{- if or $inline $s3.existingSecret }}
+{{- fail "s3.existingSecret, s3.accessKey and s3.secretKey need s3.credentialsProvider=static" }}
+{{- end }}
+{{- else if eq (empty $inline) (empty $s3.existingSecret) }}
+{{- fail "set either s3.existingSecret, or s3.accessKey and s3.secretKey" }}
+{{- end }}
+{{- if $database.dsn }}
+---
+apiVersion: v1
+kind: Secret
+metadata: {{- include "aquifer.metadata" (list . "metadata") | nindent 2 }}
+data:
+  {{ quote $database.secretKey }}: {{ b64enc $database.dsn | quote }}
+{{- end }}
+{{- if $inline }}
+---
+apiVersion: v1
+kind: Secret
+metadata: {{- include "aquifer.metadata" (list . "storage") | nindent 2 }}
+data:
+  access-key: {{ required "set s3.accessKey too" $s3.accessKey | b64enc | quote }}
+  secret-key: {{ required "set s3.secretKey too" $s3.secretKey | b64enc | quote }}
+{{- end }}

@@ -1,0 +1,4 @@
+apiVersion: v1
+kind: ServiceAccount
+metadata: {{- include "aquifer.metadata" (list . "storage") | nindent 2 }}
+  annotations: {{ toJson .Values.serviceAccount.annotations }}

@@ -1,0 +1,29 @@
+{{- range $name := include "aquifer.components" . | splitList " " }}
+{{- $component := list $ $name }}
+---
+apiVersion: v1
+kind: Service
+metadata: {{- include "aquifer.metadata" $component | nindent 2 }}
+spec:
+  # Headless: clients balance over the pods' addresses themselves.
+  clusterIP: None
+  # A StatefulSet's pod must be reachable by name while it starts and stops.
+  publishNotReadyAddresses: {{ has $name (list "manager" "broker") }}
+  selector: {{- include "aquifer.selector" $component | nindent 4 }}
+  ports:
+    - {name: grpc, port: {{ include "aquifer.port" $component }}}
+    {{- if eq $name "broker" }}
+    - {name: kafka, port: 9092}
+    - {name: replication, port: 9091}
+    {{- end }}
+{{- end }}
+{{- if .Values.broker.enabled }}
+---
+apiVersion: v1
+kind: Service
+metadata: {{- include "aquifer.metadata" (list . "bootstrap") | nindent 2 }}
+spec:
+  selector: {{- include "aquifer.selector" (list . "broker") | nindent 4 }}
+  ports:
+    - {name: kafka, port: 9092}
+{{- end }}

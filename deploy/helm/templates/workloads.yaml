@@ -1,0 +1,96 @@
+{{- $inputs := dict "storage" .Values.s3 "metadata" .Values.database "broker" (include "aquifer.serverProperties" .) }}
+{{- range $name := include "aquifer.components" . | splitList " " }}
+{{- $component := list $ $name }}
+{{- $own := get $.Values $name }}
+{{- $stateful := has $name (list "manager" "broker") }}
+{{- $broker := eq $name "broker" }}
+---
+apiVersion: apps/v1
+kind: {{ ternary "StatefulSet" "Deployment" $stateful }}
+metadata: {{- include "aquifer.metadata" $component | nindent 2 }}
+spec:
+  replicas: {{ $own.replicas }}
+  minReadySeconds: {{ dig "minReadySeconds" 10 $own }}
+  selector:
+    matchLabels: {{- include "aquifer.selector" $component | nindent 6 }}
+  {{- if $stateful }}
+  serviceName: {{ include "aquifer.name" $component }}
+  # After a metadata rebuild, brokers wait for each other before they become ready.
+  podManagementPolicy: Parallel
+  volumeClaimTemplates:
+    - metadata: {name: data}
+      spec:
+        accessModes: [ReadWriteOnce]
+        {{- with $own.persistence.storageClass }}
+        storageClassName: {{ quote . }}
+        {{- end }}
+        resources:
+          requests: {storage: {{ $own.persistence.size }}}
+  {{- else }}
+  strategy:
+    rollingUpdate: {maxUnavailable: 0, maxSurge: 1}
+  {{- end }}
+  template:
+    metadata:
+      labels: {{- merge (include "aquifer.selector" $component | fromYaml) ($own.podLabels | default dict) | toYaml | nindent 8 }}
+      annotations:
+        # Restarts the pods when the chart's Secret or ConfigMap changes.
+        checksum/config: {{ get $inputs $name | toJson | sha256sum | quote }}
+        {{- with $own.podAnnotations }}{{ toYaml . | nindent 8 }}{{ end }}
+    spec:
+      {{- include "aquifer.podOptions" $component | nindent 6 }}
+      terminationGracePeriodSeconds: {{ $own.terminationGracePeriodSeconds }}
+      {{- if eq $name "storage" }}
+      serviceAccountName: {{ include "aquifer.name" $component }}
+      {{- end }}
+      {{- with $own.affinity }}
+      affinity: {{- toYaml . | nindent 8 }}
+      {{- end }}
+      topologySpreadConstraints:
+        {{- with $own.topologySpreadConstraints }}{{ toYaml . | nindent 8 }}
+        {{- else }}
+        - maxSkew: 1
+          topologyKey: kubernetes.io/hostname
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels: {{- include "aquifer.selector" $component | nindent 14 }}
+        {{- end }}
+      containers:
+        - name: {{ $name }}
+          {{- include "aquifer.container" $component | nindent 10 }}
+          {{- include "aquifer.probes" $component | nindent 10 }}
+          ports:
+            - {name: grpc, containerPort: {{ include "aquifer.port" $component }}}
+          {{- if $broker }}
+            - {name: kafka, containerPort: 9092}
+            - {name: replication, containerPort: 9091}
+          args: {{- include "aquifer.brokerArguments" $ | nindent 12 }}
+          env:
+            - name: POD_INDEX
+              valueFrom: {fieldRef: {fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']"}}
+            {{- include "aquifer.env" (list $ "" $name) | nindent 12 }}
+          {{- else }}
+          env: {{- include "aquifer.env" (list $ (include "aquifer.settings" $component) $name) | nindent 12 }}
+          {{- end }}
+          volumeMounts:
+            - {name: tmp, mountPath: /tmp}
+            {{- if $stateful }}
+            - {name: data, mountPath: /var/lib/aquifer/data}
+            {{- end }}
+            {{- if $broker }}
+            - {name: config, mountPath: /etc/aquifer/config, readOnly: true}
+            {{- end }}
+            {{- if $.Values.tls.existingSecret }}
+            - {name: tls, mountPath: /etc/aquifer/tls, readOnly: true}
+            {{- end }}
+            {{- with $own.volumeMounts }}{{ toYaml . | nindent 12 }}{{ end }}
+      volumes:
+        - {name: tmp, emptyDir: {}}
+        {{- if $broker }}
+        - {name: config, configMap: {name: {{ include "aquifer.name" $component }}}}
+        {{- end }}
+        {{- with $.Values.tls.existingSecret }}
+        - {name: tls, secret: {secretName: {{ quote . }}}}
+        {{- end }}
+        {{- with $own.volumes }}{{ toYaml . | nindent 8 }}{{ end }}
+{{- end }}

@@ -1,0 +1,93 @@
+# See docs/kubernetes.md. values.schema.json rejects unknown keys.
+
+image:
+  # Required: where you pushed the images. Pods pull <repository>/storage, <repository>/metadata and so on.
+  repository: ""
+  # Defaults to the chart's appVersion.
+  tag: ""
+  pullPolicy: IfNotPresent
+  pullSecrets: []
+
+database:
+  # Set one of these: a Secret with the connection string under `secretKey`, or the connection string.
+  existingSecret: ""
+  secretKey: dsn
+  dsn: ""
+
+s3:
+  # Required, with http:// or https://.
+  endpoint: ""
+  bucket: aquifer
+  region: us-east-1
+  # static, environment, web_identity, container or instance; see docs/object-stores.md.
+  credentialsProvider: static
+  # For `static`: a Secret with `access-key` and `secret-key`, or the two keys.
+  existingSecret: ""
+  accessKey: ""
+  secretKey: ""
+
+tls:
+  # A Secret with ca.crt, tls.crt and tls.key turns on mutual TLS for all gRPC traffic.
+  existingSecret: ""
+  # A DNS name in that certificate.
+  serverName: aquifer
+
+# OTLP/gRPC collector, such as http://otel-collector:4317.
+otlpEndpoint: ""
+clusterDomain: cluster.local
+
+# Annotations of the storage service's account, such as an IAM role.
+serviceAccount:
+  annotations: {}
+
+podSecurityContext:
+  runAsNonRoot: true
+  fsGroup: 10001
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile: {type: RuntimeDefault}
+
+migration:
+  # Migrate in a Job before every install and upgrade. If false, metadata pods migrate when they start.
+  enabled: true
+
+# Every component also takes imageTag, env (a map of variables), envFrom, volumes, volumeMounts, podAnnotations, podLabels,
+# nodeSelector, tolerations, affinity, topologySpreadConstraints and priorityClassName.
+storage:
+  replicas: 2
+  maxUnavailable: 1
+  terminationGracePeriodSeconds: 60
+  resources:
+    requests: {cpu: 500m, memory: 1Gi}
+
+metadata:
+  replicas: 2
+  maxUnavailable: 1
+  terminationGracePeriodSeconds: 60
+  resources:
+    requests: {cpu: 250m, memory: 256Mi}
+
+# Deployed only with the brokers: Apache Kafka has its own RemoteLogManager.
+manager:
+  replicas: 2
+  maxUnavailable: 1
+  terminationGracePeriodSeconds: 60
+  resources:
+    requests: {cpu: 250m, memory: 512Mi}
+  persistence:
+    size: 10Gi
+    storageClass: ""
+
+broker:
+  enabled: false
+  replicas: 3
+  maxUnavailable: 1
+  terminationGracePeriodSeconds: 90
+  # Time for a restarted broker to rejoin the ISRs before a rollout stops the next one.
+  minReadySeconds: 60
+  resources:
+    requests: {cpu: "1", memory: 2Gi}
+  persistence:
+    size: 100Gi
+    storageClass: ""
+  # Additional server.properties.
+  config: {}

@@ -1,0 +1,47 @@
+# Apache Kafka under Strimzi, tiering to the Helm release `aquifer` in the namespace `aquifer`. See docs/kubernetes.md.
+apiVersion: kafka.strimzi.io/v1
+kind: Kafka
+metadata:
+  name: tiered
+spec:
+  kafka:
+    # Built from the Dockerfile in this folder.
+    image: example.com/aquifer/strimzi-kafka:0.1.0
+    listeners:
+      - {name: plain, port: 9092, type: internal, tls: false}
+    # Not `tieredStorage`: that field always selects Kafka's topic-based metadata manager.
+    config:
+      default.replication.factor: 3
+      min.insync.replicas: 2
+      remote.log.storage.system.enable: "true"
+      remote.log.storage.manager.class.name: io.aquifer.kafka.GrpcRemoteStorageManager
+      remote.log.storage.manager.class.path: /opt/aquifer/aquifer-kafka-plugin.jar
+      rsm.config.aquifer.storage.endpoints: aquifer-storage.aquifer.svc.cluster.local:7100
+      remote.log.metadata.manager.class.name: io.aquifer.kafka.GrpcRemoteLogMetadataManager
+      remote.log.metadata.manager.class.path: /opt/aquifer/aquifer-kafka-plugin.jar
+      rlmm.config.aquifer.metadata.endpoints: aquifer-metadata.aquifer.svc.cluster.local:7200
+  entityOperator:
+    topicOperator: {}
+---
+apiVersion: kafka.strimzi.io/v1
+kind: KafkaNodePool
+metadata:
+  name: nodes
+  labels: {strimzi.io/cluster: tiered}
+spec:
+  replicas: 3
+  roles: [controller, broker]
+  storage: {type: persistent-claim, size: 100Gi}
+---
+apiVersion: kafka.strimzi.io/v1
+kind: KafkaTopic
+metadata:
+  name: events
+  labels: {strimzi.io/cluster: tiered}
+spec:
+  partitions: 6
+  replicas: 3
+  config:
+    remote.storage.enable: "true"
+    local.retention.ms: 86400000
+    retention.ms: -1

@@ -1,0 +1,166 @@
+"""The rendered Helm chart and the Strimzi example. tests/e2e/test_helm_release.py runs the chart's processes."""
+
+import json
+
+import pytest
+import yaml
+from aquifer_broker.config.properties import load_properties
+from aquifer_core import __version__
+from aquifer_rpc.process.environment import refuse_unknown_variables
+from aquifer_storage.settings import StorageSettings
+from fixtures.helm import DOMAIN, helm, of_kind, pods, render
+from fixtures.members import ROOT
+
+BROKERS = {"enabled": True}
+ENDPOINT = {"endpoint": "http://minio:9000"}
+
+
+def variables(pod):
+    return {each["name"]: each.get("value", each.get("valueFrom")) for each in pod.container["env"]}
+
+
+def first_pod(manifests, component):
+    return next(pod for pod in pods(manifests) if pod.container["name"] == component)
+
+
+def test_lint():
+    result = helm("lint", "--strict", broker=BROKERS)
+    assert result.returncode == 0, result.stdout
+
+
+def test_the_default_release_has_only_what_apache_kafka_needs():
+    images = {pod.container["image"] for pod in pods(render())}
+    assert images == {
+        f"example.com/aquifer/{name}:{__version__}" for name in ("storage", "metadata")
+    }
+
+
+def test_each_workload_has_its_own_budget_and_headless_service():
+    manifests = render(broker=BROKERS)
+    everything = pods(manifests, ["Deployment", "StatefulSet", "Job"])
+    for name, workload in of_kind(manifests, "Deployment", "StatefulSet").items():
+        selector = workload["selector"]["matchLabels"]
+        assert all(pod.matches(selector) == (pod.workload is workload) for pod in everything)
+        budget = manifests["PodDisruptionBudget", name]["spec"]
+        assert budget == {"maxUnavailable": 1, "selector": workload["selector"]}
+        service = manifests["Service", name]["spec"]
+        assert (service["clusterIP"], service["selector"]) == ("None", selector)
+
+
+def test_inline_credentials_appear_only_in_secrets_and_a_change_restarts_their_pods():
+    s3 = ENDPOINT | {"accessKey": "hidden-id", "secretKey": "hidden-key"}
+    before, after = (render(s3=s3, database={"dsn": f"password=hidden-{n}"}) for n in (1, 2))
+    assert "hidden" not in json.dumps(list(before.values()))
+    changed = {key for key in before if key[0] != "Secret" and before[key] != after[key]}
+    assert changed == {("Deployment", "aquifer-metadata")}
+
+
+def test_the_secret_of_the_migration_exists_before_its_job():
+    manifests = render(database={"dsn": "host=postgres"})
+    [job] = pods(manifests, ["Job"])
+    name = variables(job)["AQUIFER_METADATA_DATABASE__DSN"]["secretKeyRef"]["name"]
+    annotations = manifests["Secret", name]["metadata"]["annotations"]
+    assert annotations["helm.sh/hook"] == "pre-install,pre-upgrade"
+    assert int(annotations["helm.sh/hook-weight"]) < 0
+
+
+def test_without_the_job_metadata_migrates_at_startup():
+    manifests = render(migration={"enabled": False})
+    assert not of_kind(manifests, "Job")
+    assert (
+        variables(first_pod(manifests, "metadata"))["AQUIFER_METADATA_DATABASE__AUTO_MIGRATE"]
+        == "true"
+    )
+
+
+@pytest.mark.parametrize(
+    ("value", "text"),
+    [(1 << 40, "1099511627776"), (False, "false"), (0, "0"), ('a\\b: "é" #\nc=d',) * 2],
+)
+def test_settings_arrive_unchanged_and_override_the_defaults(tmp_path, value, text):
+    variable = "AQUIFER_STORAGE_LOG__FORMAT"
+    manifests = render(
+        storage={"env": {variable: value}}, broker=BROKERS | {"config": {"log.dirs": value}}
+    )
+    assert variables(first_pod(manifests, "storage"))[variable] == text
+    file = tmp_path / "server.properties"
+    file.write_text(manifests["ConfigMap", "aquifer-broker"]["data"][file.name], "utf-8")
+    assert load_properties(file)["log.dirs"] == text
+
+
+def test_a_role_needs_no_keys():
+    role = {"eks.amazonaws.com/role-arn": "arn:aws:iam::1:role/aquifer"}
+    s3 = ENDPOINT | {"credentialsProvider": "web_identity"}
+    manifests = render(s3=s3, serviceAccount={"annotations": role})
+    pod = first_pod(manifests, "storage")
+    refuse_unknown_variables(StorageSettings, "AQUIFER_STORAGE_", variables(pod))
+    assert variables(pod)["AQUIFER_STORAGE_S3__CREDENTIALS_PROVIDER"] == "web_identity"
+    assert not [name for name in variables(pod) if name.endswith("_KEY")]
+    account = manifests["ServiceAccount", pod.spec["serviceAccountName"]]
+    assert account["metadata"]["annotations"] == role
+
+
+def test_pod_options_reach_the_pod():
+    spec = {
+        "nodeSelector": {"disk": "ssd"},
+        "tolerations": [{"operator": "Exists"}],
+        "affinity": {"nodeAffinity": {}},
+        "topologySpreadConstraints": [{"maxSkew": 2}],
+        "priorityClassName": "high",
+    }
+    volume, mount = {"name": "ca", "emptyDir": {}}, {"name": "ca", "mountPath": "/ca"}
+    sources = [{"secretRef": {"name": "more"}}]
+    shared = {"imageTag": "next", "volumes": [volume], "volumeMounts": [mount], "envFrom": sources}
+    manifests = render(
+        metadata=spec | shared | {"podLabels": {"a": "b"}, "podAnnotations": {"c": "d"}}
+    )
+    service = first_pod(manifests, "metadata")
+    assert spec.items() <= service.spec.items()
+    assert service.workload["template"]["metadata"]["annotations"]["c"] == "d"
+    for pod in (service, *pods(manifests, ["Job"])):
+        assert pod.matches({"a": "b"})
+        assert pod.container["image"].endswith(":next")
+        assert pod.container["envFrom"] == sources
+        assert (pod.spec["volumes"][-1], pod.container["volumeMounts"][-1]) == (volume, mount)
+
+
+def test_the_longest_release_names_stay_valid_and_distinct():
+    one, other = (render("a" * 52 + last, broker=BROKERS) for last in "bc")
+    assert not one.keys() & other.keys()
+    assert max(len(name) for _, name in one) <= 52
+
+
+@pytest.mark.parametrize(
+    ("values", "named"),
+    [
+        ({"image": {}}, "image.repository"),
+        ({"database": {}}, "database.dsn"),
+        ({"database": {"dsn": "a", "existingSecret": "b"}}, "exactly one"),
+        ({"s3": ENDPOINT}, "s3.existingSecret"),
+        ({"s3": ENDPOINT | {"accessKey": "a"}}, "s3.secretKey"),
+        ({"s3": {"existingSecret": "a"}}, "s3.endpoint"),
+        ({"brokers": BROKERS}, "brokers"),
+        ({"storage": {"replicaCount": 3}}, "replicaCount"),
+        ({"storage": {"persistence": {}}}, "persistence"),
+        ({"broker": {"replicas": 0}}, "replicas"),
+        ({"broker": {"config": {"node.id": 1}}}, "node.id"),
+        ({"broker": {"config": {"log.roll.ms": 2**63 - 1}}}, "log.roll.ms"),
+    ],
+)
+def test_invalid_values_are_rejected_by_name(values, named):
+    result = helm("template", "aquifer", **values)
+    assert result.returncode != 0
+    assert named in result.stderr
+
+
+def test_the_strimzi_example_has_the_tested_plugin_settings_and_the_charts_addresses():
+    kafka, *_ = yaml.safe_load_all((ROOT / "deploy/strimzi/kafka.yaml").read_text())
+    tested = load_properties(ROOT / "deploy/kafka/server.properties")
+    expected = {key: tested[key] for key in tested if key.startswith(("remote.", "rsm.", "rlmm."))}
+    services = of_kind(render(), "Service")
+    for prefix, name in (("rsm", "storage"), ("rlmm", "metadata")):
+        [port] = services[f"aquifer-{name}"]["ports"]
+        expected[f"{prefix}.config.aquifer.{name}.endpoints"] = (
+            f"aquifer-{name}.{DOMAIN}:{port['port']}"
+        )
+    assert expected.items() <= kafka["spec"]["kafka"]["config"].items()
