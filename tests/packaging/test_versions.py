@@ -1,0 +1,53 @@
+"""Declared versions and version ranges are true."""
+
+import re
+import tomllib
+
+import pytest
+from aquifer_core import __version__
+from fixtures.members import ROOT, members, tracked_files
+from packaging.requirements import Requirement
+from packaging.utils import canonicalize_name
+from packaging.version import Version
+
+
+def third_party(name):
+    requirements = map(Requirement, members()[name].specifiers)
+    return {canonicalize_name(r.name): r.specifier for r in requirements if r.name not in members()}
+
+
+def floor(specifier):
+    return max((Version(each.version) for each in specifier if each.operator == ">="), default=None)
+
+
+@pytest.mark.parametrize("name", sorted(members()))
+def test_every_range_has_a_floor_and_admits_the_tested_version(name):
+    lines = re.findall(r"^(\S+)==(\S+)", (ROOT / "constraints.txt").read_text(), re.M)
+    pinned = {canonicalize_name(package): version for package, version in lines}
+    for package, specifier in third_party(name).items():
+        assert floor(specifier), f"declare {package}>={pinned[package]}"
+        assert pinned[package] in specifier, package
+
+
+@pytest.mark.parametrize(
+    ("package", "marker"),
+    [("grpcio", "GRPC_GENERATED_VERSION = '"), ("protobuf", "Protobuf Python Version: ")],
+)
+def test_floors_satisfy_the_import_checks_of_generated_code(package, marker):
+    text = "".join(file.read_text() for file in (ROOT / "protos/gen").rglob("*.py"))
+    needed = max(map(Version, re.findall(rf"{marker}([\d.]+)", text)))
+    assert floor(third_party("aquifer-protos")[package]) >= needed
+
+
+def test_all_members_have_the_version_that_commands_report():
+    files = [ROOT / member.folder / "pyproject.toml" for member in members().values()]
+    assert {tomllib.loads(file.read_text())["project"]["version"] for file in files} == {
+        __version__
+    }
+
+
+def test_no_page_installs_an_unpublished_name():
+    for page in (path for path in tracked_files() if path.suffix == ".md"):
+        assert not re.search(
+            r"pipx? install (-\S+ )*['\"]?aquifer(?!\S*\.whl)", page.read_text()
+        ), page
