@@ -49,8 +49,6 @@ from aquifer_broker.replication.manager import ReplicaManager
 if TYPE_CHECKING:
     from aquifer_broker.tiering.tiering import TieringComponents
 
-__all__ = ["BrokerNode"]
-
 logger = structlog.get_logger(__name__)
 
 _HANDOVER_WAIT_S: Final = 1.0
@@ -141,7 +139,7 @@ class BrokerNode:
         await self._clean_offsets(starting, services)
         await self._listen(starting, services)
         starting.callback(self._serving.set)
-        # Before the connections are drained, so that nobody waits there for a rebalance.
+        # Before draining connections, so that none is blocked on a rebalance.
         starting.callback(services.groups.close)
         broker = await self._describe(
             logs, tiering.broker_log_address if tiering is not None else ""
@@ -233,7 +231,7 @@ class BrokerNode:
         self.stopping.set()
 
     async def _await_registration(self, lease: BrokerLease, partitions: HostedPartitions) -> None:
-        """Serves once this broker sees itself, or clients would be told of a cluster without it."""
+        """Wait until this broker is in its own view, so that Metadata responses include it."""
 
         def visible() -> bool:
             known = self.view.brokers.get(self.config.node_id)
@@ -247,7 +245,7 @@ class BrokerNode:
     async def _tiering(
         self, starting: AsyncExitStack, services: BrokerServices
     ) -> "TieringComponents | None":
-        """Everything of tiering; None when it is disabled, and then nothing of it is even imported (SR-1)."""
+        """Everything of tiering; None when it is disabled, and then nothing of it is even imported."""
         if self._plugins is None:
             return None
         from aquifer_broker.tiering.tiering import TieringComponents  # noqa: PLC0415

@@ -1,4 +1,4 @@
-"""Puts the service together; the only place that names concrete adapters."""
+"""Assembles the service from its concrete adapters."""
 
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager

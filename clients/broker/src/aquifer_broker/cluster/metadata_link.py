@@ -20,8 +20,6 @@ from aquifer_broker.cluster.ports import ClusterMetadata, Lease
 from aquifer_broker.cluster.recovery import is_from_replaced_database
 from aquifer_broker.cluster.view import BrokerInfo, ClusterView
 
-__all__ = ["BrokerLease", "ClusterWatch"]
-
 logger = structlog.get_logger(__name__)
 
 _ROUND_S: Final = 60.0

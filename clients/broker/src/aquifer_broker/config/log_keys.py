@@ -13,8 +13,6 @@ from aquifer_core.config.definitions import (
 )
 from aquifer_core.config.topic import TOPIC_DEFINITIONS
 
-__all__ = ["LOG_DEFINITIONS"]
-
 _I, _L, _LIST = ConfigType.INT, ConfigType.LONG, ConfigType.LIST
 
 

@@ -8,8 +8,6 @@ from aquifer_core.config.definitions import INT_MAX, LONG_MAX
 from aquifer_core.config.topic import TOPIC_DEFINITIONS
 from aquifer_core.formats.record_batch import TimestampType
 
-__all__ = ["LogConfig", "parse_log_config", "parse_server_defaults"]
-
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LogConfig:

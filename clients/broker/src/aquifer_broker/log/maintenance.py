@@ -18,8 +18,6 @@ from aquifer_broker.log.errors import LogStorageError
 from aquifer_broker.log.partition_log import PartitionLog
 from aquifer_broker.log.retention.file_cleaner import FileCleaner
 
-__all__ = ["LogMaintenance", "LogManagerSettings"]
-
 logger = structlog.get_logger(__name__)
 
 _CLEAN_INTERVAL_S: Final = 1.0

@@ -54,8 +54,6 @@ from aquifer_broker.log.values import (
 )
 from aquifer_broker.log.waiters import LogWaiters
 
-__all__ = ["PartitionLog"]
-
 logger = structlog.get_logger(__name__)
 
 
@@ -123,7 +121,7 @@ class PartitionLog:
 
     @property
     def directory(self) -> Path:
-        """Where the files are."""
+        """The log's directory."""
         return self._state.directory
 
     @property
@@ -328,7 +326,7 @@ class PartitionLog:
     ) -> Sequence[RolledSegment]:
         """As `rolled_segments`, without those that are not on the disk yet.
 
-        A copy of what a power cut takes from the disk would be of no use: the log goes on below it, with other records.
+        Unflushed data must not be copied: after a power cut the log would reuse its offsets for other records.
         """
         durable_end = self._state.recovery_point
         rolled = self.rolled_segments(from_offset, limit)
@@ -363,8 +361,8 @@ class PartitionLog:
     ) -> AppendInfo:
         """Checks and appends record batches. Offsets and leader epoch are set, except with origin REPLICATION.
 
-        Does not wait for the disk unless `flush.messages` says so. `records` is neither modified nor kept. A client's batch that
-        is in the log already is not appended again; the answer is the first one's.
+        Does not wait for the disk unless `flush.messages` says so. `records` is neither modified nor kept. A
+        client's batch that is in the log already is not appended again; the response is the first one's.
 
         Raises:
             CorruptRecordError: CRC, magic or structure (CORRUPT_MESSAGE).
@@ -533,7 +531,7 @@ class PartitionLog:
                 await save_leader_epochs(self._state)
 
     def remove_expired_producers(self, expiration_ms: int) -> int:
-        """Forgets producers that were silent for longer; returns how many."""
+        """Remove producers that have been inactive too long; return the count."""
         return self._state.producers.remove_expired(self._resources.clock.now_ms(), expiration_ms)
 
     async def roll_active(self) -> int:
@@ -545,7 +543,7 @@ class PartitionLog:
             return self.active_base_offset
 
     def preview_retention(self) -> RetentionPreview:
-        """What retention would delete for good if expiration were not paused."""
+        """What retention would delete permanently if expiration were not paused."""
         return preview_retention(self._state, self._resources.clock.now_ms())
 
     async def apply_local_retention(self) -> int:
@@ -610,11 +608,11 @@ class PartitionLog:
     async def switch_to(
         self, final: Path, home: LogDir, copy: LogCopy, resources: LogResources
     ) -> None:
-        """Finishes a copy while appends wait, and goes on from it. References to this log stay valid.
+        """Finish a copy while appends wait, then switch to it. References to this log stay valid.
 
         Args:
             final: What the copy's directory is to be called.
-            home: The log dir that it lies in; gets the log's checkpoints.
+            home: The containing log dir, which gets the log's checkpoints.
             copy: Made by `start_copy`.
             resources: Of the new log dir.
 

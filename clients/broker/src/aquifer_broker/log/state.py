@@ -15,8 +15,6 @@ from aquifer_broker.log.segments.collection import LogSegments
 from aquifer_broker.log.segments.segment import LogSegment
 from aquifer_broker.log.values import FetchIsolation, LogOffsets
 
-__all__ = ["LogState"]
-
 
 @dataclass(slots=True, kw_only=True)
 class LogState:

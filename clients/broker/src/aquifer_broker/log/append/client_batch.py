@@ -38,8 +38,6 @@ from aquifer_broker.log.errors import (
     UnsupportedCompressionError,
 )
 
-__all__ = ["check_batch_size", "validate_client_batch", "validate_client_batch_async"]
-
 _NO_TIMESTAMP: Final = -1
 _MAX_RECORD_ERRORS: Final = 1000
 _INLINE_BYTES: Final = 2 << 20

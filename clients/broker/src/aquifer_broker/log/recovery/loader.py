@@ -35,8 +35,6 @@ from aquifer_broker.log.segments.collection import LogSegments
 from aquifer_broker.log.segments.segment import LogSegment
 from aquifer_broker.log.state import LogState
 
-__all__ = ["LogCheckpoints", "load_log"]
-
 logger = structlog.get_logger(__name__)
 
 _INDEX_SUFFIXES = (OFFSET_INDEX_SUFFIX, TIME_INDEX_SUFFIX, TRANSACTION_INDEX_SUFFIX)
@@ -46,7 +44,7 @@ _LEFTOVER_SUFFIXES = (DELETED_SUFFIX, ".tmp", ".cleaned")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LogCheckpoints:
-    """What the checkpoint files of the log dir say of a log.
+    """A log's entries in the checkpoint files.
 
     Attributes:
         clean_shutdown: Nothing has to be recovered.
@@ -175,7 +173,7 @@ def _may_lack_records(directory: Path, config: LogConfig, *, lost: bool) -> bool
 
 
 def _load_epochs(directory: Path) -> tuple[LeaderEpochEntry, ...] | None:
-    """What the checkpoint says; None: it is not there, or says nothing that can be read."""
+    """The checkpointed epochs; None if the file is missing or unreadable."""
     path = directory / LEADER_EPOCH_CHECKPOINT_NAME
     try:
         return LeaderEpochCache(parse_leader_epochs(path.read_bytes())).entries

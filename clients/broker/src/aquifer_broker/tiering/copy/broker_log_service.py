@@ -1,4 +1,4 @@
-"""What a manager may ask of this broker's logs, fenced by the leader epoch."""
+"""Log operations that the broker offers to the manager, fenced by leader epoch."""
 
 from collections.abc import AsyncGenerator, Callable, Sequence
 from contextlib import aclosing
@@ -23,14 +23,12 @@ from aquifer_broker.log.values import LogOffsets, RolledSegment
 from aquifer_broker.replication.partition import Partition
 from aquifer_broker.tiering.copy.segment_upload import upload_segment
 
-__all__ = ["BrokerLogs", "LogDescription", "LogQuery"]
-
 logger = structlog.get_logger(__name__)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LogQuery:
-    """Asks for one log; rolled segments that end at or after an offset are listed, at most so many."""
+    """Request for one log and a bounded list of its rolled segments that end at or after an offset."""
 
     topic_id_partition: TopicIdPartition
     segments_from_offset: int
@@ -62,7 +60,7 @@ class BrokerLogs:
         hosted: Callable[[TopicIdPartition], Partition | None],
         storage: RemoteStorageManager,
     ) -> None:
-        """Prepares.
+        """Initialize.
 
         Args:
             hosted: The partition with exactly this topic id, if it is hosted here.
@@ -87,7 +85,7 @@ class BrokerLogs:
     async def copy_segment(
         self, metadata: RemoteLogSegmentMetadata, leader_epoch: int
     ) -> AsyncGenerator[int | CopyResult, None]:
-        """Uploads a rolled segment: bytes sent so far, then the result. A change of leader does not stop it (SR-22).
+        """Uploads a rolled segment: bytes sent so far, then the result. A change of leader does not stop it.
 
         Raises:
             NotLeaderError, StaleLeaderEpochError: Not the leader, or not in this epoch.
@@ -114,7 +112,7 @@ class BrokerLogs:
     ) -> int:
         """Takes over how far remote storage reaches, and lets local retention act on it; returns the log start.
 
-        Lower values change nothing. Followers are told as well.
+        Lower values are ignored. Also applies to followers.
 
         Raises:
             StaleLeaderEpochError: Another epoch is current.
@@ -161,7 +159,7 @@ class BrokerLogs:
     def _leader(self, topic_id_partition: TopicIdPartition, leader_epoch: int) -> Partition:
         hosted = self._current(topic_id_partition, leader_epoch)
         if not hosted.is_leader:
-            raise NotLeaderError(f"this broker follows {topic_id_partition}")
+            raise NotLeaderError(f"this broker is a follower of {topic_id_partition}")
         return hosted
 
 

@@ -12,8 +12,6 @@ from aquifer_rpc import convert
 
 from aquifer_broker.tiering.copy.broker_log_service import BrokerLogs, LogDescription, LogQuery
 
-__all__ = ["BrokerLogServicer"]
-
 Context = grpc.aio.ServicerContext[Any, Any]
 
 
