@@ -312,6 +312,9 @@ async def test_more_replicas_than_brokers_are_rejected(
         return [future.exception(10).args[0] for future in futures]
 
     async with running(properties) as broker:
-        for error in await in_thread(refused, await broker.address()):
-            assert error.code() == confluent_kafka.KafkaError.INVALID_REPLICATION_FACTOR
-            assert "brokers" in error.str()
+        errors = await in_thread(refused, await broker.address())
+    assert [error.name() for error in errors] == [
+        "INVALID_REPLICATION_FACTOR",
+        *["INVALID_REPLICA_ASSIGNMENT"] * 2,
+    ]
+    assert all("brokers" in error.str() for error in errors)

@@ -33,6 +33,7 @@ from aquifer_broker.handlers.registry import build_handlers
 from aquifer_broker.handlers.services import BrokerServices
 from aquifer_broker.handlers.topic_creation import TopicCreation
 from aquifer_broker.listening import endpoints_told, inter_broker_listener, listen
+from aquifer_broker.log.compaction.compactor import CleanerSettings
 from aquifer_broker.log.maintenance import LogManagerSettings
 from aquifer_broker.log.manager import LogManager
 from aquifer_broker.peers.client import PeerClient
@@ -184,6 +185,12 @@ class BrokerNode:
                 checkpoint_interval_ms=values["log.flush.offset.checkpoint.interval.ms"],
                 flush_scheduler_interval_ms=values["log.flush.scheduler.interval.ms"],
                 producer_id_expiration_ms=values["producer.id.expiration.ms"],
+                cleaner=CleanerSettings(
+                    enable=values["log.cleaner.enable"],
+                    backoff_ms=max(10, values["log.cleaner.backoff.ms"]),
+                    dedupe_buffer_size=values["log.cleaner.dedupe.buffer.size"],
+                    io_max_bytes_per_second=values["log.cleaner.io.max.bytes.per.second"],
+                ),
             ),
             lost_log_dirs=config.lost_log_dirs,
         )

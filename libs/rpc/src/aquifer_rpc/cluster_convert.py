@@ -175,7 +175,8 @@ def topic_from_pb(message: pb.Topic) -> TopicInfo:
         InvalidRequestError: the topic id is malformed.
     """
     return TopicInfo(
-        topic_id=KafkaUuid.parse(message.topic_id),
+        # A topic that was only validated has no id.
+        topic_id=KafkaUuid.parse(message.topic_id) if message.topic_id else KafkaUuid.ZERO,
         name=message.name,
         partitions=tuple(
             partition_from_pb(each)

@@ -1,12 +1,14 @@
 """Configuration entries in CreateTopics and DescribeConfigs responses."""
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from enum import IntEnum
 from typing import Any, Final
 
 from aquifer_core.config.definitions import ConfigType, Definition
 from aquifer_core.config.topic import TOPIC_DEFINITIONS
+from aquifer_core.errors import InvalidConfigurationError
 
 from aquifer_broker.config.broker_config import BrokerConfig
 from aquifer_broker.config.broker_keys import BROKER_DEFINITIONS
@@ -109,6 +111,9 @@ def _topic_layers(
 
 def _entry(definition: Definition, layers: list[_Layer], *, read_only: bool) -> dict[str, Any]:
     source, _, value = layers[0]
+    if value is not None:
+        with suppress(InvalidConfigurationError):  # An invalid stored value is shown as it is.
+            value = config_text(definition.parse(value))
     return {
         "name": definition.name,
         "value": None if definition.sensitive else value,

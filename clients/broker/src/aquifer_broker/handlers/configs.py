@@ -163,6 +163,8 @@ def _change(requested: Any) -> ConfigChange:
         raise InvalidRequestError(
             f"unknown operation {requested.config_operation} on {requested.name}"
         ) from None
+    if requested.value is None and operation is not ConfigOperation.DELETE:
+        raise InvalidRequestError(f"{requested.name} has no value; set one or delete the config")
     return ConfigChange(key=requested.name, value=requested.value, operation=operation)
 
 

@@ -10,7 +10,7 @@ from kio.schema.errors import ErrorCode
 
 from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.handlers.services import BrokerServices
-from aquifer_broker.handlers.topic_creation import TopicCreation
+from aquifer_broker.handlers.topic_creation import TopicCreation, check_topic_name
 from aquifer_broker.protocol.dispatch import Answer, Call
 from aquifer_broker.protocol.versions import ADVERTISED_MIN_VERSIONS, SUPPORTED
 
@@ -89,6 +89,8 @@ class MetadataHandler:
         topic_id = getattr(requested, "topic_id", None)
         if topic_id is not None:
             error = ErrorCode.unknown_topic_id
+        elif check_topic_name(requested.name or ""):
+            error = ErrorCode.invalid_topic_exception
         else:
             error = errors.get(requested.name, ErrorCode.unknown_topic_or_partition)
         # Kafka sent an empty name for an unknown id until names became nullable in v12.

@@ -108,11 +108,11 @@ class ProduceHandler:
         if refusal is not ErrorCode.none:
             return refusal
         topic = self._services.topic_of(requested)
+        if getattr(topic or requested, "name", None) in INTERNAL_TOPICS:
+            return ErrorCode.invalid_topic_exception
         if topic is None:
             by_id = hasattr(requested, "topic_id")
             return ErrorCode.unknown_topic_id if by_id else ErrorCode.unknown_topic_or_partition
-        if topic.name in INTERNAL_TOPICS:
-            return ErrorCode.invalid_topic_exception
         return self._services.partitions.leader(topic.name, data.index)
 
 

@@ -63,7 +63,7 @@ class CreateTopicsHandler:
 
     def _answer(self, topic: NewTopic, result: TopicResult) -> dict[str, Any]:
         if result.reason is not None:
-            return _failed(topic.name, error_code_of_reason(result.reason), result.message)
+            return _failed(topic.name, _creation_code(topic, result), result.message)
         partitions = len(topic.assignments) or topic.num_partitions
         replicas = next(
             (len(each) for each in topic.assignments.values()), topic.replication_factor
@@ -104,7 +104,7 @@ class DeleteTopicsHandler:
         good = [each for each in asked if each not in answers]
         if good:
             answers.update(zip(good, await self._deleted(call.body, good), strict=True))
-        return {"responses": [answers[each] for each in asked]}
+        return {"responses": [answers[each] for each in counts]}
 
     async def _deleted(self, body: Any, asked: Sequence[_Named]) -> list[dict[str, Any]]:
         if not self._services.config.delete_topics_allowed:
@@ -181,14 +181,20 @@ class CreatePartitionsHandler:
             "results": [
                 {
                     "name": result.name,
-                    "error_code": error_code_of_reason(result.reason)
-                    if result.reason is not None
-                    else ErrorCode.none,
+                    "error_code": _creation_code(topic, result),
                     "error_message": result.message,
                 }
-                for result in results
+                for topic, result in zip(wanted, results, strict=True)
             ]
         }
+
+
+def _creation_code(topic: NewTopic | NewPartitions, result: TopicResult) -> ErrorCode:
+    code = ErrorCode.none if result.reason is None else error_code_of_reason(result.reason)
+    misnumbered = code is ErrorCode.invalid_partitions and isinstance(topic, NewTopic)
+    if topic.assignments and (misnumbered or code is ErrorCode.invalid_replication_factor):
+        return ErrorCode.invalid_replica_assignment
+    return code
 
 
 def _new_topic(requested: Any) -> NewTopic:

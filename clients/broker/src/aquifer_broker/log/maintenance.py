@@ -21,6 +21,9 @@ from aquifer_broker.log.retention.file_cleaner import FileCleaner
 logger = structlog.get_logger(__name__)
 
 _CLEAN_INTERVAL_S: Final = 1.0
+# As in Kafka. Expiry goes by record timestamps, so frequent checks would keep resetting the
+# duplicate detection of a producer that replays old records.
+_PRODUCER_EXPIRATION_INTERVAL_S: Final = 600.0
 _FLUSHED_AT_ONCE: Final = 4
 # Flushing is woken by rolls; now and then it looks by itself.
 _FLUSH_INTERVAL_S: Final = 10.0
@@ -66,6 +69,11 @@ class LogMaintenance:
         )
         self._loops = [
             self._flush_loop,
+            SupervisedLoop(
+                "producer_expiration",
+                self.expire_producers,
+                interval_s=_PRODUCER_EXPIRATION_INTERVAL_S,
+            ),
             SupervisedLoop(
                 "log_retention",
                 self.run_retention,
@@ -141,12 +149,17 @@ class LogMaintenance:
         for log in self._logs():
             try:
                 deleted += await log.apply_local_retention()
-                log.remove_expired_producers(self._settings.producer_id_expiration_ms)
             except AquiferError as error:
                 self._report(log, error)
             # Thousands of logs must not hold up requests.
             await asyncio.sleep(0)
         return deleted
+
+    async def expire_producers(self) -> None:
+        """Removes the state of inactive producers from every log."""
+        for log in self._logs():
+            log.remove_expired_producers(self._settings.producer_id_expiration_ms)
+            await asyncio.sleep(0)
 
     async def run_compaction(self) -> None:
         """Gives each compacted log a round if one is due, and runs again at once if any was."""
