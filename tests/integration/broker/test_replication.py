@@ -153,6 +153,8 @@ async def test_intact_isr_works_while_metadata_is_unavailable(cluster):
     await cluster.metadata.go_away()
     await eventually(lambda: cluster.metadata.refused_calls >= 3)
 
+    request = {"transactional_id": None, "transaction_timeout": datetime.timedelta(0)}
+    assert (await topic.wire.ask(ApiKey.INIT_PRODUCER_ID, 4, request)).error_code is OK
     assert await produce(topic, client_batch()) == (OK, 0)
     assert (await topic.fetch(0)).records == cluster.log_bytes(3)
     cluster.metadata.available = True

@@ -155,6 +155,7 @@ class BrokerNode:
             )
         )
         await self._take_part_in_elections(starting, services)
+        await starting.enter_async_context(services.producer_ids.loop)
         await self._await_registration(lease, partitions)
         logger.info(
             "broker_ready",

@@ -1,7 +1,10 @@
 """Hands out producer ids from blocks reserved in the cluster metadata."""
 
 import asyncio
+from collections import deque
 from typing import Final
+
+from aquifer_rpc.process.supervised import SupervisedLoop
 
 from aquifer_broker.cluster.ports import ClusterMetadata
 
@@ -9,24 +12,30 @@ _BLOCK_SIZE: Final = 1000
 
 
 class ProducerIdAllocator:
-    """Ids that no other producer of the cluster has."""
+    """Allocates cluster-wide unique ids.
+
+    `loop`, entered by the owner, reserves them ahead, so that idempotent producers can start during a metadata outage.
+    """
 
     def __init__(self, metadata: ClusterMetadata, node_id: int) -> None:
         self._metadata = metadata
         self._node_id = node_id
-        self._next_id = 0
-        self._end_id = 0
+        self._reserved: deque[int] = deque()
         self._lock = asyncio.Lock()
+        self.loop = SupervisedLoop("producer ids", self._reserve, interval_s=10.0)
 
     async def allocate(self) -> int:
         """A new id.
 
         Raises:
-            UnavailableError: the block is exhausted and a new one cannot be allocated.
+            UnavailableError: No id is reserved and the metadata service is unavailable.
         """
+        while not self._reserved:
+            await self._reserve()
+        return self._reserved.popleft()
+
+    async def _reserve(self) -> None:
         async with self._lock:
-            if self._next_id >= self._end_id:
+            if len(self._reserved) < _BLOCK_SIZE // 2:
                 block = await self._metadata.allocate_producer_ids(self._node_id, _BLOCK_SIZE)
-                self._next_id, self._end_id = block.first_id, block.first_id + block.count
-            self._next_id += 1
-            return self._next_id - 1
+                self._reserved.extend(range(block.first_id, block.first_id + block.count))
