@@ -58,7 +58,9 @@ class Cluster(Stack):
 
     def _broker_spec(self, number):
         spec = super()._broker_spec(number)
-        return replace(spec, ports=(*spec.ports, self._replication_ports[number]))
+        return replace(
+            spec, ready_timeout_s=RECOVERY_S, ports=(*spec.ports, self._replication_ports[number])
+        )
 
     def _broker_properties(self, number):
         port = self._replication_ports[number].number
