@@ -26,6 +26,7 @@ from aquifer_metadata.adapters.postgres.cluster.brokers import SqlBrokerStore
 from aquifer_metadata.adapters.postgres.cluster.change_log import initialize_cluster
 from aquifer_metadata.adapters.postgres.cluster.configs import SqlConfigStore
 from aquifer_metadata.adapters.postgres.cluster.groups import SqlGroupStore
+from aquifer_metadata.adapters.postgres.cluster.health import PartitionHealth
 from aquifer_metadata.adapters.postgres.cluster.new_partitions import TopicDefaults
 from aquifer_metadata.adapters.postgres.cluster.partitions import SqlPartitionStore
 from aquifer_metadata.adapters.postgres.cluster.topics import SqlTopicStore
@@ -106,6 +107,9 @@ async def running_server(settings: MetadataSettings) -> AsyncIterator[GrpcServer
             RemoteLogHistoryServicer(manager, manager.past),
         )
         await stack.enter_async_context(_lease_loop(settings, stores.brokers))
+        await stack.enter_async_context(
+            SupervisedLoop("partition health", PartitionHealth(database).record, interval_s=5.0)
+        )
         for loop in _history_loops(settings, manager):
             await stack.enter_async_context(loop)
         yield await stack.enter_async_context(server)
