@@ -2,6 +2,7 @@
 
 import random
 import socket
+import weakref
 from collections.abc import Iterable
 
 from aquifer_core.errors import InvalidConfigurationError
@@ -49,6 +50,20 @@ def _bind(port: int, *, reuse_address: bool = False) -> socket.socket | None:
     return holder
 
 
+def _reserve(port: LoopbackPort) -> bool:
+    """Keep other stacks from drawing the port while its process is starting or down.
+
+    The UDP port of the same number is the lock; it is held as long as the object lives.
+    """
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as lock:
+        try:
+            lock.bind((LOOPBACK, port.number))
+        except OSError:
+            return False
+        weakref.finalize(port, socket.close, lock.detach())
+    return True
+
+
 def hold_port() -> LoopbackPort:
     """Hold one free port outside the ephemeral range, or an ephemeral one when that range is crowded.
 
@@ -58,7 +73,10 @@ def hold_port() -> LoopbackPort:
     for _ in range(_ATTEMPTS):
         holder = _bind(random.randint(_FIRST_PORT, _LAST_PORT))
         if holder is not None:
-            return LoopbackPort(holder)
+            port = LoopbackPort(holder)
+            if _reserve(port):
+                return port
+            port.release()
     holder = socket.socket(socket.AF_INET, socket.SOCK_STREAM)
     try:
         holder.bind((LOOPBACK, 0))
