@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 import structlog
 from aquifer_core.clock import SystemClock
 from aquifer_core.cluster import REPLICATION_FEATURE, BrokerInfo
-from aquifer_core.errors import InvalidConfigurationError
+from aquifer_core.errors import AquiferError, InvalidConfigurationError
 from aquifer_core.ids import KafkaUuid
 from aquifer_rpc.channel import connect
 from aquifer_rpc.process.supervised import SupervisedLoop
@@ -223,8 +223,17 @@ class BrokerNode:
                 for _, info in self.view.partitions()
             )
 
-        if not await self.view.wait_until(handed_over, _HANDOVER_WAIT_S):
-            logger.warning("leadership_not_handed_over")
+        if await self.view.wait_until(handed_over, _HANDOVER_WAIT_S):
+            return
+        try:
+            # Thousands of elections can take longer than the lease waits when it ends.
+            await self.services.metadata.unregister_broker(
+                self.config.node_id, self.view.broker_epoch
+            )
+        except AquiferError as error:
+            logger.warning("leadership_not_handed_over", error=str(error))
+        else:
+            await self.view.wait_until(handed_over, _HANDOVER_WAIT_S)
 
     def _registered(self, broker_epoch: int) -> None:
         self.services.logs.registered_as(broker_epoch)

@@ -7,10 +7,10 @@ from contextlib import AsyncExitStack
 from dataclasses import replace
 from typing import Final
 
+from aquifer_core.cluster import Endpoint
 from aquifer_core.limits import WeightedSemaphore
 from aquifer_rpc.process.supervised import SupervisedLoop
 
-from aquifer_broker.cluster.view import Endpoint
 from aquifer_broker.config.broker_config import BrokerConfig
 from aquifer_broker.peers.identity import INTER_BROKER_ENDPOINT
 from aquifer_broker.protocol.server import Dispatch, KafkaServer

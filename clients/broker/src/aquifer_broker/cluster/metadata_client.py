@@ -93,7 +93,7 @@ class GrpcClusterMetadata:
         await call_unary(
             self._stub.UnregisterBroker,
             pb.UnregisterBrokerRequest(broker_id=broker_id, broker_epoch=broker_epoch),
-            deadline_s=_LEASE_DEADLINE_S,
+            deadline_s=_LEADERSHIP_DEADLINE_S,
         )
 
     async def watch(self, from_version: int) -> AsyncIterator[ClusterUpdate]:

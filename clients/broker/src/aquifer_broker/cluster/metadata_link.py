@@ -8,6 +8,7 @@ from typing import Any, Final, Self, cast
 
 import structlog
 from aquifer_core.backoff import Backoff
+from aquifer_core.cluster import BrokerInfo, Lease
 from aquifer_core.errors import (
     AquiferError,
     ErrorReason,
@@ -16,9 +17,9 @@ from aquifer_core.errors import (
 )
 from aquifer_rpc.process.supervised import SupervisedLoop
 
-from aquifer_broker.cluster.ports import ClusterMetadata, Lease
+from aquifer_broker.cluster.ports import ClusterMetadata
 from aquifer_broker.cluster.recovery import is_from_replaced_database
-from aquifer_broker.cluster.view import BrokerInfo, ClusterView
+from aquifer_broker.cluster.view import ClusterView
 
 logger = structlog.get_logger(__name__)
 

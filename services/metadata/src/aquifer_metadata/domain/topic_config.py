@@ -2,6 +2,7 @@
 
 from collections.abc import Mapping, Sequence
 
+from aquifer_core.cluster import ConfigChange, ConfigOperation
 from aquifer_core.config.definitions import ConfigType
 from aquifer_core.config.topic import (
     REMOTE_STORAGE_ENABLE,
@@ -11,8 +12,6 @@ from aquifer_core.config.topic import (
     is_true,
 )
 from aquifer_core.errors import InvalidConfigurationError
-
-from aquifer_metadata.domain.cluster import ConfigChange, ConfigOperation
 
 __all__ = [
     "REMOTE_STORAGE_ENABLE",
