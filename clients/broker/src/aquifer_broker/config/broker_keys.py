@@ -13,6 +13,7 @@ from aquifer_core.config.definitions import (
     one_of,
 )
 
+from aquifer_broker.config.diskless_keys import DISKLESS_DEFINITIONS
 from aquifer_broker.config.log_keys import LOG_DEFINITIONS
 from aquifer_broker.config.remote_keys import REMOTE_DEFINITIONS
 from aquifer_broker.config.replication_keys import REPLICATION_DEFINITIONS
@@ -240,6 +241,7 @@ BROKER_DEFINITIONS: Final[tuple[Definition, ...]] = (
     *_TOPICS,
     *LOG_DEFINITIONS,
     *REPLICATION_DEFINITIONS,
+    *DISKLESS_DEFINITIONS,
     *_GROUPS,
     *REMOTE_DEFINITIONS,
     *SUITE_DEFINITIONS,

@@ -5,7 +5,13 @@ from dataclasses import asdict, replace
 
 import structlog
 from aquifer_core.config.definitions import refusal
-from aquifer_core.config.topic import REMOTE_STORAGE_ENABLE, TOPIC_DEFINITIONS, check_topic_configs
+from aquifer_core.config.topic import (
+    DISKLESS_ENABLE,
+    REMOTE_STORAGE_ENABLE,
+    TOPIC_DEFINITIONS,
+    check_topic_configs,
+    implied_configs,
+)
 from aquifer_core.errors import InvalidConfigurationError
 
 from aquifer_broker.log.config import LogConfig, parse_log_config
@@ -28,10 +34,10 @@ def validate_topic_configs(
     given = {key: value for key, value in configs.items() if value is not None}
     values = {name.replace("_", "."): value for name, value in asdict(defaults).items()}
     check_topic_configs(given, before=before, defaults=values)
-    config = parse_log_config(given, defaults)
+    config = parse_log_config(given | implied_configs(given, before), defaults)
     if config.remote_storage_enable and not remote_storage_available:
         raise refusal(
-            REMOTE_STORAGE_ENABLE,
+            DISKLESS_ENABLE if config.diskless_enable else REMOTE_STORAGE_ENABLE,
             "true",
             "tiered storage is off on this cluster; set remote.log.storage.enable=true on the brokers",
         )
@@ -49,7 +55,7 @@ def effective_log_config(configs: Mapping[str, str], defaults: LogConfig) -> Log
     its remote data would otherwise be lost. Each case logs a warning.
     """
     config = defaults
-    for key, value in configs.items():
+    for key, value in {**configs, **implied_configs(configs)}.items():
         try:
             config = parse_log_config({key: value}, config)
         except InvalidConfigurationError as error:

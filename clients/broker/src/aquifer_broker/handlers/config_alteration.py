@@ -5,7 +5,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 from aquifer_core.config.definitions import ConfigType
-from aquifer_core.config.topic import TOPIC_DEFINITIONS
+from aquifer_core.config.topic import TOPIC_DEFINITIONS, implied_configs
 from aquifer_core.errors import InvalidConfigurationError, InvalidRequestError
 
 from aquifer_broker.cluster.ports import ConfigChange, ConfigOperation, ConfigResource
@@ -45,6 +45,12 @@ class ConfigAlteration:
         after = self._after(before, changes)
         timeout_s = self._services.config.request_timeout_ms / 1000
         if resource_type(resource) is ResourceType.TOPIC:
+            implied = implied_configs(after, before)
+            after |= implied
+            changes = [
+                *(change for change in changes if change.key not in implied),
+                *(ConfigChange(key=key, value=value) for key, value in implied.items()),
+            ]
             self._check_topic(before, after)
             kind = ConfigResource.TOPIC
         else:

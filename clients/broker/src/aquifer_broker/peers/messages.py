@@ -17,3 +17,5 @@ class RequestKind(IntEnum):
     """The kinds; a number is never reused."""
 
     INTERRUPT_FETCH = FIRST_KIND
+    COMMIT_BATCHES = FIRST_KIND + 0x10
+    COMMIT_RESULTS = FIRST_KIND + 0x11

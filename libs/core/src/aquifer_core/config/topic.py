@@ -22,18 +22,23 @@ from aquifer_core.config.definitions import (
 from aquifer_core.errors import InvalidConfigurationError
 
 __all__ = [
+    "DISKLESS_ENABLE",
     "REMOTE_STORAGE_ENABLE",
     "TOPIC_DEFINITIONS",
     "UNCLEAN_ELECTION",
     "check_topic_configs",
+    "implied_configs",
     "is_true",
+    "may_have_placeholders",
 ]
 
+DISKLESS_ENABLE: Final = "diskless.enable"
 REMOTE_STORAGE_ENABLE: Final = "remote.storage.enable"
 UNCLEAN_ELECTION: Final = "unclean.leader.election.enable"
 
 _B, _S, _I, _L = ConfigType.BOOLEAN, ConfigType.STRING, ConfigType.INT, ConfigType.LONG
 _LIST = ConfigType.LIST
+_DISKLESS_USED: Final = "aquifer.diskless.used"
 _SAME_AS_TOTAL: Final = -2
 _FREE_FORM_PREFIX: Final = "aquifer."
 _NO_COPY_LAG: Final = "No effect: a segment is copied as soon as it is eligible."
@@ -94,6 +99,12 @@ _TABLE: Final = (
         "How long tombstones and transaction markers stay readable after compaction reaches them.",
         synonyms=("log.cleaner.delete.retention.ms",),
         validator=at_least(0),
+    ),
+    define(
+        DISKLESS_ENABLE,
+        _B,
+        False,
+        "Writes records straight to object storage and replicates only their coordinates. Enables tiering permanently.",
     ),
     define(
         "file.delete.delay.ms",
@@ -311,6 +322,23 @@ def is_true(configs: Mapping[str, str], key: str) -> bool:
     return configs.get(key, "").strip().lower() == "true"
 
 
+def may_have_placeholders(configs: Mapping[str, str]) -> bool:
+    """Whether a topic is or was diskless, so that its logs may refer to WAL files."""
+    return is_true(configs, DISKLESS_ENABLE) or is_true(configs, _DISKLESS_USED)
+
+
+def implied_configs(
+    configs: Mapping[str, str], before: Mapping[str, str] | None = None
+) -> dict[str, str]:
+    """The configs to store in addition to `configs` for a topic that is or was diskless."""
+    implied = {}
+    if may_have_placeholders(before or {}) and not may_have_placeholders(configs):
+        implied[_DISKLESS_USED] = "true"
+    if (implied or may_have_placeholders(configs)) and REMOTE_STORAGE_ENABLE not in configs:
+        implied[REMOTE_STORAGE_ENABLE] = "true"
+    return implied
+
+
 def check_topic_configs(
     configs: Mapping[str, str],
     *,
@@ -328,6 +356,7 @@ def check_topic_configs(
     Raises:
         InvalidConfigurationError: Names the key, the value and the remedy.
     """
+    configs = {**configs, **implied_configs(configs, before)}
     values = dict(defaults or {})
     for key, text in configs.items():
         if "\0" in key + text:
@@ -339,6 +368,8 @@ def check_topic_configs(
                 f"Unknown topic config name: {key}; check its spelling or remove it",
                 metadata={"key": key, "value": text},
             )
+    if may_have_placeholders(configs):
+        _check_diskless(values)
     if values.get(REMOTE_STORAGE_ENABLE):
         _check_tiered(values)
     elif is_true(before or {}, REMOTE_STORAGE_ENABLE) and not values.get(
@@ -349,6 +380,20 @@ def check_topic_configs(
             "false",
             "disabling tiering requires remote.log.delete.on.disable=true, which deletes the topic's remote data",
         )
+
+
+def _check_diskless(values: Mapping[str, Any]) -> None:
+    subject = "a topic that is or was diskless"
+    if "compact" in (policy := values.get("cleanup.policy", ())):
+        remedy = f"{subject} cannot be compacted; set cleanup.policy=delete"
+        raise refusal("cleanup.policy", ",".join(sorted(policy)), remedy)
+    for key, required, reason in (
+        (REMOTE_STORAGE_ENABLE, True, "needs tiering to release its WAL files"),
+        ("remote.log.copy.disable", False, "needs copying to release its WAL files"),
+        (UNCLEAN_ELECTION, False, "could elect a replica that refers to deleted WAL files"),
+    ):
+        if bool(values.get(key)) != required:
+            raise refusal(key, str(not required).lower(), f"{subject} {reason}; remove the setting")
 
 
 def _check_tiered(values: Mapping[str, Any]) -> None:

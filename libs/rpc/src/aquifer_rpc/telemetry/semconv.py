@@ -375,6 +375,78 @@ KAFKA_FETCH_BYTES: Final = Metric(
     doc="Bytes of record batches sent to clients, local and remote ones.",
     attributes=(TOPIC,),
 )
+DISKLESS_STAGE: Final = Attribute(key="aquifer.stage", doc="`gather`, `put` or `commit`.")
+KAFKA_ERROR: Final = Attribute(key="aquifer.kafka.error", doc="Kafka error code, by name.")
+DISKLESS_PRODUCE_SPAN: Final = Span(
+    name="diskless/produce",
+    doc="The diskless batches of a Produce request, until all have a result.",
+)
+DISKLESS_PUT_SPAN: Final = Span(
+    name="diskless/put",
+    doc="Upload of a WAL file; child of its first produce span and linked to the others.",
+)
+DISKLESS_REPLICATE_SPAN: Final = Span(
+    name="diskless/replicate",
+    doc="A leader appends the placeholders of a commit request and awaits their replication.",
+)
+DISKLESS_DURATION: Final = Metric(
+    name="aquifer.diskless.produce.duration",
+    unit="s",
+    kind=InstrumentKind.HISTOGRAM,
+    doc="Time by stage: gathering and PUT per WAL file, and from the PUT to the acknowledgement per batch.",
+    attributes=(DISKLESS_STAGE,),
+)
+DISKLESS_PUTS: Final = Metric(
+    name="aquifer.diskless.puts",
+    unit="{file}",
+    kind=InstrumentKind.COUNTER,
+    doc="WAL file uploads by this broker.",
+    attributes=(OUTCOME,),
+)
+DISKLESS_PUT_BYTES: Final = Metric(
+    name="aquifer.diskless.put.bytes",
+    unit="By",
+    kind=InstrumentKind.COUNTER,
+    doc="Record bytes stored in WAL files.",
+)
+DISKLESS_COMMIT_REQUESTS: Final = Metric(
+    name="aquifer.diskless.commit.requests",
+    unit="{request}",
+    kind=InstrumentKind.COUNTER,
+    doc="Commit requests to leaders, this broker included.",
+)
+DISKLESS_COMMIT_BYTES: Final = Metric(
+    name="aquifer.diskless.commit.bytes",
+    unit="By",
+    kind=InstrumentKind.COUNTER,
+    doc="Payload of commit requests and results sent to other brokers.",
+)
+DISKLESS_FAILED_BATCHES: Final = Metric(
+    name="aquifer.diskless.failed_batches",
+    unit="{batch}",
+    kind=InstrumentKind.COUNTER,
+    doc="Valid diskless batches that were not acknowledged.",
+    attributes=(KAFKA_ERROR,),
+)
+DISKLESS_READ_ERRORS: Final = Metric(
+    name="aquifer.diskless.read.errors",
+    unit="{read}",
+    kind=InstrumentKind.COUNTER,
+    doc="Failures to materialise records that are not tiered yet.",
+    attributes=(OUTCOME,),
+)
+DISKLESS_BUFFER_BYTES: Final = Metric(
+    name="aquifer.diskless.buffer.bytes",
+    unit="By",
+    kind=InstrumentKind.GAUGE,
+    doc="Used part of `diskless.wal.buffer.bytes`.",
+)
+DISKLESS_CACHE_BYTES: Final = Metric(
+    name="aquifer.diskless.cache.bytes",
+    unit="By",
+    kind=InstrumentKind.GAUGE,
+    doc="Used part of `diskless.cache.bytes`.",
+)
 REPLICATION_BYTES: Final = Metric(
     name="aquifer.replication.bytes",
     unit="By",

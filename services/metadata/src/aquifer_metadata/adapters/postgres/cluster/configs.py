@@ -4,6 +4,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import TypedDict
 
 from aquifer_core.cluster import ConfigChange
+from aquifer_core.config.topic import implied_configs
 from aquifer_core.errors import ErrorReason, InvalidRequestError, RemoteResourceNotFoundError
 from aquifer_core.ports import Clock
 from sqlalchemy import select, update
@@ -60,6 +61,7 @@ class SqlConfigStore:
             before = await _read(connection, resource)
             configs = apply_changes(before, changes)
             if resource.type is ConfigResourceType.TOPIC:
+                configs |= implied_configs(configs, before)
                 check_topic_configs(configs, before=before)
                 await self._switch_tiering(
                     connection,
@@ -92,7 +94,8 @@ class SqlConfigStore:
         validate_only: bool,
     ) -> None:
         """Marks or reopens the remote partitions; also when the setting was true already, since its data may be gone."""
-        if all(change.key != REMOTE_STORAGE_ENABLE for change in changes):
+        is_same = before.get(REMOTE_STORAGE_ENABLE) == after.get(REMOTE_STORAGE_ENABLE)
+        if all(change.key != REMOTE_STORAGE_ENABLE for change in changes) and is_same:
             return
         topic_id = await connection.scalar(select(topic.c.topic_id).where(topic.c.name == name))
         assert topic_id is not None

@@ -4,6 +4,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 
 from aquifer_core.cluster import NewPartitions, NewTopic, TopicInfo, TopicResult
+from aquifer_core.config.topic import implied_configs
 from aquifer_core.errors import (
     AlreadyExistsError,
     AquiferError,
@@ -103,6 +104,7 @@ class SqlTopicStore:
     async def _created(
         self, changes: ClusterTransaction, new: NewTopic, validate_only: bool
     ) -> TopicResult:
+        new = replace(new, configs={**new.configs, **implied_configs(new.configs)})
         try:
             check_topic_name(new.name)
             check_topic_configs(new.configs)
@@ -130,6 +132,7 @@ class SqlTopicStore:
     ) -> TopicResult:
         """Creating a topic under its id succeeds if a rebuild has just restored it, and adds the given settings and partitions."""
         configs = {**found.configs, **new.configs}
+        configs |= implied_configs(configs, found.configs)
         check_topic_configs(configs, before=found.configs)
         if new.num_partitions > len(found.partitions):
             more = NewPartitions(name=new.name, total_count=new.num_partitions)
