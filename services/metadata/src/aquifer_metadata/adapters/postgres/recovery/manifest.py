@@ -4,6 +4,7 @@ To add a table, give `ClusterManifest` a field with a default and list it in `CO
 `FORMAT` changes only when an older reader would restore something incorrectly.
 """
 
+import asyncio
 import gzip
 import io
 import uuid
@@ -116,8 +117,11 @@ async def read_manifest(connection: AsyncConnection) -> ClusterManifest:
     """Builds the manifest of the database's current state."""
 
     async def rows(query: Executable) -> list[dict[str, Any]]:
-        result = (await connection.stream(query)).mappings()
-        return [dict(row) async for step in result.partitions(_ROWS_PER_STEP) for row in step]
+        found: list[dict[str, Any]] = []
+        for step in (await connection.execute(query)).mappings().partitions(_ROWS_PER_STEP):
+            found.extend(map(dict, step))
+            await asyncio.sleep(0)
+        return found
 
     (fields,) = await rows(_CLUSTER)
     fields |= {"format": FORMAT, "topics": await rows(_TOPICS)}
