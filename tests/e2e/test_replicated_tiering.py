@@ -1,0 +1,298 @@
+"""Tiered partitions with replicas: the multi-broker scenarios of Kafka's TieredStorageTestHarness, on broker nodes.
+
+The services, PostgreSQL and the store are processes; the brokers run here so that their logs can be inspected. Every record fills one segment.
+"""
+
+import asyncio
+import shutil
+import time
+
+import pytest
+from aquifer_broker.cluster.ports import ConfigResource
+from aquifer_core.cluster import ConfigChange, NewPartitions, NewTopic
+from aquifer_core.formats.record_batch import iter_batches
+from aquifer_core.state import RemoteLogSegmentState
+from fixtures.broker_logs import client_batch
+from fixtures.kafka_traffic import consume
+from fixtures.kafka_wire import KafkaWire
+from fixtures.node_cluster import NodeCluster
+from fixtures.polling import eventually
+from fixtures.scrub import scrub_topic, stored_objects
+from fixtures.suite import quick_settings, running_suite
+from fixtures.wire_topic import WireTopic
+from kio.schema.errors import ErrorCode
+
+pytestmark = pytest.mark.xdist_group("replicated tiering")
+
+CONFIGS = {
+    "remote.storage.enable": "true",
+    "segment.bytes": "65536",
+    "local.retention.bytes": "1",
+    "retention.ms": "-1",
+}
+
+
+def value_at(offset):
+    return bytes([offset]) * 40_000
+
+
+class TieredCluster(NodeCluster):
+    def __init__(self, root, suite):
+        super().__init__(root, suite.stack.address("metadata").rpartition(":")[2])
+        self.suite = suite
+
+    @property
+    def metadata(self):
+        return self.any.services.metadata
+
+    def tip(self, partition=0):
+        return self.any.view.topic("t").id_of(partition)
+
+    async def start(self, *node_ids):
+        address = self.suite.stack.address
+        await super().start(
+            *node_ids,
+            log_retention_check_interval_ms="200",
+            remote_log_storage_enable="true",
+            remote_log_storage_manager_class_name="aquifer_client.GrpcRemoteStorageManager",
+            remote_log_storage_endpoints=address("storage"),
+            remote_log_metadata_manager_class_name="aquifer_client.GrpcRemoteLogMetadataManager",
+            aquifer_manager_endpoints=address("manager"),
+            aquifer_broker_log_service_listener="127.0.0.1:0",
+        )
+
+    async def create(self, *replicas):
+        await self.metadata.create_topics(
+            [NewTopic(name="t", assignments={0: replicas}, configs=CONFIGS)]
+        )
+        await self.until(isr=replicas)
+
+    async def delete_topic(self):
+        return await self.metadata.delete_topics(["t"])
+
+    async def move(self, *replicas):
+        """Reassigns the partition and makes the first replica lead."""
+        await self.metadata.reassign({("t", 0): replicas})
+        await eventually(lambda: set(self.any.view.topic("t").partition(0).isr) == set(replicas))
+        await self.metadata.elect_leaders([("t", 0)], unclean=False)
+        await self.until(leader=replicas[0], replicas=replicas)
+
+    async def call(self, node_id, request):
+        """Repeats a request until it succeeds, as a client does."""
+
+        async def attempt():
+            async with KafkaWire(self.nodes[node_id].port("PLAINTEXT")) as wire:
+                response = await request(WireTopic(wire, "t", None))
+            assert response.error_code is ErrorCode.none
+            return response
+
+        return await eventually(attempt, interval_s=0.1)
+
+    async def write(self, leader, *offsets, partition=0):
+        """Each offset has a producer of its own, so writing it again is a duplicate."""
+        for offset in offsets:
+            batch = client_batch(
+                value=value_at(offset),
+                producer_id=offset,
+                epoch=0,
+                sequence=0,
+                timestamp_ms=int(time.time() * 1000),
+            )
+            response = await self.call(
+                leader, lambda topic, batch=batch: topic.produce(batch, partition=partition)
+            )
+            assert response.base_offset == offset
+
+    async def until_local_start(self, offset, *node_ids, partition=0):
+        def reached():
+            for node_id in node_ids:
+                log = self.nodes[node_id].services.logs.get("t", partition)
+                assert (log.local_log_start_offset, log.segment_count) == (offset, 1), (
+                    node_id,
+                    log.offsets,
+                )
+            return True
+
+        await eventually(reached)
+
+    async def segments(self):
+        async with self.suite.metadata_role() as metadata:
+            return [each async for each in metadata.list_remote_log_segments(self.tip())]
+
+    async def assert_readable(self, offsets, partition=0):
+        records = await asyncio.to_thread(
+            consume, self.bootstrap, "t", offsets.stop, partition=partition, start=offsets.start
+        )
+        assert [(each.offset, each.value) for each in records] == [
+            (each, value_at(each)) for each in offsets
+        ]
+
+    async def scrub(self):
+        async def clean():
+            await scrub_topic(self.suite, self.tip())
+            return True
+
+        await eventually(clean, interval_s=0.2)
+
+
+@pytest.fixture(scope="module")
+def services(tmp_path_factory):
+    settings = quick_settings(
+        tmp_path_factory.mktemp("replicated"),
+        metadata={"AQUIFER_METADATA_CLUSTER__BROKER_LEASE_MS": "60000"},
+    )
+    with running_suite(settings) as suite:
+        # A stack without a broker has no manager either.
+        asyncio.run(suite._do(suite.stack.supervisor.child("broker-1").stop()))
+        yield suite
+
+
+@pytest.fixture
+async def cluster(tmp_path, services):
+    cluster = TieredCluster(tmp_path, services)
+    try:
+        await cluster.start(1, 2)
+        yield cluster
+        await eventually(cluster.delete_topic)
+    finally:
+        await cluster.stop(*cluster.nodes)
+
+
+async def test_new_replica_copies_the_tail_and_then_serves_what_it_never_held(cluster):
+    """ReassignReplicaExpandTest, ReassignReplicaShrinkTest and ReassignReplicaMoveTest (SR-24, SR-28)."""
+    await cluster.create(1)
+    await cluster.write(1, 0, 1, 2)
+    await cluster.until_local_start(2, 1)
+
+    await cluster.move(2, 1)
+    assert (cluster.log(2).log_start_offset, cluster.log(2).local_log_start_offset) == (0, 2)
+    assert not list(cluster.log(2).directory.glob(f"{1:020}.log*"))
+    # Only the remote producer snapshot can tell the new leader that offset 0 is a duplicate.
+    await cluster.write(2, 0, 3)
+    await cluster.until_local_start(3, 1, 2)
+    await cluster.assert_readable(range(4))
+    epochs = cluster.log(2).leader_epochs.entries
+
+    await cluster.move(2)
+    await eventually(lambda: cluster.log(1) is None)
+    # The leader's local log now starts exactly where an epoch does.
+    await cluster.move(1)
+    await cluster.write(1, 4)
+    await cluster.until_local_start(4, 1)
+    assert cluster.log(1).leader_epochs.entries[:-1] == epochs
+    await cluster.assert_readable(range(5))
+    await cluster.scrub()
+
+
+async def test_new_partitions_are_tiered_and_deleted_with_the_topic(cluster):
+    """PartitionsExpandTest and DeleteTopicTest."""
+    await cluster.create(1, 2)
+    await cluster.metadata.create_partitions(
+        [NewPartitions(name="t", total_count=2, assignments={1: (2, 1)})]
+    )
+    for partition, leader in enumerate((1, 2)):
+        await cluster.write(leader, 0, 1, 2, partition=partition)
+        await cluster.until_local_start(2, 1, 2, partition=partition)
+        await cluster.assert_readable(range(3), partition)
+    tip = cluster.tip()
+
+    await cluster.delete_topic()
+
+    async def is_gone():
+        return not await asyncio.to_thread(stored_objects, cluster.suite, tip)
+
+    await eventually(is_gone, timeout_s=120, interval_s=0.2)
+
+
+async def test_replicas_moved_to_other_directories_read_and_copy(cluster):
+    """AlterLogDirTest (SR-28)."""
+    await cluster.create(1, 2)
+    await cluster.write(1, 0, 1, 2)
+    await cluster.until_local_start(2, 1, 2)
+    for node_id, node in cluster.nodes.items():
+        (other,) = set(cluster.log_dirs(node_id)) - {cluster.log(node_id).directory.parent}
+        await node.services.logs.move_log("t", 0, other)
+        await cluster.write(1, 2 + node_id)
+        await node.services.logs.wait_for_move("t", 0)
+        assert cluster.log(node_id).directory.parent == other
+    await cluster.until_local_start(4, 1, 2)
+    await cluster.assert_readable(range(5))
+    await cluster.scrub()
+
+
+@pytest.mark.parametrize("lost", ["checkpoints", "disk"])
+async def test_leader_returns_damaged_and_leads_again(cluster, lost):
+    """FetchFromLeaderWithCorruptedCheckpointTest."""
+    await cluster.create(2, 1)
+    await cluster.write(2, 0, 1, 2)
+    await cluster.until_local_start(2, 1, 2)
+    await cluster.stop(2)
+    await cluster.write(1, 3)
+    await cluster.until_local_start(3, 1)
+    for log_dir in cluster.log_dirs(2):
+        for path in [*log_dir.rglob("*-checkpoint"), *log_dir.glob(".kafka_cleanshutdown")]:
+            path.unlink()
+        if lost == "disk":
+            shutil.rmtree(log_dir)
+
+    await cluster.start(2)
+    await cluster.move(2, 1)
+
+    await cluster.write(2, 4)
+    await cluster.until_local_start(4, 1, 2)
+    await cluster.assert_readable(range(5))
+    await cluster.scrub()
+
+
+async def test_followers_read_remotely_and_follow_the_log_start(cluster):
+    """DeleteRecords, then remote retention while the follower is stopped (SR-17)."""
+    await cluster.create(1, 2)
+    await cluster.write(1, *range(4))
+    await cluster.until_local_start(3, 1, 2)
+
+    async def read_from_follower():
+        return (await cluster.call(2, lambda topic: topic.fetch(0))).records
+
+    assert next(iter_batches(await eventually(read_from_follower))).base_offset == 0
+    await cluster.call(1, lambda topic: topic.delete_records(1))
+    assert cluster.log(2).log_start_offset == 1
+
+    await cluster.stop(2)
+    await cluster.write(1, *range(4, 8))
+    await cluster.until_local_start(7, 1)
+    change = ConfigChange(key="retention.bytes", value="100000")
+    await cluster.metadata.alter_configs(ConfigResource.TOPIC, "t", [change])
+    await eventually(lambda: cluster.log(1).log_start_offset == 5)
+    await cluster.start(2)
+    await cluster.move(2, 1)
+
+    assert cluster.log(2).log_start_offset == 5
+    await cluster.assert_readable(range(5, 8))
+    await cluster.scrub()
+
+
+async def test_leadership_moves_during_a_copy(cluster):
+    """No replica deletes a segment before it is remote, and the new leader completes the chain (SR-21, SR-22)."""
+    await cluster.create(1, 2)
+    await cluster.write(1, 0)
+    with cluster.suite.paused("s3"):
+        await cluster.write(1, 1, 2)
+        started = await eventually(cluster.segments, interval_s=0.1)
+        assert started[0].state is not RemoteLogSegmentState.COPY_SEGMENT_FINISHED
+        assert await cluster.log(2).apply_local_retention() == 0
+        await cluster.move(2, 1)
+        await cluster.write(2, 3)
+        assert cluster.log(1).local_log_start_offset == cluster.log(2).local_log_start_offset == 0
+
+    await cluster.until_local_start(3, 1, 2)
+    await cluster.assert_readable(range(4))
+
+
+async def test_replication_continues_while_postgresql_is_down(cluster):
+    await cluster.create(1, 2)
+    await cluster.write(1, 0)
+    async with cluster.suite.stopped("postgres"):
+        await cluster.write(1, 1, 2)
+        assert cluster.log(2).log_end_offset == 3
+        await cluster.assert_readable(range(3))
+    await cluster.until_local_start(2, 1, 2)
