@@ -16,6 +16,9 @@ from aquifer.metadata.v1.remote_log_metadata_service_pb2_grpc import (
 from aquifer.metadata.v1.remote_store_service_pb2_grpc import (
     add_RemoteStoreServiceServicer_to_server,
 )
+from aquifer.metadata.v1.transaction_service_pb2_grpc import (
+    add_TransactionServiceServicer_to_server,
+)
 from aquifer_core.clock import SystemClock
 from aquifer_rpc.process.gc_tuning import collect_less_often
 from aquifer_rpc.process.supervised import SupervisedLoop
@@ -30,6 +33,7 @@ from aquifer_metadata.adapters.postgres.cluster.health import PartitionHealth
 from aquifer_metadata.adapters.postgres.cluster.new_partitions import TopicDefaults
 from aquifer_metadata.adapters.postgres.cluster.partitions import SqlPartitionStore
 from aquifer_metadata.adapters.postgres.cluster.topics import SqlTopicStore
+from aquifer_metadata.adapters.postgres.cluster.transaction_log import SqlTransactionLog
 from aquifer_metadata.adapters.postgres.cluster.transactions import SqlTransactionStore
 from aquifer_metadata.adapters.postgres.cluster.watch import SqlClusterWatch
 from aquifer_metadata.adapters.postgres.engine.change_signal import ChangeSignal
@@ -50,6 +54,7 @@ from aquifer_metadata.servicer.cluster_metadata_servicer import (
 from aquifer_metadata.servicer.cluster_recovery_servicer import ClusterRecoveryServicer
 from aquifer_metadata.servicer.remote_log_history_servicer import RemoteLogHistoryServicer
 from aquifer_metadata.servicer.remote_store_servicer import RemoteStoreServicer
+from aquifer_metadata.servicer.transaction_servicer import TransactionServicer
 from aquifer_metadata.settings import MetadataSettings
 
 logger = structlog.get_logger(__name__)
@@ -96,6 +101,10 @@ async def running_server(settings: MetadataSettings) -> AsyncIterator[GrpcServer
         server.add(
             add_RemoteStoreServiceServicer_to_server,
             RemoteStoreServicer(SqlRemoteStore(database, SystemClock())),
+        )
+        server.add(
+            add_TransactionServiceServicer_to_server,
+            TransactionServicer(SqlTransactionLog(database)),
         )
         recovery = SqlRecoveryStore(
             database, signal, max_partitions=settings.cluster.max_partitions_per_topic

@@ -495,6 +495,24 @@ UNDER_REPLICATED_PARTITIONS: Final = Metric(
     kind=InstrumentKind.GAUGE,
     doc="Partitions with fewer in-sync replicas than their replication factor. Every metadata replica reports the cluster's total.",
 )
+TRANSACTIONS_COMMITTED: Final = Metric(
+    name="aquifer.transactions.committed",
+    unit="{transaction}",
+    kind=InstrumentKind.COUNTER,
+    doc="Transactions that this broker committed as their coordinator.",
+)
+TRANSACTIONS_ABORTED: Final = Metric(
+    name="aquifer.transactions.aborted",
+    unit="{transaction}",
+    kind=InstrumentKind.COUNTER,
+    doc="Transactions that this broker aborted as their coordinator, including timeouts.",
+)
+TRANSACTIONS_HANGING: Final = Metric(
+    name="aquifer.transactions.hanging",
+    unit="{transaction}",
+    kind=InstrumentKind.GAUGE,
+    doc="Open transactions in led partitions that no coordinator will end.",
+)
 KAFKA_CONNECTIONS: Final = Metric(
     name="aquifer.kafka.connections",
     unit="{connection}",

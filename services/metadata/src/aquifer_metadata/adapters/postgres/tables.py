@@ -261,6 +261,41 @@ transaction_state = Table(
     Column("version", BigInteger, nullable=False),
 )
 
+# No index on the phase: every transaction changes it, and updates should stay heap-only.
+transaction_log = Table(
+    "transaction_log",
+    metadata,
+    Column("transactional_id", ClientText, primary_key=True),
+    # Producer id and epoch.
+    Column("producer", ARRAY(BigInteger), nullable=False),
+    Column("previous_producer", ARRAY(BigInteger), nullable=False),
+    Column("marker_producer", ARRAY(BigInteger), nullable=False),
+    Column("phase", Text, nullable=False),
+    Column("partitions", JSONB, nullable=False),
+    Column("cluster_version", BigInteger, nullable=False),
+    Column("has_offsets", Boolean, nullable=False),
+    Column("timed_out", Boolean, nullable=False),
+    Column("timeout_ms", BigInteger, nullable=False),
+    Column("started_ms", BigInteger, nullable=False),
+    Column("updated_ms", BigInteger, nullable=False),
+    Column("coordinator_epoch", Integer, nullable=False),
+    Column("version", BigInteger, nullable=False),
+)
+
+pending_group_offset = Table(
+    "pending_group_offset",
+    metadata,
+    Column("transactional_id", ClientText, primary_key=True),
+    Column("group_id", ClientText, primary_key=True),
+    Column("topic_id", Uuid, primary_key=True),
+    Column("partition", Integer, primary_key=True, autoincrement=False),
+    Column("offset", BigInteger, nullable=False),
+    Column("leader_epoch", Integer, nullable=False),
+    Column("metadata", ClientText, nullable=False),
+    Column("commit_timestamp_ms", BigInteger, nullable=False),
+    Index("pending_group_offset_by_group", "group_id"),
+)
+
 task_pause = Table(
     "task_pause",
     metadata,

@@ -60,7 +60,7 @@ class SqlGroupStore:
 
         async def work(connection: AsyncConnection) -> None:
             await connection.execute(statement, rows)
-            await _check(connection, coordinator)
+            await check_coordination(connection, coordinator)
 
         await self._database.write(work)
 
@@ -98,7 +98,7 @@ class SqlGroupStore:
 
         async def work(connection: AsyncConnection) -> None:
             await connection.execute(statement)
-            await _check(connection, coordinator)
+            await check_coordination(connection, coordinator)
 
         await self._database.write(work)
 
@@ -116,7 +116,8 @@ def _named(partitions: Sequence[TopicPartition]) -> ColumnElement[bool]:
     return names_one_of(group_offset.c.topic, group_offset.c.partition, partitions)
 
 
-async def _check(connection: AsyncConnection, said: Coordination | None) -> None:
+async def check_coordination(connection: AsyncConnection, said: Coordination | None) -> None:
+    """Fences a coordinator's write; call it last, with the rows locked. See `check_coordinator`."""
     if said is None:
         return
     found = (await connection.execute(_REGISTRATIONS, {"broker_id": said.broker_id})).one()

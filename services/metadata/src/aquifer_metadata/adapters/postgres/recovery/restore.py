@@ -98,6 +98,9 @@ async def restore(
     )
     for table in (tables.broker, tables.cluster_change, tables.recovery_report):
         await connection.execute(delete(table))
+    # An outdated decision could end a later transaction. Leaders report those that stay open.
+    for table in (tables.transaction_log, tables.pending_group_offset):
+        await connection.execute(delete(table))
     await save_state(
         connection,
         RecoveryState(

@@ -1,0 +1,215 @@
+"""Transaction coordinator state and pending group offsets."""
+
+from collections.abc import AsyncIterator, Sequence
+from dataclasses import asdict
+from typing import Any, Final
+
+from aquifer_core.cluster import Coordination, GroupOffset
+from aquifer_core.errors import ConcurrentUpdateError
+from aquifer_core.ids import KafkaUuid, TopicIdPartition
+from aquifer_core.transactions import (
+    PREPARED,
+    UNFINISHED,
+    ProducerIdentity,
+    Transaction,
+    TransactionPhase,
+)
+from sqlalchemy import (
+    BigInteger,
+    Executable,
+    Row,
+    bindparam,
+    cast,
+    delete,
+    func,
+    select,
+    text,
+    update,
+)
+from sqlalchemy.dialects.postgresql import insert
+from sqlalchemy.ext.asyncio import AsyncConnection
+
+from aquifer_metadata.adapters.postgres.client_text import ClientText
+from aquifer_metadata.adapters.postgres.cluster.groups import check_coordination
+from aquifer_metadata.adapters.postgres.engine.database import Database
+from aquifer_metadata.adapters.postgres.tables import pending_group_offset, topic, transaction_log
+
+_PAGE_SIZE: Final = 100
+_EXPIRY_BATCH: Final = 10_000
+_COLUMNS: Final = transaction_log.c
+_PRODUCERS: Final = ("producer", "previous_producer", "marker_producer")
+_IS_UNFINISHED: Final = _COLUMNS.phase.in_([each.value for each in UNFINISHED])
+
+# Versions start at the clock, so that an id that expires and returns never repeats one.
+_CREATE: Final = (
+    insert(transaction_log)
+    .values(version=cast(func.extract("epoch", func.now()) * 1_000_000, BigInteger))
+    .on_conflict_do_nothing()
+    .returning(_COLUMNS.version)
+)
+_REPLACE: Final = (
+    update(transaction_log)
+    .where(_COLUMNS.transactional_id == bindparam("id"), _COLUMNS.version == bindparam("expected"))
+    .values(version=_COLUMNS.version + 1)
+    .returning(_COLUMNS.version)
+)
+_STAGE: Final = text("""
+INSERT INTO pending_group_offset (transactional_id, group_id, topic_id, partition, "offset", leader_epoch, metadata, commit_timestamp_ms)
+SELECT :id, :group_id, topic_id, :partition, :offset, :leader_epoch, :metadata, :commit_timestamp_ms FROM topic WHERE name = :topic
+ON CONFLICT (transactional_id, group_id, topic_id, partition) DO UPDATE SET "offset" = excluded."offset",
+  leader_epoch = excluded.leader_epoch, metadata = excluded.metadata, commit_timestamp_ms = excluded.commit_timestamp_ms
+""").bindparams(*(bindparam(name, type_=ClientText) for name in ("id", "group_id", "metadata")))
+# The join drops the offsets of topics that were deleted during the transaction.
+_RESOLVE: Final = text("""
+WITH pending AS (DELETE FROM pending_group_offset WHERE transactional_id = :id RETURNING *)
+INSERT INTO group_offset (group_id, topic, partition, "offset", leader_epoch, metadata, commit_timestamp_ms)
+SELECT group_id, name, partition, "offset", leader_epoch, metadata, commit_timestamp_ms
+FROM pending JOIN topic USING (topic_id) WHERE :committed ORDER BY group_id, name COLLATE "C", partition
+ON CONFLICT (group_id, topic, partition) DO UPDATE SET "offset" = excluded."offset",
+  leader_epoch = excluded.leader_epoch, metadata = excluded.metadata, commit_timestamp_ms = excluded.commit_timestamp_ms
+""").bindparams(bindparam("id", type_=ClientText))
+
+
+class SqlTransactionLog:
+    """Implements `TransactionLog`."""
+
+    def __init__(self, database: Database) -> None:
+        self._database = database
+
+    async def acquire(
+        self, transactional_id: str, coordination: Coordination
+    ) -> Transaction | None:
+        """See `TransactionLog.acquire`."""
+        statement = (
+            update(transaction_log)
+            .where(_COLUMNS.transactional_id == transactional_id)
+            .values(coordinator_epoch=_COLUMNS.coordinator_epoch + 1, version=_COLUMNS.version + 1)
+            .returning(transaction_log)
+        )
+
+        async def work(connection: AsyncConnection) -> Transaction | None:
+            row = (await connection.execute(statement)).one_or_none()
+            await check_coordination(connection, coordination)
+            return _from_row(row) if row else None
+
+        return await self._database.write(work)
+
+    async def get(self, transactional_id: str) -> Transaction | None:
+        """See `TransactionLog.get`."""
+        rows = await self._read(
+            select(transaction_log).where(_COLUMNS.transactional_id == transactional_id)
+        )
+        return _from_row(rows[0]) if rows else None
+
+    async def put(self, transaction: Transaction) -> int:
+        """See `TransactionLog.put`."""
+        values = _to_row(transaction)
+        expected, key = values.pop("version"), values.pop("transactional_id")
+        values |= {"id": key, "expected": expected} if expected else {"transactional_id": key}
+        resolves_offsets = transaction.has_offsets and transaction.phase in PREPARED
+
+        async def work(connection: AsyncConnection) -> int | None:
+            version: int | None = await connection.scalar(_REPLACE if expected else _CREATE, values)
+            if version is not None and resolves_offsets:
+                # A separate statement sees the offsets whose row lock the update waited for.
+                committed = transaction.phase is TransactionPhase.PREPARE_COMMIT
+                await connection.execute(_RESOLVE, {"id": key, "committed": committed})
+            return version
+
+        write = self._database.write if resolves_offsets else self._database.write_once
+        if (written := await write(work)) is None:
+            raise ConcurrentUpdateError(
+                f"transactional id {key!r} is no longer at version {expected}"
+            )
+        return written
+
+    async def scan(self, *, unfinished_only: bool) -> AsyncIterator[Sequence[Transaction]]:
+        """See `TransactionLog.scan`."""
+        query = select(transaction_log).order_by(_COLUMNS.transactional_id).limit(_PAGE_SIZE)
+        if unfinished_only:
+            query = query.where(_IS_UNFINISHED)
+        after = ""
+        while rows := await self._read(query.where(_COLUMNS.transactional_id > after)):
+            yield [_from_row(row) for row in rows]
+            after = rows[-1].transactional_id
+
+    async def expire(self, updated_before_ms: int) -> None:
+        """See `TransactionLog.expire`."""
+        idle = (
+            select(_COLUMNS.transactional_id)
+            .where(~_IS_UNFINISHED, _COLUMNS.updated_ms < updated_before_ms)
+            .limit(_EXPIRY_BATCH)
+            .with_for_update(skip_locked=True)
+        )
+        statement = delete(transaction_log).where(_COLUMNS.transactional_id.in_(idle))
+
+        async def work(connection: AsyncConnection) -> int:
+            return (await connection.execute(statement)).rowcount
+
+        while await self._database.write(work) >= _EXPIRY_BATCH:
+            pass
+
+    async def stage_offsets(
+        self,
+        transactional_id: str,
+        producer: ProducerIdentity,
+        group_id: str,
+        offsets: Sequence[GroupOffset],
+        coordination: Coordination,
+    ) -> bool:
+        """See `TransactionLog.stage_offsets`."""
+        ongoing = (
+            select(_COLUMNS.producer)
+            .where(
+                _COLUMNS.transactional_id == transactional_id,
+                _COLUMNS.phase == TransactionPhase.ONGOING.value,
+                _COLUMNS.has_offsets,
+            )
+            .with_for_update(read=True)
+        )
+        rows = [{"id": transactional_id, "group_id": group_id, **asdict(each)} for each in offsets]
+
+        async def work(connection: AsyncConnection) -> bool:
+            if await connection.scalar(ongoing) != list(producer):
+                return False
+            if rows:
+                await connection.execute(_STAGE, rows)
+            await check_coordination(connection, coordination)
+            return True
+
+        return await self._database.write(work)
+
+    async def pending_offsets(self, group_id: str) -> set[tuple[str, int]]:
+        """See `TransactionLog.pending_offsets`."""
+        pending = pending_group_offset.c
+        query = select(topic.c.name, pending.partition).where(
+            pending.group_id == group_id, pending.topic_id == topic.c.topic_id
+        )
+        return {(row.name, row.partition) for row in await self._read(query)}
+
+    async def _read(self, query: Executable) -> Sequence[Row[Any]]:
+        async def work(connection: AsyncConnection) -> Sequence[Row[Any]]:
+            return (await connection.execute(query)).all()
+
+        return await self._database.read(work)
+
+
+def _to_row(transaction: Transaction) -> dict[str, Any]:
+    values = {column.name: getattr(transaction, column.name) for column in _COLUMNS}
+    values |= {name: list(values[name]) for name in _PRODUCERS}
+    values["phase"] = transaction.phase.value
+    values["partitions"] = [
+        [str(each.topic_id), each.topic, each.partition] for each in transaction.partitions
+    ]
+    return values
+
+
+def _from_row(row: Row[Any]) -> Transaction:
+    values = row._asdict()
+    values |= {name: ProducerIdentity(*values[name]) for name in _PRODUCERS}
+    values["phase"] = TransactionPhase(row.phase)
+    values["partitions"] = frozenset(
+        TopicIdPartition(KafkaUuid.parse(topic_id), name, index)
+        for topic_id, name, index in row.partitions
+    )
+    return Transaction(**values)

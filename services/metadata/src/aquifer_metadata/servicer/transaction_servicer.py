@@ -1,0 +1,89 @@
+"""The gRPC end of TransactionService."""
+
+from collections.abc import AsyncIterator
+
+from aquifer.metadata.v1 import transaction_service_pb2 as pb
+from aquifer.metadata.v1.cluster_metadata_service_pb2 import GroupCoordinator, TopicPartition
+from aquifer.metadata.v1.transaction_service_pb2_grpc import TransactionServiceServicer
+from aquifer_core.cluster import Coordination
+from aquifer_core.transactions import TransactionLog
+from aquifer_rpc.cluster_convert import group_offset_from_pb
+from aquifer_rpc.transaction_convert import producer_from_pb, transaction_from_pb, transaction_to_pb
+
+from aquifer_metadata.servicer.remote_log_metadata_servicer import Context
+
+
+class TransactionServicer(TransactionServiceServicer):
+    """Serves a TransactionLog."""
+
+    def __init__(self, log: TransactionLog) -> None:
+        self._log = log
+
+    async def AcquireTransaction(
+        self, request: pb.AcquireTransactionRequest, context: Context
+    ) -> pb.AcquireTransactionResponse:
+        """See the contract."""
+        found = await self._log.acquire(
+            request.transactional_id, _coordination(request.coordinator)
+        )
+        return pb.AcquireTransactionResponse(
+            transaction=transaction_to_pb(found) if found else None
+        )
+
+    async def GetTransaction(
+        self, request: pb.GetTransactionRequest, context: Context
+    ) -> pb.GetTransactionResponse:
+        """See the contract."""
+        found = await self._log.get(request.transactional_id)
+        return pb.GetTransactionResponse(transaction=transaction_to_pb(found) if found else None)
+
+    async def PutTransaction(
+        self, request: pb.PutTransactionRequest, context: Context
+    ) -> pb.PutTransactionResponse:
+        """See the contract."""
+        version = await self._log.put(transaction_from_pb(request.transaction))
+        return pb.PutTransactionResponse(version=version)
+
+    async def ListTransactions(
+        self, request: pb.ListTransactionsRequest, context: Context
+    ) -> AsyncIterator[pb.ListTransactionsResponse]:
+        """See the contract."""
+        async for page in self._log.scan(unfinished_only=request.unfinished_only):
+            yield pb.ListTransactionsResponse(transactions=map(transaction_to_pb, page))
+
+    async def ExpireTransactions(
+        self, request: pb.ExpireTransactionsRequest, context: Context
+    ) -> pb.ExpireTransactionsResponse:
+        """See the contract."""
+        await self._log.expire(request.updated_before_ms)
+        return pb.ExpireTransactionsResponse()
+
+    async def StageOffsets(
+        self, request: pb.StageOffsetsRequest, context: Context
+    ) -> pb.StageOffsetsResponse:
+        """See the contract."""
+        staged = await self._log.stage_offsets(
+            request.transactional_id,
+            producer_from_pb(request.producer),
+            request.group_id,
+            [group_offset_from_pb(each) for each in request.offsets],
+            _coordination(request.coordinator),
+        )
+        return pb.StageOffsetsResponse(staged=staged)
+
+    async def ListPendingOffsets(
+        self, request: pb.ListPendingOffsetsRequest, context: Context
+    ) -> pb.ListPendingOffsetsResponse:
+        """See the contract."""
+        pending = await self._log.pending_offsets(request.group_id)
+        return pb.ListPendingOffsetsResponse(
+            partitions=[TopicPartition(topic=topic, partition=index) for topic, index in pending]
+        )
+
+
+def _coordination(message: GroupCoordinator) -> Coordination:
+    return Coordination(
+        broker_id=message.broker_id,
+        broker_epoch=message.broker_epoch,
+        cluster_version=message.cluster_version,
+    )
