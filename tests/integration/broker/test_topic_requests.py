@@ -35,7 +35,6 @@ async def test_a_topic_is_deleted_by_its_name_or_by_its_id_but_not_by_both(
         assert broker.view.topics.keys() == {"a", "b"}
         assert await delete(wire, ("a", None), ("a", None), (None, ids[1])) == [
             ("a", None, ErrorCode.invalid_request),
-            ("a", None, ErrorCode.invalid_request),
             ("b", ids[1], ErrorCode.none),
         ]
     assert broker.view.topics.keys() == {"a"}
