@@ -38,7 +38,6 @@ async def test_batch_validation(compare, codec):
         "no records": batch(count=0, last_offset_delta=-1, edit=lambda _: b""),
         "missing record": batch(count=4, last_offset_delta=3),
         "extra record": batch(count=2, last_offset_delta=1),
-        "record length": batch(edit=lambda data: b"\x0c" + data[1:]),
         "negative header count": batch(edit=lambda data: data[:-1] + b"\x01"),
         "control": batch(flags=0x20),
         "unknown codec": batch(attributes=7),
@@ -58,6 +57,7 @@ async def test_batch_validation(compare, codec):
         await probe.fetch("stored", topic)
         await probe.produce("claims append time", topic, batch(flags=8))
         await probe.produce("delete horizon", topic, batch(flags=0x40))
+        await probe.produce("record length", topic, batch(edit=lambda data: b"\x0c" + data[1:]))
         await probe.produce("no epoch", topic, batch(producer_id=6, base_sequence=0))
 
     await compare(
@@ -66,6 +66,7 @@ async def test_batch_validation(compare, codec):
             "unknown codec": ("unknown_server_error", "invalid_record"),
             "wrong codec": ("unknown_server_error", "invalid_record"),
             "claims append time": ("none", "invalid_timestamp"),
+            **({"record length": ("none", "invalid_record")} if codec else {}),
             "no epoch": ("none", "invalid_record"),
             "delete horizon": ("none", "invalid_record"),
         },
