@@ -1,4 +1,4 @@
-"""`aquifer-standalone demo`: tier a data set, read it back and report throughput."""
+"""`aquifer-standalone demo`: tier a replicated topic, kill a leader and read everything back."""
 
 import asyncio
 import time
@@ -9,6 +9,7 @@ from confluent_kafka import Consumer, TopicPartition
 
 from aquifer_standalone.backends import Backends, Store
 from aquifer_standalone.demo.dataset import MIB, Line, default_bytes, load_lines, timestamp_ms
+from aquifer_standalone.demo.failover import kill_leader
 from aquifer_standalone.demo.steps import (
     CLIENT_S,
     compare,
@@ -73,7 +74,12 @@ async def _story(
     base_ms = time.time_ns() // 1_000_000
     min_bytes, segment_bytes = plan_sizes(wanted_bytes, PARTITIONS)
     await asyncio.to_thread(
-        create_topic, suite.bootstrap, TOPIC, PARTITIONS, replicas=1, segment_bytes=segment_bytes
+        create_topic,
+        suite.bootstrap,
+        TOPIC,
+        PARTITIONS,
+        replicas=_BROKERS,
+        segment_bytes=segment_bytes,
     )
     produced = await produce_lines(
         suite.bootstrap,
@@ -84,11 +90,13 @@ async def _story(
         min_bytes=min_bytes,
     )
     await show_copying(tiers, produced)
-    cold_start = await show_local_retention(suite.bootstrap, TOPIC, tiers)
-    consumed = await consume_all(suite.bootstrap, TOPIC, produced, cold_start)
+    await show_local_retention(suite.bootstrap, TOPIC, tiers)
+    bootstrap = await kill_leader(suite, TOPIC, tiers)
+    cold_start = {each.partition: each.local_log_start_offset for each in await tiers.read()}
+    consumed = await consume_all(bootstrap, TOPIC, produced, cold_start)
     same = compare(produced, consumed)
     say_where_bytes_came_from(consumed)
-    found = await asyncio.to_thread(_lookup, suite.bootstrap, base_ms, cold_start)
+    found = await asyncio.to_thread(_lookup, bootstrap, base_ms, cold_start)
     console.print(trace_tree(await cold_fetch_trace(collector)))
     ok = same and found
     console.rule("[bold green]everything came back as it was" if ok else "[bold red]FAILED")

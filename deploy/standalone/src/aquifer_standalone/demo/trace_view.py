@@ -6,6 +6,7 @@ from aquifer_standalone.trace_collector import Span, Trace, TraceCollector
 
 _SHOWN_ATTRIBUTES = ("aquifer.topic", "aquifer.partition", "aquifer.fetch_offset", "aquifer.bytes")
 _MAX_STATEMENT = 60
+_DEADLINE_S = 60.0
 
 
 async def cold_fetch_trace(collector: TraceCollector) -> Trace:
@@ -14,7 +15,7 @@ async def cold_fetch_trace(collector: TraceCollector) -> Trace:
     Raises:
         TimeoutError: none was received in time.
     """
-    return await collector.wait_for(_is_whole_cold_fetch)
+    return await collector.wait_for(_is_whole_cold_fetch, _DEADLINE_S)
 
 
 async def plugin_fetch_trace(collector: TraceCollector) -> Trace:
@@ -23,7 +24,7 @@ async def plugin_fetch_trace(collector: TraceCollector) -> Trace:
     Raises:
         TimeoutError: none was received in time.
     """
-    return await collector.wait_for(_is_plugin_fetch)
+    return await collector.wait_for(_is_plugin_fetch, _DEADLINE_S)
 
 
 def _is_plugin_fetch(trace: Trace) -> bool:

@@ -1,0 +1,66 @@
+"""The demo's leader failure."""
+
+import asyncio
+import signal
+import time
+from collections.abc import Callable
+from typing import Final
+
+from confluent_kafka.admin import AdminClient, PartitionMetadata
+
+from aquifer_standalone.demo.steps import CLIENT_S, console
+from aquifer_standalone.demo.tiers import TierWatch
+from aquifer_standalone.stack import Stack
+
+_DEADLINE_S: Final = 120.0
+_POLL_S: Final = 0.2
+
+
+async def kill_leader(suite: Stack, topic: str, tiers: TierWatch) -> str:
+    """Kill the leader of partition 0 for good, wait for the failover, and return the surviving brokers' addresses.
+
+    Raises:
+        TimeoutError: the replicas were not in sync, or none took over.
+    """
+    before = await _wait_for_partitions(
+        suite.bootstrap, topic, "in sync", lambda each: len(each.isrs) == len(each.replicas)
+    )
+    victim = before[0].leader
+    survivors = [node for node in range(1, suite.settings.brokers + 1) if node != victim]
+    bootstrap = ",".join(suite.address("broker", node - 1) for node in survivors)
+
+    process = suite.supervisor.child(f"broker-{victim}")
+    process.signal(signal.SIGKILL)
+    killed_at = time.monotonic()
+    await process.stop()
+    with console.status(f"killed broker {victim}; waiting for its lease to expire"):
+        after = await _wait_for_partitions(
+            bootstrap, topic, "led by a live broker", lambda each: each.leader in survivors
+        )
+    console.print(
+        f"[bold]kill -9 broker {victim}[/]: new leaders after {time.monotonic() - killed_at:.1f} s"
+    )
+    for number in sorted(number for number in before if before[number].leader == victim):
+        console.print(
+            f"  partition {number}: leader {after[number].leader}, ISR {after[number].isrs}"
+        )
+    async for _ in tiers.until(
+        lambda states: all(each.leader in survivors for each in states), timeout_s=_DEADLINE_S
+    ):
+        pass
+    return bootstrap
+
+
+async def _wait_for_partitions(
+    bootstrap: str, topic: str, description: str, condition: Callable[[PartitionMetadata], bool]
+) -> dict[int, PartitionMetadata]:
+    # Connection errors are expected here, so librdkafka's log is off.
+    admin = AdminClient({"bootstrap.servers": bootstrap, "log_level": 0})
+    deadline = time.monotonic() + _DEADLINE_S
+    while time.monotonic() < deadline:
+        cluster = await asyncio.to_thread(admin.list_topics, topic, timeout=CLIENT_S)
+        partitions: dict[int, PartitionMetadata] = cluster.topics[topic].partitions
+        if partitions and all(map(condition, partitions.values())):
+            return partitions
+        await asyncio.sleep(_POLL_S)
+    raise TimeoutError(f"{topic}: not every partition is {description} after {_DEADLINE_S:.0f} s")
