@@ -1,0 +1,191 @@
+"""A rolling upgrade from the first release under load, in the order of docs/upgrading.md, loses nothing.
+
+AQUIFER_TEST_RELEASED_CHECKOUT names a checkout of that release with its .venv; otherwise one is built under build/.
+"""
+
+import asyncio
+import os
+import re
+import subprocess
+import sys
+from contextlib import ExitStack
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+
+import psutil
+import pytest
+from aquifer_standalone.ports import LOOPBACK, hold_port
+from aquifer_standalone.readiness import grpc_serving
+from aquifer_standalone.stack import Stack
+from aquifer_standalone.supervisor import Supervisor
+from confluent_kafka import Consumer, TopicPartition
+from fixtures.kafka_traffic import assert_same, consume
+from fixtures.main_job import aquifer_command, succeed
+from fixtures.members import ROOT
+from fixtures.polling import eventually
+from fixtures.steady_traffic import SteadyTraffic
+from fixtures.suite import RunningSuite, assert_nothing_unforeseen, quick_settings
+from fixtures.tiered_topic import TieredTopic
+
+RELEASE = "c2cb63b"
+BROKERS = (1, 2, 3)
+ORDER = (
+    "metadata",
+    "metadata-2",
+    "storage",
+    "storage-2",
+    "manager",
+    *(f"broker-{n}" for n in BROKERS),
+)
+DEADLINE_S = 240
+PACE = {"record_pause_s": 0.04, "pass_pause_s": 3.0}
+TOPIC_CONFIG = {
+    "remote.storage.enable": "true",
+    "segment.bytes": str(256 * 1024),
+    "local.retention.bytes": "1",
+    "retention.ms": "-1",
+}
+
+pytestmark = pytest.mark.timeout(3600)
+
+
+class UpgradingSuite(RunningSuite):
+    """Starts on the released code. Storage and metadata have two replicas, so both versions serve at once."""
+
+    def __init__(self, settings, released):
+        super().__init__(settings, traced=False)
+        self._released = released
+        self._current = {}
+
+    async def migrate(self):
+        dsn = f"AQUIFER_METADATA_DATABASE__DSN={self.stack.postgres.dsn}"
+        await succeed(("env", dsn, sys.executable, "-m", "aquifer_metadata", "migrate"))
+
+    async def upgrade(self, name):
+        assert Path(psutil.Process(self.pid(name)).cmdline()[0]).is_relative_to(self._released)
+        async with self.stopped(name):
+            self.stack.supervisor.child(name).spec = self._current[name]
+        assert psutil.Process(self.pid(name)).cmdline()[0] == sys.executable
+
+    async def _live(self):
+        self._loop, self._stop = asyncio.get_running_loop(), asyncio.Event()
+        self.stack = stack = Stack(self._settings)
+        for process in stack.supervisor.status():
+            self._current[process.name] = stack.supervisor.child(process.name).spec
+        self._add_replica("metadata")
+        self._add_replica("storage")
+        specs = [self._as_released(s) if s.name in ORDER else s for s in self._current.values()]
+        stack.supervisor = Supervisor(specs, data_dir=self._settings.data_dir)
+        async with stack:
+            self._started.set()
+            await self._stop.wait()
+
+    def _add_replica(self, service):
+        port = hold_port()
+        first, second = self.stack.address(service), f"{LOOPBACK}:{port.number}"
+        both = f"{first},{second}"
+        original = self._current[service]
+        for name, spec in self._current.items():
+            if name != service:
+                self._current[name] = replace(
+                    spec, env={k: v.replace(first, both) for k, v in spec.env.items()}
+                )
+        for file in self._settings.data_dir.glob("broker-*.properties"):
+            file.write_text(file.read_text().replace(first, both))
+        self._current[f"{service}-2"] = replace(
+            original,
+            name=f"{service}-2",
+            env={key: value.replace(first, second) for key, value in original.env.items()},
+            ports=(port,),
+            readiness=partial(grpc_serving, second),
+        )
+
+    def _as_released(self, spec):
+        """A released service rejects variables that were added later."""
+        reference = (self._released / "docs/reference/configuration.md").read_text()
+        known = set(re.findall(r"AQUIFER_\w+", reference))
+        return replace(
+            spec,
+            argv=(str(self._released / ".venv/bin/python"), *spec.argv[1:]),
+            env={key: value for key, value in spec.env.items() if key in known},
+            ready_timeout_s=DEADLINE_S,
+        )
+
+
+@pytest.fixture
+def released():
+    if given := os.environ.get("AQUIFER_TEST_RELEASED_CHECKOUT"):
+        return Path(given).resolve()
+    folder = ROOT / "build" / f"released-{RELEASE}"
+    if not (folder / ".venv/installed").exists():
+        folder.mkdir(parents=True, exist_ok=True)
+        archive = subprocess.check_output(["git", "archive", RELEASE], cwd=ROOT)
+        subprocess.run(["tar", "-xf", "-"], input=archive, cwd=folder, check=True)
+        subprocess.run(["make", "setup"], cwd=folder, check=True)
+    return folder
+
+
+@pytest.fixture
+def cluster(tmp_path, released):
+    settings = quick_settings(
+        tmp_path,
+        brokers=len(BROKERS),
+        manager={
+            "AQUIFER_MANAGER_TASK_INTERVAL_MS": "1000",
+            "AQUIFER_MANAGER_OBSERVE_INTERVAL_MS": "1000",
+        },
+        broker={"log.retention.check.interval.ms": "1000"},
+    )
+    suite = UpgradingSuite(settings, released)
+    suite.start()
+    yield suite
+    suite.stop()
+
+
+async def wait_for_progress(topic, traffic):
+    """Wait until new records are acknowledged and tiered, and the whole log has been read again."""
+    before = traffic.progress()
+
+    async def advanced():
+        return traffic.has_gone_on(before) and (await topic.offsets()).local_start > before[0]
+
+    await eventually(advanced, DEADLINE_S, 0.5)
+
+
+def group_offset(bootstrap, topic, commit=None):
+    with Consumer({"bootstrap.servers": bootstrap, "group.id": "kept", "log_level": 0}) as consumer:
+        if commit is not None:
+            consumer.commit(offsets=[TopicPartition(topic, 0, commit)], asynchronous=False)
+        return consumer.committed([TopicPartition(topic, 0)], DEADLINE_S)[0].offset
+
+
+async def test_nothing_is_lost_duplicated_or_changed(cluster):
+    topics = [TieredTopic(cluster, f"on-broker-{number}", 1) for number in BROKERS]
+    for number, topic in zip(BROKERS, topics, strict=True):
+        await topic.create(TOPIC_CONFIG, leaders=[number])
+    offset = partial(asyncio.to_thread, group_offset, cluster.bootstrap, topics[0].name)
+    steps = [cluster.migrate, *(partial(cluster.upgrade, name) for name in ORDER)]
+    with ExitStack() as running:
+        load = [
+            running.enter_context(SteadyTraffic(cluster.bootstrap, t.name, **PACE)) for t in topics
+        ]
+        await asyncio.gather(*map(wait_for_progress, topics, load))
+        for number, step in enumerate(steps, start=1):
+            await eventually(partial(offset, commit=number), DEADLINE_S)
+            await step()
+            await asyncio.gather(*map(wait_for_progress, topics, load))
+            assert await eventually(offset, DEADLINE_S) == number
+
+    aquifer = aquifer_command(cluster.stack.address)
+    for topic, traffic in zip(topics, load, strict=True):
+        acked = traffic.acked
+        assert [record.offset for record in acked] == list(range(len(acked)))
+        assert (await topic.until_cold()).end == len(acked)
+        assert_same(
+            await asyncio.to_thread(consume, cluster.bootstrap, topic.name, len(acked)), acked
+        )
+        await succeed(aquifer("segments", "verify", "--topic", topic.name))
+        await succeed(aquifer("scrub", topic.name))
+    assert not [each.name for each in cluster.stack.supervisor.status() if each.restarts]
+    assert_nothing_unforeseen(cluster, ("Traceback", "[critical"))
