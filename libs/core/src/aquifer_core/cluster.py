@@ -134,6 +134,8 @@ class ClusterUpdate:
     topics: tuple[TopicInfo, ...] = ()
     deleted_topic_ids: tuple[KafkaUuid, ...] = ()
     broker_configs: Mapping[str, Mapping[str, str]] = field(default_factory=dict)
+    wal_epoch: int = 0
+    wal_floor: int = -1
 
 
 class ConfigOperation(Enum):

@@ -1,11 +1,18 @@
 """Values and ports of the write-ahead log (WAL) files that hold the records of diskless topics."""
 
+import re
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import NamedTuple, Protocol
+from enum import StrEnum
+from typing import Final, NamedTuple, Protocol
 
+from aquifer_core.errors import InvalidRequestError
 from aquifer_core.formats.checksum import Buffer
 from aquifer_core.ids import TopicIdPartition
+
+MAX_WAL_FILE_BYTES: Final = 256 * 1024 * 1024
+
+_FILE_NAME: Final = re.compile(r"(\d{1,19})/(\d{1,10})-(-1|\d{1,19})-(\d{1,19})", re.ASCII)
 
 
 class WalFileId(NamedTuple):
@@ -18,6 +25,17 @@ class WalFileId(NamedTuple):
 
     def __str__(self) -> str:
         return f"{self.epoch}/{self.broker_id}-{self.broker_epoch}-{self.sequence}"
+
+    @classmethod
+    def parse(cls, name: str) -> "WalFileId":
+        """The inverse of `str`; raises `InvalidRequestError`."""
+        if match := _FILE_NAME.fullmatch(name):
+            file = cls(*map(int, match.groups()))
+            if str(file) == name and max(file) < 2**63:
+                return file
+        raise InvalidRequestError(
+            f"invalid WAL file name {name[:100]!r}; expected EPOCH/BROKER-BROKER_EPOCH-SEQUENCE"
+        )
 
 
 class WalSection(NamedTuple):
@@ -42,6 +60,62 @@ class WalReport:
     files: frozenset[WalFileId]
 
 
+def validated_floor(report: WalReport, *, floor: int, leader_epoch: int) -> int:
+    """The highest WAL epoch whose unlisted files a report releases; -1 if it proves nothing (rule W5).
+
+    Args:
+        report: From a broker that believes it is the leader.
+        floor: The cluster's floor.
+        leader_epoch: The partition's epoch, read together with `floor` or after it.
+    """
+    return min(floor, report.floor) if report.leader_epoch >= leader_epoch else -1
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class WalFile:
+    """A stored file. `created_ms` is 0 if unknown."""
+
+    id: WalFileId
+    size_bytes: int
+    created_ms: int = 0
+    partitions: tuple[TopicIdPartition, ...] = ()
+
+
+class PinReason(StrEnum):
+    """Why a partition still pins its oldest file."""
+
+    GRACE_PERIOD = "grace_period"
+    NOT_RELEASED = "not_released"
+    NO_LEADER = "no_leader"
+    EXPIRATION_PAUSED = "expiration_paused"
+    TOPIC_DELETING = "topic_deleting"
+    UNKNOWN_TOPIC = "unknown_topic"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class WalPins:
+    """The files that one partition keeps from being deleted."""
+
+    topic_id_partition: TopicIdPartition
+    leader: int
+    files: int
+    oldest_age_ms: int
+    reason: PinReason
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class WalSummary:
+    """A cluster's recorded files. Deletion is `suspended` while the database is outdated or being recovered."""
+
+    cluster_id: str
+    epoch: int
+    floor: int
+    files: int
+    size_bytes: int
+    oldest_age_ms: int
+    suspended: bool
+
+
 class WalStore(Protocol):
     """A broker's access to the WAL files of its cluster.
 
@@ -57,7 +131,7 @@ class WalStore(Protocol):
         """
 
     async def read(self, file: WalFileId, position: int, size: int) -> Buffer:
-        """Returns exactly `size` bytes, which lie within one section.
+        """Returns exactly `size` bytes, which may span sections.
 
         Raises:
             RemoteResourceNotFoundError: The file does not exist.

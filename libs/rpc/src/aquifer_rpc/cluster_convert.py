@@ -198,6 +198,8 @@ def update_from_pb(message: pb.WatchClusterMetadataResponse) -> ClusterUpdate:
         topics=tuple(map(topic_from_pb, content.topics)),
         deleted_topic_ids=tuple(map(KafkaUuid.parse, message.delta.deleted_topic_ids)),
         broker_configs={key: dict(each.configs) for key, each in content.broker_configs.items()},
+        wal_epoch=message.wal_epoch,
+        wal_floor=message.wal_floor if message.HasField("wal_floor") else -1,
     )
 
 

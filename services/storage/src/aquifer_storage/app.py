@@ -13,6 +13,7 @@ from aquifer.storage.v1.cluster_manifest_service_pb2_grpc import (
 from aquifer.storage.v1.remote_storage_service_pb2_grpc import (
     add_RemoteStorageServiceServicer_to_server,
 )
+from aquifer.storage.v1.wal_storage_service_pb2_grpc import add_WalStorageServiceServicer_to_server
 from aquifer_core.clock import SystemClock
 from aquifer_core.errors import AquiferError, InvalidConfigurationError
 from aquifer_rpc.channel import connect
@@ -43,10 +44,12 @@ from aquifer_storage.domain.object_key import ObjectKeys
 from aquifer_storage.domain.options import StorageOptions, TopicOptions
 from aquifer_storage.domain.ports import KeyRing
 from aquifer_storage.domain.remote_storage import RemoteStorage
+from aquifer_storage.domain.wal.files import WalFiles
 from aquifer_storage.domain.write.upload_claims import UploadClaims
 from aquifer_storage.servicer import RemoteStorageServicer
 from aquifer_storage.servicer.cluster_manifests import ClusterManifestServicer
 from aquifer_storage.servicer.copy_stream import decode_copy_message
+from aquifer_storage.servicer.wal_files import PUT_WAL_FILE, WalStorageServicer, decode_put_message
 from aquifer_storage.settings import Backend, S3Settings, StorageSettings
 
 logger = structlog.get_logger(__name__)
@@ -99,7 +102,7 @@ async def running_server(settings: StorageSettings) -> AsyncIterator[GrpcServer]
             settings.grpc,
             name="storage",
             probes=probes,
-            decoders={_COPY: decode_copy_message},
+            decoders={_COPY: decode_copy_message, PUT_WAL_FILE: decode_put_message},
         )
         server.add(
             add_RemoteStorageServiceServicer_to_server,
@@ -118,6 +121,18 @@ async def running_server(settings: StorageSettings) -> AsyncIterator[GrpcServer]
         )
         manifests = ClusterManifests(objects, settings.key_prefix, storage.require_identity)
         server.add(add_ClusterManifestServiceServicer_to_server, ClusterManifestServicer(manifests))
+        wal = WalFiles(
+            objects,
+            key_prefix=settings.key_prefix,
+            key_ring=ring,
+            limits=limits,
+            require_identity=storage.require_identity,
+            cache_bytes=settings.wal.cache_bytes,
+            max_transfers=settings.wal.max_transfers,
+        )
+        stack.push_async_callback(wal.close)
+        storage.key_sources.append(wal.key_references)
+        server.add(add_WalStorageServiceServicer_to_server, WalStorageServicer(wal))
         await stack.enter_async_context(upload_sweeping(settings, objects, identity))
         await stack.enter_async_context(
             leftover_sweeping(settings, objects, limits, identity, metadata)

@@ -157,6 +157,15 @@ class ReadSettings(Group):
     """Timeout of a chunk request, including retries."""
 
 
+class WalSettings(Group):
+    """WAL files of diskless topics."""
+
+    cache_bytes: PositiveInt = 256 * MIB
+    """Memory budget for recently written or read WAL files. A file is downloaded once while it stays cached."""
+    max_transfers: PositiveInt = 16
+    """Maximum concurrent uploads of WAL files, and likewise downloads. Each holds a file in memory."""
+
+
 class DiskCacheSettings(Group):
     """Chunks on disk, as they are stored; all worker processes share them, and they survive restarts."""
 
@@ -209,6 +218,8 @@ class StorageSettings(ServiceSettings):
     """Encryption."""
     reading: ReadSettings = ReadSettings()
     """Reading."""
+    wal: WalSettings = WalSettings()
+    """WAL files of diskless topics."""
     disk_cache: DiskCacheSettings = DiskCacheSettings()
     """On-disk chunk cache."""
     limits_file: Path | None = None

@@ -45,6 +45,8 @@ class ClusterView:
     Attributes:
         broker_epoch: Of this process's registration. It is -1 until the view contains it, and
             until then the roles in the view are those of the previous process.
+        wal_epoch: The epoch for new WAL files.
+        wal_floor: Leaders refuse batches from WAL files up to this epoch. It never decreases.
     """
 
     def __init__(self, incarnation: str | None = None) -> None:
@@ -52,6 +54,8 @@ class ClusterView:
         self._incarnation = incarnation
         self.broker_epoch = -1
         self.version = 0
+        self.wal_epoch = 0
+        self.wal_floor = -1
         self.cluster_id: str | None = None
         self._brokers: dict[int, BrokerInfo] = {}
         self._topics: dict[str, TopicInfo] = {}
@@ -125,6 +129,8 @@ class ClusterView:
 
     def apply(self, update: ClusterUpdate) -> ClusterChange:
         """Takes an update over. An older or equal version of a delta changes nothing."""
+        self.wal_epoch = max(self.wal_epoch, update.wal_epoch)
+        self.wal_floor = max(self.wal_floor, update.wal_floor)
         if not update.is_snapshot and update.version <= self.version:
             return self._nothing(self.version)
         changed, deleted = self._apply_topics(update)

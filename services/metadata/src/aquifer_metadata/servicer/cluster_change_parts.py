@@ -65,7 +65,9 @@ def _add(part: pb.WatchClusterMetadataResponse, piece: pb.Topic) -> None:
 
 
 def _without_topics(value: ClusterUpdate) -> pb.WatchClusterMetadataResponse:
-    response = pb.WatchClusterMetadataResponse(version=value.version)
+    response = pb.WatchClusterMetadataResponse(version=value.version, wal_epoch=value.wal_epoch)
+    if value.wal_floor >= 0:
+        response.wal_floor = value.wal_floor
     if value.is_snapshot:
         response.snapshot.CopyFrom(
             pb.ClusterSnapshot(

@@ -8,7 +8,7 @@ import grpc.aio
 from aquifer.broker.v1 import broker_log_service_pb2 as pb
 from aquifer.broker.v1.broker_log_service_pb2_grpc import BrokerLogServiceServicer
 from aquifer_core.segment import CopyResult
-from aquifer_rpc import convert
+from aquifer_rpc import convert, wal_convert
 
 from aquifer_broker.tiering.copy.broker_log_service import BrokerLogs, LogDescription, LogQuery
 
@@ -78,6 +78,15 @@ class BrokerLogServicer(BrokerLogServiceServicer):
             convert.tip_from_pb(request.topic_id_partition), request.leader_epoch
         )
         return pb.RollSegmentResponse(active_base_offset=base_offset)
+
+    async def ReportWalReferences(
+        self, request: pb.ReportWalReferencesRequest, context: Context
+    ) -> AsyncIterator[pb.ReportWalReferencesResponse]:
+        """See the contract."""
+        del context
+        partitions = [convert.tip_from_pb(each) for each in request.partitions]
+        for report in await self._logs.wal_reports(partitions):
+            yield pb.ReportWalReferencesResponse(report=wal_convert.report_to_pb(report))
 
 
 def _step_to_pb(step: int | CopyResult, size_bytes: int) -> pb.CopySegmentResponse:

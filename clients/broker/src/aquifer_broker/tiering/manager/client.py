@@ -8,9 +8,12 @@ from typing import TYPE_CHECKING, Final
 from aquifer.common.v1 import partition_pb2
 from aquifer.manager.v1 import remote_log_manager_service_pb2 as pb
 from aquifer.manager.v1.remote_log_manager_service_pb2_grpc import RemoteLogManagerServiceStub
+from aquifer.manager.v1.wal_manager_service_pb2 import RegisterWalFileRequest
+from aquifer.manager.v1.wal_manager_service_pb2_grpc import WalManagerServiceStub
 from aquifer_core.errors import InternalError
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
-from aquifer_rpc import convert
+from aquifer_core.wal import WalFile, WalFileId
+from aquifer_rpc import convert, wal_convert
 from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.calls import call_stream, call_unary
 from aquifer_rpc.large_messages import large_bytes_or
@@ -76,6 +79,7 @@ class ManagerClient:
                 pb.FetchResponse.FromString, pb.FetchResponse.DATA_FIELD_NUMBER
             ),
         )
+        self._wal = WalManagerServiceStub(channel)
         self._broker_id = broker_id
         self._incarnation = str(incarnation)
         self._affinity = f"broker {broker_id}".encode()
@@ -175,6 +179,19 @@ class ManagerClient:
                 leader_epoch=leader_epoch,
                 log_start_offset=log_start_offset,
             ),
+            deadline_s=_CALL_DEADLINE_S,
+            retry=False,
+            affinity=self._affinity,
+        )
+
+    async def register_wal_file(
+        self, file: WalFileId, size_bytes: int, partitions: Sequence[TopicIdPartition]
+    ) -> None:
+        """Announce an uploaded WAL file with every partition in it. Idempotent."""
+        uploaded = WalFile(id=file, size_bytes=size_bytes, partitions=tuple(partitions))
+        await call_unary(
+            self._wal.RegisterWalFile,
+            RegisterWalFileRequest(file=wal_convert.file_to_pb(uploaded)),
             deadline_s=_CALL_DEADLINE_S,
             retry=False,
             affinity=self._affinity,

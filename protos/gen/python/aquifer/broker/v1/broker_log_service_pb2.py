@@ -24,41 +24,46 @@ _sym_db = _symbol_database.Default()
 
 from aquifer.common.v1 import partition_pb2 as aquifer_dot_common_dot_v1_dot_partition__pb2
 from aquifer.common.v1 import segment_pb2 as aquifer_dot_common_dot_v1_dot_segment__pb2
+from aquifer.common.v1 import wal_pb2 as aquifer_dot_common_dot_v1_dot_wal__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n*aquifer/broker/v1/broker_log_service.proto\x12\x11\x61quifer.broker.v1\x1a!aquifer/common/v1/partition.proto\x1a\x1f\x61quifer/common/v1/segment.proto\"\x9d\x01\n\x0b\x44\x65scribeLog\x12?\n\x12topic_id_partition\x18\x01 \x01(\x0b\x32#.aquifer.common.v1.TopicIdPartition\x12\x1c\n\x14segments_from_offset\x18\x02 \x01(\x03\x12\x14\n\x0cmax_segments\x18\x03 \x01(\x05\x12\x19\n\x11preview_retention\x18\x04 \x01(\x08\"C\n\x13\x44\x65scribeLogsRequest\x12,\n\x04logs\x18\x01 \x03(\x0b\x32\x1e.aquifer.broker.v1.DescribeLog\"\x88\x01\n\rRolledSegment\x12\x13\n\x0b\x62\x61se_offset\x18\x01 \x01(\x03\x12\x12\n\nend_offset\x18\x02 \x01(\x03\x12\x12\n\nsize_bytes\x18\x03 \x01(\x03\x12\x18\n\x10max_timestamp_ms\x18\x04 \x01(\x03\x12 \n\x18has_aborted_transactions\x18\x05 \x01(\x08\"\xbf\x04\n\x0eLogDescription\x12?\n\x12topic_id_partition\x18\x01 \x01(\x0b\x32#.aquifer.common.v1.TopicIdPartition\x12\x0f\n\x07missing\x18\x02 \x01(\x08\x12\x0e\n\x06leader\x18\x03 \x01(\x08\x12\x14\n\x0cleader_epoch\x18\x04 \x01(\x05\x12\x18\n\x10log_start_offset\x18\x05 \x01(\x03\x12\x1e\n\x16local_log_start_offset\x18\x06 \x01(\x03\x12\x1a\n\x12last_stable_offset\x18\x07 \x01(\x03\x12\x16\n\x0ehigh_watermark\x18\x08 \x01(\x03\x12\x16\n\x0elog_end_offset\x18\t \x01(\x03\x12\x1d\n\x15highest_remote_offset\x18\n \x01(\x03\x12:\n\rleader_epochs\x18\x0b \x03(\x0b\x32#.aquifer.common.v1.LeaderEpochEntry\x12\x32\n\x08segments\x18\x0c \x03(\x0b\x32 .aquifer.broker.v1.RolledSegment\x12\x18\n\x10local_only_bytes\x18\r \x01(\x03\x12\x13\n\x0blocal_bytes\x18\x0e \x01(\x03\x12\x16\n\x0elocal_segments\x18\x0f \x01(\x05\x12\x43\n\x11retention_preview\x18\x10 \x01(\x0b\x32#.aquifer.broker.v1.RetentionPreviewH\x00\x88\x01\x01\x42\x14\n\x12_retention_preview\"{\n\x10RetentionPreview\x12\x14\n\x0cretention_ms\x18\x01 \x01(\x03\x12\x17\n\x0fretention_bytes\x18\x02 \x01(\x03\x12\x10\n\x08segments\x18\x03 \x01(\x05\x12\x12\n\nsize_bytes\x18\x04 \x01(\x03\x12\x12\n\nend_offset\x18\x05 \x01(\x03\"G\n\x14\x44\x65scribeLogsResponse\x12/\n\x04logs\x18\x01 \x03(\x0b\x32!.aquifer.broker.v1.LogDescription\"i\n\x12\x43opySegmentRequest\x12\x14\n\x0cleader_epoch\x18\x01 \x01(\x05\x12=\n\x08metadata\x18\x02 \x01(\x0b\x32+.aquifer.common.v1.RemoteLogSegmentMetadata\"\x88\x01\n\nCopyResult\x12\x1c\n\x0f\x63ustom_metadata\x18\x01 \x01(\x0cH\x00\x88\x01\x01\x12\x14\n\x0cstored_bytes\x18\x02 \x01(\x03\x12\x1d\n\x10remote_log_index\x18\x03 \x01(\x0cH\x01\x88\x01\x01\x42\x12\n\x10_custom_metadataB\x13\n\x11_remote_log_index\"h\n\x13\x43opySegmentResponse\x12\x12\n\nsent_bytes\x18\x01 \x01(\x03\x12\x32\n\x06result\x18\x02 \x01(\x0b\x32\x1d.aquifer.broker.v1.CopyResultH\x00\x88\x01\x01\x42\t\n\x07_result\"\xe8\x01\n\x1dUpdateRemoteLogOffsetsRequest\x12?\n\x12topic_id_partition\x18\x01 \x01(\x0b\x32#.aquifer.common.v1.TopicIdPartition\x12\x14\n\x0cleader_epoch\x18\x02 \x01(\x05\x12\x1d\n\x10log_start_offset\x18\x03 \x01(\x03H\x00\x88\x01\x01\x12\"\n\x15highest_remote_offset\x18\x04 \x01(\x03H\x01\x88\x01\x01\x42\x13\n\x11_log_start_offsetB\x18\n\x16_highest_remote_offset\":\n\x1eUpdateRemoteLogOffsetsResponse\x12\x18\n\x10log_start_offset\x18\x01 \x01(\x03\"k\n\x12RollSegmentRequest\x12?\n\x12topic_id_partition\x18\x01 \x01(\x0b\x32#.aquifer.common.v1.TopicIdPartition\x12\x14\n\x0cleader_epoch\x18\x02 \x01(\x05\"1\n\x13RollSegmentResponse\x12\x1a\n\x12\x61\x63tive_base_offset\x18\x01 \x01(\x03\x32\xb0\x03\n\x10\x42rokerLogService\x12_\n\x0c\x44\x65scribeLogs\x12&.aquifer.broker.v1.DescribeLogsRequest\x1a\'.aquifer.broker.v1.DescribeLogsResponse\x12^\n\x0b\x43opySegment\x12%.aquifer.broker.v1.CopySegmentRequest\x1a&.aquifer.broker.v1.CopySegmentResponse0\x01\x12}\n\x16UpdateRemoteLogOffsets\x12\x30.aquifer.broker.v1.UpdateRemoteLogOffsetsRequest\x1a\x31.aquifer.broker.v1.UpdateRemoteLogOffsetsResponse\x12\\\n\x0bRollSegment\x12%.aquifer.broker.v1.RollSegmentRequest\x1a&.aquifer.broker.v1.RollSegmentResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n*aquifer/broker/v1/broker_log_service.proto\x12\x11\x61quifer.broker.v1\x1a!aquifer/common/v1/partition.proto\x1a\x1f\x61quifer/common/v1/segment.proto\x1a\x1b\x61quifer/common/v1/wal.proto\"\x9d\x01\n\x0b\x44\x65scribeLog\x12?\n\x12topic_id_partition\x18\x01 \x01(\x0b\x32#.aquifer.common.v1.TopicIdPartition\x12\x1c\n\x14segments_from_offset\x18\x02 \x01(\x03\x12\x14\n\x0cmax_segments\x18\x03 \x01(\x05\x12\x19\n\x11preview_retention\x18\x04 \x01(\x08\"C\n\x13\x44\x65scribeLogsRequest\x12,\n\x04logs\x18\x01 \x03(\x0b\x32\x1e.aquifer.broker.v1.DescribeLog\"\x88\x01\n\rRolledSegment\x12\x13\n\x0b\x62\x61se_offset\x18\x01 \x01(\x03\x12\x12\n\nend_offset\x18\x02 \x01(\x03\x12\x12\n\nsize_bytes\x18\x03 \x01(\x03\x12\x18\n\x10max_timestamp_ms\x18\x04 \x01(\x03\x12 \n\x18has_aborted_transactions\x18\x05 \x01(\x08\"\xbf\x04\n\x0eLogDescription\x12?\n\x12topic_id_partition\x18\x01 \x01(\x0b\x32#.aquifer.common.v1.TopicIdPartition\x12\x0f\n\x07missing\x18\x02 \x01(\x08\x12\x0e\n\x06leader\x18\x03 \x01(\x08\x12\x14\n\x0cleader_epoch\x18\x04 \x01(\x05\x12\x18\n\x10log_start_offset\x18\x05 \x01(\x03\x12\x1e\n\x16local_log_start_offset\x18\x06 \x01(\x03\x12\x1a\n\x12last_stable_offset\x18\x07 \x01(\x03\x12\x16\n\x0ehigh_watermark\x18\x08 \x01(\x03\x12\x16\n\x0elog_end_offset\x18\t \x01(\x03\x12\x1d\n\x15highest_remote_offset\x18\n \x01(\x03\x12:\n\rleader_epochs\x18\x0b \x03(\x0b\x32#.aquifer.common.v1.LeaderEpochEntry\x12\x32\n\x08segments\x18\x0c \x03(\x0b\x32 .aquifer.broker.v1.RolledSegment\x12\x18\n\x10local_only_bytes\x18\r \x01(\x03\x12\x13\n\x0blocal_bytes\x18\x0e \x01(\x03\x12\x16\n\x0elocal_segments\x18\x0f \x01(\x05\x12\x43\n\x11retention_preview\x18\x10 \x01(\x0b\x32#.aquifer.broker.v1.RetentionPreviewH\x00\x88\x01\x01\x42\x14\n\x12_retention_preview\"{\n\x10RetentionPreview\x12\x14\n\x0cretention_ms\x18\x01 \x01(\x03\x12\x17\n\x0fretention_bytes\x18\x02 \x01(\x03\x12\x10\n\x08segments\x18\x03 \x01(\x05\x12\x12\n\nsize_bytes\x18\x04 \x01(\x03\x12\x12\n\nend_offset\x18\x05 \x01(\x03\"G\n\x14\x44\x65scribeLogsResponse\x12/\n\x04logs\x18\x01 \x03(\x0b\x32!.aquifer.broker.v1.LogDescription\"i\n\x12\x43opySegmentRequest\x12\x14\n\x0cleader_epoch\x18\x01 \x01(\x05\x12=\n\x08metadata\x18\x02 \x01(\x0b\x32+.aquifer.common.v1.RemoteLogSegmentMetadata\"\x88\x01\n\nCopyResult\x12\x1c\n\x0f\x63ustom_metadata\x18\x01 \x01(\x0cH\x00\x88\x01\x01\x12\x14\n\x0cstored_bytes\x18\x02 \x01(\x03\x12\x1d\n\x10remote_log_index\x18\x03 \x01(\x0cH\x01\x88\x01\x01\x42\x12\n\x10_custom_metadataB\x13\n\x11_remote_log_index\"h\n\x13\x43opySegmentResponse\x12\x12\n\nsent_bytes\x18\x01 \x01(\x03\x12\x32\n\x06result\x18\x02 \x01(\x0b\x32\x1d.aquifer.broker.v1.CopyResultH\x00\x88\x01\x01\x42\t\n\x07_result\"\xe8\x01\n\x1dUpdateRemoteLogOffsetsRequest\x12?\n\x12topic_id_partition\x18\x01 \x01(\x0b\x32#.aquifer.common.v1.TopicIdPartition\x12\x14\n\x0cleader_epoch\x18\x02 \x01(\x05\x12\x1d\n\x10log_start_offset\x18\x03 \x01(\x03H\x00\x88\x01\x01\x12\"\n\x15highest_remote_offset\x18\x04 \x01(\x03H\x01\x88\x01\x01\x42\x13\n\x11_log_start_offsetB\x18\n\x16_highest_remote_offset\":\n\x1eUpdateRemoteLogOffsetsResponse\x12\x18\n\x10log_start_offset\x18\x01 \x01(\x03\"k\n\x12RollSegmentRequest\x12?\n\x12topic_id_partition\x18\x01 \x01(\x0b\x32#.aquifer.common.v1.TopicIdPartition\x12\x14\n\x0cleader_epoch\x18\x02 \x01(\x05\"1\n\x13RollSegmentResponse\x12\x1a\n\x12\x61\x63tive_base_offset\x18\x01 \x01(\x03\"U\n\x1aReportWalReferencesRequest\x12\x37\n\npartitions\x18\x01 \x03(\x0b\x32#.aquifer.common.v1.TopicIdPartition\"K\n\x1bReportWalReferencesResponse\x12,\n\x06report\x18\x01 \x01(\x0b\x32\x1c.aquifer.common.v1.WalReport2\xa8\x04\n\x10\x42rokerLogService\x12_\n\x0c\x44\x65scribeLogs\x12&.aquifer.broker.v1.DescribeLogsRequest\x1a\'.aquifer.broker.v1.DescribeLogsResponse\x12^\n\x0b\x43opySegment\x12%.aquifer.broker.v1.CopySegmentRequest\x1a&.aquifer.broker.v1.CopySegmentResponse0\x01\x12}\n\x16UpdateRemoteLogOffsets\x12\x30.aquifer.broker.v1.UpdateRemoteLogOffsetsRequest\x1a\x31.aquifer.broker.v1.UpdateRemoteLogOffsetsResponse\x12\\\n\x0bRollSegment\x12%.aquifer.broker.v1.RollSegmentRequest\x1a&.aquifer.broker.v1.RollSegmentResponse\x12v\n\x13ReportWalReferences\x12-.aquifer.broker.v1.ReportWalReferencesRequest\x1a..aquifer.broker.v1.ReportWalReferencesResponse0\x01\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'aquifer.broker.v1.broker_log_service_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
-  _globals['_DESCRIBELOG']._serialized_start=134
-  _globals['_DESCRIBELOG']._serialized_end=291
-  _globals['_DESCRIBELOGSREQUEST']._serialized_start=293
-  _globals['_DESCRIBELOGSREQUEST']._serialized_end=360
-  _globals['_ROLLEDSEGMENT']._serialized_start=363
-  _globals['_ROLLEDSEGMENT']._serialized_end=499
-  _globals['_LOGDESCRIPTION']._serialized_start=502
-  _globals['_LOGDESCRIPTION']._serialized_end=1077
-  _globals['_RETENTIONPREVIEW']._serialized_start=1079
-  _globals['_RETENTIONPREVIEW']._serialized_end=1202
-  _globals['_DESCRIBELOGSRESPONSE']._serialized_start=1204
-  _globals['_DESCRIBELOGSRESPONSE']._serialized_end=1275
-  _globals['_COPYSEGMENTREQUEST']._serialized_start=1277
-  _globals['_COPYSEGMENTREQUEST']._serialized_end=1382
-  _globals['_COPYRESULT']._serialized_start=1385
-  _globals['_COPYRESULT']._serialized_end=1521
-  _globals['_COPYSEGMENTRESPONSE']._serialized_start=1523
-  _globals['_COPYSEGMENTRESPONSE']._serialized_end=1627
-  _globals['_UPDATEREMOTELOGOFFSETSREQUEST']._serialized_start=1630
-  _globals['_UPDATEREMOTELOGOFFSETSREQUEST']._serialized_end=1862
-  _globals['_UPDATEREMOTELOGOFFSETSRESPONSE']._serialized_start=1864
-  _globals['_UPDATEREMOTELOGOFFSETSRESPONSE']._serialized_end=1922
-  _globals['_ROLLSEGMENTREQUEST']._serialized_start=1924
-  _globals['_ROLLSEGMENTREQUEST']._serialized_end=2031
-  _globals['_ROLLSEGMENTRESPONSE']._serialized_start=2033
-  _globals['_ROLLSEGMENTRESPONSE']._serialized_end=2082
-  _globals['_BROKERLOGSERVICE']._serialized_start=2085
-  _globals['_BROKERLOGSERVICE']._serialized_end=2517
+  _globals['_DESCRIBELOG']._serialized_start=163
+  _globals['_DESCRIBELOG']._serialized_end=320
+  _globals['_DESCRIBELOGSREQUEST']._serialized_start=322
+  _globals['_DESCRIBELOGSREQUEST']._serialized_end=389
+  _globals['_ROLLEDSEGMENT']._serialized_start=392
+  _globals['_ROLLEDSEGMENT']._serialized_end=528
+  _globals['_LOGDESCRIPTION']._serialized_start=531
+  _globals['_LOGDESCRIPTION']._serialized_end=1106
+  _globals['_RETENTIONPREVIEW']._serialized_start=1108
+  _globals['_RETENTIONPREVIEW']._serialized_end=1231
+  _globals['_DESCRIBELOGSRESPONSE']._serialized_start=1233
+  _globals['_DESCRIBELOGSRESPONSE']._serialized_end=1304
+  _globals['_COPYSEGMENTREQUEST']._serialized_start=1306
+  _globals['_COPYSEGMENTREQUEST']._serialized_end=1411
+  _globals['_COPYRESULT']._serialized_start=1414
+  _globals['_COPYRESULT']._serialized_end=1550
+  _globals['_COPYSEGMENTRESPONSE']._serialized_start=1552
+  _globals['_COPYSEGMENTRESPONSE']._serialized_end=1656
+  _globals['_UPDATEREMOTELOGOFFSETSREQUEST']._serialized_start=1659
+  _globals['_UPDATEREMOTELOGOFFSETSREQUEST']._serialized_end=1891
+  _globals['_UPDATEREMOTELOGOFFSETSRESPONSE']._serialized_start=1893
+  _globals['_UPDATEREMOTELOGOFFSETSRESPONSE']._serialized_end=1951
+  _globals['_ROLLSEGMENTREQUEST']._serialized_start=1953
+  _globals['_ROLLSEGMENTREQUEST']._serialized_end=2060
+  _globals['_ROLLSEGMENTRESPONSE']._serialized_start=2062
+  _globals['_ROLLSEGMENTRESPONSE']._serialized_end=2111
+  _globals['_REPORTWALREFERENCESREQUEST']._serialized_start=2113
+  _globals['_REPORTWALREFERENCESREQUEST']._serialized_end=2198
+  _globals['_REPORTWALREFERENCESRESPONSE']._serialized_start=2200
+  _globals['_REPORTWALREFERENCESRESPONSE']._serialized_end=2275
+  _globals['_BROKERLOGSERVICE']._serialized_start=2278
+  _globals['_BROKERLOGSERVICE']._serialized_end=2830
 # @@protoc_insertion_point(module_scope)

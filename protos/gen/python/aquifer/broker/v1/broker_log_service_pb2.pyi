@@ -5,6 +5,7 @@ The manager's access to a broker's local logs."""
 
 from aquifer.common.v1 import partition_pb2 as _partition_pb2
 from aquifer.common.v1 import segment_pb2 as _segment_pb2
+from aquifer.common.v1 import wal_pb2 as _wal_pb2
 from collections import abc as _abc
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
@@ -481,3 +482,51 @@ class RollSegmentResponse(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___RollSegmentResponse: _TypeAlias = RollSegmentResponse  # noqa: Y015
+
+@_typing.final
+class ReportWalReferencesRequest(_message.Message):
+    """Requests reports."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PARTITIONS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def partitions(self) -> _containers.RepeatedCompositeFieldContainer[_partition_pb2.TopicIdPartition]:
+        """Partitions."""
+
+    def __init__(
+        self,
+        *,
+        partitions: _abc.Iterable[_partition_pb2.TopicIdPartition] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["partitions", b"partitions"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ReportWalReferencesRequest: _TypeAlias = ReportWalReferencesRequest  # noqa: Y015
+
+@_typing.final
+class ReportWalReferencesResponse(_message.Message):
+    """The report of one partition."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    REPORT_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def report(self) -> _wal_pb2.WalReport:
+        """The report."""
+
+    def __init__(
+        self,
+        *,
+        report: _wal_pb2.WalReport | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["report", b"report"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["report", b"report"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ReportWalReferencesResponse: _TypeAlias = ReportWalReferencesResponse  # noqa: Y015

@@ -63,6 +63,11 @@ class BrokerLogServiceStub:
                 request_serializer=aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.RollSegmentRequest.SerializeToString,
                 response_deserializer=aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.RollSegmentResponse.FromString,
                 _registered_method=True)
+        self.ReportWalReferences = channel.unary_stream(
+                '/aquifer.broker.v1.BrokerLogService/ReportWalReferences',
+                request_serializer=aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.ReportWalReferencesRequest.SerializeToString,
+                response_deserializer=aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.ReportWalReferencesResponse.FromString,
+                _registered_method=True)
 
 
 class BrokerLogServiceServicer:
@@ -117,6 +122,16 @@ class BrokerLogServiceServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ReportWalReferences(self, request, context):
+        """Reports the WAL files that partitions refer to. A partition is omitted unless the broker leads it and its whole ISR has fetched
+        in this leader epoch.
+
+        Errors: only the common ones.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_BrokerLogServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -139,6 +154,11 @@ def add_BrokerLogServiceServicer_to_server(servicer, server):
                     servicer.RollSegment,
                     request_deserializer=aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.RollSegmentRequest.FromString,
                     response_serializer=aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.RollSegmentResponse.SerializeToString,
+            ),
+            'ReportWalReferences': grpc.unary_stream_rpc_method_handler(
+                    servicer.ReportWalReferences,
+                    request_deserializer=aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.ReportWalReferencesRequest.FromString,
+                    response_serializer=aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.ReportWalReferencesResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -258,6 +278,33 @@ class BrokerLogService:
             '/aquifer.broker.v1.BrokerLogService/RollSegment',
             aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.RollSegmentRequest.SerializeToString,
             aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.RollSegmentResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ReportWalReferences(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_stream(
+            request,
+            target,
+            '/aquifer.broker.v1.BrokerLogService/ReportWalReferences',
+            aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.ReportWalReferencesRequest.SerializeToString,
+            aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.ReportWalReferencesResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -66,6 +66,12 @@ class BrokerLogServiceStub:
 
     Errors: only the common ones.
     """
+    ReportWalReferences: _grpc.UnaryStreamMultiCallable[_broker_log_service_pb2.ReportWalReferencesRequest, _broker_log_service_pb2.ReportWalReferencesResponse]
+    """Reports the WAL files that partitions refer to. A partition is omitted unless the broker leads it and its whole ISR has fetched
+    in this leader epoch.
+
+    Errors: only the common ones.
+    """
 
 @_typing.type_check_only
 class BrokerLogServiceAsyncStub(BrokerLogServiceStub):
@@ -102,6 +108,12 @@ class BrokerLogServiceAsyncStub(BrokerLogServiceStub):
     """
     RollSegment: _aio.UnaryUnaryMultiCallable[_broker_log_service_pb2.RollSegmentRequest, _broker_log_service_pb2.RollSegmentResponse]  # type: ignore[assignment]
     """Rolls the active segment when it holds records. Idempotent: an empty active segment stays.
+
+    Errors: only the common ones.
+    """
+    ReportWalReferences: _aio.UnaryStreamMultiCallable[_broker_log_service_pb2.ReportWalReferencesRequest, _broker_log_service_pb2.ReportWalReferencesResponse]  # type: ignore[assignment]
+    """Reports the WAL files that partitions refer to. A partition is omitted unless the broker leads it and its whole ISR has fetched
+    in this leader epoch.
 
     Errors: only the common ones.
     """
@@ -162,6 +174,18 @@ class BrokerLogServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_broker_log_service_pb2.RollSegmentResponse, _abc.Awaitable[_broker_log_service_pb2.RollSegmentResponse]]:
         """Rolls the active segment when it holds records. Idempotent: an empty active segment stays.
+
+        Errors: only the common ones.
+        """
+
+    @_abc_1.abstractmethod
+    def ReportWalReferences(
+        self,
+        request: _broker_log_service_pb2.ReportWalReferencesRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_abc.Iterator[_broker_log_service_pb2.ReportWalReferencesResponse], _abc.AsyncIterator[_broker_log_service_pb2.ReportWalReferencesResponse]]:
+        """Reports the WAL files that partitions refer to. A partition is omitted unless the broker leads it and its whole ISR has fetched
+        in this leader epoch.
 
         Errors: only the common ones.
         """

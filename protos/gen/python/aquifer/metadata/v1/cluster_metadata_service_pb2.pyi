@@ -1479,12 +1479,18 @@ class WatchClusterMetadataResponse(_message.Message):
     SNAPSHOT_FIELD_NUMBER: _builtins.int
     DELTA_FIELD_NUMBER: _builtins.int
     CONTINUES_FIELD_NUMBER: _builtins.int
+    WAL_EPOCH_FIELD_NUMBER: _builtins.int
+    WAL_FLOOR_FIELD_NUMBER: _builtins.int
     version: _builtins.int
     """Version after this message; strictly increasing."""
     continues: _builtins.bool
     """The next message belongs to the same change: its lists and maps follow those of this one, and partitions of a topic that is named
     in both follow as well. All parts are to be applied at once. Only for callers that accept parts.
     """
+    wal_epoch: _builtins.int
+    """Epoch of new WAL files. Set in the first part of every snapshot and delta."""
+    wal_floor: _builtins.int
+    """Leaders refuse batches from WAL files up to this epoch. Sent with `wal_epoch`; unset: -1."""
     @_builtins.property
     def snapshot(self) -> Global___ClusterSnapshot:
         """Replaces everything known."""
@@ -1500,13 +1506,20 @@ class WatchClusterMetadataResponse(_message.Message):
         snapshot: Global___ClusterSnapshot | None = ...,
         delta: Global___ClusterDelta | None = ...,
         continues: _builtins.bool = ...,
+        wal_epoch: _builtins.int = ...,
+        wal_floor: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["change", b"change", "delta", b"delta", "snapshot", b"snapshot"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_wal_floor", b"_wal_floor", "change", b"change", "delta", b"delta", "snapshot", b"snapshot", "wal_floor", b"wal_floor"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["change", b"change", "continues", b"continues", "delta", b"delta", "snapshot", b"snapshot", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_wal_floor", b"_wal_floor", "change", b"change", "continues", b"continues", "delta", b"delta", "snapshot", b"snapshot", "version", b"version", "wal_epoch", b"wal_epoch", "wal_floor", b"wal_floor"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__wal_floor: _TypeAlias = _typing.Literal["wal_floor"]  # noqa: Y015
+    _WhichOneofArgType__wal_floor: _TypeAlias = _typing.Literal["_wal_floor", b"_wal_floor"]  # noqa: Y015
     _WhichOneofReturnType_change: _TypeAlias = _typing.Literal["snapshot", "delta"]  # noqa: Y015
     _WhichOneofArgType_change: _TypeAlias = _typing.Literal["change", b"change"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__wal_floor) -> _WhichOneofReturnType__wal_floor | None: ...
+    @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType_change) -> _WhichOneofReturnType_change | None: ...
 
 Global___WatchClusterMetadataResponse: _TypeAlias = WatchClusterMetadataResponse  # noqa: Y015

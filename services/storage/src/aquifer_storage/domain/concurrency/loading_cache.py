@@ -50,6 +50,10 @@ class LoadingCache(Generic[_Key, _Value]):
             )
         return await asyncio.shield(future)
 
+    def put(self, key: _Key, value: _Value) -> None:
+        """Cache a value without loading it."""
+        self._values[key] = value
+
     def forget(self, key: _Key) -> None:
         """Drop a value; a load in progress is not kept either."""
         self._loads.pop(key, None)

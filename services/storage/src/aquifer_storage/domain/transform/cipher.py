@@ -32,6 +32,7 @@ class ContentKind(IntEnum):
 
     CHUNK = 0
     INDEX_PART = 1
+    WAL_SECTION = 2
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

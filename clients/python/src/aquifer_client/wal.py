@@ -1,0 +1,116 @@
+"""Client of the storage service's WAL files."""
+
+import asyncio
+from collections.abc import AsyncGenerator, Sequence
+from contextlib import aclosing
+from itertools import count
+from typing import Final
+
+from aquifer.storage.v1 import wal_storage_service_pb2 as pb
+from aquifer.storage.v1.wal_storage_service_pb2_grpc import WalStorageServiceStub
+from aquifer_core.errors import AquiferError, CorruptDataError
+from aquifer_core.formats.checksum import Buffer
+from aquifer_core.ids import TopicIdPartition
+from aquifer_core.wal import WalFile, WalFileId, WalSection
+from aquifer_rpc.channel import Channel
+from aquifer_rpc.client.calls import call_stream, call_unary, call_upload
+from aquifer_rpc.client.retry import RetryPolicy
+from aquifer_rpc.convert import tip_from_pb, tip_to_pb
+from aquifer_rpc.large_messages import MAX_DATA_BYTES, decode_piece, encoded_pieces
+from aquifer_rpc.wal_convert import file_from_pb, verified_data
+
+__all__ = ["GrpcWalStore"]
+
+_SERVICE: Final = pb.DESCRIPTOR.services_by_name["WalStorageService"].full_name
+_PUT_RETRIES: Final = RetryPolicy(max_attempts=3, backoff_min_s=0.05, backoff_max_s=0.5)
+_SCAN_DEADLINE_S: Final = 600.0
+
+
+class GrpcWalStore:
+    """Implements `WalStore`. Calls for one file go to the same replica, which caches it."""
+
+    def __init__(self, channel: Channel, cluster_id: str) -> None:
+        self._cluster_id = cluster_id
+        self._stub = WalStorageServiceStub(channel)
+        self._put = channel.stream_unary(
+            f"/{_SERVICE}/PutWalFile", response_deserializer=pb.PutWalFileResponse.FromString
+        )
+        self._read = channel.unary_stream(
+            f"/{_SERVICE}/ReadWalFile",
+            request_serializer=pb.ReadWalFileRequest.SerializeToString,
+            response_deserializer=decode_piece,
+        )
+
+    async def put(self, file: WalFileId, sections: Sequence[WalSection]) -> None:
+        """See `WalStore.put`. Makes up to three attempts."""
+        for attempt in count(1):
+            try:
+                async with aclosing(self._put_messages(file, sections)) as messages:
+                    await call_upload(self._put, messages, affinity=str(file).encode())
+            except AquiferError as error:
+                if (pause_s := _PUT_RETRIES.pause_s(error, attempt)) is None:
+                    raise
+                await asyncio.sleep(pause_s)
+            else:
+                return
+
+    async def read(self, file: WalFileId, position: int, size: int) -> Buffer:
+        """See `WalStore.read`."""
+        request = pb.ReadWalFileRequest(
+            cluster_id=self._cluster_id, name=str(file), position=position, size_bytes=size
+        )
+        responses = call_stream(self._read, request, affinity=str(file).encode())
+        async with aclosing(responses):
+            pieces = [each async for each in verified_data(responses, file, position)]
+        data: Buffer = pieces[0] if len(pieces) == 1 else b"".join(pieces)
+        if len(data) != size:
+            raise CorruptDataError(f"received {len(data)} of {size} bytes of WAL file {file}")
+        return data
+
+    async def scan(self) -> list[WalFile]:
+        """Lists the cluster's files, without their partitions."""
+        request = pb.ScanWalFilesRequest(cluster_id=self._cluster_id)
+        responses = call_stream(self._stub.ScanWalFiles, request, deadline_s=_SCAN_DEADLINE_S)
+        async with aclosing(responses):
+            return [file_from_pb(each.file) async for each in responses]
+
+    async def partitions(self, file: WalFileId) -> tuple[TopicIdPartition, ...]:
+        """The partitions in a file's footer. Raises like `read`."""
+        request = pb.DescribeWalFileRequest(cluster_id=self._cluster_id, name=str(file))
+        response = await call_unary(self._stub.DescribeWalFile, request)
+        return tuple(map(tip_from_pb, response.partitions))
+
+    async def delete(self, files: Sequence[WalFileId]) -> None:
+        """Deletes files without checking for references. Idempotent."""
+        request = pb.DeleteWalFilesRequest(cluster_id=self._cluster_id, names=map(str, files))
+        await call_unary(self._stub.DeleteWalFiles, request)
+
+    async def _put_messages(
+        self, file: WalFileId, sections: Sequence[WalSection]
+    ) -> AsyncGenerator[object, None]:
+        header = pb.WalFileHeader(cluster_id=self._cluster_id, name=str(file))
+        for partition, batches in sections:
+            header.sections.add(
+                topic_id_partition=tip_to_pb(partition), size_bytes=sum(map(len, batches))
+            )
+        yield pb.PutWalFileRequest(header=header).SerializeToString()
+        position = 0
+        for group in _grouped(sections):
+            data = group[0] if len(group) == 1 else b"".join(group)
+            for message in encoded_pieces(pb.PutWalFileRequest, position, data):
+                yield message
+            position += len(data)
+
+
+def _grouped(sections: Sequence[WalSection]) -> list[list[Buffer]]:
+    """Groups batches by message, so that the whole file is never copied at once."""
+    groups: list[list[Buffer]] = []
+    room = 0
+    for section in sections:
+        for batch in section.batches:
+            if not groups or len(batch) > room:
+                groups.append([])
+                room = MAX_DATA_BYTES
+            groups[-1].append(batch)
+            room -= len(batch)
+    return groups

@@ -1,0 +1,1 @@
+"""WAL files of diskless topics."""

@@ -1,0 +1,252 @@
+"""Writes, reads, lists and deletes WAL files."""
+
+import asyncio
+import secrets
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from typing import Final
+
+from aquifer_core.errors import CorruptDataError, InvalidRequestError, RemoteResourceNotFoundError
+from aquifer_core.formats.checksum import Buffer
+from aquifer_core.ids import TopicIdPartition
+from aquifer_core.wal import MAX_WAL_FILE_BYTES, WalFile, WalSection
+
+from aquifer_storage.domain.concurrency.cpu_threads import CpuThreads
+from aquifer_storage.domain.concurrency.loading_cache import LoadingCache
+from aquifer_storage.domain.limits.limited_store import LimitedObjectStore
+from aquifer_storage.domain.limits.work_limits import Work, WorkLimits
+from aquifer_storage.domain.maintenance.key_usage import KeyReference
+from aquifer_storage.domain.ports import KeyRing, ObjectStore
+from aquifer_storage.domain.transform.envelope import DATA_KEY_BYTES, WrappedKey, key_unavailable
+from aquifer_storage.domain.wal.format import (
+    Footer,
+    WalObject,
+    cipher_for,
+    decode_footer,
+    encode,
+    encode_footer,
+    tail_bytes,
+)
+from aquifer_storage.domain.wal.keys import WalAddress, WalKeys
+
+_TAIL_GUESS_BYTES: Final = 64 * 1024
+_INLINE_BYTES: Final = 256 * 1024
+"""Smaller ranges are verified faster than a thread can be scheduled."""
+_ENTRY_OVERHEAD_BYTES: Final = 512
+_MAX_TOPIC_LENGTH: Final = 249
+
+
+class WalFiles:
+    """The WAL files of a store. Whole files are cached, so all partitions of a file share one GET."""
+
+    def __init__(
+        self,
+        objects: ObjectStore,
+        *,
+        key_prefix: str,
+        key_ring: KeyRing | None,
+        limits: WorkLimits,
+        require_identity: Callable[[], Awaitable[None]],
+        cache_bytes: int,
+        max_transfers: int,
+    ) -> None:
+        self._writing, self._reading, self._verifying = (
+            LimitedObjectStore(objects, limits, work)
+            for work in (Work.COPY, Work.FETCH, Work.VERIFY)
+        )
+        self._keys = WalKeys(key_prefix)
+        self._ring = key_ring
+        self._require_identity = require_identity
+        self._cache: LoadingCache[WalAddress, WalObject] = LoadingCache(cache_bytes, _weight)
+        self._uploads = asyncio.Semaphore(max_transfers)
+        self._downloads = asyncio.Semaphore(max_transfers)
+        # Separate from the threads of segment copies, which would delay acknowledgements.
+        self._threads = CpuThreads()
+
+    async def put(
+        self,
+        address: WalAddress,
+        sizes: Sequence[tuple[TopicIdPartition, int]],
+        data: AsyncIterator[memoryview],
+    ) -> None:
+        """Stores `data` as sections of the given sizes. Idempotent.
+
+        Raises:
+            InvalidRequestError: The sizes are invalid, or the file exists with other content.
+        """
+        key, identity = self._keys.of(address), str(address)
+        _check_sections(sizes)
+        await self._require_identity()
+        async with self._uploads:
+            sections = await _receive(sizes, data)
+            encryption = None
+            if self._ring is not None:
+                data_key = secrets.token_bytes(DATA_KEY_BYTES)
+                encryption = await self._ring.wrap(data_key), cipher_for(identity, data_key)
+            stored = await self._threads.run(encode, identity, sections, encryption)
+            if not await self._writing.create(key, stored.data):
+                existing = await self._load(address, self._reading)
+                if not await self._threads.run(_same_content, stored, existing):
+                    raise InvalidRequestError(
+                        f"WAL file {address} exists with other content; names must not be reused"
+                    )
+        self._cache.put(address, stored)
+
+    async def read(self, address: WalAddress, position: int, size: int) -> Buffer:
+        """Returns a verified range. Damage to other sections does not affect it."""
+        stored = await self._cache.get(address, lambda: self._load(address, self._reading))
+        try:
+            if stored.cipher is None and size <= _INLINE_BYTES:
+                return stored.read(position, size)
+            return await self._threads.run(stored.read, position, size)
+        except CorruptDataError:
+            self._cache.forget(address)  # the damage may have occurred in transit
+            raise
+
+    async def scan(self, cluster_id: str) -> AsyncIterator[WalFile]:
+        """Lists a cluster's files, without their partitions."""
+        await self._require_identity()
+        async for each in self._verifying.list_objects(self._keys.of_cluster(cluster_id)):
+            if address := self._keys.parse(each.key):
+                yield WalFile(
+                    id=address.file, size_bytes=each.size_bytes, created_ms=each.modified_ms
+                )
+
+    async def describe(
+        self, address: WalAddress, *, verify: bool
+    ) -> tuple[Footer, list[TopicIdPartition]]:
+        """Reads the footer from the store and, with `verify`, finds the partitions with corrupt sections."""
+        if verify:
+            stored = await self._load(address, self._verifying)
+            return stored.footer, await self._threads.run(_corrupt_partitions, stored)
+        size = await self._verifying.size_bytes(self._keys.of(address))
+        if size is None:
+            raise _not_found(address)
+        return await self._footer(address, size), []
+
+    async def delete(self, addresses: Sequence[WalAddress]) -> None:
+        """Deletes files. Idempotent."""
+        await self._require_identity()
+        await self._writing.delete([self._keys.of(each) for each in addresses])
+        for address in addresses:
+            self._cache.forget(address)
+
+    async def key_references(self) -> AsyncGenerator[KeyReference, None]:
+        """The `KeySource` of WAL files."""
+        async for address, key in self._encrypted():
+            yield KeyReference(key_id=key.key_id, kind="wal", object_key=self._keys.of(address))
+
+    async def rewrap(self, key_id: str) -> int:
+        """Rewrites the footers that name a key with the active key; returns their number."""
+        await self._require_identity()
+        count = 0
+        async for address, key in self._encrypted():
+            if key.key_id != key_id:
+                continue
+            ring = self._ring_for(address, key)
+            with suppress(RemoteResourceNotFoundError):
+                old = await self._load(address, self._verifying)
+                if old.cipher is not None:
+                    footer = replace(old.footer, key=await ring.wrap(old.cipher.data_key))
+                    data = old.data[: footer.body_bytes] + encode_footer(footer)
+                    if await self._writing.replace(self._keys.of(address), data, found=old.data):
+                        count += 1
+        return count
+
+    async def close(self) -> None:
+        """Cancels downloads. The store and the key ring stay open."""
+        await self._cache.close()
+        self._threads.close()
+
+    async def _encrypted(self) -> AsyncIterator[tuple[WalAddress, WrappedKey]]:
+        async for each in self._verifying.list_objects(self._keys.root):
+            if address := self._keys.parse(each.key):
+                try:
+                    footer = await self._footer(address, each.size_bytes)
+                except RemoteResourceNotFoundError:
+                    continue
+                if footer.key is not None:
+                    yield address, footer.key
+
+    async def _footer(self, address: WalAddress, size: int) -> Footer:
+        key, start = self._keys.of(address), max(0, size - _TAIL_GUESS_BYTES)
+        tail = await self._verifying.get(key, start)
+        if (missing := tail_bytes(str(address), tail) - len(tail)) > 0:
+            start = max(0, start - missing)
+            tail = await self._verifying.get(key, start)
+        return decode_footer(str(address), tail, start + len(tail))
+
+    async def _load(self, address: WalAddress, objects: ObjectStore) -> WalObject:
+        try:
+            async with self._downloads:
+                data = await objects.get(self._keys.of(address))
+        except RemoteResourceNotFoundError as error:
+            raise _not_found(address) from error
+        footer = decode_footer(str(address), data, len(data))
+        if footer.key is None:
+            return WalObject(data, footer, None)
+        data_key = await self._ring_for(address, footer.key).unwrap(footer.key)
+        return WalObject(data, footer, cipher_for(footer.identity, data_key))
+
+    def _ring_for(self, address: WalAddress, key: WrappedKey) -> KeyRing:
+        if self._ring is None:
+            raise key_unavailable(
+                key.key_id,
+                f"WAL file {address} is encrypted with key {key.key_id!r}, and this service has no key ring",
+            )
+        return self._ring
+
+
+def _check_sections(sizes: Sequence[tuple[TopicIdPartition, int]]) -> None:
+    # An empty section would share its position, and so its nonce, with the next.
+    if not sizes or any(size <= 0 for _, size in sizes):
+        raise InvalidRequestError("a WAL file needs at least one section, and none may be empty")
+    if sum(size for _, size in sizes) > MAX_WAL_FILE_BYTES:
+        raise InvalidRequestError(f"a WAL file is limited to {MAX_WAL_FILE_BYTES} bytes")
+    if any(len(partition.topic) > _MAX_TOPIC_LENGTH for partition, _ in sizes):
+        raise InvalidRequestError(f"a topic name is limited to {_MAX_TOPIC_LENGTH} characters")
+
+
+async def _receive(
+    sizes: Sequence[tuple[TopicIdPartition, int]], data: AsyncIterator[memoryview]
+) -> list[WalSection]:
+    sections = []
+    rest = memoryview(b"")
+    for partition, size in sizes:
+        pieces, missing = [], size
+        while missing:
+            rest = rest or await anext(data, rest)
+            if not rest:
+                raise InvalidRequestError("the WAL file is shorter than its sections")
+            pieces.append(rest[:missing])
+            rest, missing = rest[missing:], missing - len(pieces[-1])
+        sections.append(WalSection(partition, pieces))
+    if rest or await anext(data, None) is not None:
+        raise InvalidRequestError("the WAL file is longer than its sections")
+    return sections
+
+
+def _same_content(left: WalObject, right: WalObject) -> bool:
+    partitions, others = ([s.partition for s in each.footer.sections] for each in (left, right))
+    return partitions == others and all(
+        bytes(left.section(index)) == bytes(right.section(index)) for index in range(len(others))
+    )
+
+
+def _corrupt_partitions(stored: WalObject) -> list[TopicIdPartition]:
+    corrupt = []
+    for index, section in enumerate(stored.footer.sections):
+        try:
+            stored.section(index)
+        except CorruptDataError:
+            corrupt.append(section.partition)
+    return corrupt
+
+
+def _weight(stored: WalObject) -> int:
+    return len(stored.data) + _ENTRY_OVERHEAD_BYTES * (1 + len(stored.footer.sections))
+
+
+def _not_found(address: WalAddress) -> RemoteResourceNotFoundError:
+    return RemoteResourceNotFoundError(f"WAL file {address} is not in the store")

@@ -1,0 +1,219 @@
+"""The WAL file format: sections, footer, trailer. Specified in docs/storage-format.md."""
+
+import hashlib
+import struct
+from bisect import bisect_right
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Any, Final, NamedTuple
+
+from aquifer_core.errors import (
+    CorruptDataError,
+    ErrorReason,
+    InvalidRequestError,
+    PositionOutOfRangeError,
+    PreconditionError,
+)
+from aquifer_core.formats.checksum import Buffer, crc32c
+from aquifer_core.ids import KafkaUuid, TopicIdPartition
+
+from aquifer_storage.domain.transform.cipher import (
+    TAG_BYTES,
+    ContentKind,
+    ContentPosition,
+    SegmentCipher,
+)
+from aquifer_storage.domain.transform.envelope import WrappedKey
+
+_MAGIC: Final = b"AQWL"
+_VERSION: Final = 1
+_TRAILER: Final = struct.Struct(">II4s")
+_HEAD: Final = struct.Struct(">HI")
+_SECTION: Final = struct.Struct(">16siII")
+_LENGTH: Final = struct.Struct(">H")
+
+
+class Section(NamedTuple):
+    """A footer entry. `position` and `size` count record bytes; `crc` covers the stored bytes."""
+
+    partition: TopicIdPartition
+    position: int
+    size: int
+    crc: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Footer:
+    """Describes a file. `identity` is `<cluster id>/<file name>`; `key` is None without encryption."""
+
+    identity: str
+    key: WrappedKey | None
+    sections: Sequence[Section]
+
+    def stored_range(self, index: int) -> slice:
+        """Where a section is in the object."""
+        section, tag = self.sections[index], TAG_BYTES if self.key else 0
+        start = section.position + index * tag
+        return slice(start, start + section.size + tag)
+
+    @property
+    def body_bytes(self) -> int:
+        """Stored size of all sections."""
+        return sum(each.size + (TAG_BYTES if self.key else 0) for each in self.sections)
+
+    def covering(self, position: int, size: int) -> range:
+        """Indexes of the sections that a range touches; raises `PositionOutOfRangeError`."""
+        end = self.sections[-1].position + self.sections[-1].size
+        if not 0 <= position < position + size <= end:
+            raise PositionOutOfRangeError(
+                f"cannot read {size} bytes at {position} of WAL file {self.identity}, which has {end}"
+            )
+        first, last = (
+            bisect_right(self.sections, at, key=lambda each: each.position)
+            for at in (position, position + size - 1)
+        )
+        return range(first - 1, last)
+
+
+@dataclass(frozen=True, slots=True)
+class WalObject:
+    """A stored file with what is needed to read it."""
+
+    data: bytes
+    footer: Footer
+    cipher: SegmentCipher | None
+
+    def read(self, position: int, size: int) -> memoryview:
+        """Record bytes of a range, after verifying the sections that it touches."""
+        indexes = self.footer.covering(position, size)
+        sections = [self.section(index) for index in indexes]
+        if self.cipher is None:
+            return memoryview(self.data)[position : position + size]
+        start = position - self.footer.sections[indexes[0]].position
+        return memoryview(b"".join(sections))[start : start + size]
+
+    def section(self, index: int) -> Buffer:
+        """Verifies and decrypts one section; raises `CorruptDataError`."""
+        entry = self.footer.sections[index]
+        stored = memoryview(self.data)[self.footer.stored_range(index)]
+        if crc32c(stored) == entry.crc:
+            if self.cipher is None:
+                return stored
+            if (opened := self.cipher.open(_place(entry.position), stored)) is not None:
+                return opened
+        raise _corrupt(self.footer.identity, f"the section of {entry.partition} fails its checksum")
+
+
+def cipher_for(identity: str, data_key: bytes) -> SegmentCipher:
+    """A cipher whose output is valid only in this file."""
+    return SegmentCipher(data_key, KafkaUuid(hashlib.sha256(identity.encode()).digest()[:16]))
+
+
+def encode(
+    identity: str,
+    sections: Sequence[tuple[TopicIdPartition, Sequence[Buffer]]],
+    encryption: tuple[WrappedKey, SegmentCipher] | None = None,
+) -> WalObject:
+    """Builds a file from each partition's record bytes."""
+    key, cipher = encryption or (None, None)
+    body: list[Buffer] = []
+    entries = []
+    position = 0
+    for partition, pieces in sections:
+        stored = pieces if cipher is None else [cipher.seal(_place(position), pieces)]
+        crc = 0
+        for piece in stored:
+            crc = crc32c(piece, crc)
+        body += stored
+        entries.append(Section(partition, position, sum(map(len, pieces)), crc))
+        position += entries[-1].size
+    footer = Footer(identity=identity, key=key, sections=entries)
+    return WalObject(b"".join([*body, encode_footer(footer)]), footer, cipher)
+
+
+def encode_footer(footer: Footer) -> bytes:
+    """The footer and the trailer."""
+    key = footer.key or WrappedKey(key_id="", algorithm="", data=b"")
+    fields = (footer.identity.encode(), key.key_id.encode(), key.algorithm.encode(), key.data)
+    parts = [_HEAD.pack(_VERSION, len(footer.sections)), *map(_prefixed, fields)]
+    for partition, _, size, crc in footer.sections:
+        parts.append(_SECTION.pack(partition.topic_id.raw, partition.partition, size, crc))
+        parts.append(_prefixed(partition.topic.encode()))
+    data = b"".join(parts)
+    return data + _TRAILER.pack(len(data), crc32c(data), _MAGIC)
+
+
+def tail_bytes(identity: str, tail: bytes) -> int:
+    """Size of footer and trailer, from a file's last bytes; raises `CorruptDataError`."""
+    if len(tail) < _TRAILER.size or not tail.endswith(_MAGIC):
+        raise _corrupt(identity, "it has no trailer")
+    return int(_TRAILER.unpack(tail[-_TRAILER.size :])[0]) + _TRAILER.size
+
+
+def decode_footer(identity: str, tail: bytes, object_bytes: int) -> Footer:
+    """Parses the footer from at least the last `tail_bytes` of an object.
+
+    Raises:
+        CorruptDataError: The footer is damaged or belongs to another file.
+        PreconditionError: A newer release wrote it.
+    """
+    size = tail_bytes(identity, tail)
+    data = tail[-size : -_TRAILER.size]
+    if size > len(tail) or crc32c(data) != _TRAILER.unpack(tail[-_TRAILER.size :])[1]:
+        raise _corrupt(identity, "the footer fails its checksum")
+    reader = _Reader(data)
+    try:
+        footer = _parse(identity, reader)
+    except (struct.error, UnicodeDecodeError, InvalidRequestError) as error:
+        raise _corrupt(identity, "the footer is malformed") from error
+    if footer.identity != identity:
+        raise _corrupt(identity, f"the footer belongs to {footer.identity!r}")
+    if not footer.sections or reader.at != len(data) or footer.body_bytes + size != object_bytes:
+        raise _corrupt(identity, "its size does not match the footer")
+    return footer
+
+
+class _Reader:
+    def __init__(self, data: bytes) -> None:
+        self._data = data
+        self.at = 0
+
+    def fixed(self, layout: struct.Struct) -> tuple[Any, ...]:
+        self.at += layout.size
+        return layout.unpack_from(self._data, self.at - layout.size)
+
+    def prefixed(self) -> bytes:
+        (size,) = self.fixed(_LENGTH)
+        self.at += size
+        return self._data[self.at - size : self.at]
+
+
+def _parse(identity: str, reader: _Reader) -> Footer:
+    version, count = reader.fixed(_HEAD)
+    if version != _VERSION:
+        raise PreconditionError(
+            f"WAL file {identity} has format {version}; upgrade the storage service",
+            reason=ErrorReason.SCHEMA_MISMATCH,
+        )
+    named, key_id, algorithm = (reader.prefixed().decode() for _ in range(3))
+    key = WrappedKey(key_id=key_id, algorithm=algorithm, data=reader.prefixed())
+    sections = []
+    position = 0
+    for _ in range(count):
+        topic_id, number, size, crc = reader.fixed(_SECTION)
+        partition = TopicIdPartition(KafkaUuid(topic_id), reader.prefixed().decode(), number)
+        sections.append(Section(partition, position, size, crc))
+        position += size
+    return Footer(identity=named, key=key if key.data else None, sections=sections)
+
+
+def _prefixed(data: bytes) -> bytes:
+    return _LENGTH.pack(len(data)) + data
+
+
+def _place(position: int) -> ContentPosition:
+    return ContentPosition(kind=ContentKind.WAL_SECTION, number=position)
+
+
+def _corrupt(identity: str, problem: str) -> CorruptDataError:
+    return CorruptDataError(f"WAL file {identity} is corrupt: {problem}")
