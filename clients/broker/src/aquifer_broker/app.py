@@ -290,6 +290,8 @@ class BrokerNode:
         services.peer_requests.register(RequestKind.INTERRUPT_FETCH, replication.interrupt_fetch)
         await starting.enter_async_context(services.peers)
         await starting.enter_async_context(replication)
+        if tiering is not None:
+            await tiering.start_diskless(starting, services)
 
     def _services(
         self,

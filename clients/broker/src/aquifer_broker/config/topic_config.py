@@ -24,6 +24,7 @@ def validate_topic_configs(
     *,
     defaults: LogConfig,
     remote_storage_available: bool,
+    wal_available: bool = True,
     before: Mapping[str, str] | None = None,
 ) -> LogConfig:
     """Runs `check_topic_configs` with this broker's defaults; a value of None counts as unset.
@@ -41,6 +42,9 @@ def validate_topic_configs(
             "true",
             "tiered storage is off on this cluster; set remote.log.storage.enable=true on the brokers",
         )
+    if config.diskless_enable and not wal_available:
+        remedy = "WAL files need the storage service; set diskless.storage.endpoints on the brokers"
+        raise refusal(DISKLESS_ENABLE, "true", remedy)
     for key in given.keys() & TOPIC_DEFINITIONS.keys():
         if (doc := TOPIC_DEFINITIONS[key].doc).startswith("No effect"):
             logger.warning("topic_config_without_effect", key=key, reason=doc)

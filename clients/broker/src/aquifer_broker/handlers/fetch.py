@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import AsyncIterator, Sequence
 from contextlib import ExitStack, asynccontextmanager, suppress
-from typing import Any
+from typing import Any, Final
 
 import structlog
 from aquifer_core.cluster import TopicInfo
@@ -12,6 +12,7 @@ from aquifer_core.formats.batch_layout import BATCH_HEADER_BYTES
 from aquifer_core.ids import TopicIdPartition
 from kio.schema.errors import ErrorCode
 
+from aquifer_broker.diskless.zones import zone_of
 from aquifer_broker.handlers.fetch_read import FetchPass, FetchTarget, PartitionRead
 from aquifer_broker.handlers.fetch_remote import read_remote
 from aquifer_broker.handlers.services import BrokerServices, topic_key
@@ -23,6 +24,9 @@ from aquifer_broker.protocol.traffic_metrics import fetched
 from aquifer_broker.replication.fetcher import FETCH_VERSION
 
 logger = structlog.get_logger(__name__)
+
+# How long a slow WAL download can hide new records of other partitions.
+_DOWNLOAD_POLL_S: Final = 0.1
 
 
 class FetchHandler:
@@ -38,7 +42,7 @@ class FetchHandler:
             return await self._replica_fetch(call)
         if getattr(body, "session_id", 0) != 0:
             return {"error_code": ErrorCode.fetch_session_id_not_found, "responses": ()}
-        async with self._enough(body, self._targets(body), call.client) as reads:
+        async with self._enough(call, self._targets(body)) as reads:
             self._services.hot.fetched(
                 call.client,
                 local=any(read.size_bytes for read in reads),
@@ -86,18 +90,23 @@ class FetchHandler:
 
     @asynccontextmanager
     async def _enough(
-        self, body: Any, targets: Sequence[FetchTarget], client: Client
+        self, call: Call, targets: Sequence[FetchTarget]
     ) -> AsyncIterator[Sequence[PartitionRead]]:
         """Reads until it is enough, or time is up; holds nothing while it waits for more, which is read again."""
         loop = asyncio.get_running_loop()
+        body, client = call.body, call.client
         deadline_s = loop.time() + millis(body.max_wait) / 1000
+        download_deadline_s = loop.time() + self._services.config.remote_fetch_max_wait_ms / 1000
         max_bytes = min(body.max_bytes, self._services.config.fetch_max_bytes)
         # Never wait for more bytes than the fetch may return.
         min_bytes = min(body.min_bytes, max_bytes)
         while True:
-            with self._pass(body, max_bytes, client) as fetch_pass:
+            with self._pass(call, max_bytes) as fetch_pass:
                 reads = [await fetch_pass.read(target) for target in targets]
                 size_bytes = sum(read.size_bytes for read in reads)
+                if fetch_pass.downloads and not size_bytes:
+                    # Committed records exist, so even a fetch without a wait should get some.
+                    min_bytes, deadline_s = max(min_bytes, 1), max(deadline_s, download_deadline_s)
                 if (
                     size_bytes >= min_bytes
                     or (size_bytes and fetch_pass.cut_short)
@@ -107,17 +116,23 @@ class FetchHandler:
                 ):
                     yield reads
                     return
+            if fetch_pass.downloads:
+                timeout_s = min(_DOWNLOAD_POLL_S, deadline_s - loop.time())
+                await asyncio.wait(fetch_pass.downloads, timeout=timeout_s)
+                continue
             await _wait_for_records(
                 reads, _isolation(body), min_bytes - size_bytes, deadline_s, client
             )
 
-    def _pass(self, body: Any, max_bytes: int, client: Client) -> FetchPass:
+    def _pass(self, call: Call, max_bytes: int) -> FetchPass:
+        body = call.body
         return FetchPass(
             self._services,
             isolation=_isolation(body),
             rack=getattr(body, "rack_id", None),
             max_bytes=max_bytes,
-            reader=client,
+            reader=call.client,
+            has_zone=zone_of(call.request.client_id) is not None,
         )
 
 

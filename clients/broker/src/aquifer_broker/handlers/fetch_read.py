@@ -1,5 +1,6 @@
 """One pass over the partitions of a fetch: reads local data and collects remote reads."""
 
+import asyncio
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, Self
@@ -11,7 +12,9 @@ from aquifer_core.formats.transaction_index import AbortedTransaction
 from aquifer_core.ids import TopicIdPartition
 from kio.schema.errors import ErrorCode
 
+from aquifer_broker.diskless.zones import is_diskless
 from aquifer_broker.handlers.error_codes import error_code_of
+from aquifer_broker.handlers.forwarding import is_beyond_leader
 from aquifer_broker.handlers.remote_log import RemoteReadRequest
 from aquifer_broker.handlers.services import BrokerServices
 from aquifer_broker.log.values import FetchIsolation, LogOffsets
@@ -72,6 +75,7 @@ class FetchPass:
 
     Attributes:
         cut_short: records were left out because the response budget is used up.
+        downloads: of diskless records that were left out because they are not materialised yet.
     """
 
     def __init__(
@@ -82,8 +86,12 @@ class FetchPass:
         max_bytes: int,
         reader: object | None = None,
         rack: str | None = None,
+        has_zone: bool = False,
     ) -> None:
-        """`rack` is the consumer's, possibly empty; None if its protocol version cannot read from followers."""
+        """`rack` is the consumer's, possibly empty; None if its protocol version cannot read from followers.
+
+        With `has_zone`, it may take this broker for the leader of a diskless partition.
+        """
         self._services = services
         self._reader = reader
         self._isolation = isolation
@@ -93,6 +101,8 @@ class FetchPass:
         self._reads: list[PartitionRead] = []
         self._held_bytes = 0
         self.cut_short = False
+        self.downloads: list[asyncio.Future[None]] = []
+        self._has_zone = has_zone
 
     def __enter__(self) -> Self:
         return self
@@ -124,10 +134,22 @@ class FetchPass:
         except Exception:
             logger.exception("read_failed", partition=str(target.topic))
             read.error = ErrorCode.unknown_server_error
-        if not hosted.is_leader and (read.diverging or read.error is ErrorCode.offset_out_of_range):
+        is_misplaced = read.diverging or read.error is ErrorCode.offset_out_of_range
+        if is_misplaced and not hosted.is_leader and not await self._leader_agrees(hosted, target):
             # A follower may just be behind; only the leader can tell a consumer to reset its position.
             read.diverging, read.error = None, ErrorCode.not_leader_or_follower
         return read
+
+    def _stands_in(self, topic: str) -> bool:
+        return self._has_zone and is_diskless(self._services.view.topic(topic))
+
+    async def _leader_agrees(self, follower: Partition, target: FetchTarget) -> bool:
+        """A consumer that takes this broker for the leader would only come back here."""
+        offset, epoch = target.fetch_offset, target.last_fetched_epoch
+        return self._stands_in(follower.topic_id_partition.topic) and (
+            offset < follower.log.log_start_offset
+            or await is_beyond_leader(self._services, follower, offset, epoch)
+        )
 
     def _locate(self, target: FetchTarget) -> Partition | ErrorCode:
         by_id = not isinstance(target.key[0], str) and target.partition >= 0
@@ -135,7 +157,8 @@ class FetchPass:
         if target.topic is None:
             return unknown
         partitions = self._services.partitions
-        find = partitions.leader if self._rack is None else partitions.readable
+        may_follow = self._rack is not None or self._stands_in(target.topic.topic)
+        find = partitions.readable if may_follow else partitions.leader
         hosted = find(target.topic.topic, target.partition, target.current_leader_epoch)
         if isinstance(hosted, Partition) and hosted.topic_id_partition != target.topic:
             # The topic was deleted while the fetch waited, and another has its name.
@@ -143,6 +166,9 @@ class FetchPass:
         return hosted
 
     async def _read_local(self, read: PartitionRead, hosted: Partition) -> None:
+        if download := hosted.log.diskless.prepare(read.target.fetch_offset, self._isolation):
+            self.downloads.append(download)
+            return
         wanted_bytes = self._wanted_bytes(read)
         granted_bytes = self._granted_bytes(wanted_bytes)
         result = await hosted.log.read(
@@ -211,7 +237,10 @@ class FetchPass:
         services, offset = self._services, read.target.fetch_offset
         if (
             self._rack
-            and services.config.values["replica.selector.class"]
+            and (
+                services.config.values["replica.selector.class"]
+                or hosted.log.config.diskless_enable
+            )
             and offset >= hosted.log.log_start_offset
         ):
             read.preferred_replica = follower_in_rack(hosted, services.view, self._rack, offset)

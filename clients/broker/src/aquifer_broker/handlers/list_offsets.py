@@ -7,7 +7,12 @@ from enum import IntEnum
 from typing import Any, Final
 
 import structlog
-from aquifer_core.errors import AquiferError, ErrorReason, RemoteStorageUnavailableError
+from aquifer_core.errors import (
+    AquiferError,
+    ErrorReason,
+    OffsetOutOfRangeError,
+    RemoteStorageUnavailableError,
+)
 from kio.schema.errors import ErrorCode
 
 from aquifer_broker.handlers.error_codes import error_code_of
@@ -168,7 +173,11 @@ class ListOffsetsHandler:
         if remote is not None and log.tiering_enabled and has_remote_part:
             record = await remote.offset_for_timestamp(log, lookup.timestamp)
         if record is None:
-            record = await log.offset_for_timestamp(lookup.timestamp)
+            try:
+                record = await log.offset_for_timestamp(lookup.timestamp)
+            except OffsetOutOfRangeError:
+                # Diskless records left the local log during the search.
+                return await self._by_time(lookup)
         return _of_record(record)
 
 

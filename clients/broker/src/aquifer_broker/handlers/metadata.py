@@ -9,6 +9,7 @@ from aquifer_core.ids import KafkaUuid
 from kio.schema.errors import ErrorCode
 
 from aquifer_broker.cluster.view import ClusterView
+from aquifer_broker.diskless.zones import is_diskless, zone_leader, zone_of
 from aquifer_broker.handlers.services import BrokerServices
 from aquifer_broker.handlers.topic_creation import TopicCreation, check_topic_name
 from aquifer_broker.protocol.dispatch import Answer, Call
@@ -69,7 +70,7 @@ class MetadataHandler:
         requested = call.body.topics
         if requested is None or (call.version == 0 and not requested):
             topics = self._services.view.topics.values()
-            return [self._describe(topic, call.client.listener) for topic in topics]
+            return [self._describe(topic, call) for topic in topics]
         missing = [each.name for each in requested if self._is_missing(each)]
         errors: dict[str, ErrorCode] = {}
         may_create = self._services.config.auto_create_topics and getattr(
@@ -77,15 +78,15 @@ class MetadataHandler:
         )
         if missing and may_create:
             errors = await self._creation.create_automatically(missing)
-        return [self._one(each, call.client.listener, errors) for each in requested]
+        return [self._one(each, call, errors) for each in requested]
 
     def _is_missing(self, requested: Any) -> bool:
         return requested.name is not None and self._services.topic_of(requested) is None
 
-    def _one(self, requested: Any, listener: str, errors: dict[str, ErrorCode]) -> dict[str, Any]:
+    def _one(self, requested: Any, call: Call, errors: dict[str, ErrorCode]) -> dict[str, Any]:
         topic = self._services.topic_of(requested)
         if topic is not None:
-            return self._describe(topic, listener)
+            return self._describe(topic, call)
         topic_id = getattr(requested, "topic_id", None)
         if topic_id is not None:
             error = ErrorCode.unknown_topic_id
@@ -97,9 +98,14 @@ class MetadataHandler:
         name = requested.name if requested.name is not None else ""
         return {"error_code": error, "name": name, "topic_id": topic_id, "partitions": ()}
 
-    def _describe(self, topic: TopicInfo, listener: str) -> dict[str, Any]:
-        view = self._services.view
-        return _topic(topic, [_partition(view, each, listener) for each in topic.partitions])
+    def _describe(self, topic: TopicInfo, call: Call) -> dict[str, Any]:
+        view, listener = self._services.view, call.client.listener
+        partitions = [_partition(view, each, listener) for each in topic.partitions]
+        if is_diskless(topic) and (zone := zone_of(call.request.client_id)):
+            for info, entry in zip(topic.partitions, partitions, strict=True):
+                if entry["error_code"] is ErrorCode.none:
+                    entry["leader_id"] = zone_leader(view, info, zone, listener)
+        return _topic(topic, partitions)
 
 
 class DescribeTopicPartitionsHandler:

@@ -1,9 +1,11 @@
 """Produce: appends record batches to the log."""
 
+import asyncio
 from functools import partial
 from typing import Any, ClassVar, Final
 
 import structlog
+from aquifer_core.cluster import TopicInfo
 from aquifer_core.errors import (
     AquiferError,
     InvalidRequestError,
@@ -14,9 +16,13 @@ from aquifer_core.formats.checksum import Buffer
 from aquifer_core.formats.record_batch import iter_batches, validate_crc
 from kio.schema.errors import ErrorCode
 
+from aquifer_broker.diskless.messages import Commit
+from aquifer_broker.diskless.zones import is_diskless
 from aquifer_broker.handlers.error_codes import error_code_of
+from aquifer_broker.handlers.produce_diskless import DisklessWrites
 from aquifer_broker.handlers.services import INTERNAL_TOPICS, BrokerServices, topic_key
 from aquifer_broker.log.append.client_batch import validate_client_batch_async
+from aquifer_broker.log.values import AppendInfo
 from aquifer_broker.protocol.client import Deferred
 from aquifer_broker.protocol.dispatch import Answer, Call
 from aquifer_broker.protocol.entities import millis
@@ -48,32 +54,44 @@ class ProduceHandler:
         body = call.body
         topics: list[dict[str, Any]] = []
         commits = PendingCommits(millis(body.timeout) / 1000)
+        diskless = DisklessWrites(self._services, call.client)
         for requested in body.topic_data:
             partitions = [
-                await self._append(body, requested, data, commits)
+                await self._append(body, requested, data, commits, diskless)
                 for data in requested.partition_data
             ]
             topics.append({**topic_key(requested), "partition_responses": partitions})
+        stored = diskless.seal()
         if body.acks == 0:
             _close_on_failure(topics)
             return None
         response = {"responses": topics}
-        return Deferred(partial(_when_committed, commits, response)) if commits else response
+        if commits or stored is not None:
+            return Deferred(partial(_when_committed, commits, stored, response))
+        return response
 
     async def _append(
-        self, body: Any, requested: Any, data: Any, commits: PendingCommits
+        self,
+        body: Any,
+        requested: Any,
+        data: Any,
+        commits: PendingCommits,
+        diskless: DisklessWrites,
     ) -> dict[str, Any]:
         hosted = self._leader_or_refusal(body, requested, data)
         if isinstance(hosted, ErrorCode):
             return _refused(data.index, hosted)
-        epoch, acks_all = hosted.leader_epoch, body.acks == _ALL
         try:
+            if isinstance(hosted, TopicInfo):
+                return await diskless.add(body, hosted, data)
+            epoch, acks_all = hosted.leader_epoch, body.acks == _ALL
             batch = await validate_client_batch_async(
                 data.records,
                 hosted.log.config,
                 self._services.clock.now_ms(),
                 allow_zstd=body.__version__ >= 7,
             )
+            await diskless.drain(hosted.topic_id_partition, batch)
             _check_transactions(body.transactional_id, batch.data)
             info = await hosted.append(batch, leader_epoch=epoch, require_min_isr=acks_all)
         except StaleLeaderEpochError as error:
@@ -87,7 +105,7 @@ class ProduceHandler:
             ]
             return {**_refused(data.index, code, str(error)), "record_errors": record_errors}
         except Exception:
-            logger.exception("append_failed", partition=str(hosted.topic_id_partition))
+            logger.exception("append_failed", topic=str(topic_key(requested)), partition=data.index)
             return _refused(data.index, ErrorCode.unknown_server_error)
         answer = {
             "index": data.index,
@@ -103,7 +121,10 @@ class ProduceHandler:
             produced(hosted.topic_id_partition.topic, info.size_bytes)
         return answer
 
-    def _leader_or_refusal(self, body: Any, requested: Any, data: Any) -> Partition | ErrorCode:
+    def _leader_or_refusal(
+        self, body: Any, requested: Any, data: Any
+    ) -> Partition | TopicInfo | ErrorCode:
+        """A diskless partition needs no leader here, and yields its topic."""
         refusal = _refuse(body, data)
         if refusal is not ErrorCode.none:
             return refusal
@@ -113,7 +134,22 @@ class ProduceHandler:
         if topic is None:
             by_id = hasattr(requested, "topic_id")
             return ErrorCode.unknown_topic_id if by_id else ErrorCode.unknown_topic_or_partition
+        if is_diskless(topic) and topic.partition(data.index) is not None:
+            return topic
         return self._services.partitions.leader(topic.name, data.index)
+
+
+async def append_placeholder(
+    services: BrokerServices, partition: Partition, commit: Commit
+) -> AppendInfo:
+    """Appends a diskless batch on its leader, under the same checks as a classic one."""
+    del services
+    _check_transactions(commit.options.transactional_id, commit.placeholder.data)
+    return await partition.append(
+        commit.placeholder,
+        leader_epoch=commit.leader_epoch,
+        require_min_isr=commit.options.acks_all,
+    )
 
 
 def _refuse(body: Any, data: Any) -> ErrorCode:
@@ -137,8 +173,12 @@ def _check_transactions(transactional_id: str | None, records: Buffer) -> None:
         raise _UnregisteredTransactionError("transactions are not supported by this cluster")
 
 
-async def _when_committed(commits: PendingCommits, response: Answer) -> Answer:
+async def _when_committed(
+    commits: PendingCommits, stored: asyncio.Future[Any] | None, response: Answer
+) -> Answer:
     await commits.wait()
+    if stored is not None:
+        await asyncio.shield(stored)
     return response
 
 

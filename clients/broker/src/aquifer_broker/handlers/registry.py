@@ -7,6 +7,7 @@ from aquifer_broker.handlers.configs import (
 )
 from aquifer_broker.handlers.fetch import FetchHandler
 from aquifer_broker.handlers.fetch_backoff import FetchBackoff
+from aquifer_broker.handlers.forwarding import LeaderForwarding
 from aquifer_broker.handlers.group_admin import (
     DeleteGroupsHandler,
     DescribeGroupsHandler,
@@ -59,7 +60,7 @@ def build_handlers(services: BrokerServices, creation: TopicCreation) -> dict[Ap
     return {
         ApiKey.PRODUCE: ProduceHandler(services),
         ApiKey.FETCH: FetchBackoff(FetchHandler(services)),
-        ApiKey.LIST_OFFSETS: ListOffsetsHandler(services),
+        ApiKey.LIST_OFFSETS: LeaderForwarding(services, ListOffsetsHandler(services)),
         ApiKey.METADATA: MetadataHandler(services, creation),
         ApiKey.OFFSET_COMMIT: OffsetCommitHandler(services),
         ApiKey.OFFSET_FETCH: OffsetFetchHandler(services),
@@ -73,9 +74,11 @@ def build_handlers(services: BrokerServices, creation: TopicCreation) -> dict[Ap
         ApiKey.API_VERSIONS: ApiVersionsHandler(),
         ApiKey.CREATE_TOPICS: CreateTopicsHandler(services, creation),
         ApiKey.DELETE_TOPICS: DeleteTopicsHandler(services),
-        ApiKey.DELETE_RECORDS: DeleteRecordsHandler(services),
+        ApiKey.DELETE_RECORDS: LeaderForwarding(services, DeleteRecordsHandler(services)),
         ApiKey.INIT_PRODUCER_ID: InitProducerIdHandler(services),
-        ApiKey.OFFSET_FOR_LEADER_EPOCH: OffsetForLeaderEpochHandler(services),
+        ApiKey.OFFSET_FOR_LEADER_EPOCH: LeaderForwarding(
+            services, OffsetForLeaderEpochHandler(services)
+        ),
         ApiKey.DESCRIBE_CONFIGS: DescribeConfigsHandler(services),
         ApiKey.ALTER_CONFIGS: AlterConfigsHandler(services),
         ApiKey.ALTER_REPLICA_LOG_DIRS: AlterReplicaLogDirsHandler(services),

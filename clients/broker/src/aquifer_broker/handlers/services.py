@@ -13,6 +13,7 @@ from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.config.broker_config import BrokerConfig
 from aquifer_broker.coordination.group_coordinator import GroupCoordinator
 from aquifer_broker.coordination.producer_ids import ProducerIdAllocator
+from aquifer_broker.diskless.writer import WalWriter
 from aquifer_broker.handlers.hot_traffic import HotTraffic
 from aquifer_broker.handlers.remote_log import RemoteLog
 from aquifer_broker.log.manager import LogManager
@@ -37,7 +38,7 @@ def topic_key(requested: object) -> dict[str, Any]:
 
 @dataclass(slots=True, kw_only=True)
 class BrokerServices:
-    """The parts of a broker node; `remote` is None when tiering is disabled."""
+    """The parts of a broker node; `remote` and `wal` are None when tiering is disabled."""
 
     config: BrokerConfig
     clock: Clock
@@ -53,6 +54,7 @@ class BrokerServices:
     peer_requests: PeerDispatcher
     replication: ReplicaManager
     remote: RemoteLog | None = None
+    wal: WalWriter | None = None
     hot: HotTraffic = field(default_factory=HotTraffic)
 
     def sender_of(self, call: Call) -> int | None:

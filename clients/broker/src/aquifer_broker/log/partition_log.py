@@ -25,8 +25,14 @@ from aquifer_broker.log.dirs.log_copy import LogCopy
 from aquifer_broker.log.dirs.log_dir import LogDir
 from aquifer_broker.log.dirs.move_completion import install_copy
 from aquifer_broker.log.disk_work import on_disk
+from aquifer_broker.log.diskless.log import DisklessLog
 from aquifer_broker.log.producers.snapshots import write_snapshot
-from aquifer_broker.log.reader import local_aborted_transactions, read_log, size_between
+from aquifer_broker.log.reader import (
+    local_aborted_transactions,
+    read_log,
+    read_materialised,
+    size_between,
+)
 from aquifer_broker.log.recovery.epoch_rebuild import add_older_entries
 from aquifer_broker.log.recovery.loader import LogCheckpoints, load_log
 from aquifer_broker.log.recovery.remote_check import remove_check
@@ -76,6 +82,7 @@ class PartitionLog:
         """Takes over a loaded log; use `open`."""
         self._state = state
         self._guard = LogGuard(resources.guard, str(state.topic_id_partition))
+        self.diskless = DisklessLog(state, self._guard)
         self._waiters = LogWaiters()
         self._resources = resources
         self._replicated = True
@@ -180,11 +187,16 @@ class PartitionLog:
         return self._state.segments.size_bytes
 
     @property
+    def logical_bytes(self) -> int:
+        """As `size_bytes`, counting each placeholder as the batch that it refers to."""
+        return self._state.segments.logical_bytes
+
+    @property
     def local_only_bytes(self) -> int:
         """Bytes of the segments that are not known to be remote, the active one included."""
         highest = self._state.highest_offset_in_remote_storage
         return sum(
-            segment.size_bytes
+            self._state.segments.logical_bytes_of(segment)
             for segment in self._state.segments.from_offset(highest + 1)
             if segment.base_offset > highest
         )
@@ -281,11 +293,22 @@ class PartitionLog:
     ) -> LogRead:
         """File bytes from the batch holding `fetch_offset`, of one segment, never past the bound of the isolation.
 
+        Only LOG_END returns placeholders. Other reads materialise them, and raise `UnavailableError` if they cannot.
+
         Raises:
             OffsetOutOfRangeError: outside [local_log_start_offset, log_end_offset]; the offset is remote when
                 log_start_offset <= fetch_offset < local_log_start_offset.
         """
         with self._guard:
+            if (located := self.diskless.locate(fetch_offset, isolation)) is not None:
+                return await read_materialised(
+                    self._state,
+                    self.diskless,
+                    located,
+                    max_bytes,
+                    min_one_batch=min_one_batch,
+                    isolation=isolation,
+                )
             return await read_log(
                 self._state,
                 fetch_offset,
@@ -307,12 +330,12 @@ class PartitionLog:
     async def offset_for_timestamp(self, timestamp_ms: int) -> TimestampAndOffset | None:
         """First record of the LOCAL log at or after a time; None: none."""
         with self._guard:
-            return await find_by_timestamp(self._state, timestamp_ms)
+            return await find_by_timestamp(self._state, self.diskless, timestamp_ms)
 
     async def max_timestamp(self) -> TimestampAndOffset | None:
         """The record with the largest timestamp of the local log; None: there is none."""
         with self._guard:
-            return await find_max_timestamp(self._state)
+            return await find_max_timestamp(self._state, self.diskless)
 
     def rolled_segments(
         self, from_offset: int = 0, limit: int | None = None
@@ -349,7 +372,7 @@ class PartitionLog:
         Raises:
             RemoteResourceNotFoundError: no such rolled segment.
         """
-        return export_segment(self._state, base_offset, self._guard)
+        return export_segment(self._state, base_offset, self._guard, self.diskless)
 
     async def append(
         self,
@@ -409,6 +432,12 @@ class PartitionLog:
         """Records what was copied; never decreases."""
         state = self._state
         state.highest_offset_in_remote_storage = max(state.highest_offset_in_remote_storage, offset)
+
+    def serve_remotely_below(self, offset: int) -> None:
+        """Raises the local log start to a released offset, because WAL files below it may be gone."""
+        if offset > self._state.first_local_offset:
+            self._state.first_local_offset = offset
+            self._waiters.wake()
 
     async def increase_log_start_offset(self, offset: int, *, reason: str = "") -> bool:
         """Raises the log start (DeleteRecords, retention); a lower value does nothing. Idempotent.

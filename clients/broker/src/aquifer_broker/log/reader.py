@@ -5,6 +5,8 @@ from collections.abc import Sequence
 from aquifer_core.errors import OffsetOutOfRangeError
 from aquifer_core.formats.transaction_index import AbortedTransaction, collect_aborted
 
+from aquifer_broker.log.diskless.log import DisklessLog
+from aquifer_broker.log.diskless.segment import DisklessSegment
 from aquifer_broker.log.segments.segment import LogSegment
 from aquifer_broker.log.state import LogState
 from aquifer_broker.log.values import FetchIsolation, LogRead
@@ -49,10 +51,32 @@ async def read_log(
     return LogRead(records=records, offsets=offsets, aborted_transactions=aborted)
 
 
+async def read_materialised(
+    state: LogState,
+    diskless: DisklessLog,
+    located: tuple[DisklessSegment, range],
+    max_bytes: int,
+    *,
+    min_one_batch: bool,
+    isolation: FetchIsolation,
+) -> LogRead:
+    """As `read_log`, for the batches that `DisklessLog.locate` found."""
+    segment, batches = located
+    batches = segment.limited(batches, max_bytes)
+    if not min_one_batch and segment.size_of(batches) > max_bytes:
+        batches = batches[:0]
+    offsets, aborted = state.offsets(), None
+    if isolation is FetchIsolation.TXN_COMMITTED:
+        start, end = segment.offsets[batches.start], segment.offsets[batches.stop]
+        aborted = _collect(state, start, start, end) if batches else ()
+    records = await diskless.records(segment, batches) if batches else b""
+    return LogRead(records=records, offsets=offsets, aborted_transactions=aborted)
+
+
 def size_between(state: LogState, start_offset: int, end_offset: int) -> int:
-    """Bytes of the local batches from one offset up to another, exclusive."""
+    """Logical bytes of the local batches from one offset up to another, exclusive."""
     return sum(
-        _end_position(state, segment, end_offset) - _end_position(state, segment, start_offset)
+        _logical_end(state, segment, end_offset) - _logical_end(state, segment, start_offset)
         for segment in state.segments.from_offset(start_offset)
         if segment.base_offset < end_offset
     )
@@ -87,6 +111,12 @@ def _end_position(state: LogState, segment: LogSegment, bound: int) -> int:
         return segment.size_bytes
     place = segment.find(bound)
     return segment.size_bytes if place is None else place.position
+
+
+def _logical_end(state: LogState, segment: LogSegment, bound: int) -> int:
+    if (summary := state.segments.diskless.get(segment)) is not None:
+        return summary.logical_positions[summary.number_of(bound)]
+    return _end_position(state, segment, bound)
 
 
 def _aborted(

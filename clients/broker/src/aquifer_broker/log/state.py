@@ -28,6 +28,8 @@ class LogState:
         cleaned: Progress of compaction.
         closed: No more segments will be ended.
         highest_offset_in_remote_storage: -1: none known.
+        wal_floor: Placeholders of this WAL epoch and earlier ones are refused.
+        wal_released_offset: Placeholders below it no longer need their WAL files.
         epochs_saved: Whether the checkpoint file has the leader epochs as they are.
         may_lack_records: Local files were lost that remote storage may have; set until the two were compared.
         epochs_completed: Remote storage was asked for leader epochs older than the local log.
@@ -46,6 +48,8 @@ class LogState:
     high_watermark: int
     recovery_point: int
     highest_offset_in_remote_storage: int = -1
+    wal_floor: int = -1
+    wal_released_offset: int = 0
     finished: list[LogSegment] = field(default_factory=list)
     cleaned: CleanerCheckpoint = field(default_factory=CleanerCheckpoint)
     closed: bool = False

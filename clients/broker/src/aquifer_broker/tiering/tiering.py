@@ -2,6 +2,7 @@
 
 from collections.abc import Callable
 from contextlib import AsyncExitStack
+from functools import partial
 from typing import Final
 
 import structlog
@@ -23,7 +24,11 @@ from aquifer_broker.config.remote_keys import (
     STORAGE_PREFIX,
 )
 from aquifer_broker.config.suite_tls import client_tls, role_tls, server_tls
+from aquifer_broker.diskless.components import DisklessComponents
+from aquifer_broker.diskless.store import connect_store
 from aquifer_broker.handlers.hot_traffic import HotTraffic
+from aquifer_broker.handlers.produce import append_placeholder
+from aquifer_broker.handlers.services import BrokerServices
 from aquifer_broker.log.manager import LogManager
 from aquifer_broker.replication.follower import RemoteBootstrap
 from aquifer_broker.replication.partition import Partition
@@ -100,6 +105,7 @@ class TieringComponents:
         self.read_yield: ReadBackpressure | None = None
         self.bootstrap: RemoteBootstrap | None = None
         self._running = AsyncExitStack()
+        self._diskless_parts: tuple[RemoteLogMetadataManager, ManagerClient, BrokerLogs]
         self._server: GrpcServer | None = None
         self._announcer: Announcer | None = None
         self._remote_log: TieredRemoteLog | None = None
@@ -139,6 +145,35 @@ class TieringComponents:
     async def __aexit__(self, *_: object) -> None:
         await self._running.aclose()
 
+    async def start_diskless(self, running: AsyncExitStack, services: BrokerServices) -> None:
+        """Enables diskless topics if the broker can reach the storage service; `running` stops them."""
+        values = self._config.values
+        is_grpc = values["remote.log.storage.manager.class.name"] == GRPC_STORAGE_MANAGER
+        properties = self._storage_properties() if is_grpc else role_tls(values)
+        store = await connect_store(
+            running, self._cluster_id, properties, values["diskless.storage.endpoints"]
+        )
+        if store is None:
+            return
+        metadata, manager, broker_logs = self._diskless_parts
+        diskless = DisklessComponents(
+            values,
+            node_id=self._config.node_id,
+            view=services.view,
+            logs=self._logs,
+            partitions=self._partitions,
+            clock=services.clock,
+            peer=services.peers.peer,
+            append=partial(append_placeholder, services),
+            store=store,
+            metadata=metadata,
+            register=manager.register_wal_file,
+        )
+        await running.enter_async_context(diskless)
+        services.wal, broker_logs.wal_reports = diskless.writer, diskless.reports
+        for kind, handler in diskless.peer_handlers.items():
+            services.peer_requests.register(kind, handler)
+
     async def _start(self, starting: AsyncExitStack) -> None:
         config = self._config
         storage = self._storage_class()
@@ -164,9 +199,9 @@ class TieringComponents:
         )
         starting.push_async_callback(reads.close)
         roles = HostedRoles(self._partitions)
-        self._server = await starting.enter_async_context(
-            self._broker_log_server(BrokerLogs(roles.find, storage))
-        )
+        broker_logs = BrokerLogs(roles.find, storage)
+        self._diskless_parts = (metadata, manager, broker_logs)
+        self._server = await starting.enter_async_context(self._broker_log_server(broker_logs))
         announcer = self._announcer = Announcer(
             manager,
             broker_log_address=lambda: self.broker_log_address,

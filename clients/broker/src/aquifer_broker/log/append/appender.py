@@ -9,6 +9,9 @@ from aquifer_core.formats.record_batch import RecordBatch
 from aquifer_broker.log.append.plan import AppendPlan, plan_leader_append, plan_replica_append
 from aquifer_broker.log.append.roll import roll_log
 from aquifer_broker.log.append.validation import AnalyzedRecords, analyze_records
+from aquifer_broker.log.diskless.admission import check_above_floor, find_commit
+from aquifer_broker.log.diskless.placeholder import coordinates_of, is_placeholder, logical_size
+from aquifer_broker.log.diskless.segment import DisklessSegment
 from aquifer_broker.log.producers.entry import BatchMetadata
 from aquifer_broker.log.resources import LogResources
 from aquifer_broker.log.segments.segment import LogSegment
@@ -34,6 +37,14 @@ def append_records(
             log_start_offset=state.log_start_offset,
             size_bytes=0,
         )
+    # The data batches of one append come from one segment, so they are of one kind.
+    data = next((batch for batch in analyzed.batches if not batch.is_control), None)
+    is_diskless = None if data is None else is_placeholder(data)
+    stored = None
+    if data is not None and is_diskless and origin is AppendOrigin.CLIENT:
+        stored = coordinates_of(data)
+        if (earlier := find_commit(state, stored)) is not None:
+            return earlier
     markers = [
         decode_end_txn_batch(batch) if batch.is_control else None for batch in analyzed.batches
     ]
@@ -41,8 +52,13 @@ def append_records(
         duplicate = state.producers.check(batch, origin, marker)
         if duplicate is not None:
             return _duplicate_info(state, duplicate)
+    if stored is not None:
+        check_above_floor(state, stored)
     plan = _plan(state, analyzed, leader_epoch, origin, now_ms)
-    segment = _segment_for(state, resources, plan, now_ms)
+    added_bytes = sum(map(logical_size, analyzed.batches)) if is_diskless else plan.size_bytes
+    segment = _segment_for(state, resources, plan, added_bytes, now_ms)
+    if is_diskless is not None and is_diskless != (segment in state.segments.diskless):
+        segment = _change_kind(state, resources, plan.first_offset, now_ms)
     segment.append(plan.pieces, plan.batches, plan.size_bytes)
     _update_state(state, segment, plan, analyzed.batches, markers)
     return AppendInfo(
@@ -76,18 +92,30 @@ def _plan(
 
 
 def _segment_for(
-    state: LogState, resources: LogResources, plan: AppendPlan, now_ms: int
+    state: LogState, resources: LogResources, plan: AppendPlan, added_bytes: int, now_ms: int
 ) -> LogSegment:
     active = state.segments.active
     if active.must_roll(
         state.config,
-        added_bytes=plan.size_bytes,
+        added_bytes=added_bytes + state.segments.logical_bytes_of(active) - active.size_bytes,
         max_timestamp_ms=plan.max_timestamp_ms,
         last_offset=plan.last_offset,
         now_ms=now_ms,
     ):
         return roll_log(state, resources, plan.first_offset)
     return active
+
+
+def _change_kind(state: LogState, resources: LogResources, offset: int, now_ms: int) -> LogSegment:
+    """Switches between inline records and placeholders. Control batches fit either kind."""
+    segments = state.segments
+    if segments.active in segments.diskless:
+        return roll_log(state, resources, offset)
+    summary = DisklessSegment.scan(segments.active, now_ms)
+    if not summary.is_complete:
+        summary = DisklessSegment(roll_log(state, resources, offset), now_ms)
+    segments.diskless[summary.segment] = summary
+    return summary.segment
 
 
 def _update_state(
@@ -98,6 +126,9 @@ def _update_state(
     markers: Sequence[EndTxnMarker | None],
 ) -> None:
     state.segments.size_bytes += plan.size_bytes
+    if (summary := state.segments.diskless.get(segment)) is not None:
+        for batch, appended in zip(batches, plan.batches, strict=True):
+            summary.add(batch, appended)
     for entry in plan.epochs:
         if state.leader_epochs.assign(entry.epoch, entry.start_offset):
             state.epochs_saved = False

@@ -31,6 +31,7 @@ from aquifer_core.formats.record_scan import renumber_records, scan_records
 from aquifer_core.formats.records import decode_records
 
 from aquifer_broker.log.config import LogConfig
+from aquifer_broker.log.diskless.placeholder import PLACEHOLDER_MASK
 from aquifer_broker.log.errors import (
     InvalidRecordError,
     InvalidTimestampError,
@@ -102,12 +103,19 @@ def _validate_header(records: Buffer, config: LogConfig) -> RecordBatch:
         raise InvalidRecordError(f"a client's base offset must be 0, not {batch.base_offset}")
     check_batch_size(batch, config)
     validate_crc(batch)
+    _check_fields(batch)
+    return batch
+
+
+def _check_fields(batch: RecordBatch) -> None:
     if batch.attributes & CODEC_MASK > CompressionCodec.ZSTD:
         raise InvalidRecordError(f"unknown codec {batch.attributes & CODEC_MASK}")
     if batch.record_count != batch.last_offset_delta + 1 or batch.record_count < 1:
         raise InvalidRecordError(
             f"record count {batch.record_count} does not match offset deltas 0..{batch.last_offset_delta}"
         )
+    if batch.attributes & PLACEHOLDER_MASK:
+        raise InvalidRecordError("batch attribute bit 14 is reserved for diskless placeholders")
     if batch.is_control or batch.has_delete_horizon:
         raise InvalidRecordError("clients may not write control records or a delete horizon")
     if batch.producer_id >= 0 and (batch.base_sequence < 0 or batch.producer_epoch < 0):
@@ -116,7 +124,6 @@ def _validate_header(records: Buffer, config: LogConfig) -> RecordBatch:
         )
     if batch.is_transactional and batch.producer_id < 0:
         raise InvalidRecordError("a transactional batch must have a producer id")
-    return batch
 
 
 def _validate_records(

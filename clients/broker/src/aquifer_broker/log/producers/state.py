@@ -66,6 +66,10 @@ class ProducerState:
     def __len__(self) -> int:
         return len(self._entries)
 
+    def get(self, producer_id: int) -> ProducerEntry | None:
+        """The state of one producer."""
+        return self._entries.get(producer_id)
+
     def entries(self) -> Iterator[ProducerEntry]:
         """Every producer known."""
         return iter(self._entries.values())

@@ -121,16 +121,19 @@ def _load(
     remove_snapshots_above(directory, end_offset)
     remove_stray_snapshots(directory, {segment.base_offset for segment in segments})
     producers = rebuild_producer_state(directory, segments, end_offset)
+    loaded = LogSegments(segments)
     for segment in segments[:-1]:
+        loaded.summarize(segment)
         # Of thousands of segments few are read; those open their files again.
         segment.release()
+    loaded.summarize(loaded.active)
     high_watermark = max(start, first_base, min(checkpoints.high_watermark, end_offset))
     producers.on_high_watermark(high_watermark)
     return LogState(
         topic_id_partition=topic_id_partition,
         directory=directory,
         config=config,
-        segments=LogSegments(segments),
+        segments=loaded,
         producers=producers,
         leader_epochs=epochs,
         log_start_offset=start,

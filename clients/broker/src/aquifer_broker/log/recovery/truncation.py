@@ -68,6 +68,8 @@ def _drop_tail(state: LogState, offset: int, producers: ProducerState) -> None:
     active = state.segments.active
     active.start_growing()
     state.segments.size_bytes -= active.truncate(offset)
+    state.segments.summarize(active)
+    state.wal_released_offset = min(state.wal_released_offset, offset)
     state.log_end_offset = offset
     state.high_watermark = min(state.high_watermark, offset)
     state.recovery_point = min(state.recovery_point, offset)
@@ -126,6 +128,7 @@ async def restart_log(
     state.leader_epochs.clear()
     for entry in new_epochs:
         state.leader_epochs.assign(entry.epoch, entry.start_offset)
+    state.wal_released_offset = min(state.wal_released_offset, offset)
     state.log_end_offset = state.high_watermark = state.recovery_point = offset
     state.highest_offset_in_remote_storage = min(state.highest_offset_in_remote_storage, offset - 1)
     state.epochs_saved = True

@@ -2,7 +2,8 @@
 
 from collections.abc import Iterator
 from dataclasses import replace
-from itertools import chain, islice, pairwise
+from functools import partial
+from itertools import chain, islice, pairwise, takewhile
 from typing import NamedTuple
 
 from aquifer_broker.log.append.roll import delete_segments, roll_log
@@ -13,6 +14,7 @@ from aquifer_broker.log.retention.policy import (
     SegmentSummary,
     decide_local_retention,
 )
+from aquifer_broker.log.segments.segment import LogSegment
 from aquifer_broker.log.state import LogState
 
 
@@ -37,7 +39,8 @@ def delete_expired_segments(
     decision = decide_local_retention(
         _facts(state), _policy(state), reason, resources.clock.now_ms()
     )
-    doomed = list(islice(state.segments.oldest_first(), decision.segments))
+    expired = islice(state.segments.oldest_first(), decision.segments)
+    doomed = list(takewhile(partial(_may_delete, state), expired))
     if decision.roll or len(doomed) == len(state.segments):
         # There is always an active segment; one that goes is replaced first.
         roll_log(state, resources, state.log_end_offset)
@@ -71,9 +74,18 @@ def _facts(state: LogState) -> Iterator[SegmentSummary]:
         yield SegmentSummary(
             segment.base_offset,
             None if following is None else following.base_offset,
-            segment.size_bytes,
+            state.segments.logical_bytes_of(segment),
             timestamp_ms,
         )
+
+
+def _may_delete(state: LogState, segment: LogSegment) -> bool:
+    """Placeholders keep their WAL files until released, and detect resent commits until fenced."""
+    summary = state.segments.diskless.get(segment)
+    return summary is None or (
+        state.end_of(segment) <= state.wal_released_offset
+        and summary.newest_epoch <= state.wal_floor
+    )
 
 
 def _policy(state: LogState) -> LocalRetentionPolicy:
@@ -91,5 +103,5 @@ def _policy(state: LogState) -> LocalRetentionPolicy:
         high_watermark=state.high_watermark,
         log_end_offset=state.log_end_offset,
         highest_offset_in_remote_storage=state.highest_offset_in_remote_storage,
-        size_bytes=state.segments.size_bytes,
+        size_bytes=state.segments.logical_bytes,
     )

@@ -3,19 +3,22 @@
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator
 
+from aquifer_broker.log.diskless.segment import DisklessSegment
 from aquifer_broker.log.segments.segment import LogSegment
 
 
 class LogSegments:
     """A sorted sequence of segments; once a log is loaded it is never empty."""
 
-    __slots__ = ("_bases", "_segments", "size_bytes")
+    __slots__ = ("_bases", "_segments", "diskless", "size_bytes")
 
     def __init__(self, segments: Iterable[LogSegment] = ()) -> None:
         self._segments = sorted(segments, key=lambda segment: segment.base_offset)
         self._bases = [segment.base_offset for segment in self._segments]
         self.size_bytes = sum(segment.size_bytes for segment in self._segments)
         """Bytes of all `.log` files; the log keeps it current while it appends."""
+        self.diskless: dict[LogSegment, DisklessSegment] = {}
+        """The segments that hold placeholders, oldest first."""
 
     def __len__(self) -> int:
         return len(self._segments)
@@ -36,6 +39,23 @@ class LogSegments:
     def first(self) -> LogSegment:
         """The oldest segment."""
         return self._segments[0]
+
+    @property
+    def logical_bytes(self) -> int:
+        """As `size_bytes`, counting each placeholder as the batch that it refers to."""
+        return self.size_bytes + sum(each.extra_bytes for each in self.diskless.values())
+
+    def logical_bytes_of(self, segment: LogSegment) -> int:
+        """The logical size of one segment."""
+        summary = self.diskless.get(segment)
+        return segment.size_bytes + (0 if summary is None else summary.extra_bytes)
+
+    def summarize(self, segment: LogSegment) -> None:
+        """Finds the placeholders of a segment that was loaded or truncated. Blocks."""
+        self.diskless.pop(segment, None)
+        summary = DisklessSegment.scan(segment, segment.created_ms)
+        if summary.newest_epoch >= 0:
+            self.diskless[segment] = summary
 
     def get(self, base_offset: int) -> LogSegment | None:
         """The segment with exactly this base offset."""
@@ -64,6 +84,7 @@ class LogSegments:
         index = bisect_left(self._bases, segment.base_offset)
         if index < len(self._bases) and self._bases[index] == segment.base_offset:
             self.size_bytes -= self._segments[index].size_bytes
+            self.diskless.pop(self._segments[index], None)
             self._segments[index] = segment
         else:
             self._segments.insert(index, segment)
@@ -75,4 +96,5 @@ class LogSegments:
         index = bisect_left(self._bases, segment.base_offset)
         if index < len(self._segments) and self._segments[index] is segment:
             del self._segments[index], self._bases[index]
+            self.diskless.pop(segment, None)
             self.size_bytes -= segment.size_bytes

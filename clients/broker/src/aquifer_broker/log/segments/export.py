@@ -10,6 +10,8 @@ from aquifer_core.formats.leader_epoch_checkpoint import format_leader_epochs
 from aquifer_core.segment import LogSegmentData
 
 from aquifer_broker.log.dirs.guard import LogGuard
+from aquifer_broker.log.diskless.export import describe_from, materialised_data
+from aquifer_broker.log.diskless.log import DisklessLog
 from aquifer_broker.log.producers.snapshots import snapshot_path
 from aquifer_broker.log.segments.log_file import LogFile
 from aquifer_broker.log.segments.open_files import needs_free_file
@@ -50,10 +52,12 @@ def describe_rolled_segments(
     state: LogState, from_offset: int, limit: int | None
 ) -> Sequence[RolledSegment]:
     """Every segment but the active one, from the one that may hold an offset on; at most `limit`."""
+    if state.segments.diskless:
+        from_offset = max(from_offset, state.local_log_start_offset)
     segments = state.segments.from_offset(from_offset)
     if limit is not None:
         segments = segments[: limit + 1]
-    return [
+    rolled = [
         RolledSegment(
             base_offset=segment.base_offset,
             end_offset=following.base_offset - 1,
@@ -63,18 +67,25 @@ def describe_rolled_segments(
         )
         for segment, following in pairwise(segments)
     ]
+    for index, segment in enumerate(segments[:-1]):
+        if (summary := state.segments.diskless.get(segment)) is not None:
+            rolled[index] = describe_from(summary, from_offset, rolled[index])
+    return rolled
 
 
 @asynccontextmanager
 async def export_segment(
-    state: LogState, base_offset: int, guard: LogGuard
+    state: LogState, base_offset: int, guard: LogGuard, diskless: DisklessLog
 ) -> AsyncIterator[LogSegmentData]:
     """The parts of a rolled segment. Its `.log` file stays readable inside, also when retention deletes it.
 
     Raises:
         RemoteResourceNotFoundError: There is no such segment, or it is the active one.
     """
-    segment = state.segments.get(base_offset)
+    segment = state.segments.floor(base_offset)
+    summary = None if segment is None else state.segments.diskless.get(segment)
+    if summary is None or summary.offsets[summary.number_of(base_offset)] != base_offset:
+        segment = state.segments.get(base_offset)
     following = None if segment is None else state.segments.following(segment)
     if segment is None or following is None:
         raise RemoteResourceNotFoundError(
@@ -92,6 +103,9 @@ async def export_segment(
                 producer_snapshot=_snapshot(state, end),
                 leader_epochs=format_leader_epochs(state.leader_epochs.entries_in_range(-1, end)),
             )
+        if summary is not None:
+            interval_bytes = state.config.index_interval_bytes
+            data = await materialised_data(diskless, summary, base_offset, data, interval_bytes)
         yield data
 
 

@@ -1,14 +1,17 @@
 """Searches the local log by timestamp."""
 
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 
 import structlog
-from aquifer_core.errors import CorruptRecordError
+from aquifer_core.errors import CorruptRecordError, OffsetOutOfRangeError
 from aquifer_core.formats.record_batch import RecordBatch, TimestampType
 from aquifer_core.formats.record_decompression import open_batch
 
 from aquifer_broker.log.disk_work import on_disk
+from aquifer_broker.log.diskless.log import DisklessLog
+from aquifer_broker.log.diskless.segment import DisklessSegment
 from aquifer_broker.log.segments.batch_scan import find_batch, next_batch, read_batch
 from aquifer_broker.log.segments.segment import LogSegment
 from aquifer_broker.log.state import LogState
@@ -17,11 +20,17 @@ from aquifer_broker.log.values import TimestampAndOffset
 logger = structlog.get_logger(__name__)
 
 
-async def find_by_timestamp(state: LogState, timestamp_ms: int) -> TimestampAndOffset | None:
+async def find_by_timestamp(
+    state: LogState, diskless: DisklessLog, timestamp_ms: int
+) -> TimestampAndOffset | None:
     """First record at or after a time, from the local log start on."""
     start_offset = state.local_log_start_offset
     for segment in state.segments_in_step(start_offset):
         if segment.max_timestamp_ms < timestamp_ms:
+            continue
+        if (summary := state.segments.diskless.get(segment)) is not None:
+            if record := await _search_diskless(state, diskless, summary, timestamp_ms):
+                return record
             continue
         entry = segment.time_index.lookup(timestamp_ms)
         position = segment.offset_index.lookup(max(entry.offset, start_offset)).position
@@ -32,8 +41,13 @@ async def find_by_timestamp(state: LogState, timestamp_ms: int) -> TimestampAndO
     return None
 
 
-async def find_max_timestamp(state: LogState) -> TimestampAndOffset | None:
+async def find_max_timestamp(state: LogState, diskless: DisklessLog) -> TimestampAndOffset | None:
     """The record with the largest timestamp; of several the first. None when no record has a timestamp."""
+    while state.segments.diskless:
+        newest_ms = max(_newest_readable_ms(state, segment) for segment in state.segments)
+        # The local log start rises if the search finds that a WAL file is gone.
+        with suppress(OffsetOutOfRangeError):
+            return await find_by_timestamp(state, diskless, newest_ms) if newest_ms >= 0 else None
     segments = [segment for segment in state.segments if segment.max_timestamp_ms >= 0]
     if not segments:
         return None
@@ -43,6 +57,30 @@ async def find_max_timestamp(state: LogState) -> TimestampAndOffset | None:
     search = partial(_search_batch, segment, position, last_offset, timestamp_ms)
     found = await _in_thread(segment, search)
     return None if found is None else _with_epoch(state, found)
+
+
+def _readable(state: LogState, segment: DisklessSegment) -> range:
+    segment.check()
+    return range(*map(segment.number_of, (state.local_log_start_offset, state.high_watermark)))
+
+
+def _newest_readable_ms(state: LogState, segment: LogSegment) -> int:
+    if (summary := state.segments.diskless.get(segment)) is None:
+        return segment.max_timestamp_ms
+    batches = _readable(state, summary)
+    return max(summary.max_timestamps[batches.start : batches.stop], default=-1)
+
+
+async def _search_diskless(
+    state: LogState, diskless: DisklessLog, segment: DisklessSegment, timestamp_ms: int
+) -> TimestampAndOffset | None:
+    start_offset = state.local_log_start_offset
+    for number in _readable(state, segment):
+        if segment.max_timestamps[number] >= timestamp_ms:
+            data = await diskless.records(segment, range(number, number + 1), keep=False)
+            if found := await on_disk(_in_batch, RecordBatch(data), start_offset, timestamp_ms):
+                return _with_epoch(state, found)
+    return None
 
 
 async def _in_thread(

@@ -1,6 +1,6 @@
 """Log operations that the broker offers to the manager, fenced by leader epoch."""
 
-from collections.abc import AsyncGenerator, Callable, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass
 
@@ -17,6 +17,7 @@ from aquifer_core.ids import TopicIdPartition
 from aquifer_core.leader_epoch import LeaderEpochEntry
 from aquifer_core.ports import RemoteStorageManager
 from aquifer_core.segment import CopyResult, RemoteLogSegmentMetadata
+from aquifer_core.wal import WalReport
 
 from aquifer_broker.log.retention.enforcement import RetentionPreview
 from aquifer_broker.log.values import LogOffsets, RolledSegment
@@ -52,6 +53,14 @@ class LogDescription:
     retention_preview: RetentionPreview | None = None
 
 
+WalReports = Callable[[Sequence[TopicIdPartition]], Awaitable[list[WalReport]]]
+
+
+async def _no_reports(_: Sequence[TopicIdPartition]) -> list[WalReport]:
+    """A broker without access to WAL files stays silent, which keeps them."""
+    return []
+
+
 class BrokerLogs:
     """The logs of this broker. Every method with a leader epoch refuses one that is not the current one."""
 
@@ -68,6 +77,7 @@ class BrokerLogs:
         """
         self._hosted = hosted
         self._storage = storage
+        self.wal_reports: WalReports = _no_reports
 
     def describe(self, query: LogQuery) -> LogDescription | None:
         """State of a log; None when it is not hosted here, or cannot be served now."""
@@ -176,7 +186,7 @@ def _describe(hosted: Partition, query: LogQuery) -> LogDescription:
         leader_epochs=log.leader_epochs.entries,
         segments=segments,
         local_only_bytes=log.local_only_bytes,
-        local_bytes=log.size_bytes,
+        local_bytes=log.logical_bytes,
         local_segments=log.segment_count,
         retention_preview=log.preview_retention() if query.preview_retention else None,
     )

@@ -1,0 +1,1 @@
+"""Diskless topics: WAL uploads, commits, zones and the release of WAL files."""

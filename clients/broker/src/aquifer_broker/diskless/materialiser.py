@@ -1,0 +1,173 @@
+"""Turns a replica's committed placeholders into records, without contacting another broker."""
+
+import asyncio
+from dataclasses import dataclass, field
+from typing import Final
+
+import structlog
+from aquifer_core.errors import (
+    AquiferError,
+    CorruptDataError,
+    OffsetOutOfRangeError,
+    RemoteResourceNotFoundError,
+    RemoteStorageUnavailableError,
+)
+from aquifer_core.formats.checksum import Buffer
+from aquifer_core.limits import WeightedSemaphore
+from aquifer_core.ports import RemoteLogMetadataManager
+from aquifer_rpc.telemetry import semconv
+
+from aquifer_broker.diskless import telemetry
+from aquifer_broker.diskless.release import refresh_release
+from aquifer_broker.diskless.tasks import BackgroundTasks
+from aquifer_broker.diskless.wal_reader import WalReader
+from aquifer_broker.log.diskless.cache import SegmentCache
+from aquifer_broker.log.diskless.placeholder import append_materialised, coordinates_of
+from aquifer_broker.log.diskless.segment import DisklessSegment
+from aquifer_broker.log.values import FetchIsolation
+from aquifer_broker.replication.partition import Partition
+
+logger = structlog.get_logger(__name__)
+
+_DOWNLOAD_BYTES: Final = 4 << 20
+_DOWNLOAD_BATCHES: Final = 256
+_MEMORY_BYTES: Final = 32 << 20
+_RETRY_S: Final = 1.0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class MaterialiserResources:
+    """Shared by all partitions of a broker. `memory` bounds the bytes being downloaded."""
+
+    reader: WalReader
+    cache: SegmentCache
+    metadata: RemoteLogMetadataManager
+    tasks: BackgroundTasks
+    memory: WeightedSemaphore = field(default_factory=lambda: WeightedSemaphore(_MEMORY_BYTES))
+
+
+class Materialiser:
+    """Implements `RecordSource` for one partition.
+
+    Followers download on demand. The leader, which will tier the records, downloads them as soon
+    as they are committed, while the file is still in the memory of its zone's storage service.
+    """
+
+    def __init__(self, partition: Partition, shared: MaterialiserResources) -> None:
+        self._partition = partition
+        self._log = partition.log
+        self._shared = shared
+        self._fills: dict[DisklessSegment, asyncio.Task[None]] = {}
+        self._failures: dict[tuple[DisklessSegment, int], str] = {}
+        self._followed_offset = self._log.log_end_offset
+        self._is_following = False
+        partition.subscribe(self._on_moved)
+
+    def prepare(self, segment: DisklessSegment, batches: range) -> asyncio.Future[None] | None:
+        """See `RecordSource`."""
+        gap = self._shared.cache.missing(segment, batches)
+        if gap.start != batches.start or (segment, gap.start) in self._failures:
+            return None
+        if segment not in self._fills:
+            self._fills[segment] = self._shared.tasks.start(self._fill(segment, gap))
+        return self._fills[segment]
+
+    async def read(self, segment: DisklessSegment, batches: range, *, keep: bool = True) -> Buffer:
+        """See `RecordSource`."""
+        while (data := await self._shared.cache.read(segment, batches)) is None:
+            self._check_local(segment, batches.start)
+            if not keep:
+                return await self._download(segment, batches)
+            if (failure := self._failures.get((segment, batches.start))) is not None:
+                raise RemoteStorageUnavailableError(failure)
+            if (fill := self.prepare(segment, batches)) is not None:
+                await asyncio.shield(fill)
+        return data
+
+    def _on_moved(self) -> None:
+        high_watermark = self._log.high_watermark
+        if not self._log.diskless.segments or not self._partition.is_leader:
+            self._followed_offset = high_watermark
+        elif not self._is_following and self._followed_offset < high_watermark:
+            self._is_following = True
+            self._shared.tasks.start(self._follow())
+
+    async def _follow(self) -> None:
+        log = self._log
+        try:
+            # Lets the acknowledgements of these records go out first.
+            await asyncio.sleep(0.005)
+            while located := log.diskless.locate(
+                self._followed_offset, FetchIsolation.HIGH_WATERMARK
+            ):
+                segment, batches = located
+                gap = self._shared.cache.missing(segment, batches)
+                if batches and not gap:
+                    self._followed_offset = segment.offsets[batches.stop]
+                elif gap and (fill := self.prepare(segment, gap)) is not None:
+                    # A full cache may evict a download at once, so each round must advance.
+                    await asyncio.shield(fill)
+                    self._followed_offset = segment.offsets[gap.start + 1]
+                else:
+                    break
+        finally:
+            self._followed_offset, self._is_following = log.high_watermark, False
+
+    async def _fill(self, segment: DisklessSegment, gap: range) -> None:
+        cache = self._shared.cache
+        try:
+            data = await self._download(segment, segment.limited(gap, cache.max_file_bytes))
+            cache.write(segment, segment.limited(gap, len(data)), data)
+        except (AquiferError, OSError) as error:
+            if isinstance(error, OSError):
+                logger.error("diskless_cache_failed", path=str(cache.directory), error=str(error))
+            key = (segment, gap.start)
+            self._failures[key] = str(error)
+            asyncio.get_running_loop().call_later(_RETRY_S, self._failures.pop, key)
+        finally:
+            del self._fills[segment]
+
+    async def _download(self, segment: DisklessSegment, batches: range) -> bytearray:
+        batches = segment.limited(batches[:_DOWNLOAD_BATCHES], _DOWNLOAD_BYTES)
+        try:
+            async with self._shared.memory.hold(segment.size_of(batches)):
+                return await self._assemble(segment, batches)
+        except (AquiferError, TimeoutError) as error:
+            outcome = "unavailable"
+            if isinstance(error, RemoteResourceNotFoundError | CorruptDataError):
+                outcome = "failed" if isinstance(error, CorruptDataError) else "not_found"
+                await refresh_release(self._log, self._shared.metadata)
+                if segment.offsets[batches.start] < self._log.diskless.released_offset:
+                    self._log.serve_remotely_below(self._log.diskless.released_offset)
+            self._check_local(segment, batches.start)
+            message = (
+                f"cannot read offset {segment.offsets[batches.start]} of {self._log.topic_id_partition}"
+                f" from WAL file {segment.files[batches.start]}: {str(error) or 'timed out'}"
+            )
+            telemetry.READ_ERRORS.add(1, {semconv.OUTCOME.key: outcome})
+            logger.error("wal_read_failed", error=message)
+            raise RemoteStorageUnavailableError(message) from error
+
+    async def _assemble(self, segment: DisklessSegment, batches: range) -> bytearray:
+        """Stops before a batch that cannot be read, and raises if that is the first."""
+        entries = self._log.diskless.placeholders(segment, batches)
+        read = self._shared.reader.read
+        reads = {entry: read(coordinates_of(entry)) for entry in entries if not entry.is_control}
+        await asyncio.gather(*reads.values(), return_exceptions=True)
+        data = bytearray()
+        try:
+            for entry in entries:
+                if entry.is_control:
+                    data += entry.data
+                else:
+                    append_materialised(data, entry, reads[entry].result())
+        except (AquiferError, TimeoutError):
+            if not data:
+                raise
+        return data
+
+    def _check_local(self, segment: DisklessSegment, number: int) -> None:
+        if segment.offsets[number + 1] <= self._log.local_log_start_offset:
+            raise OffsetOutOfRangeError(
+                f"offset {segment.offsets[number]} has left the local log of {self._log.topic_id_partition}"
+            )

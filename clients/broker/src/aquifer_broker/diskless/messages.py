@@ -1,0 +1,112 @@
+"""Commit requests and their results, as they travel between brokers.
+
+Results are separate requests in the opposite direction rather than responses, so that a partition
+whose followers are slow delays no other. Either message may be lost; the uploader then resends.
+"""
+
+import struct
+from collections.abc import Iterator
+from typing import Final, NamedTuple
+
+from aquifer_core.formats.record_batch import RecordBatch
+from aquifer_core.ids import KafkaUuid
+from kio.schema.errors import ErrorCode
+
+from aquifer_broker.log.diskless.placeholder import PLACEHOLDER_BYTES, Coordinates
+
+_COMMIT: Final = struct.Struct(f">16siii{PLACEHOLDER_BYTES}s?40s?hi")
+_RESULT: Final = struct.Struct(">40shqqqi")
+
+
+class ProduceOptions(NamedTuple):
+    """What the leader needs to know of a Produce request."""
+
+    acks_all: bool
+    version: int
+    transactional_id: str | None = None
+
+
+class Commit(NamedTuple):
+    """Asks a leader to append one placeholder.
+
+    Attributes:
+        first_leader_epoch: The epoch that the first attempt was addressed to.
+        predecessor: The producer's previous batch, if it had no result yet.
+    """
+
+    topic_id: KafkaUuid
+    partition: int
+    leader_epoch: int
+    first_leader_epoch: int
+    placeholder: RecordBatch
+    predecessor: Coordinates | None
+    options: ProduceOptions
+
+
+class CommitResult(NamedTuple):
+    """The outcome of one batch, with the fields of a Produce response."""
+
+    error: ErrorCode
+    message: str | None = None
+    base_offset: int = -1
+    log_append_time_ms: int = -1
+    log_start_offset: int = -1
+
+
+def encode_commit(commit: Commit) -> bytes:
+    """A request is a concatenation of these."""
+    length, text = _encode_text(commit.options.transactional_id)
+    fixed = _COMMIT.pack(
+        commit.topic_id.raw,
+        commit.partition,
+        commit.leader_epoch,
+        commit.first_leader_epoch,
+        bytes(commit.placeholder.data),
+        commit.predecessor is not None,
+        commit.predecessor.encode() if commit.predecessor else b"",
+        commit.options.acks_all,
+        commit.options.version,
+        length,
+    )
+    return fixed + text
+
+
+def decode_commits(data: memoryview) -> Iterator[Commit]:
+    """The commits of a request, in order."""
+    while data:
+        topic_id, partition, epoch, first_epoch, batch, follows, previous, acks, version, length = (
+            _COMMIT.unpack_from(data)
+        )
+        transactional_id, data = _decode_text(data[_COMMIT.size :], length)
+        yield Commit(
+            KafkaUuid(topic_id),
+            partition,
+            epoch,
+            first_epoch,
+            RecordBatch(batch),
+            Coordinates.decode(previous) if follows else None,
+            ProduceOptions(acks, version, transactional_id),
+        )
+
+
+def encode_result(stored: Coordinates, result: CommitResult) -> bytes:
+    """A request is a concatenation of these."""
+    length, text = _encode_text(result.message)
+    return _RESULT.pack(stored.encode(), result.error, *result[2:], length) + text
+
+
+def decode_results(data: memoryview) -> Iterator[tuple[Coordinates, CommitResult]]:
+    """The results of a request, each with the batch that it belongs to."""
+    while data:
+        stored, error, *numbers, length = _RESULT.unpack_from(data)
+        message, data = _decode_text(data[_RESULT.size :], length)
+        yield Coordinates.decode(stored), CommitResult(ErrorCode(error), message, *numbers)
+
+
+def _encode_text(text: str | None) -> tuple[int, bytes]:
+    data = (text or "").encode()
+    return -1 if text is None else len(data), data
+
+
+def _decode_text(data: memoryview, length: int) -> tuple[str | None, memoryview]:
+    return (None, data) if length < 0 else (str(data[:length], "utf-8"), data[length:])

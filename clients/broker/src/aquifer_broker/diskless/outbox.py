@@ -1,0 +1,41 @@
+"""Groups the messages of one event loop iteration into one request per broker."""
+
+from collections.abc import Awaitable, Callable
+
+import structlog
+from aquifer_core.errors import UnavailableError
+
+from aquifer_broker.diskless.tasks import BackgroundTasks
+
+logger = structlog.get_logger(__name__)
+
+Send = Callable[[int, bytes], Awaitable[None]]
+"""Delivers a payload to a broker, possibly this one, or raises `UnavailableError`."""
+
+
+class Outbox:
+    """Requests to different brokers run in parallel."""
+
+    def __init__(self, send: Send, tasks: BackgroundTasks) -> None:
+        self._send = send
+        self._tasks = tasks
+        self._queues: dict[int, list[tuple[bytes, Callable[[str], None] | None]]] = {}
+
+    def post(
+        self, broker_id: int, message: bytes, on_failure: Callable[[str], None] | None = None
+    ) -> None:
+        """Queues a message. `on_failure` gets the cause if it may not have arrived."""
+        if broker_id not in self._queues:
+            self._queues[broker_id] = []
+            self._tasks.start(self._flush(broker_id))
+        self._queues[broker_id].append((message, on_failure))
+
+    async def _flush(self, broker_id: int) -> None:
+        queue = self._queues.pop(broker_id)
+        try:
+            await self._send(broker_id, b"".join(message for message, _ in queue))
+        except UnavailableError as error:
+            logger.warning("commit_message_not_delivered", broker_id=broker_id, error=str(error))
+            for _, on_failure in queue:
+                if on_failure is not None:
+                    on_failure(str(error))

@@ -1,0 +1,98 @@
+"""When a partition stops needing a WAL file, and when its leader may say so (rules W3, W4 and W6 of docs/diskless.md)."""
+
+import asyncio
+from typing import Final
+
+from aquifer_core.errors import RemoteStorageUnavailableError
+from aquifer_core.ports import RemoteLogMetadataManager
+from aquifer_core.wal import WalReport
+
+from aquifer_broker.log.partition_log import PartitionLog
+from aquifer_broker.replication.partition import Partition
+
+_TIMEOUT_S: Final = 10.0
+
+
+def is_release_due(log: PartitionLog) -> bool:
+    """Whether local hints suggest that `refresh_release` would make progress."""
+    hint = max(log.log_start_offset, log.highest_offset_in_remote_storage + 1)
+    return bool(log.diskless.segments) and hint > log.diskless.released_offset
+
+
+def has_unrecorded_deletion(log: PartitionLog) -> bool:
+    """Whether this replica dropped records on the strength of a log start that a successor might not know."""
+    dropped_below = min(log.log_start_offset, log.diskless.history_start)
+    return log.tiering_enabled and log.diskless.recorded_start < dropped_below
+
+
+async def refresh_release(log: PartitionLog, metadata: RemoteLogMetadataManager) -> None:
+    """W6: releases what is below the recorded log start, then what finished segments of this lineage cover without a gap.
+
+    Raises:
+        AquiferError: The metadata is unavailable; progress so far is kept.
+    """
+    try:
+        async with asyncio.timeout(_TIMEOUT_S):
+            start = await metadata.earliest_log_offset(log.topic_id_partition) or 0
+            log.diskless.recorded_start = start
+            log.diskless.release(start)
+            await log.increase_log_start_offset(
+                min(start, log.high_watermark), reason="recorded log start"
+            )
+            while await _release_next_segment(log, metadata):
+                pass
+    except TimeoutError as error:
+        raise RemoteStorageUnavailableError(
+            f"listing the remote segments of {log.topic_id_partition} timed out"
+        ) from error
+
+
+async def _release_next_segment(log: PartitionLog, metadata: RemoteLogMetadataManager) -> bool:
+    offset = max(log.diskless.released_offset, log.diskless.history_start)
+    epoch = log.leader_epochs.epoch_for_offset(offset)
+    if epoch is None or offset >= log.high_watermark:
+        return False
+    segment = await metadata.remote_log_segment_metadata(log.topic_id_partition, epoch, offset)
+    if segment is None or log.leader_epochs.epoch_for_offset(offset) != epoch:
+        return False
+    # Two logs hold the same records as long as both are in the same leader epoch.
+    end = min(
+        segment.end_offset + 1,
+        log.high_watermark,
+        log.end_offset_for_epoch(epoch)[1],
+        *(start for later, start in segment.segment_leader_epochs.items() if later > epoch),
+    )
+    log.diskless.release(end)
+    log.update_highest_offset_in_remote_storage(end - 1)
+    return end > offset
+
+
+def has_passed_barrier(partition: Partition) -> bool:
+    """W3: whether no replica that can be elected holds a placeholder that this leader lacks.
+
+    If the whole ISR crashes, the longest log wins, even one from outside the ISR. It cannot win
+    against a record committed in this epoch.
+    """
+    return partition.is_epoch_established and (
+        partition.leader_epoch == 0
+        or partition.log.high_watermark > partition.epoch_start_offset
+        or all(follower.log_end_offset >= 0 for follower in partition.followers.values())
+    )
+
+
+def report(partition: Partition, floor: int) -> WalReport | None:
+    """W4: enforces a floor and captures the references in one step. None: the partition must stay silent.
+
+    Raises:
+        CorruptRecordError: The references are unknown.
+    """
+    log = partition.log
+    if not has_passed_barrier(partition) or not log.is_online or has_unrecorded_deletion(log):
+        return None
+    log.diskless.raise_floor(floor)
+    return WalReport(
+        topic_id_partition=partition.topic_id_partition,
+        leader_epoch=partition.leader_epoch,
+        floor=log.diskless.floor,
+        files=log.diskless.references(),
+    )

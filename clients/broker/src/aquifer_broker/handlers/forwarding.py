@@ -1,0 +1,106 @@
+"""A replica that stands in for a diskless partition's leader forwards what only the leader can answer."""
+
+import asyncio
+import dataclasses
+import datetime
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from typing import Any, Final
+
+from aquifer_core.errors import UnavailableError
+from kio.schema.errors import ErrorCode
+
+from aquifer_broker.diskless.zones import is_diskless, zone_of
+from aquifer_broker.handlers.services import BrokerServices, topic_key
+from aquifer_broker.protocol.dispatch import Answer, Call
+from aquifer_broker.protocol.entities import millis
+from aquifer_broker.protocol.versions import ApiKey
+from aquifer_broker.replication.partition import Partition
+
+_EPOCH_TIMEOUT_S: Final = 2.0
+
+_Forwarded = tuple[dict[str, Any], dict[str, Any]]
+"""A request's topic element with one partition, and that partition's part of the response."""
+
+
+class LeaderForwarding:
+    """Wraps a handler whose response has the topics and partitions of its request, in order."""
+
+    def __init__(
+        self,
+        services: BrokerServices,
+        handler: Callable[[Call], Awaitable[Answer]],
+        partitions_field: str = "partitions",
+    ) -> None:
+        self._services = services
+        self._handler = handler
+        self._field = partitions_field
+
+    async def __call__(self, call: Call) -> Answer:
+        """Replaces NOT_LEADER_OR_FOLLOWER by the leader's response for clients that name a zone."""
+        response = await self._handler(call)
+        if zone_of(call.request.client_id) is None:
+            return response
+        by_leader: dict[int, list[_Forwarded]] = defaultdict(list)
+        for requested, answered in zip(call.body.topics, response["topics"], strict=True):
+            topic = self._services.topic_of(requested)
+            if topic is None or not is_diskless(topic):
+                continue
+            for wanted, result in zip(
+                getattr(requested, self._field), answered["partitions"], strict=True
+            ):
+                index = result.get("partition_index", result.get("partition"))
+                hosted = self._services.partitions.get(topic.name, index)
+                is_refused = result["error_code"] is ErrorCode.not_leader_or_follower
+                if is_refused and hosted is not None and hosted.is_in_sync_follower:
+                    element = {**topic_key(requested), self._field: [_values(wanted)]}
+                    by_leader[hosted.info.leader].append((element, result))
+        async with asyncio.TaskGroup() as group:
+            for leader, forwarded in by_leader.items():
+                group.create_task(self._forward(call, leader, forwarded))
+        return response
+
+    async def _forward(self, call: Call, leader: int, forwarded: Sequence[_Forwarded]) -> None:
+        api_key = call.request.api_key
+        request = {**_values(call.body), "topics": [element for element, _ in forwarded]}
+        with suppress(UnavailableError):
+            peer = self._services.peers.peer(leader, f"forwarded {api_key.name}")
+            response = await peer.request(api_key, call.version, request)
+            for (_, result), topic in zip(forwarded, response.topics, strict=True):
+                result.update(_values(topic.partitions[0]))
+
+
+async def is_beyond_leader(
+    services: BrokerServices, follower: Partition, offset: int, epoch: int
+) -> bool:
+    """Whether the leader confirms that an offset lies after the end of an epoch (-1: the current one)."""
+    tip, api_key = follower.topic_id_partition, ApiKey.OFFSET_FOR_LEADER_EPOCH
+    wanted = {
+        "partition": tip.partition,
+        "current_leader_epoch": follower.leader_epoch,
+        "leader_epoch": follower.leader_epoch if epoch < 0 else epoch,
+    }
+    peer = services.peers.peer(follower.info.leader, f"forwarded {api_key.name}")
+    try:
+        async with asyncio.timeout(_EPOCH_TIMEOUT_S):
+            response = await peer.request(
+                api_key, 4, {"topics": [{"topic": tip.topic, "partitions": [wanted]}]}
+            )
+    except (UnavailableError, TimeoutError):
+        return False
+    found = response.topics[0].partitions[0]
+    return found.error_code is ErrorCode.none and bool(
+        found.end_offset < offset or found.leader_epoch < epoch
+    )
+
+
+def _values(entity: Any) -> Any:
+    """The inverse of `protocol.entities.build`."""
+    if dataclasses.is_dataclass(entity):
+        return {
+            each.name: _values(getattr(entity, each.name)) for each in dataclasses.fields(entity)
+        }
+    if isinstance(entity, tuple):
+        return [_values(each) for each in entity]
+    return millis(entity) if isinstance(entity, datetime.timedelta) else entity

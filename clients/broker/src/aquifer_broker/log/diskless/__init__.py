@@ -1,0 +1,1 @@
+"""Placeholder batches in a log, and their materialisation from WAL files."""

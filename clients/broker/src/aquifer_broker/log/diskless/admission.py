@@ -1,0 +1,48 @@
+"""What a leader checks in the same step as it appends a placeholder."""
+
+from typing import ClassVar
+
+from aquifer_core.errors import PreconditionError
+from aquifer_core.formats.record_batch import RecordBatch, TimestampType
+
+from aquifer_broker.log.diskless.placeholder import Coordinates
+from aquifer_broker.log.state import LogState
+from aquifer_broker.log.values import AppendInfo
+
+
+class FencedWalFileError(PreconditionError):
+    """The WAL file may be deleted already. An earlier attempt may have succeeded, hence REQUEST_TIMED_OUT."""
+
+    kafka_error_code: ClassVar[int] = 7
+
+
+def find_commit(state: LogState, stored: Coordinates) -> AppendInfo | None:
+    """The result of an earlier commit of the same batch."""
+    for segment in reversed(state.segments.diskless.values()):
+        if (batch := segment.find(stored)) is not None:
+            return AppendInfo(
+                first_offset=batch.base_offset,
+                last_offset=batch.last_offset,
+                log_append_time_ms=_append_time_ms(batch),
+                log_start_offset=state.log_start_offset,
+                size_bytes=0,
+                duplicate=True,
+            )
+    return None
+
+
+def check_above_floor(state: LogState, stored: Coordinates) -> None:
+    """Rule W1 of docs/diskless.md.
+
+    Raises:
+        FencedWalFileError: The file's epoch is at or below the floor.
+    """
+    if stored.file.epoch <= state.wal_floor:
+        raise FencedWalFileError(
+            f"WAL file {stored.file} is too old to commit (floor {state.wal_floor}); if this persists,"
+            f" check the connection of broker {stored.file.broker_id} to the metadata service"
+        )
+
+
+def _append_time_ms(batch: RecordBatch) -> int:
+    return batch.max_timestamp_ms if batch.timestamp_type is TimestampType.LOG_APPEND_TIME else -1

@@ -1,0 +1,163 @@
+"""The diskless part of a partition log: references to WAL files, their release, and record reads."""
+
+import asyncio
+from collections.abc import Collection
+from typing import Protocol
+
+from aquifer_core.errors import ErrorReason, UnavailableError
+from aquifer_core.formats.checksum import Buffer
+from aquifer_core.formats.record_batch import RecordBatch
+from aquifer_core.wal import WalFileId
+
+from aquifer_broker.log.dirs.guard import LogGuard
+from aquifer_broker.log.diskless.admission import find_commit
+from aquifer_broker.log.diskless.placeholder import Coordinates
+from aquifer_broker.log.diskless.segment import DisklessSegment
+from aquifer_broker.log.producers.entry import is_next_sequence
+from aquifer_broker.log.state import LogState
+from aquifer_broker.log.values import AppendInfo, FetchIsolation
+
+
+class RecordSource(Protocol):
+    """Materialises the committed batches of one log."""
+
+    def prepare(self, segment: DisklessSegment, batches: range) -> asyncio.Future[None] | None:
+        """Starts a download unless `read` can respond without one."""
+
+    async def read(self, segment: DisklessSegment, batches: range, *, keep: bool = True) -> Buffer:
+        """One or more leading batches of a range; `keep` adds a download to the cache.
+
+        Raises:
+            OffsetOutOfRangeError: They have left the local log.
+            UnavailableError: They cannot be read now.
+        """
+
+
+class DisklessLog:
+    """Available on every `PartitionLog`, whatever the topic's current mode.
+
+    Attributes:
+        source: Set when the partition is hosted by a broker with access to WAL files.
+        recorded_start: The log start offset that the metadata service is known to have.
+    """
+
+    def __init__(self, state: LogState, guard: LogGuard) -> None:
+        self.source: RecordSource | None = None
+        self.recorded_start = 0
+        self._state = state
+        self._guard = guard
+
+    @property
+    def segments(self) -> Collection[DisklessSegment]:
+        """The segments that hold placeholders, oldest first."""
+        return self._state.segments.diskless.values()
+
+    @property
+    def floor(self) -> int:
+        """Files of this WAL epoch and earlier ones are refused."""
+        return self._state.wal_floor
+
+    @property
+    def released_offset(self) -> int:
+        """Records below it are proven to be tiered or deleted."""
+        return self._state.wal_released_offset
+
+    @property
+    def history_start(self) -> int:
+        """Offset of the first batch on this disk, readable or not."""
+        return self._state.segments.first.base_offset
+
+    def raise_floor(self, floor: int) -> None:
+        """A lower value changes nothing."""
+        self._state.wal_floor = max(self._state.wal_floor, floor)
+
+    def release(self, offset: int) -> None:
+        """Gives up the WAL files of committed records below an offset."""
+        state = self._state
+        state.wal_released_offset = max(self.released_offset, min(offset, state.high_watermark))
+
+    def references(self) -> frozenset[WalFileId]:
+        """The files of all unreleased placeholders up to the log end, committed or not.
+
+        Raises:
+            CorruptRecordError: They are not all known.
+        """
+        files: set[WalFileId] = set()
+        for segment in self.segments:
+            if self._state.end_of(segment.segment) > self.released_offset:
+                segment.check()
+                files.update(filter(None, segment.files[segment.number_of(self.released_offset) :]))
+        return frozenset(files)
+
+    def find(self, stored: Coordinates) -> AppendInfo | None:
+        """The result of an earlier commit."""
+        with self._guard:
+            return find_commit(self._state, stored)
+
+    def knows_producer(self, producer_id: int) -> bool:
+        """Whether the log can check the producer's sequences."""
+        return self._state.producers.get(producer_id) is not None
+
+    def has_sequence_gap(self, batch: RecordBatch) -> bool:
+        """Whether earlier batches of an idempotent producer are missing."""
+        entry = self._state.producers.get(batch.producer_id)
+        if entry is None or entry.epoch < batch.producer_epoch:
+            return batch.base_sequence != 0
+        is_ahead = 0 < (batch.base_sequence - entry.last_sequence) % 2**31 < 2**30
+        is_next = is_next_sequence(entry.last_sequence, batch.base_sequence)
+        return entry.epoch == batch.producer_epoch and is_ahead and not is_next
+
+    def placeholders(self, segment: DisklessSegment, batches: range) -> list[RecordBatch]:
+        """Reads batches as they are on the disk.
+
+        Raises:
+            UnavailableError: The segment was deleted, truncated or moved.
+        """
+        if self._state.segments.diskless.get(segment.segment) is not segment:
+            raise UnavailableError(
+                f"a segment of {self._state.topic_id_partition} changed during the read; retry",
+                reason=ErrorReason.NOT_READY,
+            )
+        with self._guard:
+            return segment.read(batches)
+
+    def locate(
+        self, offset: int, isolation: FetchIsolation
+    ) -> tuple[DisklessSegment, range] | None:
+        """The batches of a diskless segment that a consumer may read from an offset on."""
+        state = self._state
+        if not state.segments.diskless or isolation is FetchIsolation.LOG_END:
+            return None
+        bound = state.upper_bound(isolation)
+        if not state.local_log_start_offset <= offset < bound:
+            return None
+        for each in state.segments_in_step(offset):
+            segment = state.segments.diskless.get(each)
+            if segment is None:
+                with self._guard:
+                    if each.find(offset) is not None:
+                        return None
+            elif offset < segment.end_offset:
+                return segment, range(segment.number_of(offset), segment.number_of(bound))
+            else:
+                segment.check()
+        return None
+
+    def prepare(self, offset: int, isolation: FetchIsolation) -> asyncio.Future[None] | None:
+        """The download that a read at an offset would wait for, if any."""
+        located = self.locate(offset, isolation)
+        if located is None or not located[1] or self.source is None:
+            return None
+        return self.source.prepare(*located)
+
+    async def records(
+        self, segment: DisklessSegment, batches: range, *, keep: bool = True
+    ) -> Buffer:
+        """See `RecordSource.read`."""
+        if self.source is None:
+            raise UnavailableError(
+                f"{self._state.topic_id_partition} has diskless records, but this broker cannot reach"
+                " WAL files; set remote.log.storage.enable=true and the storage endpoints",
+                reason=ErrorReason.NOT_READY,
+            )
+        return await self.source.read(segment, batches, keep=keep)

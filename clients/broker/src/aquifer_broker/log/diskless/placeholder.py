@@ -1,0 +1,104 @@
+"""The placeholder: a v2 batch with a producer's header fields and the coordinates of its records."""
+
+import struct
+from functools import lru_cache
+from typing import Final, NamedTuple
+
+from aquifer_core.errors import CorruptRecordError
+from aquifer_core.formats.batch_layout import (
+    BATCH_HEADER,
+    BATCH_HEADER_BYTES,
+    CODEC_MASK,
+    LOG_OVERHEAD_BYTES,
+    TimestampType,
+)
+from aquifer_core.formats.checksum import Buffer
+from aquifer_core.formats.record_batch import (
+    RecordBatch,
+    patch_header,
+    patch_max_timestamp_and_type,
+    rebuild_batch,
+    validate_crc,
+)
+from aquifer_core.wal import WalFileId
+
+PLACEHOLDER_MASK: Final = 0x4000
+
+_MAGIC: Final = b"WAL1"
+# File id, position, size and the original batch's CRC.
+_COORDINATES: Final = struct.Struct(">qiqqIII")
+_VALUE_BYTES: Final = len(_MAGIC) + _COORDINATES.size
+# One record without key or headers. Its lengths are single-byte zigzag varints.
+_PREFIX: Final = bytes((2 * (_VALUE_BYTES + 6), 0, 0, 0, 1, 2 * _VALUE_BYTES)) + _MAGIC
+_SUFFIX: Final = b"\0"
+
+PLACEHOLDER_BYTES: Final = BATCH_HEADER_BYTES + len(_PREFIX) + _COORDINATES.size + len(_SUFFIX)
+
+# The indexes of all partitions share one object per file.
+_file_id: Final = lru_cache(maxsize=1 << 14)(WalFileId)
+
+
+class Coordinates(NamedTuple):
+    """Where a batch is stored. They also identify its commit."""
+
+    file: WalFileId
+    position: int
+    size_bytes: int
+    crc: int
+
+    def encode(self) -> bytes:
+        """The 40 bytes that `decode` reads."""
+        return _COORDINATES.pack(*self.file, self.position, self.size_bytes, self.crc)
+
+    @classmethod
+    def decode(cls, data: Buffer, start: int = 0) -> "Coordinates":
+        """Reads coordinates at a position."""
+        fields = _COORDINATES.unpack_from(data, start)
+        return cls(_file_id(*fields[:4]), *fields[4:])
+
+
+def is_placeholder(batch: RecordBatch) -> bool:
+    """The attribute alone does not decide: earlier releases stored it if a client set it."""
+    return (
+        bool(batch.attributes & PLACEHOLDER_MASK)
+        and batch.size_bytes == PLACEHOLDER_BYTES
+        and batch.records_data[: len(_PREFIX)] == _PREFIX
+    )
+
+
+def make_placeholder(batch: RecordBatch, file: WalFileId, position: int) -> RecordBatch:
+    """The placeholder of a validated client batch that is stored in a WAL file."""
+    header = list(BATCH_HEADER.unpack_from(batch.data))
+    header[1] = BATCH_HEADER_BYTES - LOG_OVERHEAD_BYTES
+    header[5] = batch.attributes & ~CODEC_MASK | PLACEHOLDER_MASK
+    record = _PREFIX + Coordinates(file, position, batch.size_bytes, batch.crc).encode() + _SUFFIX
+    return rebuild_batch(RecordBatch(BATCH_HEADER.pack(*header)), record, record_count=1)
+
+
+def coordinates_of(placeholder: RecordBatch) -> Coordinates:
+    """Where the records of a placeholder are."""
+    return Coordinates.decode(placeholder.records_data, len(_PREFIX))
+
+
+def logical_size(batch: RecordBatch) -> int:
+    """The size of a batch as consumers receive it."""
+    return coordinates_of(batch).size_bytes if is_placeholder(batch) else batch.size_bytes
+
+
+def append_materialised(target: bytearray, placeholder: RecordBatch, stored: Buffer) -> None:
+    """Appends the batch that a classic log would hold in place of a placeholder.
+
+    Raises:
+        CorruptRecordError: `stored` is not the batch that was committed.
+    """
+    expected, batch = coordinates_of(placeholder), RecordBatch(stored)
+    if (batch.size_bytes, batch.crc) != (expected.size_bytes, expected.crc):
+        raise CorruptRecordError(
+            f"WAL file {expected.file} has a different batch at position {expected.position}"
+        )
+    validate_crc(batch)
+    start = len(target)
+    target += batch.data
+    patch_header(target, start, placeholder.base_offset, placeholder.partition_leader_epoch)
+    if placeholder.timestamp_type is TimestampType.LOG_APPEND_TIME:
+        patch_max_timestamp_and_type(target, start, placeholder.max_timestamp_ms)

@@ -1,0 +1,139 @@
+"""A segment of placeholders and control batches, with a summary that is rebuilt from its file."""
+
+from array import array
+from bisect import bisect_left, bisect_right
+from typing import Final
+
+import structlog
+from aquifer_core.errors import CorruptRecordError
+from aquifer_core.formats.record_batch import RecordBatch, iter_batches, validate_crc
+from aquifer_core.wal import WalFileId
+
+from aquifer_broker.log.diskless.placeholder import Coordinates, coordinates_of, is_placeholder
+from aquifer_broker.log.segments.segment import LogSegment
+from aquifer_broker.log.values import AppendedBatch
+
+logger = structlog.get_logger(__name__)
+
+# Far larger than a placeholder or control batch.
+_WINDOW_BYTES: Final = 4096
+
+
+class DisklessSegment:
+    """Summarizes a segment in 40 bytes per batch. Batches are numbered from 0.
+
+    It only grows; truncation replaces it, which also invalidates what is cached for it.
+
+    Attributes:
+        offsets: Base offset of each batch, then the end offset.
+        logical_positions: Position of each batch once materialised, then the total size.
+        files: WAL file of each batch; None for a control batch.
+        newest_epoch: Highest WAL epoch of the files; -1 if there are none.
+        started_ms: When the first placeholder was appended, or a later time after a restart.
+    """
+
+    def __init__(self, segment: LogSegment, started_ms: int) -> None:
+        self.segment = segment
+        self.started_ms = started_ms
+        self.offsets = array("q", [segment.base_offset])
+        self.logical_positions = array("q", [0])
+        self.max_timestamps = array("q")
+        self.files: list[WalFileId | None] = []
+        self.newest_epoch = -1
+        self._positions = array("q", [0])
+        self._latest_by_writer: dict[int, Coordinates] = {}
+
+    @classmethod
+    def scan(cls, segment: LogSegment, started_ms: int) -> "DisklessSegment":
+        """Summarizes the leading placeholders and control batches of a segment. Blocks."""
+        found, position = cls(segment, started_ms), -1
+        try:
+            while position < found._positions[-1] < segment.size_bytes:
+                position = found._positions[-1]
+                for batch in iter_batches(segment.log_file.read_now(position, _WINDOW_BYTES)):
+                    if is_placeholder(batch):
+                        found.newest_epoch = max(found.newest_epoch, 0)
+                    elif not batch.is_control:
+                        return found
+                    validate_crc(batch)
+                    found.add(batch, AppendedBatch.of(batch))
+        except CorruptRecordError as error:
+            logger.error("segment_corrupt", path=str(segment.log_file.path), error=str(error))
+        return found
+
+    @property
+    def is_complete(self) -> bool:
+        """False if the file continues with inline records or is corrupt."""
+        return self._positions[-1] == self.segment.size_bytes
+
+    @property
+    def end_offset(self) -> int:
+        """Offset after the last batch."""
+        return self.offsets[-1]
+
+    @property
+    def extra_bytes(self) -> int:
+        """Logical size minus file size."""
+        return self.logical_positions[-1] - self._positions[-1]
+
+    def check(self) -> None:
+        """Raises `CorruptRecordError` unless every batch is known."""
+        if not self.is_complete:
+            raise CorruptRecordError(
+                f"{self.segment.log_file.path} is corrupt at position {self._positions[-1]};"
+                " move the leadership and replace this replica"
+            )
+
+    def add(self, batch: RecordBatch, appended: AppendedBatch) -> None:
+        """Records the next batch of the file."""
+        file, size_bytes = None, batch.size_bytes
+        if not batch.is_control:
+            stored = coordinates_of(batch)
+            file, size_bytes = stored.file, stored.size_bytes
+            self.newest_epoch = max(self.newest_epoch, file.epoch)
+            latest = self._latest_by_writer
+            latest[file.broker_id] = max(stored, latest.get(file.broker_id, stored))
+        self.files.append(file)
+        self.offsets.append(appended.last_offset + 1)
+        self.max_timestamps.append(appended.max_timestamp_ms)
+        self.logical_positions.append(self.logical_positions[-1] + size_bytes)
+        self._positions.append(self._positions[-1] + batch.size_bytes)
+
+    def number_of(self, offset: int) -> int:
+        """The batch that holds an offset; 0 below the segment, the batch count beyond it."""
+        return max(0, bisect_right(self.offsets, offset) - 1)
+
+    def size_of(self, batches: range) -> int:
+        """Logical bytes of consecutive batches."""
+        return self.logical_positions[batches.stop] - self.logical_positions[batches.start]
+
+    def limited(self, batches: range, max_bytes: int) -> range:
+        """The leading batches that fit into a logical size, but at least one."""
+        limit = self.logical_positions[batches.start] + max_bytes
+        return batches[: max(1, bisect_left(self.logical_positions, limit + 1) - 1 - batches.start)]
+
+    def read(self, batches: range) -> list[RecordBatch]:
+        """Reads placeholders and control batches.
+
+        Raises:
+            CorruptRecordError: The file is damaged.
+        """
+        start, end = self._positions[batches.start], self._positions[batches.stop]
+        found = list(iter_batches(self.segment.log_file.read_now(start, end - start)))
+        if len(found) != len(batches):
+            raise CorruptRecordError(f"{self.segment.log_file.path} is corrupt after {start}")
+        for batch in found:
+            validate_crc(batch)
+        return found
+
+    def find(self, wanted: Coordinates) -> RecordBatch | None:
+        """The placeholder with these coordinates. Takes constant time for a commit that arrives in order."""
+        latest = self._latest_by_writer.get(wanted.file.broker_id)
+        if latest is None or wanted > latest:
+            return None
+        for number in reversed(range(len(self.files))):
+            if self.files[number] == wanted.file:
+                (batch,) = self.read(range(number, number + 1))
+                if coordinates_of(batch) == wanted:
+                    return batch
+        return None
