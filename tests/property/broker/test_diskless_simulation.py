@@ -1,0 +1,313 @@
+"""Uploads, commits and materialisation in virtual time."""
+
+import asyncio
+import inspect
+import shutil
+from dataclasses import replace
+from functools import wraps
+
+import pytest
+from aquifer_broker.log.values import AppendOrigin, FetchIsolation
+from aquifer_broker.peers.messages import RequestKind
+from aquifer_core.errors import UnavailableError
+from fixtures.broker_logs import NOW_MS, client_batch, end_marker
+from fixtures.diskless_simulation import STORE, now_s, simulate_diskless
+from fixtures.replication_simulation import METADATA
+from kio.schema.errors import ErrorCode
+
+
+def simulated(test):
+    """Passes a simulated cluster as the first argument."""
+
+    @wraps(test)
+    def run(tmp_path, **parameters):
+        simulate_diskless(tmp_path, lambda cluster: test(cluster, **parameters))
+
+    first, *others = inspect.signature(test).parameters.values()
+    run.__signature__ = inspect.Signature([first.replace(name="tmp_path"), *others])
+    del run.__wrapped__
+    return run
+
+
+def numbered(number):
+    return client_batch(value=b"%d" % number, producer_id=7, epoch=0, sequence=number)
+
+
+async def offsets(results):
+    return [each.base_offset for each in await asyncio.gather(*results)]
+
+
+@simulated
+async def test_shared_file_needs_one_commit_request_and_one_read_per_leader(cluster):
+    """DL-2, DL-5, DL-6, DL-10, DL-12, DL-21, DL-35."""
+    await cluster.open(4)
+    await cluster.elect(2, 1)
+    await cluster.elect(2, 3)
+    sent = [await cluster.send(3, client_batch(2), n % 4, connection=n) for n in range(8)]
+    assert await offsets(sent) == [0] * 4 + [2] * 4
+    assert len(cluster.store.files) == 1
+    assert sorted(to for kind, to in cluster.messages if kind is RequestKind.COMMIT_BATCHES) == [
+        1,
+        2,
+    ]
+    await asyncio.sleep(2)
+    reads = len(cluster.store.reads)
+    assert 2 <= reads <= 4
+    assert await cluster.values(1) == await cluster.values(3) == [b"value"] * 4
+    assert len(cluster.store.reads) == reads
+
+
+@simulated
+async def test_files_close_when_idle_by_rate_and_by_size(cluster):
+    """DL-2."""
+    await cluster.open(diskless_wal_file_bytes="10000")
+    await cluster.send(1, client_batch())
+    await asyncio.sleep(0.05)
+    assert len(cluster.store.files) == 1
+    for _ in range(100):
+        await cluster.send(1, client_batch())
+        await asyncio.sleep(0.02)
+    assert len(cluster.store.files) == 9
+    await offsets([await cluster.send(1, client_batch(value=bytes(4000))) for _ in range(10)])
+    assert len(cluster.store.files) == 14
+    assert max(map(len, cluster.store.files.values())) <= 10_000
+
+
+@simulated
+async def test_overtaking_upload_waits_for_its_predecessor_only(cluster):
+    """DL-4, DL-14."""
+    await cluster.open(diskless_wal_file_bytes="1")
+    cluster.store.put_delays_s = [5]
+    sent = [await cluster.send(2, client_batch(), connection=each) for each in "aab"]
+    await asyncio.sleep(4)
+    assert [each.done() for each in sent] == [False, False, True]
+    assert await offsets(sent) == [1, 2, 0]
+
+
+@simulated
+async def test_failed_upload_fails_its_batches_and_their_successors(cluster):
+    """DL-9, DL-54."""
+    await cluster.open(diskless_wal_file_bytes="1")
+    cluster.store.put_delays_s = [1000]
+    sent = [
+        await cluster.send(2, client_batch(value=each), connection=each)
+        for each in (b"a", b"a", b"b")
+    ]
+    assert [(await each).error for each in sent] == [ErrorCode.kafka_storage_error] * 2 + [
+        ErrorCode.none
+    ]
+    await cluster.collect()
+    assert len(cluster.store.files) == 1
+    assert await cluster.values(1) == [b"b"]
+
+
+@simulated
+async def test_stalled_store_bounds_the_buffer_and_acknowledges_nothing(cluster):
+    """DL-4, DL-55."""
+    await cluster.open(diskless_wal_buffer_bytes="50000")
+    buffer, batch = cluster.brokers[1].diskless.writer.buffer, client_batch(value=bytes(10_000))
+    cluster.held.add((1, STORE))
+    writes = asyncio.gather(
+        *(cluster.write(1, batch, connection=n, timeout_s=5) for n in range(30))
+    )
+    await asyncio.sleep(1)
+    assert (buffer.waiting, buffer.used <= 50_000) == (26, True)
+    assert all(each.error.retriable for each in await writes)
+    cluster.held.clear()
+    assert (await cluster.write(1, batch)).base_offset == 0
+    await asyncio.sleep(1)
+    assert buffer.used == 0
+
+
+@simulated
+async def test_producer_alternating_brokers_is_never_rejected(cluster):
+    """DL-1, DL-14."""
+    await cluster.open()
+    for start in range(0, 200, 5):
+        numbers = list(range(start, start + 5))
+        assert (
+            await offsets([await cluster.send(1 + n % 3, numbered(n)) for n in numbers]) == numbers
+        )
+
+
+@simulated
+async def test_producer_state_rules_apply(cluster):
+    """DL-13. An unknown producer may start at any sequence, once it has retried."""
+    await cluster.open()
+    last = 2**31 - 1
+    assert (await cluster.write(2, numbered(last))).error.retriable
+    assert [(await cluster.write(2, numbered(n))).base_offset for n in (last, 0, 1, 0)] == [
+        0,
+        1,
+        2,
+        1,
+    ]
+    assert (await cluster.write(3, numbered(5))).error is ErrorCode.out_of_order_sequence_number
+    await cluster.write(3, client_batch(producer_id=7, epoch=1, sequence=0))
+    assert (await cluster.write(3, numbered(2))).error is ErrorCode.invalid_producer_epoch
+
+
+@pytest.mark.parametrize("leader", [1, 2])
+@simulated
+async def test_resend_gets_the_original_offset_even_when_tiered(cluster, leader):
+    """DL-15, DL-22."""
+    await cluster.open(configs={"local.retention.bytes": "0"}, diskless_segment_ms="1")
+    cluster.dropped.add(RequestKind.COMMIT_RESULTS)
+    sent = [await cluster.send(3, client_batch()) for _ in range(2)]
+    for _ in range(3):
+        await asyncio.sleep(2)
+        await cluster.tier()
+    assert cluster.log(leader).diskless.released_offset == 2
+    assert await cluster.log(leader).apply_local_retention() == 0
+    await cluster.elect(leader)
+    cluster.dropped.clear()
+    assert await offsets(sent) == [0, 1]
+    await cluster.drain()
+    await asyncio.sleep(2)
+    assert (cluster.log(leader).size_bytes, cluster.log(leader).log_end_offset) == (0, 2)
+
+
+@simulated
+async def test_leader_without_history_times_an_uncertain_resend_out(cluster):
+    """DL-15."""
+    await cluster.open(diskless_segment_ms="1")
+    cluster.dropped.add(RequestKind.COMMIT_RESULTS)
+    sent = await cluster.send(3, client_batch())
+    await asyncio.sleep(3)
+    await cluster.tier()
+    cluster.log(1).serve_remotely_below(1)
+    await cluster.crash(2, "disk")
+    await cluster.start(2)
+    await asyncio.sleep(5)
+    await cluster.elect(2)
+    cluster.dropped.clear()
+    assert (await sent).error is ErrorCode.request_timed_out
+    assert cluster.log(2).log_end_offset == 1
+
+
+@simulated
+async def test_stalled_partition_does_not_delay_another_of_the_same_leader(cluster):
+    """DL-8, DL-11, DL-52."""
+    await cluster.open(2)
+    await cluster.metadata.reassign({("t", 1): (1, 2)})
+    await asyncio.sleep(3)
+    cluster.held |= {(3, 1), (1, METADATA)}
+    started_s = now_s()
+    stalled, healthy = [await cluster.send(2, client_batch(), each, timeout_s=5) for each in (0, 1)]
+    assert (await healthy).base_offset == 0
+    assert now_s() - started_s < 0.3
+    assert (await cluster.write(2, client_batch(), acks_all=False)).base_offset == 1
+    assert (await stalled).error is ErrorCode.request_timed_out
+    await cluster.metadata.expire(2)
+    await cluster.metadata.expire(3)
+    await asyncio.sleep(1)
+    assert (await cluster.write(1, client_batch())).error is ErrorCode.not_enough_replicas
+
+
+@simulated
+async def test_cache_is_bounded_and_rebuilt_by_a_replica_alone(cluster):
+    """DL-16, DL-20, DL-31, DL-32, DL-42."""
+    await cluster.open(configs={"segment.bytes": "110000"}, diskless_cache_bytes="50000")
+    values = [bytes([n]) * 10_000 for n in range(30)]
+    for value in values:
+        await cluster.write(1, client_batch(value=value))
+    await asyncio.sleep(1)
+    await cluster.crash(1)
+    await cluster.crash(3)
+    log, cache = cluster.log(2), cluster.brokers[2].diskless.cache
+    assert (log.size_bytes, log.segment_count) == (30 * 112, 3)
+    assert log.logical_bytes == log.size_between(0, 30) == 30 * len(client_batch(value=values[0]))
+    for _ in range(2):
+        assert await cluster.values(2) == values
+        assert 0 < sum(each.stat().st_size for each in cache.directory.rglob("*.log")) <= 50_000
+        shutil.rmtree(cache.directory)
+        assert values[-1] in bytes((await log.read(29, 1)).records)
+
+
+@pytest.mark.parametrize("damage", ["missing", "corrupt", "swapped"])
+@simulated
+async def test_damaged_range_is_an_error_and_is_never_skipped(cluster, damage):
+    await cluster.open()
+    for number in range(3):
+        await cluster.write(1, numbered(number))
+    await asyncio.sleep(1)
+    files, log = cluster.store.files, cluster.log(2)
+    file = sorted(files)[1]
+    intact = files.pop(file)
+    if damage != "missing":
+        files[file] = numbered(2) if damage == "swapped" else intact[:-2] + b"x\0"
+    assert len((await log.read(0, 1 << 20)).records) == len(intact)
+    with pytest.raises(UnavailableError, match=f"offset 1 of .* {file}"):
+        await log.read(1, 1 << 20)
+    await log.roll_active()
+    with pytest.raises(UnavailableError):
+        await cluster.copy(log, log.rolled_segments()[0])
+    files[file] = intact
+    await asyncio.sleep(2)
+    assert await cluster.values(2) == [b"0", b"1", b"2"]
+
+
+@simulated
+async def test_new_leader_tiers_the_rest_of_a_partly_released_segment(cluster):
+    """DL-37, DL-38."""
+    await cluster.open(diskless_segment_ms="20000")
+    await cluster.write(1, numbered(0))
+    await cluster.log(1).roll_active()
+    await cluster.drain()
+    await cluster.write(1, numbered(1))
+    await cluster.elect(2)
+    assert cluster.log(2).segment_count == 1
+    await cluster.drain()
+    assert await cluster.values(3) == [b"0", b"1"]
+
+
+@simulated
+async def test_recovered_replica_exports_what_a_classic_log_would(cluster):
+    """DL-18, DL-33, DL-34, DL-36."""
+    await cluster.open(configs={"index.interval.bytes": "500"})
+    leader = cluster.brokers[1]
+    classic = await leader.logs.open_log(
+        replace(cluster.topic, name="classic").id_of(0), cluster.log(1).config
+    )
+    for number in range(20):
+        batch = client_batch(
+            value=bytes(20 * number),
+            timestamp_ms=NOW_MS + number * 7 % 20,
+            producer_id=7,
+            epoch=0,
+            sequence=number,
+            transactional=True,
+        )
+        await cluster.write(3, batch)
+        await classic.append(batch, leader_epoch=0)
+        for log in (classic, cluster.log(1)) if number % 6 == 5 else ():
+            await log.append(
+                end_marker(7, 0, commit=number == 11),
+                leader_epoch=0,
+                origin=AppendOrigin.COORDINATOR,
+            )
+    await cluster.crash(2)
+    await cluster.start(2)
+    await asyncio.sleep(3)
+
+    async def observe(log):
+        read = await log.read(0, 1 << 20, isolation=FetchIsolation.TXN_COMMITTED)
+        found = [await log.offset_for_timestamp(NOW_MS + each) for each in range(21)]
+        await log.roll_active()
+        async with log.segment_data(0) as data:
+            exported = replace(
+                data, log_segment=b"".join([each async for each in data.log_segment.chunks()])
+            )
+        return (
+            read,
+            found,
+            exported,
+            await log.max_timestamp(),
+            log.rolled_segments(),
+            log.active_producers(),
+        )
+
+    expected = await observe(classic)
+    assert len(expected[0].aborted_transactions) == 2
+    assert await observe(cluster.log(2)) == expected
+    assert await observe(cluster.log(1)) == expected

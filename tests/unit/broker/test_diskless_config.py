@@ -1,0 +1,38 @@
+"""`diskless.enable` and the configs that it excludes."""
+
+import pytest
+from aquifer_broker.config.topic_config import validate_topic_configs
+from aquifer_broker.log.config import LogConfig
+from aquifer_core.config.topic import check_topic_configs, implied_configs
+from aquifer_core.errors import InvalidConfigurationError
+
+DISKLESS = {"diskless.enable": "true"}
+
+
+@pytest.mark.parametrize(
+    ("key", "value"),
+    [
+        ("cleanup.policy", "compact,delete"),
+        ("remote.storage.enable", "false"),
+        ("remote.log.copy.disable", "true"),
+        ("unclean.leader.election.enable", "true"),
+    ],
+)
+def test_constraints_hold_for_a_topic_that_is_or_was_diskless(key, value):
+    """DL-43."""
+    check_topic_configs({"diskless.enable": "false", key: value})
+    switched_back = implied_configs({}, DISKLESS)
+    for configs, before in ((DISKLESS, None), ({}, DISKLESS), ({}, switched_back)):
+        with pytest.raises(InvalidConfigurationError, match=f"{key}.*diskless"):
+            check_topic_configs({**configs, key: value}, before=before)
+
+
+@pytest.mark.parametrize(
+    ("tiering", "remedy"),
+    [(False, "remote.log.storage.enable"), (True, "diskless.storage.endpoints")],
+)
+def test_broker_without_storage_refuses_diskless_topics(tiering, remedy):
+    with pytest.raises(InvalidConfigurationError, match=f"diskless.enable.*{remedy}"):
+        validate_topic_configs(
+            DISKLESS, defaults=LogConfig(), remote_storage_available=tiering, wal_available=False
+        )
