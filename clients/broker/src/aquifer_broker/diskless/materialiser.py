@@ -63,10 +63,13 @@ class Materialiser:
         self._is_following = False
         partition.subscribe(self._on_moved)
 
-    def prepare(self, segment: DisklessSegment, batches: range) -> asyncio.Future[None] | None:
+    def prepare(
+        self, segment: DisklessSegment, batches: range, reach_bytes: int = 0
+    ) -> asyncio.Future[None] | None:
         """See `RecordSource`."""
         gap = self._shared.cache.missing(segment, batches)
-        if gap.start != batches.start or (segment, gap.start) in self._failures:
+        is_needed = gap.start in segment.limited(batches, reach_bytes)
+        if not is_needed or (segment, gap.start) in self._failures:
             return None
         if segment not in self._fills:
             self._fills[segment] = self._shared.tasks.start(self._fill(segment, gap))

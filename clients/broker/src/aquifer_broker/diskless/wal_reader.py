@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Mapping, Sequence
 from typing import Final
 
-from aquifer_core.errors import CorruptDataError
+from aquifer_core.errors import CorruptDataError, UnavailableError
 from aquifer_core.formats.checksum import Buffer
 from aquifer_core.wal import WalFileId, WalStore
 from cachetools import FIFOCache
@@ -56,7 +56,15 @@ class WalReader:
             groups[-1].append((stored, result))
             end = (stored.file, stored.position + stored.size_bytes)
         for group in groups:
-            self._tasks.start(self._download(group))
+            self._start(group)
+
+    def _start(self, reads: Sequence[_Read]) -> None:
+        def fail_if_cancelled(task: asyncio.Task[None]) -> None:
+            for _, result in reads if task.cancelled() else ():
+                if not result.done():
+                    result.set_exception(UnavailableError("the broker is stopping"))
+
+        self._tasks.start(self._download(reads)).add_done_callback(fail_if_cancelled)
 
     async def _download(self, reads: Sequence[_Read]) -> None:
         first, size = reads[0][0], sum(stored.size_bytes for stored, _ in reads)
@@ -67,7 +75,7 @@ class WalReader:
             for stored, result in reads:
                 if isinstance(error, CorruptDataError) and len(reads) > 1:
                     # Damage to one partition's range must not fail its neighbours.
-                    self._tasks.start(self._download([(stored, result)]))
+                    self._start([(stored, result)])
                 elif not result.done():
                     result.set_exception(error)
             return

@@ -166,10 +166,13 @@ class FetchPass:
         return hosted
 
     async def _read_local(self, read: PartitionRead, hosted: Partition) -> None:
-        if download := hosted.log.diskless.prepare(read.target.fetch_offset, self._isolation):
-            self.downloads.append(download)
-            return
         wanted_bytes = self._wanted_bytes(read)
+        diskless, offset = hosted.log.diskless, read.target.fetch_offset
+        # Twice the size, so that the consumer's next fetch is downloaded ahead.
+        if download := diskless.prepare(offset, self._isolation, 2 * wanted_bytes):
+            self.downloads.append(download)
+            if diskless.prepare(offset, self._isolation):
+                return
         granted_bytes = self._granted_bytes(wanted_bytes)
         result = await hosted.log.read(
             read.target.fetch_offset,

@@ -56,6 +56,13 @@ class SegmentCache:
 
     async def read(self, source: DisklessSegment, batches: range) -> Buffer | None:
         """One or more leading batches of a range; None if the first is not cached."""
+        pieces: list[Buffer] = []
+        while batches and (piece := await self._read_run(source, batches)) is not None:
+            pieces.append(piece)
+            batches = batches[len(source.limited(batches, len(piece))) :]
+        return b"".join(pieces) if len(pieces) > 1 else next(iter(pieces), None)
+
+    async def _read_run(self, source: DisklessSegment, batches: range) -> Buffer | None:
         run = self._run_of(source, batches.start)
         if run is None:
             return None

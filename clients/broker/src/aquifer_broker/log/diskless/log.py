@@ -21,8 +21,10 @@ from aquifer_broker.log.values import AppendInfo, FetchIsolation
 class RecordSource(Protocol):
     """Materialises the committed batches of one log."""
 
-    def prepare(self, segment: DisklessSegment, batches: range) -> asyncio.Future[None] | None:
-        """Starts a download unless `read` can respond without one."""
+    def prepare(
+        self, segment: DisklessSegment, batches: range, reach_bytes: int = 0
+    ) -> asyncio.Future[None] | None:
+        """Starts a download if the first batch, or one within `reach_bytes`, is not cached."""
 
     async def read(self, segment: DisklessSegment, batches: range, *, keep: bool = True) -> Buffer:
         """One or more leading batches of a range; `keep` adds a download to the cache.
@@ -143,12 +145,14 @@ class DisklessLog:
                 segment.check()
         return None
 
-    def prepare(self, offset: int, isolation: FetchIsolation) -> asyncio.Future[None] | None:
-        """The download that a read at an offset would wait for, if any."""
+    def prepare(
+        self, offset: int, isolation: FetchIsolation, reach_bytes: int = 0
+    ) -> asyncio.Future[None] | None:
+        """The download, if any, that a read at an offset needs for its first batch or for `reach_bytes`."""
         located = self.locate(offset, isolation)
         if located is None or not located[1] or self.source is None:
             return None
-        return self.source.prepare(*located)
+        return self.source.prepare(*located, reach_bytes)
 
     async def records(
         self, segment: DisklessSegment, batches: range, *, keep: bool = True
