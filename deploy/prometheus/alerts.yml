@@ -92,3 +92,9 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $value }} partitions have replicas that are not in sync"
+      - alert: AquiferPartitionsUnderMinIsr
+        expr: max(aquifer_replication_under_min_isr_partitions) > 0
+        for: 6m
+        labels: {severity: critical}
+        annotations:
+          summary: "partitions are below min.insync.replicas and reject acks=all"

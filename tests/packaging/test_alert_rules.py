@@ -14,6 +14,7 @@ METADATA = 'aquifer_probe_up_ratio{service_name="aquifer-metadata"}'
 ERRORS = 'aquifer_rpc_server_duration_seconds_count{aquifer_rpc_code="DATA_LOSS"}'
 TLS = 'aquifer_tls_reads_total{aquifer_outcome="refused"}'
 HEALTHY = {
+    "aquifer_replication_under_min_isr_partitions": "0x40",
     "aquifer_cluster_partitions_offline": "0x40",
     "aquifer_cluster_partitions_under_replicated": "0x35 3x5",
     STORAGE: "1x40",
@@ -37,6 +38,7 @@ CASES = [
     ("AquiferDependencyDown", {STORAGE: "1x30 0x10"}),
     ("AquiferPartitionsOffline", {"aquifer_cluster_partitions_offline": "0x35 1x5"}),
     ("AquiferPartitionsUnderReplicated", {"aquifer_cluster_partitions_under_replicated": "3x40"}),
+    ("AquiferPartitionsUnderMinIsr", {"aquifer_replication_under_min_isr_partitions": "1x40"}),
     ("AquiferTasksFailing", {"aquifer_task_failing": "1x40"}),
     ("AquiferCopyLagOld", {"aquifer_remote_copy_lag_age_milliseconds": "4000000x40"}),
     ("AquiferLoopFailing", {"aquifer_loop_failures_total": "0+1x40"}),
