@@ -45,7 +45,7 @@ class Cluster(Stack):
             assert condition(snapshot), snapshot
             return True
 
-        await eventually(holds, timeout_s=RECOVERY_S, interval_s=0.2)
+        await eventually(holds, timeout_s=RECOVERY_S, interval_s=0.5)
 
     async def until_in_sync(self):
         await self.until(

@@ -151,6 +151,8 @@ class BrokerLease:
             self._is_lost = True
             self._lease = await self._register()
             self._is_lost = False
+            # The elections of a slow registration may have used up much of the new lease.
+            await self._is_renewed(self._lease)
         except PreconditionError as error:
             if error.reason is ErrorReason.STALE_BROKER_EPOCH:
                 logger.critical("broker_superseded", error=str(error))
