@@ -254,9 +254,6 @@ class PartitionResult:
     changed: bool = False
 
 
-IsrResult = PartitionResult
-
-
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReplicaReport:
     """The state of one replica, observed by its broker at the given epochs.

@@ -5,25 +5,14 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 
 from aquifer_core.cluster import (
-    NO_LEADER,
     BrokerInfo,
     ClusterUpdate,
-    Endpoint,
     PartitionInfo,
     TopicInfo,
 )
 from aquifer_core.ids import KafkaUuid
 
-__all__ = [
-    "NO_LEADER",
-    "BrokerInfo",
-    "ClusterChange",
-    "ClusterUpdate",
-    "ClusterView",
-    "Endpoint",
-    "PartitionInfo",
-    "TopicInfo",
-]
+__all__ = ["ClusterChange", "ClusterView"]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

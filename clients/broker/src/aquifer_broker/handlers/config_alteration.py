@@ -4,11 +4,12 @@ import asyncio
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
+from aquifer_core.cluster import ConfigChange, ConfigOperation
 from aquifer_core.config.definitions import ConfigType
 from aquifer_core.config.topic import TOPIC_DEFINITIONS, implied_configs
 from aquifer_core.errors import InvalidConfigurationError, InvalidRequestError
 
-from aquifer_broker.cluster.ports import ConfigChange, ConfigOperation, ConfigResource
+from aquifer_broker.cluster.ports import ConfigResource
 from aquifer_broker.config.broker_keys import DEFINITIONS_BY_NAME
 from aquifer_broker.config.config_text import config_text
 from aquifer_broker.config.topic_config import validate_topic_configs

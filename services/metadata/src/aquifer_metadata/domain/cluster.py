@@ -3,16 +3,7 @@
 from dataclasses import dataclass
 from enum import Enum
 
-from aquifer_core.cluster import ConfigChange, ConfigOperation, TopicResult
-
-__all__ = [
-    "ConfigChange",
-    "ConfigOperation",
-    "ConfigResource",
-    "ConfigResourceType",
-    "RenewedLease",
-    "TopicResults",
-]
+from aquifer_core.cluster import TopicResult
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
