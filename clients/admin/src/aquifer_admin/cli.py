@@ -17,6 +17,7 @@ from aquifer_admin.commands import (
     status,
     store,
     topics,
+    wal,
     why,
 )
 from aquifer_admin.render import OutputError
@@ -37,6 +38,7 @@ app.add_typer(metadata.app, name="metadata")
 status.add_to(app)
 scrub.add_to(app)
 why.add_to(app)
+wal.add_to(app)
 
 
 def _print_version(wanted: bool) -> None:

@@ -1,7 +1,7 @@
 """Values and ports of the write-ahead log (WAL) files that hold the records of diskless topics."""
 
 import re
-from collections.abc import Sequence
+from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 from typing import Final, NamedTuple, Protocol
@@ -114,6 +114,33 @@ class WalSummary:
     size_bytes: int
     oldest_age_ms: int
     suspended: bool
+
+
+class WalCatalog(Protocol):
+    """The recorded WAL files. Each partition in a file pins it until released. All calls are idempotent."""
+
+    async def add(self, file: WalFile) -> None:
+        """Records a file, pinned by all its partitions, unless it is recorded already."""
+
+    async def summary(self) -> WalSummary:
+        """The epoch, the floor and totals."""
+
+    def files(self, *, deletable: bool = False, with_pins: bool = False) -> AsyncIterator[WalFile]:
+        """Lists files by epoch.
+
+        Args:
+            deletable: Only unpinned files at or below the floor.
+            with_pins: Set `partitions` to those that pin the file.
+        """
+
+    async def pins(self) -> list[WalPins]:
+        """The partitions that pin files."""
+
+    async def apply(self, report: WalReport) -> None:
+        """Releases pins up to `validated_floor`, unless the topic's expiration is paused."""
+
+    async def remove(self, files: Sequence[WalFileId]) -> None:
+        """Removes the records of unpinned files after their objects were deleted."""
 
 
 class WalStore(Protocol):

@@ -123,6 +123,11 @@ class ManagerSettings(ServiceSettings):
     manifest_interval_ms: int = Field(default=30_000, ge=1)
     """How often group offsets are saved in the cluster manifest. Changes to topics and brokers are saved within two seconds."""
 
+    wal_interval_ms: int = Field(default=10_000, ge=1)
+    """Interval at which leaders are asked for their references and released WAL files are deleted."""
+    wal_scan_interval_ms: int = Field(default=900_000, ge=1)
+    """Interval between listings of the store that find unregistered WAL files; the first runs at startup."""
+
     lease_ms: int = Field(default=30_000, ge=100)
     """A broker is unregistered after this long without a heartbeat."""
     observe_interval_ms: int = Field(default=5000, ge=1)

@@ -2,6 +2,7 @@
 
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
+from functools import partial
 
 import structlog
 from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import (
@@ -18,6 +19,9 @@ from aquifer.metadata.v1.remote_store_service_pb2_grpc import (
 )
 from aquifer.metadata.v1.transaction_service_pb2_grpc import (
     add_TransactionServiceServicer_to_server,
+)
+from aquifer.metadata.v1.wal_metadata_service_pb2_grpc import (
+    add_WalMetadataServiceServicer_to_server,
 )
 from aquifer_core.clock import SystemClock
 from aquifer_rpc.process.gc_tuning import collect_less_often
@@ -45,6 +49,8 @@ from aquifer_metadata.adapters.postgres.remote_log.manager import (
 )
 from aquifer_metadata.adapters.postgres.remote_log.remote_store import SqlRemoteStore
 from aquifer_metadata.adapters.postgres.schema import check_schema, migrate
+from aquifer_metadata.adapters.postgres.wal import epochs
+from aquifer_metadata.adapters.postgres.wal.catalog import SqlWalCatalog
 from aquifer_metadata.domain.lease_expiry import LeaseExpiryGuard
 from aquifer_metadata.domain.ports import BrokerStore
 from aquifer_metadata.servicer.cluster_metadata_servicer import (
@@ -55,6 +61,7 @@ from aquifer_metadata.servicer.cluster_recovery_servicer import ClusterRecoveryS
 from aquifer_metadata.servicer.remote_log_history_servicer import RemoteLogHistoryServicer
 from aquifer_metadata.servicer.remote_store_servicer import RemoteStoreServicer
 from aquifer_metadata.servicer.transaction_servicer import TransactionServicer
+from aquifer_metadata.servicer.wal_metadata_servicer import WalMetadataServicer
 from aquifer_metadata.settings import MetadataSettings
 
 logger = structlog.get_logger(__name__)
@@ -120,6 +127,12 @@ async def running_server(settings: MetadataSettings) -> AsyncIterator[GrpcServer
             SupervisedLoop("partition health", PartitionHealth(database).record, interval_s=5.0)
         )
         for loop in _history_loops(settings, manager):
+            await stack.enter_async_context(loop)
+        wal = SqlWalCatalog(database)
+        server.add(add_WalMetadataServiceServicer_to_server, WalMetadataServicer(wal))
+        await epochs.set_epoch_length(database, settings.cluster.wal_epoch_ms)
+        await epochs.tick(database, signal)  # a restored backup's floor must not be served
+        for loop in _wal_loops(settings, database, signal, wal):
             await stack.enter_async_context(loop)
         yield await stack.enter_async_context(server)
 
@@ -196,6 +209,16 @@ def _history_loops(
             manager.pruning.prune,
             interval_s=settings.remote_log.prune_interval_s,
         ),
+    ]
+
+
+def _wal_loops(
+    settings: MetadataSettings, database: Database, signal: ChangeSignal, catalog: SqlWalCatalog
+) -> list[SupervisedLoop]:
+    loop = partial(SupervisedLoop, interval_s=settings.cluster.wal_epoch_ms / 1000 / 4)
+    return [
+        loop("WAL epoch", partial(epochs.tick, database, signal)),
+        loop("WAL pins of deleted topics", catalog.release_deleted_topics),
     ]
 
 

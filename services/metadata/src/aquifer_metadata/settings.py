@@ -52,6 +52,8 @@ class ClusterSettings(Group):
     """Highest replication factor accepted. Leave it unset until every broker is upgraded: a value above 1 also admits brokers that cannot replicate."""
     max_partitions_per_topic: PositiveInt = 10_000
     """Maximum number of partitions per topic."""
+    wal_epoch_ms: int = Field(default=30_000, ge=100, le=3_600_000)
+    """Length of a WAL epoch; use the same on every replica. A WAL file can be committed for two to three epochs, and deleted only after that."""
 
     @model_validator(mode="after")
     def _the_default_is_not_refused(self) -> Self:

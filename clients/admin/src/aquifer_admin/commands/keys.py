@@ -15,6 +15,7 @@ from aquifer_admin.documents import Document
 from aquifer_admin.render import Column, Report, progress_by_count, stacked, table
 from aquifer_admin.rewrapping import rewrap_segments
 from aquifer_admin.topic_lookup import stored_segments
+from aquifer_admin.wal_files import rewrap_wal
 
 app = typer.Typer(help="Find and retire encryption keys.", no_args_is_help=True)
 
@@ -57,13 +58,19 @@ async def rewrap(
     session: Session,
     key: Annotated[str, typer.Argument(metavar="KEY", help="Id of the key to retire.")],
 ) -> Report:
-    """Rewrap every segment that needs KEY with the active key, including segments unknown to metadata."""
+    """Rewrap every segment and WAL file that needs KEY with the active key, including segments unknown to metadata."""
     if key in await _active_keys(session):
         raise typer.BadParameter(
             f"key {key!r} is still active; activate another on every storage service first"
         )
     stored = await stored_segments(session, "", _WHOLE_STORE_S)
-    return await rewrap_segments(session, [each.metadata for each in stored if each.key_id == key])
+    report = await rewrap_segments(session, [s.metadata for s in stored if s.key_id == key])
+    files = await rewrap_wal(session, key, _WHOLE_STORE_S)
+    return Report(
+        document={**report.document, "wal_files_rewrapped": files},
+        body=stacked(report.body, f"WAL files rewrapped: {files}"),
+        exit_code=report.exit_code,
+    )
 
 
 async def _active_keys(session: Session) -> set[str]:

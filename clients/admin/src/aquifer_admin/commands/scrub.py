@@ -8,6 +8,8 @@ import typer
 from aquifer.common.v1 import partition_pb2
 from aquifer.manager.v1 import remote_log_manager_service_pb2 as manager_pb2
 from aquifer.manager.v1.remote_log_manager_service_pb2_grpc import RemoteLogManagerServiceStub
+from aquifer_core.config.topic import may_have_placeholders
+from aquifer_rpc.convert import tip_from_pb
 
 from aquifer_admin import documents
 from aquifer_admin.bounds import MAX_INT32, MAX_SECONDS
@@ -19,6 +21,7 @@ from aquifer_admin.in_turn import in_turn
 from aquifer_admin.managed import managers_of
 from aquifer_admin.render import Column, Report, as_bytes, stacked, table
 from aquifer_admin.segment_lookup import deleted_partition
+from aquifer_admin.wal_files import scrub_wal
 
 _FINDING = (
     Column(key="partition", header="PARTITION", justify="right"),
@@ -36,6 +39,11 @@ _ERROR = (
     Column(key="partition", header="PARTITION", justify="right"),
     Column(key="error_reason", header="ERROR", bad=bool),
     Column(key="error", header="TEXT", wraps=True),
+)
+_WAL_FINDING = (
+    Column(key="partition", header="PARTITION", justify="right"),
+    Column(key="problem", header="FINDING", bad=bool),
+    Column(key="file", header="WAL FILE"),
 )
 _RUN_TIMEOUT_S = 600.0
 
@@ -84,10 +92,13 @@ async def scrub(
         typer.Option(min=1, max=MAX_SECONDS, metavar="SECONDS", help="Time limit per partition."),
     ] = _RUN_TIMEOUT_S,
 ) -> Report:
-    """Find missing, extra and corrupt segments. Read-only without --heal. Exits with 1 if problems remain."""
+    """Find missing, extra and corrupt segments, and damaged WAL files. Read-only without --heal. Exits with 1 if problems remain."""
+    wal: list[Document] | None = None
     if topic_id is None or partition is None:
         found = await find_topic(session.peer(Role.METADATA), topic, topic_id)
         partitions = partitions_of(found, partition)
+        if may_have_placeholders(found.configs):
+            wal = await scrub_wal(session, set(map(tip_from_pb, partitions)), shallow=shallow)
     else:
         partitions = [deleted_partition(topic, topic_id, partition)]
     found_in_each, failed = await in_turn(
@@ -104,7 +115,7 @@ async def scrub(
         }
         for where, error in failed
     ]
-    ok = not errors and not more and all(row["healed"] for row in rows)
+    ok = not errors and not more and not wal and all(row["healed"] for row in rows)
     document = {
         "topic": topic,
         "heal": heal,
@@ -114,6 +125,9 @@ async def scrub(
         "errors": errors,
     }
     body = table(f"Findings in {topic}", _FINDING, rows, caption=_left(more))
+    if wal is not None:
+        document["wal_findings"] = wal
+        body = stacked(body, table("Findings in WAL files", _WAL_FINDING, wal))
     if errors:
         body = stacked(body, table("Scrub incomplete", _ERROR, errors))
     return Report(document=document, body=body, exit_code=int(not ok))

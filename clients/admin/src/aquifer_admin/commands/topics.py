@@ -9,6 +9,7 @@ import typer
 from aquifer.common.v1 import segment_pb2
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as cluster_pb2
 from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadataServiceStub
+from aquifer_core.config.topic import DISKLESS_ENABLE
 from aquifer_core.errors import AquiferError
 
 from aquifer_admin import documents
@@ -120,6 +121,9 @@ async def create(
     tiered: Annotated[
         bool, typer.Option("--tiered", help=f"Short for --config {REMOTE_STORAGE_ENABLE}=true.")
     ] = False,
+    diskless: Annotated[
+        bool, typer.Option("--diskless", help=f"Short for --config {DISKLESS_ENABLE}=true.")
+    ] = False,
     topic_id: Annotated[
         str | None,
         typer.Option(
@@ -133,6 +137,8 @@ async def create(
     configs = dict(_pair("--config", text) for text in config or ())
     if tiered:
         configs[REMOTE_STORAGE_ENABLE] = "true"
+    if diskless and configs.setdefault(DISKLESS_ENABLE, "true").lower() != "true":
+        raise typer.BadParameter(f"--diskless contradicts --config {DISKLESS_ENABLE}; omit one")
     peer = session.peer(Role.METADATA)
     stub = ClusterMetadataServiceStub(peer.channel)
     request = cluster_pb2.CreateTopicsRequest(

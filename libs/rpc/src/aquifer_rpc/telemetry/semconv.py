@@ -519,3 +519,33 @@ KAFKA_CONNECTIONS: Final = Metric(
     kind=InstrumentKind.GAUGE,
     doc="Open connections of Kafka clients.",
 )
+WAL_FILES: Final = Metric(
+    name="aquifer.wal.files",
+    unit="{file}",
+    kind=InstrumentKind.GAUGE,
+    doc="Recorded WAL files. Every manager reports the cluster's total.",
+)
+WAL_BYTES: Final = Metric(
+    name="aquifer.wal.bytes",
+    unit="By",
+    kind=InstrumentKind.GAUGE,
+    doc="Size of the recorded WAL files.",
+)
+WAL_OLDEST_AGE: Final = Metric(
+    name="aquifer.wal.oldest_age",
+    unit="s",
+    kind=InstrumentKind.GAUGE,
+    doc="Age of the oldest recorded WAL file.",
+)
+WAL_DELETED_FILES: Final = Metric(
+    name="aquifer.wal.deleted_files",
+    unit="{file}",
+    kind=InstrumentKind.COUNTER,
+    doc="WAL files that this manager deleted.",
+)
+WAL_UNREADABLE_FILES: Final = Metric(
+    name="aquifer.wal.unreadable_files",
+    unit="{file}",
+    kind=InstrumentKind.GAUGE,
+    doc="Unregistered WAL files whose footer the last scan could not parse.",
+)

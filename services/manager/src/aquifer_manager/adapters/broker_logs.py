@@ -2,7 +2,7 @@
 
 import asyncio
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import AsyncGenerator, Callable, Iterator, Sequence
 from contextlib import aclosing, contextmanager
 from typing import TYPE_CHECKING, Final
 
@@ -17,12 +17,13 @@ from aquifer_core.errors import (
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.leader_epoch import LeaderEpochEntry
 from aquifer_core.segment import CopyResult, RemoteLogSegmentMetadata
-from aquifer_rpc import convert
+from aquifer_core.wal import WalReport
+from aquifer_rpc import convert, wal_convert
 from aquifer_rpc.channel import Channel, connect
 from aquifer_rpc.client.calls import call_stream, call_unary
 from aquifer_rpc.settings import GrpcClientSettings
 
-from aquifer_manager.domain.ports import BrokerLogs, LogDescription, LogQuery, RolledSegment
+from aquifer_manager.domain.ports import LogDescription, LogQuery, RolledSegment
 
 if TYPE_CHECKING:
     # Generated stubs declare the asynchronous class for type checkers alone.
@@ -135,6 +136,16 @@ class GrpcBrokerLogs:
         answer = await call_unary(self._stub.RollSegment, request, deadline_s=self._call_timeout_s)
         return answer.active_base_offset
 
+    async def wal_reports(
+        self, partitions: Sequence[TopicIdPartition]
+    ) -> AsyncGenerator[WalReport, None]:
+        """The WAL references of those partitions that the broker can report on."""
+        request = pb.ReportWalReferencesRequest(partitions=map(convert.tip_to_pb, partitions))
+        responses = call_stream(self._stub.ReportWalReferences, request)
+        async with aclosing(responses):
+            async for each in responses:
+                yield wal_convert.report_from_pb(each.report)
+
 
 class _Silence:
     """Remembers that a broker did not respond.
@@ -189,7 +200,7 @@ class GrpcBrokerConnections:
         self._copy_stall_timeout_s = copy_stall_timeout_s
         self._logs: dict[str, GrpcBrokerLogs] = {}
 
-    def logs_at(self, address: str) -> BrokerLogs:
+    def logs_at(self, address: str) -> GrpcBrokerLogs:
         """See `BrokerConnections`."""
         logs = self._logs.get(address)
         if logs is None:

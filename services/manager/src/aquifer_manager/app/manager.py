@@ -2,6 +2,7 @@
 
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
+from functools import partial
 from types import TracebackType
 from typing import Self
 
@@ -9,13 +10,16 @@ import structlog
 from aquifer.manager.v1.remote_log_manager_service_pb2_grpc import (
     add_RemoteLogManagerServiceServicer_to_server,
 )
+from aquifer.manager.v1.wal_manager_service_pb2_grpc import add_WalManagerServiceServicer_to_server
 from aquifer_client import RemoteRoleConfig
+from aquifer_client.wal import GrpcWalStore
 from aquifer_core.clock import SystemClock
-from aquifer_core.errors import ErrorReason
+from aquifer_core.errors import AquiferError, ErrorReason
 from aquifer_core.ids import KafkaUuid
 from aquifer_core.plugins import create_plugin
 from aquifer_core.ports import Clock, RemoteLogMetadataManager, RemoteStorageManager
-from aquifer_rpc.channel import connect
+from aquifer_rpc.channel import Channel, connect
+from aquifer_rpc.errors import is_unimplemented
 from aquifer_rpc.process.supervised import SupervisedLoop
 from aquifer_rpc.server.lifecycle import GrpcServer
 
@@ -25,6 +29,8 @@ from aquifer_manager.adapters.index_cache import DiskIndexCache
 from aquifer_manager.adapters.manifest_writer import ManifestWriter
 from aquifer_manager.adapters.remote_index import IndexStore
 from aquifer_manager.adapters.telemetry import OtelTelemetry, observe
+from aquifer_manager.adapters.wal_catalog import GrpcWalCatalog
+from aquifer_manager.adapters.wal_metrics import observe_wal
 from aquifer_manager.app.parts import manager_parts
 from aquifer_manager.domain.fetch.aborted_transactions import AbortedTransactions
 from aquifer_manager.domain.fetch.fetcher import FETCH_BACKOFF, FetchService
@@ -42,7 +48,9 @@ from aquifer_manager.domain.remote_index.indexes import RemoteIndexes
 from aquifer_manager.domain.remote_log_manager import RemoteLogManager
 from aquifer_manager.domain.retention.deletion_failures import DeletionFailures
 from aquifer_manager.domain.scheduling.tasks import TaskState
+from aquifer_manager.domain.wal_file_manager import WalFileManager
 from aquifer_manager.servicer import RemoteLogManagerServicer
+from aquifer_manager.servicer.wal_servicer import WalManagerServicer
 from aquifer_manager.settings import ManagerSettings
 
 logger = structlog.get_logger(__name__)
@@ -198,18 +206,41 @@ class Manager:
         await stack.enter_async_context(self._loop("remote indexes", remote_indexes.update, 1.0))
         observe_s = settings.observe_interval_ms / 1000
         await stack.enter_async_context(self._loop("logs", parts.observer.observe, observe_s))
-        await self._start_manifest_writer(stack)
+        if channels := self._service_channels(stack):
+            await self._start_manifest_writer(stack, channels)
+            wal = WalFileManager(
+                GrpcWalCatalog(channels[0]),
+                store_of=partial(GrpcWalStore, channels[1]),
+                brokers=parts.registry.brokers,
+                reports=lambda address, led: brokers.logs_at(address).wal_reports(led),
+            )
+            await self._start_wal(stack, wal)
         await stack.enter_async_context(self.server)
 
-    async def _start_manifest_writer(self, stack: AsyncExitStack) -> None:
+    def _service_channels(self, stack: AsyncExitStack) -> list[Channel]:
+        """Channels to metadata and storage; none if another plugin replaces either."""
         roles = (self._settings.metadata, self._settings.storage)
         if self._metadata or self._storage or not all(role.is_grpc for role in roles):
             logger.info("cluster_manifest_disabled", requires="the metadata and storage services")
-            return
+            logger.info("wal_deletion_disabled", requires="the metadata and storage services")
+            return []
         configs = [RemoteRoleConfig.parse(role.configs()) for role in roles]
         channels = [connect(each.endpoints, settings=each.client_settings()) for each in configs]
         for channel in channels:
             stack.push_async_callback(channel.close)
+        return channels
+
+    async def _start_wal(self, stack: AsyncExitStack, wal: WalFileManager) -> None:
+        self.server.add(add_WalManagerServiceServicer_to_server, WalManagerServicer(wal))
+        observe_wal(wal)
+        for name, body, interval_ms in (
+            ("WAL scan", wal.scan, self._settings.wal_scan_interval_ms),
+            ("WAL sweep", wal.sweep, self._settings.wal_interval_ms),
+        ):
+            loop = self._loop(name, partial(_if_supported, body), interval_ms / 1000)
+            await stack.enter_async_context(loop)
+
+    async def _start_manifest_writer(self, stack: AsyncExitStack, channels: list[Channel]) -> None:
         interval_s = self._settings.manifest_interval_ms / 1000
         writer = ManifestWriter(*channels, clock=self._clock, interval_s=interval_s)
         await stack.enter_async_context(
@@ -257,6 +288,15 @@ class Manager:
         self, name: str, body: Callable[[], Awaitable[None]], interval_s: float
     ) -> SupervisedLoop:
         return SupervisedLoop(f"manager {name}", body, interval_s=interval_s)
+
+
+async def _if_supported(body: Callable[[], Awaitable[None]]) -> None:
+    """Skips a run while a service of an older release lacks its RPCs."""
+    try:
+        await body()
+    except AquiferError as error:
+        if not is_unimplemented(error):
+            raise
 
 
 async def _storage(settings: ManagerSettings, stack: AsyncExitStack) -> RemoteStorageManager:

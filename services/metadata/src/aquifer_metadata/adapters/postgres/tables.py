@@ -164,6 +164,9 @@ cluster = Table(
     Column("id", SmallInteger, primary_key=True, autoincrement=False),
     Column("cluster_id", Text, nullable=False),
     Column("version", BigInteger, nullable=False),
+    Column("wal_epoch", BigInteger, nullable=False, server_default="0"),
+    Column("wal_floor", BigInteger, nullable=False, server_default="-1"),
+    Column("wal_epoch_ms", BigInteger, nullable=False, server_default="30000"),
 )
 
 cluster_change = Table(
@@ -326,4 +329,24 @@ recovery_report = Table(
     metadata,
     Column("broker_id", Integer, primary_key=True, autoincrement=False),
     Column("logs", JSONB, nullable=False),
+)
+
+wal_file = Table(
+    "wal_file",
+    metadata,
+    Column("epoch", BigInteger, primary_key=True, autoincrement=False),
+    Column("name", Text, primary_key=True),
+    Column("size_bytes", BigInteger, nullable=False),
+    Column("created_ms", BigInteger, nullable=False),
+)
+
+wal_pin = Table(
+    "wal_pin",
+    metadata,
+    Column("topic_id", Uuid, primary_key=True),
+    Column("partition", Integer, primary_key=True, autoincrement=False),
+    Column("name", Text, primary_key=True),
+    Column("epoch", BigInteger, nullable=False),
+    Column("topic", Text, nullable=False),
+    Index("wal_pin_by_file", "name"),
 )

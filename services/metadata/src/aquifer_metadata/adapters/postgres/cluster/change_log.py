@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 
 from aquifer_core.errors import ErrorReason, RemoteStorageUnavailableError
 from aquifer_core.ids import KafkaUuid
-from sqlalchemy import delete, select, update
+from sqlalchemy import BigInteger, cast, delete, func, select, update
 from sqlalchemy.dialects.postgresql import insert
 from sqlalchemy.ext.asyncio import AsyncConnection
 
@@ -21,6 +21,11 @@ KEPT_VERSIONS = 10_000
 
 _PRUNE_EVERY = 100
 _ROW = 1
+_WAL_GRACE_EPOCHS = 3
+_NOW_MS = cast(func.extract("epoch", func.now()) * 1000, BigInteger)
+
+CURRENT_WAL_EPOCH = _NOW_MS - _NOW_MS % cluster.c.wal_epoch_ms
+"""Epochs are numbered by their start time, so the first change to a restored database raises the floor again."""
 
 
 @dataclass(slots=True)
@@ -35,13 +40,25 @@ class ClusterTransaction:
     deleted_topic_ids: set[uuid.UUID] = field(default_factory=set)
     broker_configs: set[str] = field(default_factory=set)
 
-    async def finish(self) -> int:
-        """Logs the changes and returns the version after them; without changes it stays as it was."""
-        if not (self.broker_ids or self.topic_ids or self.deleted_topic_ids or self.broker_configs):
+    async def finish(self, *, force: bool = False) -> int:
+        """Logs the changes and returns the version after them; without changes or `force` it stays as it was.
+
+        Every version also brings the WAL epoch and floor up to date, so a new leader learns the
+        floor together with its election (rule W2).
+        """
+        changes = (self.broker_ids, self.topic_ids, self.deleted_topic_ids, self.broker_configs)
+        if not (force or any(changes)):
             return self.version
         version = self.version + 1
+        floor = CURRENT_WAL_EPOCH - _WAL_GRACE_EPOCHS * cluster.c.wal_epoch_ms
         await self.connection.execute(
-            update(cluster).where(cluster.c.id == _ROW).values(version=version)
+            update(cluster)
+            .where(cluster.c.id == _ROW)
+            .values(
+                version=version,
+                wal_epoch=func.greatest(cluster.c.wal_epoch, CURRENT_WAL_EPOCH),
+                wal_floor=func.greatest(cluster.c.wal_floor, floor),
+            )
         )
         await self.connection.execute(
             insert(cluster_change).values(

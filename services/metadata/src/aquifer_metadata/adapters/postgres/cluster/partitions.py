@@ -4,6 +4,7 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import Protocol, TypeVar
 
 from aquifer_core.cluster import (
+    NO_LEADER,
     IsrChange,
     PartitionInfo,
     PartitionResult,
@@ -13,6 +14,7 @@ from aquifer_core.cluster import (
 from aquifer_core.errors import (
     AquiferError,
     ErrorReason,
+    NotLeaderError,
     PreconditionError,
     RemoteResourceNotFoundError,
 )
@@ -117,6 +119,14 @@ class SqlPartitionStore:
         """See `PartitionStore.elect_leaders`."""
         elect = leadership.elected_by_type if per_partition else leadership.elected
 
+        def elected(stored: StoredPartition, live: Mapping[int, int]) -> PartitionInfo:
+            if unclean and stored.diskless and stored.state.leader == NO_LEADER:
+                raise NotLeaderError(
+                    f"topic {stored.topic!r} is or was diskless, so an out-of-sync replica may refer"
+                    " to deleted WAL files; restart an in-sync replica instead"
+                )
+            return elect(stored.state, live, unclean=unclean)
+
         async def work(changes: ClusterTransaction) -> list[PartitionResult]:
             live = await live_broker_epochs(changes.connection)
             found = await _by_name(
@@ -125,7 +135,7 @@ class SqlPartitionStore:
             return await _apply_each(
                 changes,
                 [(name, found.get(name)) for name in partitions or found],
-                lambda _, stored: elect(stored.state, live, unclean=unclean),
+                lambda _, stored: elected(stored, live),
             )
 
         return await self._write(work, atomic=bool(partitions) and not per_partition)

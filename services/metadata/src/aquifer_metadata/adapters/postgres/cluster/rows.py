@@ -14,6 +14,7 @@ from aquifer_core.cluster import (
     TopicInfo,
     TopicPartition,
 )
+from aquifer_core.config.topic import may_have_placeholders
 from aquifer_core.ids import KafkaUuid
 from sqlalchemy import (
     ColumnElement,
@@ -42,12 +43,13 @@ _ROWS_OF_A_STEP = 1_000
 
 
 class StoredPartition(NamedTuple):
-    """A partition, its topic's name, and whether the topic allows unclean elections."""
+    """A partition, its topic's name, and whether the topic allows unclean elections or may refer to WAL files."""
 
     key: PartitionKey
     topic: str
     state: PartitionInfo
     unclean: bool
+    diskless: bool
 
 
 def to_uuid(value: KafkaUuid) -> uuid.UUID:
@@ -207,7 +209,10 @@ async def load_partitions(
             (row.topic_id, row.partition),
             row.name,
             partition_from_row(row),
-            is_true(row.configs, UNCLEAN_ELECTION) and registered.issuperset(row.replicas),
+            is_true(row.configs, UNCLEAN_ELECTION)
+            and registered.issuperset(row.replicas)
+            and not may_have_placeholders(row.configs),
+            may_have_placeholders(row.configs),
         )
         for row in await connection.execute(query)
     ]

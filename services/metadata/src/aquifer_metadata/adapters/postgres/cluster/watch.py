@@ -1,6 +1,7 @@
 """Streams cluster changes."""
 
 from collections.abc import AsyncIterator
+from dataclasses import replace
 
 from aquifer_core.cluster import ClusterUpdate
 from aquifer_core.ports import Clock
@@ -68,9 +69,12 @@ class SqlClusterWatch:
             return None
 
         async def work(connection: AsyncConnection) -> ClusterUpdate:
-            current = await cluster_log.current_version(connection)
-            delta = await _delta(connection, version, current)
-            return delta or await _snapshot(connection, current)
+            row = (await connection.execute(select(cluster))).one_or_none()
+            if row is None:
+                return await _snapshot(connection, 0)
+            delta = await _delta(connection, version, row.version)
+            update = delta or await _snapshot(connection, row.version)
+            return replace(update, wal_epoch=row.wal_epoch, wal_floor=row.wal_floor)
 
         return await self._database.snapshot(work)
 

@@ -33,7 +33,8 @@ _RAISE_COUNTERS: Final = text("""
 WITH clock AS (SELECT (extract(epoch FROM now()) * 1000000)::bigint AS micros),
 producers AS (UPDATE producer_id_block SET next_producer_id = greatest(next_producer_id, :next_producer_id)),
 watches AS (UPDATE remote_log_partition SET version = greatest(version, micros) FROM clock)
-UPDATE cluster SET cluster_id = :cluster_id, version = greatest(:version, micros) FROM clock
+UPDATE cluster SET cluster_id = :cluster_id, version = greatest(:version, micros),
+  wal_floor = greatest(wal_epoch, micros / 1000), wal_epoch = greatest(wal_epoch, micros / 1000) + 1 FROM clock
 """)
 # Also cancels a deletion that was undone after the database's backup was taken.
 _RESTORE_REMOTE_PARTITION: Final = text("""
@@ -100,6 +101,8 @@ async def restore(
         await connection.execute(delete(table))
     # An outdated decision could end a later transaction. Leaders report those that stay open.
     for table in (tables.transaction_log, tables.pending_group_offset):
+        await connection.execute(delete(table))
+    for table in (tables.wal_pin, tables.wal_file):  # rebuilt by the next scan of the store
         await connection.execute(delete(table))
     await save_state(
         connection,

@@ -1,0 +1,85 @@
+"""Lists, verifies and rewraps WAL files."""
+
+from collections.abc import Collection
+from contextlib import aclosing
+
+from aquifer.metadata.v1 import wal_metadata_service_pb2 as catalog_pb2
+from aquifer.metadata.v1.wal_metadata_service_pb2_grpc import WalMetadataServiceStub
+from aquifer.storage.v1 import wal_storage_service_pb2 as storage_pb2
+from aquifer.storage.v1.wal_storage_service_pb2_grpc import WalStorageServiceStub
+from aquifer_core.errors import AquiferError, CorruptDataError, RemoteResourceNotFoundError
+from aquifer_core.ids import TopicIdPartition
+from aquifer_core.wal import WalFile, WalFileId
+from aquifer_rpc.convert import tip_from_pb
+from aquifer_rpc.errors import is_unimplemented
+from aquifer_rpc.wal_convert import file_from_pb
+
+from aquifer_admin.connection import Role, Session
+from aquifer_admin.documents import Document
+
+
+async def describe_wal(session: Session) -> catalog_pb2.DescribeWalResponse:
+    """The catalog's summary."""
+    peer = session.peer(Role.METADATA)
+    stub = WalMetadataServiceStub(peer.channel)
+    return await peer.ask(stub.DescribeWal, catalog_pb2.DescribeWalRequest())
+
+
+async def recorded_files(session: Session, limit: int = 0) -> list[WalFile]:
+    """The catalog's files, oldest first, with the partitions that pin them. Limit 0: all."""
+    peer = session.peer(Role.METADATA)
+    stub = WalMetadataServiceStub(peer.channel)
+    responses = peer.read(stub.ListWalFiles, catalog_pb2.ListWalFilesRequest(with_pins=True))
+    files = []
+    async with aclosing(responses):
+        async for each in responses:
+            files.append(file_from_pb(each.file))
+            if len(files) == limit:
+                break
+    return files
+
+
+async def scrub_wal(
+    session: Session, partitions: Collection[TopicIdPartition], *, shallow: bool
+) -> list[Document]:
+    """Finds missing and corrupt files among those that the partitions pin."""
+    cluster_id = (await describe_wal(session)).cluster_id
+    peer = session.peer(Role.STORAGE)
+    stub = WalStorageServiceStub(peer.channel)
+    found: dict[tuple[WalFileId, TopicIdPartition], str] = {}
+    for file in await recorded_files(session):
+        if not (affected := set(file.partitions).intersection(partitions)):
+            continue
+        request = storage_pb2.DescribeWalFileRequest(
+            cluster_id=cluster_id, name=str(file.id), verify=not shallow
+        )
+        try:
+            response = await peer.ask(stub.DescribeWalFile, request)
+        except RemoteResourceNotFoundError:
+            problem = "missing"
+        except CorruptDataError:
+            problem = "corrupt"
+        else:
+            problem = "corrupt"
+            affected &= set(map(tip_from_pb, response.corrupt))
+        found |= {(file.id, each): problem for each in affected}
+    # Listed again, because a file may have been released and deleted since.
+    return [
+        {"partition": each.partition, "file": str(file.id), "problem": found[file.id, each]}
+        for file in (await recorded_files(session) if found else ())
+        for each in file.partitions
+        if (file.id, each) in found
+    ]
+
+
+async def rewrap_wal(session: Session, key_id: str, timeout_s: float) -> int:
+    """Moves files from a key to the active one and returns their number. An older service has none."""
+    peer = session.peer(Role.STORAGE)
+    stub = WalStorageServiceStub(peer.channel)
+    request = storage_pb2.RewrapWalFilesRequest(key_id=key_id)
+    try:
+        return (await peer.ask(stub.RewrapWalFiles, request, timeout_s=timeout_s)).rewrapped
+    except AquiferError as error:
+        if isinstance(error.__cause__, AquiferError) and is_unimplemented(error.__cause__):
+            return 0
+        raise

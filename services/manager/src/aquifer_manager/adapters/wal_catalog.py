@@ -1,0 +1,56 @@
+"""The WAL catalog in the metadata service."""
+
+from collections.abc import AsyncIterator, Sequence
+from contextlib import aclosing
+from dataclasses import fields
+from typing import Final
+
+from aquifer.metadata.v1 import wal_metadata_service_pb2 as pb
+from aquifer.metadata.v1.wal_metadata_service_pb2_grpc import WalMetadataServiceStub
+from aquifer_core.wal import WalFile, WalFileId, WalPins, WalReport, WalSummary
+from aquifer_rpc.channel import Channel
+from aquifer_rpc.client.calls import call_stream, call_unary
+from aquifer_rpc.wal_convert import file_from_pb, file_to_pb, pins_from_pb, report_to_pb
+
+_LISTING_DEADLINE_S: Final = 600.0
+
+
+class GrpcWalCatalog:
+    """Implements `WalCatalog`."""
+
+    def __init__(self, channel: Channel) -> None:
+        self._stub = WalMetadataServiceStub(channel)
+
+    async def add(self, file: WalFile) -> None:
+        """See `WalCatalog.add`."""
+        await call_unary(self._stub.AddWalFile, pb.AddWalFileRequest(file=file_to_pb(file)))
+
+    async def summary(self) -> WalSummary:
+        """See `WalCatalog.summary`."""
+        response = await call_unary(self._stub.DescribeWal, pb.DescribeWalRequest())
+        return WalSummary(**{f.name: getattr(response, f.name) for f in fields(WalSummary)})
+
+    async def files(
+        self, *, deletable: bool = False, with_pins: bool = False
+    ) -> AsyncIterator[WalFile]:
+        """See `WalCatalog.files`."""
+        request = pb.ListWalFilesRequest(deletable=deletable, with_pins=with_pins)
+        responses = call_stream(self._stub.ListWalFiles, request, deadline_s=_LISTING_DEADLINE_S)
+        async with aclosing(responses):
+            async for each in responses:
+                yield file_from_pb(each.file)
+
+    async def pins(self) -> list[WalPins]:
+        """See `WalCatalog.pins`."""
+        responses = call_stream(self._stub.ListWalPins, pb.ListWalPinsRequest())
+        async with aclosing(responses):
+            return [pins_from_pb(each) async for each in responses]
+
+    async def apply(self, report: WalReport) -> None:
+        """See `WalCatalog.apply`."""
+        request = pb.ApplyWalReportRequest(report=report_to_pb(report))
+        await call_unary(self._stub.ApplyWalReport, request)
+
+    async def remove(self, files: Sequence[WalFileId]) -> None:
+        """See `WalCatalog.remove`."""
+        await call_unary(self._stub.RemoveWalFiles, pb.RemoveWalFilesRequest(names=map(str, files)))

@@ -1,0 +1,125 @@
+"""The WAL File Manager: collects registrations, scans the store, asks leaders and deletes files.
+
+Its state is in the catalog, so several managers can run at once. Each asks only the brokers
+that are registered with it.
+"""
+
+import asyncio
+from collections import defaultdict
+from collections.abc import AsyncGenerator, Callable, Sequence
+from contextlib import aclosing
+from dataclasses import replace
+from typing import Final, Protocol
+
+import structlog
+from aquifer_core.errors import (
+    AquiferError,
+    CorruptDataError,
+    PreconditionError,
+    RemoteResourceNotFoundError,
+)
+from aquifer_core.ids import TopicIdPartition
+from aquifer_core.wal import PinReason, WalCatalog, WalFile, WalFileId, WalReport, WalSummary
+
+from aquifer_manager.domain.partitions.assignment import Broker
+
+logger = structlog.get_logger(__name__)
+
+_BATCH_SIZE: Final = 100
+
+
+class StoredWal(Protocol):
+    """One cluster's files in the object store."""
+
+    async def scan(self) -> list[WalFile]:
+        """Lists the files, without their partitions."""
+
+    async def partitions(self, file: WalFileId) -> tuple[TopicIdPartition, ...]:
+        """The partitions in a file's footer."""
+
+    async def delete(self, files: Sequence[WalFileId]) -> None:
+        """Deletes files. Idempotent."""
+
+
+class WalFileManager:
+    """Deletes the WAL files that no partition needs.
+
+    Attributes:
+        summary: As of the last sweep; None before the first.
+        unreadable_files: Unregistered files whose footer the last scan could not parse. They are kept.
+    """
+
+    def __init__(
+        self,
+        catalog: WalCatalog,
+        *,
+        store_of: Callable[[str], StoredWal],
+        brokers: Callable[[], Sequence[Broker]],
+        reports: Callable[[str, Sequence[TopicIdPartition]], AsyncGenerator[WalReport, None]],
+    ) -> None:
+        """`store_of` takes a cluster id; `reports` takes a broker's address."""
+        self._catalog = catalog
+        self._store_of = store_of
+        self._brokers = brokers
+        self._reports = reports
+        self.summary: WalSummary | None = None
+        self.deleted_files = 0
+        self.unreadable_files = 0
+
+    async def register(self, file: WalFile) -> None:
+        """Records a file that a broker has uploaded."""
+        await self._catalog.add(file)
+
+    async def scan(self) -> None:
+        """Records the stored files that are missing from the catalog."""
+        store = self._store_of((await self._catalog.summary()).cluster_id)
+        stored = await store.scan()
+        known = {each.id async for each in self._catalog.files()}
+        unreadable = 0
+        for file in stored:
+            if file.id in known:
+                continue
+            try:
+                partitions = await store.partitions(file.id)
+            except RemoteResourceNotFoundError:
+                continue
+            except (CorruptDataError, PreconditionError) as error:
+                unreadable += 1
+                logger.error("wal_file_unreadable", file=str(file.id), error=error.message)
+            else:
+                await self._catalog.add(replace(file, partitions=partitions))
+        self.unreadable_files = unreadable
+
+    async def sweep(self) -> None:
+        """Asks the leaders of pinning partitions for reports, then deletes the released files."""
+        self.summary = summary = await self._catalog.summary()
+        if not summary.files or summary.suspended:
+            return
+        led: defaultdict[int, list[TopicIdPartition]] = defaultdict(list)
+        for pins in await self._catalog.pins():
+            if pins.reason is PinReason.NOT_RELEASED:
+                led[pins.leader].append(pins.topic_id_partition)
+        async with asyncio.TaskGroup() as group:
+            for broker in self._brokers():
+                group.create_task(self._ask(broker, led[broker.broker_id]))
+        await self._delete(self._store_of(summary.cluster_id))
+
+    async def _ask(self, broker: Broker, partitions: Sequence[TopicIdPartition]) -> None:
+        try:
+            for start in range(0, len(partitions), _BATCH_SIZE):
+                reports = self._reports(broker.address, partitions[start : start + _BATCH_SIZE])
+                async with aclosing(reports):
+                    async for report in reports:
+                        await self._catalog.apply(report)
+        except AquiferError as error:
+            logger.warning("wal_reports_failed", broker_id=broker.broker_id, error=error.message)
+
+    async def _delete(self, store: StoredWal) -> None:
+        files = [each.id async for each in self._catalog.files(deletable=True)]
+        for start in range(0, len(files), _BATCH_SIZE):
+            batch = files[start : start + _BATCH_SIZE]
+            await store.delete(batch)
+            await self._catalog.remove(batch)
+            self.deleted_files += len(batch)
+        if files:
+            logger.info("wal_files_deleted", files=len(files), highest_epoch=files[-1].epoch)

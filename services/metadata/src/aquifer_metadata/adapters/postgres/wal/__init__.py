@@ -1,0 +1,1 @@
+"""State of the WAL files of diskless topics."""

@@ -1,0 +1,207 @@
+"""The catalog of WAL files and of the partitions that pin them."""
+
+from collections.abc import AsyncIterator, Sequence
+from typing import Any, Final
+
+from aquifer_core.cluster import NO_LEADER
+from aquifer_core.errors import InvalidRequestError
+from aquifer_core.ids import KafkaUuid, TopicIdPartition
+from aquifer_core.recovery import EXPIRATION_PAUSED
+from aquifer_core.state import RemotePartitionDeleteState
+from aquifer_core.wal import (
+    PinReason,
+    WalFile,
+    WalFileId,
+    WalPins,
+    WalReport,
+    WalSummary,
+    validated_floor,
+)
+from sqlalchemy import Row, TextClause, text
+from sqlalchemy.ext.asyncio import AsyncConnection
+
+from aquifer_metadata.adapters.postgres.cluster.rows import from_uuid, to_uuid
+from aquifer_metadata.adapters.postgres.engine.database import Database
+
+_PAGE_SIZE: Final = 200
+_NOW_MS: Final = "(extract(epoch FROM now()) * 1000)::bigint"
+_SUSPENDED: Final = (
+    "EXISTS (SELECT FROM cluster_recovery WHERE outdated OR cardinality(awaited_brokers) > 0)"
+)
+_PAUSED: Final = f"coalesce(lower(trim(t.configs ->> '{EXPIRATION_PAUSED}')) = 'true', false)"
+
+_ADD: Final = text(f"""
+WITH added AS (
+  INSERT INTO wal_file (epoch, name, size_bytes, created_ms)
+  VALUES (:epoch, :name, :size_bytes, coalesce(nullif(CAST(:created_ms AS bigint), 0), {_NOW_MS}))
+  ON CONFLICT DO NOTHING RETURNING epoch, name)
+INSERT INTO wal_pin (topic_id, partition, topic, name, epoch)
+SELECT p.*, name, epoch
+FROM added, unnest(CAST(:topic_ids AS uuid[]), CAST(:partitions AS int[]), CAST(:topics AS text[])) p
+ON CONFLICT DO NOTHING
+""")
+_SUMMARY: Final = text(f"""
+SELECT cluster_id, wal_epoch AS epoch, wal_floor AS floor, {_SUSPENDED} AS suspended, f.*
+FROM cluster, (
+  SELECT count(*) AS files, coalesce(sum(size_bytes), 0)::bigint AS size_bytes,
+    greatest({_NOW_MS} - min(created_ms), 0) AS oldest_age_ms FROM wal_file) f
+""")
+_FILES: Final = text(f"""
+SELECT f.*, pins.* FROM wal_file f, LATERAL (
+  SELECT array_agg(topic_id) AS topic_ids, array_agg(topic) AS topics, array_agg(partition) AS partitions
+  FROM wal_pin p WHERE :with_pins AND p.name = f.name) pins
+WHERE (epoch, name) > (:epoch, :name) AND (NOT :deletable OR (
+  epoch <= (SELECT wal_floor FROM cluster) AND NOT {_SUSPENDED}
+  AND NOT EXISTS (SELECT FROM wal_pin p WHERE p.name = f.name)))
+ORDER BY epoch, name LIMIT {_PAGE_SIZE}
+""")
+_PINS: Final = text(f"""
+SELECT p.*, tp.leader, r.delete_state, {_PAUSED} AS paused, p.epoch > (SELECT wal_floor FROM cluster) AS recent
+FROM (
+  SELECT topic_id, partition, min(topic) AS topic, count(*) AS files, min(epoch) AS epoch,
+    greatest({_NOW_MS} - min(created_ms), 0) AS oldest_age_ms
+  FROM wal_pin JOIN wal_file USING (epoch, name) GROUP BY topic_id, partition) p
+LEFT JOIN topic_partition tp USING (topic_id, partition)
+LEFT JOIN remote_log_partition r USING (topic_id, partition)
+LEFT JOIN topic t USING (topic_id)
+ORDER BY p.topic, p.partition
+""")
+# One statement, so the leader epoch is not older than the floor.
+_FLOOR_AND_LEADER_EPOCH: Final = text(f"""
+SELECT wal_floor, leader_epoch FROM cluster, topic_partition JOIN topic t USING (topic_id)
+WHERE topic_id = :topic_id AND partition = :partition AND NOT {_PAUSED} AND NOT {_SUSPENDED}
+""")
+_RELEASE: Final = text("""
+DELETE FROM wal_pin WHERE topic_id = :topic_id AND partition = :partition AND epoch <= :floor
+  AND name NOT IN (SELECT unnest(CAST(:referenced AS text[])))
+""")
+# A deletion that is only marked can still be undone.
+_RELEASE_DELETED: Final = text(f"""
+DELETE FROM wal_pin p USING remote_log_partition r
+WHERE r.topic_id = p.topic_id AND r.partition = p.partition
+  AND r.delete_state > {int(RemotePartitionDeleteState.DELETE_PARTITION_MARKED)}
+  AND NOT EXISTS (SELECT FROM topic t WHERE t.topic_id = p.topic_id) AND NOT {_SUSPENDED}
+""")
+_MAY_EXIST: Final = text(
+    f"SELECT EXISTS (SELECT FROM topic WHERE topic_id = :topic_id) OR {_SUSPENDED}"
+)
+_RELEASE_TOPIC: Final = text("DELETE FROM wal_pin WHERE topic_id = :topic_id")
+_REMOVE: Final = text("""
+DELETE FROM wal_file f USING unnest(CAST(:epochs AS bigint[]), CAST(:names AS text[])) d (epoch, name)
+WHERE f.epoch = d.epoch AND f.name = d.name AND NOT EXISTS (SELECT FROM wal_pin p WHERE p.name = f.name)
+""")
+
+
+class SqlWalCatalog:
+    """Implements `WalCatalog`."""
+
+    def __init__(self, database: Database) -> None:
+        self._database = database
+
+    async def add(self, file: WalFile) -> None:
+        """See `WalCatalog.add`."""
+        if not file.partitions:
+            raise InvalidRequestError(f"WAL file {file.id} must list its partitions")
+        await self._write(
+            _ADD,
+            epoch=file.id.epoch,
+            name=str(file.id),
+            size_bytes=file.size_bytes,
+            created_ms=file.created_ms,
+            topic_ids=[to_uuid(each.topic_id) for each in file.partitions],
+            partitions=[each.partition for each in file.partitions],
+            topics=[each.topic for each in file.partitions],
+        )
+
+    async def summary(self) -> WalSummary:
+        """See `WalCatalog.summary`."""
+        (row,) = await self._read(_SUMMARY)
+        return WalSummary(**row._asdict())
+
+    async def files(
+        self, *, deletable: bool = False, with_pins: bool = False
+    ) -> AsyncIterator[WalFile]:
+        """See `WalCatalog.files`."""
+        after = {"epoch": -1, "name": ""}
+        while page := await self._read(_FILES, deletable=deletable, with_pins=with_pins, **after):
+            for row in page:
+                ids = map(from_uuid, row.topic_ids or ())
+                pins = map(TopicIdPartition, ids, row.topics or (), row.partitions or ())
+                yield WalFile(
+                    id=WalFileId.parse(row.name),
+                    size_bytes=row.size_bytes,
+                    created_ms=row.created_ms,
+                    partitions=tuple(sorted(pins)),
+                )
+            after = {"epoch": page[-1].epoch, "name": page[-1].name}
+
+    async def pins(self) -> list[WalPins]:
+        """See `WalCatalog.pins`."""
+        return [
+            WalPins(
+                topic_id_partition=TopicIdPartition(
+                    from_uuid(row.topic_id), row.topic, row.partition
+                ),
+                leader=NO_LEADER if row.leader is None else row.leader,
+                files=row.files,
+                oldest_age_ms=row.oldest_age_ms,
+                reason=_reason(row),
+            )
+            for row in await self._read(_PINS)
+        ]
+
+    async def apply(self, report: WalReport) -> None:
+        """See `WalCatalog.apply`."""
+        tip = report.topic_id_partition
+        key = {"topic_id": to_uuid(tip.topic_id), "partition": tip.partition}
+
+        async def work(connection: AsyncConnection) -> None:
+            row = (await connection.execute(_FLOOR_AND_LEADER_EPOCH, key)).one_or_none()
+            if row is not None:
+                floor = validated_floor(report, floor=row.wal_floor, leader_epoch=row.leader_epoch)
+                referenced = list(map(str, report.files))
+                await connection.execute(
+                    _RELEASE, {**key, "floor": floor, "referenced": referenced}
+                )
+
+        await self._database.write(work)
+
+    async def remove(self, files: Sequence[WalFileId]) -> None:
+        """See `WalCatalog.remove`."""
+        await self._write(_REMOVE, epochs=[f.epoch for f in files], names=list(map(str, files)))
+
+    async def release_topic(self, topic_id: KafkaUuid) -> int:
+        """See `ManagedWalCatalog.release_topic`."""
+        key = {"topic_id": to_uuid(topic_id)}
+
+        async def work(connection: AsyncConnection) -> int:
+            if await connection.scalar(_MAY_EXIST, key):
+                raise InvalidRequestError(
+                    f"topic {topic_id} exists, or a recovery is incomplete; delete the topic or finish the recovery"
+                )
+            return (await connection.execute(_RELEASE_TOPIC, key)).rowcount
+
+        return await self._database.write(work)
+
+    async def release_deleted_topics(self) -> None:
+        """Releases the pins of topics whose deletion is recorded and can no longer be undone."""
+        await self._write(_RELEASE_DELETED)
+
+    async def _read(self, query: TextClause, **values: object) -> Sequence[Row[Any]]:
+        async def work(connection: AsyncConnection) -> Sequence[Row[Any]]:
+            return (await connection.execute(query, values)).all()
+
+        return await self._database.read(work)
+
+    async def _write(self, statement: TextClause, **values: object) -> None:
+        await self._database.write(lambda connection: connection.execute(statement, values))
+
+
+def _reason(row: Row[Any]) -> PinReason:
+    if row.leader is None:
+        return PinReason.UNKNOWN_TOPIC if row.delete_state is None else PinReason.TOPIC_DELETING
+    if row.paused:
+        return PinReason.EXPIRATION_PAUSED
+    if row.leader == NO_LEADER:
+        return PinReason.NO_LEADER
+    return PinReason.GRACE_PERIOD if row.recent else PinReason.NOT_RELEASED

@@ -1,0 +1,40 @@
+"""Advances the WAL epoch and floor while nothing else changes in the cluster."""
+
+from typing import Final
+
+from aquifer_core.config.topic import DISKLESS_ENABLE
+from sqlalchemy import exists, select, update
+from sqlalchemy.ext.asyncio import AsyncConnection
+
+from aquifer_metadata.adapters.postgres.cluster import change_log
+from aquifer_metadata.adapters.postgres.engine.change_signal import CLUSTER, ChangeSignal
+from aquifer_metadata.adapters.postgres.engine.database import Database
+from aquifer_metadata.adapters.postgres.tables import cluster, topic, wal_file
+
+_IN_USE: Final = exists(wal_file.select()) | exists().where(
+    topic.c.configs.has_key(DISKLESS_ENABLE)
+)
+_DUE: Final = select((cluster.c.wal_epoch < change_log.CURRENT_WAL_EPOCH) & _IN_USE)
+
+
+async def set_epoch_length(database: Database, epoch_ms: int) -> None:
+    """Sets the length of future epochs for all metadata replicas."""
+    statement = update(cluster).where(cluster.c.wal_epoch_ms != epoch_ms)
+    await database.write(
+        lambda connection: connection.execute(statement.values(wal_epoch_ms=epoch_ms))
+    )
+
+
+async def tick(database: Database, signal: ChangeSignal) -> None:
+    """Publishes a new epoch if one is due and the cluster has diskless topics or WAL files."""
+
+    async def is_due(connection: AsyncConnection) -> bool:
+        return bool(await connection.scalar(_DUE))
+
+    async def advance(connection: AsyncConnection) -> None:
+        changes = await change_log.begin(connection)
+        await changes.finish(force=await is_due(connection))
+
+    if await database.read(is_due):
+        await database.write(advance)
+        signal.changed(CLUSTER)

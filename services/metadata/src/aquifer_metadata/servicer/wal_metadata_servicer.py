@@ -1,0 +1,68 @@
+"""gRPC front end of the WAL catalog."""
+
+from collections.abc import AsyncIterator
+from dataclasses import asdict
+
+from aquifer.metadata.v1 import wal_metadata_service_pb2 as pb
+from aquifer.metadata.v1.wal_metadata_service_pb2_grpc import WalMetadataServiceServicer
+from aquifer_core.ids import KafkaUuid
+from aquifer_core.wal import WalFileId
+from aquifer_rpc.wal_convert import file_from_pb, file_to_pb, pins_to_pb, report_from_pb
+
+from aquifer_metadata.domain.wal import ManagedWalCatalog
+
+
+class WalMetadataServicer(WalMetadataServiceServicer):
+    """Serves `WalMetadataService`."""
+
+    def __init__(self, catalog: ManagedWalCatalog) -> None:
+        self._catalog = catalog
+
+    async def AddWalFile(
+        self, request: pb.AddWalFileRequest, context: object
+    ) -> pb.AddWalFileResponse:
+        """Records a file."""
+        await self._catalog.add(file_from_pb(request.file))
+        return pb.AddWalFileResponse()
+
+    async def DescribeWal(
+        self, request: pb.DescribeWalRequest, context: object
+    ) -> pb.DescribeWalResponse:
+        """Returns the summary."""
+        return pb.DescribeWalResponse(**asdict(await self._catalog.summary()))
+
+    async def ListWalFiles(
+        self, request: pb.ListWalFilesRequest, context: object
+    ) -> AsyncIterator[pb.ListWalFilesResponse]:
+        """Lists files."""
+        files = self._catalog.files(deletable=request.deletable, with_pins=request.with_pins)
+        async for file in files:
+            yield pb.ListWalFilesResponse(file=file_to_pb(file))
+
+    async def ListWalPins(
+        self, request: pb.ListWalPinsRequest, context: object
+    ) -> AsyncIterator[pb.ListWalPinsResponse]:
+        """Lists pins by partition."""
+        for pins in await self._catalog.pins():
+            yield pins_to_pb(pins)
+
+    async def ApplyWalReport(
+        self, request: pb.ApplyWalReportRequest, context: object
+    ) -> pb.ApplyWalReportResponse:
+        """Applies a leader's report."""
+        await self._catalog.apply(report_from_pb(request.report))
+        return pb.ApplyWalReportResponse()
+
+    async def ReleaseWalTopic(
+        self, request: pb.ReleaseWalTopicRequest, context: object
+    ) -> pb.ReleaseWalTopicResponse:
+        """Releases an unknown topic's pins."""
+        released = await self._catalog.release_topic(KafkaUuid.parse(request.topic_id))
+        return pb.ReleaseWalTopicResponse(released=released)
+
+    async def RemoveWalFiles(
+        self, request: pb.RemoveWalFilesRequest, context: object
+    ) -> pb.RemoveWalFilesResponse:
+        """Removes the records of deleted files."""
+        await self._catalog.remove([WalFileId.parse(name) for name in request.names])
+        return pb.RemoveWalFilesResponse()

@@ -1,0 +1,148 @@
+"""WAL files through the client and the storage service, on S3 and the filesystem."""
+
+import asyncio
+import random
+from contextlib import asynccontextmanager
+
+import pytest
+from aquifer_client.wal import GrpcWalStore
+from aquifer_core.errors import (
+    CorruptDataError,
+    InvalidRequestError,
+    PositionOutOfRangeError,
+    PreconditionError,
+    RemoteResourceNotFoundError,
+)
+from aquifer_core.ids import KafkaUuid, TopicIdPartition
+from aquifer_core.wal import WalFileId, WalSection
+from aquifer_rpc.channel import connect
+from aquifer_storage.app import running_server
+from aquifer_storage.settings import StorageSettings
+from fixtures.key_rings import new_key_ring
+
+FILE = WalFileId(7, 1, 2, 2**62)
+A, B = (TopicIdPartition(KafkaUuid.random(), "orders", number) for number in range(2))
+SECTIONS = [
+    WalSection(A, [b"first record", memoryview(b"second record")]),
+    WalSection(B, [random.Random(1).randbytes(2_500_000)]),
+]
+DATA = b"".join(batch for section in SECTIONS for batch in section.batches)
+
+
+@asynccontextmanager
+async def wal_store(cluster_id="cluster", **settings):
+    async with (
+        running_server(StorageSettings(**settings)) as server,
+        connect(f"127.0.0.1:{server.port}") as channel,
+    ):
+        yield GrpcWalStore(channel, cluster_id)
+
+
+@pytest.fixture
+def on_disk(tmp_path):
+    return {"backend": "filesystem", "filesystem": {"root": tmp_path / "store"}}
+
+
+@pytest.fixture
+def on_s3(s3_server, bucket, faulty_s3):
+    keys = {"access_key": s3_server.access_key, "secret_key": s3_server.secret_key}
+    return {"key_prefix": "p/", "s3": {"endpoint": faulty_s3.address, "bucket": bucket, **keys}}
+
+
+@pytest.fixture(params=["plain", "encrypted"])
+def encryption(request, tmp_path):
+    ring = new_key_ring(tmp_path / "keys")
+    return {"key_ring_file": ring.path} if request.param == "encrypted" else {}
+
+
+def stored_path(tmp_path):
+    (path,) = (tmp_path / "store").glob("wal/v1/cluster/*/7/*")
+    return path
+
+
+async def check_lifecycle(**settings):
+    async with wal_store(**settings) as writer, wal_store(**settings) as reader:
+        await writer.put(FILE, SECTIONS)
+        await writer.put(FILE, SECTIONS)
+        with pytest.raises(InvalidRequestError, match="other content"):
+            await writer.put(FILE, SECTIONS[::-1])
+        for position, size in [(0, 12), (12, 13), (25, 2_500_000), (12, 100), (0, len(DATA))]:
+            for store in (writer, reader):
+                assert bytes(await store.read(FILE, position, size)) == DATA[position:][:size]
+        with pytest.raises(PositionOutOfRangeError):
+            await reader.read(FILE, 1, len(DATA))
+        assert [each.id for each in await reader.scan()] == [FILE]
+        assert await reader.partitions(FILE) == (A, B)
+        await reader.delete([FILE])
+        await reader.delete([FILE])
+        assert await reader.scan() == []
+        with pytest.raises(RemoteResourceNotFoundError, match="WAL file"):
+            await reader.read(FILE, 0, 12)
+
+
+async def test_lifecycle_on_the_filesystem(on_disk, encryption):
+    await check_lifecycle(**on_disk, encryption=encryption)
+
+
+async def test_lifecycle_on_s3(on_s3, encryption):
+    await check_lifecycle(**on_s3, encryption=encryption)
+
+
+async def test_a_file_is_downloaded_once_per_replica(on_disk, tmp_path):
+    async with wal_store(**on_disk) as writer, wal_store(**on_disk) as reader:
+        await writer.put(FILE, SECTIONS)
+        await reader.read(FILE, 0, 12)
+        stored_path(tmp_path).unlink()
+        reads = await asyncio.gather(writer.read(FILE, 25, 9), reader.read(FILE, 25, 9))
+        assert reads == [DATA[25:34]] * 2
+
+
+async def test_damage_fails_only_its_partition(on_disk, encryption, tmp_path):
+    async with wal_store(**on_disk, encryption=encryption) as store:
+        await store.put(FILE, SECTIONS)
+    path = stored_path(tmp_path)
+    intact = path.read_bytes()
+    path.write_bytes(bytes([intact[0] ^ 1]) + intact[1:])
+    async with wal_store(**on_disk, encryption=encryption) as store:
+        assert await store.read(FILE, 25, 9) == DATA[25:34]
+        with pytest.raises(CorruptDataError, match="orders-0"):
+            await store.read(FILE, 0, 12)
+        path.write_bytes(intact)
+        assert await store.read(FILE, 0, 12) == b"first record"
+
+
+async def test_an_encrypted_file_needs_its_key(on_disk, tmp_path):
+    ring = new_key_ring(tmp_path / "keys")
+    async with wal_store(**on_disk, encryption={"key_ring_file": ring.path}) as store:
+        await store.put(FILE, SECTIONS)
+    assert b"record" not in stored_path(tmp_path).read_bytes()
+    async with wal_store(**on_disk) as store:
+        assert await store.partitions(FILE) == (A, B)
+        with pytest.raises(PreconditionError, match="no key ring"):
+            await store.read(FILE, 0, 12)
+
+
+async def test_a_large_footer_is_read_in_full(on_disk):
+    partitions = tuple(TopicIdPartition(A.topic_id, "t" * 249, number) for number in range(300))
+    async with wal_store(**on_disk) as store:
+        await store.put(FILE, [WalSection(each, [b"x"]) for each in partitions])
+        assert await store.partitions(FILE) == partitions
+
+
+async def test_a_scan_ignores_foreign_objects_and_other_clusters(on_disk, tmp_path):
+    async with wal_store(**on_disk) as store, wal_store("cluster2", **on_disk) as other:
+        await store.put(FILE, SECTIONS[:1])
+        await other.put(FILE._replace(sequence=1), SECTIONS[:1])
+        stored_path(tmp_path).with_name("notes.txt").write_text("not ours")
+        assert [each.id for each in await store.scan()] == [FILE]
+
+
+@pytest.mark.parametrize(
+    ("cluster_id", "sections"),
+    [("a/b", SECTIONS[:1]), ("cluster", []), ("cluster", [WalSection(A, [])])],
+)
+async def test_invalid_files_are_refused(on_disk, tmp_path, cluster_id, sections):
+    async with wal_store(cluster_id, **on_disk) as store:
+        with pytest.raises(InvalidRequestError):
+            await store.put(FILE, sections)
+    assert not (tmp_path / "store/wal").exists()
