@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 from aquifer.common.v1 import partition_pb2, segment_pb2
+from aquifer_admin.metadata_topic.codec import decode, encode
 from aquifer_admin.metadata_topic.highest import peaks_of_gone
 from aquifer_admin.metadata_topic.moving import (
     DELETED,
@@ -22,8 +23,6 @@ from aquifer_admin.metadata_topic.records import (
     Record,
     Segment,
     Update,
-    decode,
-    encode,
 )
 from aquifer_admin.metadata_topic.topic import topic_id_text
 from aquifer_core.errors import CorruptRecordError

@@ -28,7 +28,7 @@ from confluent_kafka.admin import AdminClient
 from confluent_kafka.cimpl import NewTopic
 
 from aquifer_admin.metadata_topic.failures import told
-from aquifer_admin.metadata_topic.records import Record, Segment, Update, decode, encode
+from aquifer_admin.metadata_topic.records import Record, Segment, Update
 
 NAME: Final = "__remote_log_metadata"
 _PARTITIONS: Final = 50
@@ -166,6 +166,9 @@ class MetadataTopic:
 
 
 def _take(message: Message, values: dict[int, list[Record]], waiting: set[int]) -> None:
+    # Imported on use: loading kio would double the start-up time of every command.
+    from aquifer_admin.metadata_topic.codec import decode  # noqa: PLC0415
+
     error, partition = message.error(), message.partition()
     if error is None:
         value = message.value()
@@ -182,6 +185,8 @@ def _take(message: Message, values: dict[int, list[Record]], waiting: set[int]) 
 
 
 def _append(producer: Producer, record: Segment | Update, partitions: int) -> None:
+    from aquifer_admin.metadata_topic.codec import encode  # noqa: PLC0415
+
     where = record.segment_id.topic_id_partition
     number = kafka_metadata_partition(KafkaUuid.parse(where.topic_id), where.partition, partitions)
     while True:

@@ -1,0 +1,210 @@
+"""Encodes and decodes `__remote_log_metadata` records in the format of Kafka's RemoteLogMetadataSerde."""
+
+from io import BytesIO
+from typing import Final, TypeVar
+from uuid import UUID
+
+from aquifer.common.v1 import partition_pb2, segment_pb2
+from aquifer_core.errors import CorruptRecordError
+from aquifer_core.ids import KafkaUuid
+from kio.serial import readers, writers
+from kio.serial.errors import SerialError
+from kio.static.primitive import i8, i32, i64, uvarint
+
+from aquifer_admin.metadata_topic.records import PartitionDelete, Record, Segment, State, Update
+
+T = TypeVar("T")
+
+_FRAME_VERSION: Final = 1
+_MESSAGE_VERSION: Final = 0
+_SEGMENT: Final = 0
+_UPDATE: Final = 1
+_PARTITION_DELETE: Final = 2
+_TXN_INDEX_EMPTY_TAG: Final = 0
+_STATES: Final = (
+    segment_pb2.REMOTE_LOG_SEGMENT_STATE_COPY_SEGMENT_STARTED,
+    segment_pb2.REMOTE_LOG_SEGMENT_STATE_COPY_SEGMENT_FINISHED,
+    segment_pb2.REMOTE_LOG_SEGMENT_STATE_DELETE_SEGMENT_STARTED,
+    segment_pb2.REMOTE_LOG_SEGMENT_STATE_DELETE_SEGMENT_FINISHED,
+)
+
+
+class _Reader:
+    """Cursor over a message for kio's readers."""
+
+    def __init__(self, data: bytes) -> None:
+        self._data = data
+        self._position = 0
+
+    def __call__(self, read: readers.Reader[T]) -> T:
+        try:
+            value, size = read(self._data, self._position)
+        except (SerialError, ValueError) as error:
+            raise CorruptRecordError(
+                f"truncated or malformed metadata record at byte {self._position}"
+            ) from error
+        self._position += size
+        return value
+
+    def uuid(self) -> str:
+        return str(KafkaUuid((self(readers.read_uuid) or UUID(int=0)).bytes))
+
+    def tagged_fields(self) -> dict[int, bytes]:
+        fields = {}
+        for _ in range(self(readers.read_unsigned_varint)):
+            tag, size = self(readers.read_unsigned_varint), self(readers.read_unsigned_varint)
+            fields[int(tag)] = bytes(self(readers.read_uint8) for _ in range(size))
+        return fields
+
+
+def decode(value: bytes) -> Record:
+    """Read the value of a record.
+
+    Raises:
+        CorruptRecordError: it is of no known kind or version, or ends too early.
+    """
+    reader = _Reader(value)
+    frame, kind, version = (reader(readers.read_unsigned_varint) for _ in range(3))
+    if frame != _FRAME_VERSION or version != _MESSAGE_VERSION:
+        raise CorruptRecordError(
+            f"unsupported metadata record version {frame}.{version}; expected 1.0"
+        )
+    if kind == _SEGMENT:
+        return _read_segment(reader)
+    if kind == _UPDATE:
+        return _read_update(reader)
+    if kind == _PARTITION_DELETE:
+        return _read_partition_delete(reader)
+    raise CorruptRecordError(f"unknown metadata record type {kind}; expected 0 to 2")
+
+
+def encode(record: Segment | Update) -> bytes:
+    """Write the value of a record."""
+    writer = BytesIO()
+    is_segment = isinstance(record, Segment)
+    for head in (_FRAME_VERSION, _SEGMENT if is_segment else _UPDATE, _MESSAGE_VERSION):
+        writers.write_unsigned_varint(writer, uvarint(head))
+    if isinstance(record, Segment):
+        _write_segment(writer, record)
+    else:
+        _write_update(writer, record)
+    return writer.getvalue()
+
+
+def _read_partition(reader: _Reader) -> partition_pb2.TopicIdPartition:
+    topic, topic_id, partition = (
+        reader(readers.read_compact_string),
+        reader.uuid(),
+        reader(readers.read_int32),
+    )
+    reader.tagged_fields()
+    return partition_pb2.TopicIdPartition(topic=topic, topic_id=topic_id, partition=partition)
+
+
+def _read_id(reader: _Reader) -> segment_pb2.RemoteLogSegmentId:
+    partition, segment_id = _read_partition(reader), reader.uuid()
+    reader.tagged_fields()
+    return segment_pb2.RemoteLogSegmentId(topic_id_partition=partition, id=segment_id)
+
+
+def _read_epoch(reader: _Reader) -> tuple[int, int]:
+    found = reader(readers.read_int32), reader(readers.read_int64)
+    reader.tagged_fields()
+    return found
+
+
+def _read_state(reader: _Reader) -> State:
+    """Values of the contracts are Kafka's plus one."""
+    number = reader(readers.read_int8)
+    if not 0 <= number < len(_STATES):
+        raise CorruptRecordError(f"unknown segment state {number}; expected 0 to 3")
+    return _STATES[number]
+
+
+def _read_segment(reader: _Reader) -> Segment:
+    found = Segment(
+        segment_id=_read_id(reader),
+        start_offset=reader(readers.read_int64),
+        end_offset=reader(readers.read_int64),
+        broker_id=reader(readers.read_int32),
+        max_timestamp_ms=reader(readers.read_int64),
+        event_timestamp_ms=reader(readers.read_int64),
+        segment_leader_epochs=dict(
+            _read_epoch(reader) for _ in range(reader(readers.read_unsigned_varint) - 1)
+        ),
+        segment_size_bytes=reader(readers.read_int32),
+        custom_metadata=reader(readers.read_compact_string_as_bytes_nullable),
+        state=_read_state(reader),
+    )
+    found.txn_index_empty = reader.tagged_fields().get(_TXN_INDEX_EMPTY_TAG) == b"\x01"
+    return found
+
+
+def _read_update(reader: _Reader) -> Update:
+    found = Update(
+        segment_id=_read_id(reader),
+        broker_id=reader(readers.read_int32),
+        event_timestamp_ms=reader(readers.read_int64),
+        custom_metadata=reader(readers.read_compact_string_as_bytes_nullable),
+        state=_read_state(reader),
+    )
+    reader.tagged_fields()
+    return found
+
+
+def _read_partition_delete(reader: _Reader) -> PartitionDelete:
+    partition = _read_partition(reader)
+    reader(readers.read_int32)  # broker
+    reader(readers.read_int64)  # time
+    state = reader(readers.read_int8)
+    reader.tagged_fields()
+    return PartitionDelete(
+        topic_id=partition.topic_id, partition=partition.partition, finished=state == 2
+    )
+
+
+def _write_id(writer: BytesIO, segment_id: segment_pb2.RemoteLogSegmentId) -> None:
+    where = segment_id.topic_id_partition
+    writers.write_compact_string(writer, where.topic)
+    writer.write(KafkaUuid.parse(where.topic_id).raw)
+    writers.write_int32(writer, i32(where.partition))
+    writers.write_empty_tagged_fields(writer)
+    writer.write(KafkaUuid.parse(segment_id.id).raw)
+    writers.write_empty_tagged_fields(writer)
+
+
+def _write_segment(writer: BytesIO, segment: Segment) -> None:
+    _write_id(writer, segment.segment_id)
+    writers.write_int64(writer, i64(segment.start_offset))
+    writers.write_int64(writer, i64(segment.end_offset))
+    writers.write_int32(writer, i32(segment.broker_id))
+    writers.write_int64(writer, i64(segment.max_timestamp_ms))
+    writers.write_int64(writer, i64(segment.event_timestamp_ms))
+    writers.write_compact_array_length(writer, len(segment.segment_leader_epochs))
+    for epoch, offset in sorted(segment.segment_leader_epochs.items()):
+        writers.write_int32(writer, i32(epoch))
+        writers.write_int64(writer, i64(offset))
+        writers.write_empty_tagged_fields(writer)
+    writers.write_int32(writer, i32(segment.segment_size_bytes))
+    writers.write_nullable_compact_string(writer, _custom_metadata(segment))
+    writers.write_int8(writer, i8(segment.state - 1))
+    writers.write_unsigned_varint(
+        writer, uvarint(int(segment.txn_index_empty))
+    )  # number of tagged fields
+    if segment.txn_index_empty:
+        writers.write_tagged_field(
+            writer, uvarint(_TXN_INDEX_EMPTY_TAG), writers.write_boolean, True
+        )
+
+
+def _write_update(writer: BytesIO, update: Update) -> None:
+    _write_id(writer, update.segment_id)
+    writers.write_int32(writer, i32(update.broker_id))
+    writers.write_int64(writer, i64(update.event_timestamp_ms))
+    writers.write_nullable_compact_string(writer, _custom_metadata(update))
+    writers.write_int8(writer, i8(update.state - 1))
+    writers.write_empty_tagged_fields(writer)
+
+
+def _custom_metadata(record: Segment | Update) -> bytes | None:
+    return record.custom_metadata if record.HasField("custom_metadata") else None
