@@ -143,7 +143,6 @@ def test_a_topic_counts_partitions_without_leader() -> None:
         "partition_count": 2,
         "replication_factor": 2,
         "leaderless_partitions": 1,
-        "expiration_paused_topics": 0,
         "tiered": True,
         "configs": {"remote.storage.enable": "TRUE", "retention.ms": "5"},
         "remote_segments": None,

@@ -116,8 +116,8 @@ def partition_result_to_pb(value: PartitionResult) -> pb.PartitionResult:
     """Outcome for one partition."""
     return pb.PartitionResult(
         partition=None if value.partition is None else partition_to_pb(value.partition),
-        error_reason=None if value.error is None else value.error.reason,
-        error_message=None if value.error is None else value.error.message,
+        error_reason="" if value.error is None else value.error.reason,
+        error_message="" if value.error is None else value.error.message,
         changed=value.changed,
     )
 
@@ -256,8 +256,8 @@ def topic_result_to_pb(value: TopicResult) -> pb.TopicResult:
     return pb.TopicResult(
         name=value.name,
         topic_id=_id_to_pb(value.topic_id),
-        error_reason=value.reason,
-        error_message=value.message,
+        error_reason=value.reason or "",
+        error_message=value.message or "",
         topic=None if value.topic is None else topic_to_pb(value.topic),
     )
 

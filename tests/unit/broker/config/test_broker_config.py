@@ -231,10 +231,13 @@ async def test_a_listener_on_all_interfaces_is_told_by_the_name_of_its_machine(
         listeners="PLAINTEXT://:9092,INTERNAL://127.0.0.1:0",
         listener_security_protocol_map="INTERNAL:PLAINTEXT",
     )
-    told = await endpoints_told(config, {"PLAINTEXT": 9092, "INTERNAL": 40_001})
+    told = await endpoints_told(
+        config, {"PLAINTEXT": 9092, "INTERNAL": 40_001, "AQUIFER_INTER_BROKER": 40_002}
+    )
     assert [(each.listener, each.host, each.port) for each in told] == [
         ("PLAINTEXT", "node-1.example", 9092),
         ("INTERNAL", "127.0.0.1", 40_001),
+        ("AQUIFER_INTER_BROKER", "node-1.example", 40_002),
     ]
 
 

@@ -71,7 +71,7 @@ def _without_topics(value: ClusterUpdate) -> pb.WatchClusterMetadataResponse:
     if value.is_snapshot:
         response.snapshot.CopyFrom(
             pb.ClusterSnapshot(
-                cluster_id=value.cluster_id,
+                cluster_id=value.cluster_id or "",
                 brokers=map(broker_to_pb, value.brokers),
                 broker_configs=_configs_to_pb(value.broker_configs),
             )
