@@ -11,6 +11,7 @@ import pytest
 from aquifer_broker.log.config import LogConfig
 from aquifer_broker.log.manager import LogManager
 from aquifer_broker.log.partition_log import PartitionLog
+from aquifer_broker.log.values import AppendOrigin
 from aquifer_core.errors import RemoteResourceNotFoundError
 from aquifer_core.formats.record_batch import TimestampType, patch_max_timestamp_and_type
 from aquifer_core.ids import TopicIdPartition
@@ -187,8 +188,9 @@ async def test_a_look_up_by_time_goes_on_when_the_log_changes_meanwhile(
     manager: LogManager, dirs: tuple[Path, Path], monkeypatch: pytest.MonkeyPatch, meanwhile: str
 ) -> None:
     log = await manager.open_log(_TIP, replace(_CONFIG, index_interval_bytes=0), log_dir=dirs[0])
-    # The first segment promises a later time than it has: its batches say more in their headers than their records do.
-    await log.append(_overstated(client_batch(timestamp_ms=NOW_MS), NOW_MS + 30), leader_epoch=0)
+    # The header overstates the records' time. Produce corrects that; replication of old data does not.
+    overstated = _overstated(client_batch(timestamp_ms=NOW_MS), NOW_MS + 30)
+    await log.append(overstated, leader_epoch=0, origin=AppendOrigin.REPLICATION)
     await log.roll_active()
     await _append(log, 60)
     held = HeldCall(monkeypatch, "pread", lambda path: path.endswith("00000000.log"))
