@@ -16,12 +16,13 @@ import structlog
 from aquifer_core import __version__
 from opentelemetry import metrics, trace
 from opentelemetry.propagators.composite import CompositePropagator
-from opentelemetry.sdk.metrics import MeterProvider
+from opentelemetry.sdk.metrics import Histogram, MeterProvider
 from opentelemetry.sdk.metrics.export import (
     ConsoleMetricExporter,
     MetricExporter,
     PeriodicExportingMetricReader,
 )
+from opentelemetry.sdk.metrics.view import ExplicitBucketHistogramAggregation, View
 from opentelemetry.sdk.resources import OTELResourceDetector, Resource
 from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import BatchSpanProcessor, ConsoleSpanExporter, SpanExporter
@@ -143,7 +144,16 @@ def _meter_provider(
         settings, "export_timeout_s", "OTEL_METRIC_EXPORT_TIMEOUT", scale=1000
     )
     readers = [PeriodicExportingMetricReader(each, interval_ms, timeout_ms) for each in exporters]
-    return MeterProvider(resource=resource, metric_readers=readers, shutdown_on_exit=False)
+    # The SDK's default buckets suit milliseconds: the first ends at 5.
+    buckets_s = [step * 10**power / 1000 for power in range(6) for step in (1, 2.5, 5)]
+    durations = View(
+        instrument_type=Histogram,
+        instrument_unit="s",
+        aggregation=ExplicitBucketHistogramAggregation(buckets_s),
+    )
+    return MeterProvider(
+        resource=resource, metric_readers=readers, views=[durations], shutdown_on_exit=False
+    )
 
 
 def _bounded(action: Callable[[], None], timeout_s: float, what: str) -> None:
