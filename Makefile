@@ -84,6 +84,8 @@ demo: setup ## The main job: tier a real Kafka log out and read it back (INPUT=F
 	$(RUN) $(BIN)/python -m aquifer_standalone demo $(if $(INPUT),--input "$(INPUT:~/%=$(HOME)/%)") $(if $(STORE),--store $(STORE))
 demo-kafka: setup ## The same with a real Apache Kafka broker and the plugin (needs Java 17 and Maven)
 	$(RUN) $(BIN)/python -m aquifer_standalone demo-kafka
+demo-diskless: setup ## Compare a classic and a diskless topic in three zones: traffic, latency, cost (INPUT=FILE)
+	$(RUN) $(BIN)/python -m aquifer_standalone demo-diskless $(if $(INPUT),--input "$(INPUT:~/%=$(HOME)/%)")
 up: setup ## Start everything on loopback, keep it running (DATA=folder, BROKERS=3, STORE=minio|existing, DATABASE=existing)
 	$(RUN) $(BIN)/aquifer-standalone up --data $(DATA) --brokers $(BROKERS) $(if $(STORE),--store $(STORE)) $(if $(DATABASE),--database $(DATABASE))
 down: setup ## Stop what `make up` started
@@ -91,4 +93,4 @@ down: setup ## Stop what `make up` started
 status: setup ## Say what `make up` runs and where clients connect
 	$(RUN) $(BIN)/aquifer-standalone status --data $(DATA)
 
-.PHONY: help setup lock clean java fmt lint types imports protos protos-check docs docs-check check test test-unit test-e2e test-chaos test-images soak bench demo demo-kafka up down status
+.PHONY: help setup lock clean java fmt lint types imports protos protos-check docs docs-check check test test-unit test-e2e test-chaos test-images soak bench demo demo-kafka demo-diskless up down status

@@ -13,6 +13,7 @@ from confluent_kafka import KafkaException
 
 from aquifer_standalone.backends import Backends, Database, Store, select_backends
 from aquifer_standalone.background import down, status, up
+from aquifer_standalone.demo.diskless_story import run_diskless_demo
 from aquifer_standalone.demo.kafka_story import run_kafka_demo
 from aquifer_standalone.demo.story import run_demo
 from aquifer_standalone.kafka.installation import NEWEST
@@ -76,6 +77,27 @@ def _parser() -> argparse.ArgumentParser:
     )
     demo.set_defaults(
         run=lambda a: asyncio.run(run_demo(a.input, a.data, a.megabytes, Store(a.store)))
+    )
+
+    diskless = commands.add_parser(
+        "demo-diskless", help="compare a classic and a diskless topic in three zones"
+    )
+    diskless.add_argument(
+        "--input",
+        type=Path,
+        metavar="FILE",
+        help="text file to produce instead of Python's sources",
+    )
+    diskless.add_argument(
+        "--data", type=Path, metavar="FOLDER", help="keep the data here afterwards"
+    )
+    diskless.add_argument(
+        "--megabytes",
+        type=_count,
+        help="produce at least this much per topic (default: 128, less for short lines)",
+    )
+    diskless.set_defaults(
+        run=lambda a: asyncio.run(run_diskless_demo(a.input, a.data, a.megabytes))
     )
 
     kafka = commands.add_parser(

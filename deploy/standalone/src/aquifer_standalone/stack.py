@@ -122,6 +122,11 @@ class Stack:
         """The log directory of a broker."""
         return self._root / f"broker-{broker_id}"
 
+    def wal_keys(self) -> list[str]:
+        """The keys under the bucket's WAL prefix. Blocks."""
+        listing = self.s3.target.client(timeout_s=30).list_objects(BUCKET, "wal/", recursive=True)
+        return [str(each.object_name) for each in listing]
+
     def on_these_services(self, settings: KafkaSettings) -> KafkaSettings:
         """The settings of a Kafka cluster with the addresses of this stack's services."""
         return replace(
@@ -169,10 +174,14 @@ class Stack:
         return KafkaCluster(self.on_these_services(self.settings.kafka), self._root)
 
     def _service_spec(
-        self, name: str, depends_on: tuple[str, ...], environment: Mapping[str, str]
+        self,
+        name: str,
+        depends_on: tuple[str, ...],
+        environment: Mapping[str, str],
+        number: int = 0,
     ) -> ProcessSpec:
         prefix = f"AQUIFER_{name.upper()}_"
-        address = self.address(name)
+        address = self.address(name, number)
         own = {f"{prefix}GRPC__LISTEN": address}
         if self.settings.otlp_endpoint:
             own[f"{prefix}TELEMETRY__OTLP_ENDPOINT"] = self.settings.otlp_endpoint
@@ -183,7 +192,7 @@ class Stack:
             cwd=self._root,
             readiness=lambda: grpc_serving(address),
             depends_on=tuple(filter(self.runs, depends_on)),
-            ports=tuple(self._ports[name]),
+            ports=(self._ports[name][number],),
             stop_grace_s=_STOP_GRACE_S,
         )
 

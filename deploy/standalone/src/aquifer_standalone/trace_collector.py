@@ -34,6 +34,7 @@ class Span:
     end_ns: int
     attributes: dict[str, Value]
     ok: bool
+    linked_ids: tuple[str, ...] = ()
 
     @property
     def duration_ms(self) -> float:
@@ -188,6 +189,7 @@ def _span(service: str, message: SpanMessage) -> Span:
         end_ns=message.end_time_unix_nano,
         attributes=_attributes(message.attributes),
         ok=message.status.code != 2,
+        linked_ids=tuple(link.span_id.hex() for link in message.links),
     )
 
 

@@ -21,6 +21,8 @@ _ERRORS = 3
 _REPORT_EVERY = 20_000
 _FLUSH_S = 120.0
 _IDLE_S = 60.0
+_PROBES = 100
+_PROBE_INTERVAL_S = 0.03
 
 Progress = Callable[[int], None]
 """Called now and then with the bytes moved so far."""
@@ -62,10 +64,11 @@ def produce(
     partitions: int,
     base_ms: int,
     progress: Progress,
+    client: Mapping[str, str] | None = None,
 ) -> Outcome:
     """Produces every line with an idempotent producer and waits until all are acknowledged.
 
-    The topic must be new: offsets are counted from 0.
+    The topic must be new: offsets are counted from 0. `client` holds more producer settings.
 
     Raises:
         KafkaException: a record was not acknowledged.
@@ -81,6 +84,7 @@ def produce(
             "queue.buffering.max.messages": 500_000,
             "delivery.report.only.error": True,
             "on_delivery": lambda error, _message: failures.append(error),
+            **(client or {}),
         }
     )
     digests = {partition: PartitionDigest() for partition in range(partitions)}
@@ -105,6 +109,34 @@ def produce(
     return Outcome(digests=digests, seconds=time.monotonic() - started)
 
 
+def probe_latencies_s(
+    bootstrap: str, topic: str, partitions: int, client: Mapping[str, str]
+) -> list[float]:
+    """Times the acknowledgements of a slow stream of small records, after one warm-up record per partition.
+
+    Raises:
+        TimeoutError: a record was not acknowledged.
+    """
+    latencies: list[float] = []
+
+    def delivered(error: KafkaError | None, message: Message) -> None:
+        if error is None and (latency := message.latency()) is not None:
+            latencies.append(latency)
+
+    producer = Producer({"bootstrap.servers": bootstrap, "on_delivery": delivered, **client})
+    for count in (partitions, _PROBES):
+        latencies.clear()
+        for number in range(count):
+            producer.produce(topic, b"probe", partition=number % partitions)
+            due_s = time.monotonic() + _PROBE_INTERVAL_S
+            while (left_s := due_s - time.monotonic()) > 0:
+                producer.poll(left_s)
+        producer.flush(_FLUSH_S)
+        if len(latencies) < count:
+            raise TimeoutError(f"{count - len(latencies)} records of {topic} were not acknowledged")
+    return latencies
+
+
 def _produce_one(producer: Producer, topic: str, partition: int, line: Line, at_ms: int) -> None:
     while True:
         try:
@@ -123,6 +155,7 @@ def consume(
     *,
     progress: Progress,
     cold_below: Mapping[int, int] | None = None,
+    client: Mapping[str, str] | None = None,
 ) -> Outcome:
     """Consumes with a new group from offset 0 until every partition has reached its end, and commits.
 
@@ -130,6 +163,7 @@ def consume(
         until: partition -> log end offset.
         progress: called with the bytes consumed so far.
         cold_below: partition -> first offset on a broker's disk; bytes of records below count as cold.
+        client: more consumer settings.
 
     Raises:
         KafkaException: the consumer failed.
@@ -141,6 +175,7 @@ def consume(
             "group.id": group,
             "auto.offset.reset": "earliest",
             "enable.auto.commit": False,
+            **(client or {}),
         }
     )
     reader = _Reader(until, cold_below or {}, progress)

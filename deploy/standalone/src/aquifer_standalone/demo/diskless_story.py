@@ -1,0 +1,134 @@
+"""`aquifer-standalone demo-diskless`: the same records as a classic and as a diskless topic, in three zones."""
+
+import asyncio
+import time
+from pathlib import Path
+from typing import Final
+from uuid import uuid4
+
+from confluent_kafka.admin import AdminClient
+from confluent_kafka.cimpl import NewTopic
+
+from aquifer_standalone.demo.costs import ASSUMPTIONS, Measurement, comparison
+from aquifer_standalone.demo.dataset import MIB, Line, default_bytes, load_lines, repeated
+from aquifer_standalone.demo.failover import kill_leader
+from aquifer_standalone.demo.steps import CLIENT_S, compare, console, data_folder, set_topic_config
+from aquifer_standalone.demo.tiers import ManagerTierWatch
+from aquifer_standalone.demo.traffic import Outcome, consume, probe_latencies_s, produce
+from aquifer_standalone.process import ProcessState
+from aquifer_standalone.stack import StackSettings
+from aquifer_standalone.zones.stack import STORE_DELAY_S, ZonedStack, zone_client
+
+_TOPICS: Final = {
+    "classic": {"remote.storage.enable": "true"},
+    "diskless": {"diskless.enable": "true"},
+}
+_PROBE: Final = "{}-latency"
+_ZONES: Final = 3
+_PARTITIONS: Final = 3
+_DRAIN_S: Final = 180.0
+# Connection errors are expected while a broker is down, so librdkafka's log is off.
+_CLIENT: Final = {**zone_client(0), "log_level": "0"}
+
+
+async def run_diskless_demo(
+    source: Path | None, data_dir: Path | None, megabytes: int | None
+) -> int:
+    """Runs the demo on fresh servers; arguments and result are those of `run_demo`."""
+    lines = await asyncio.to_thread(load_lines, source)
+    min_bytes = default_bytes(lines) // 2 if megabytes is None else megabytes * MIB
+    with data_folder(data_dir) as folder:
+        settings = StackSettings(
+            data_dir=folder,
+            brokers=_ZONES,
+            metadata={"AQUIFER_METADATA_CLUSTER__WAL_EPOCH_MS": "4000"},
+            manager={
+                "AQUIFER_MANAGER_TASK_INTERVAL_MS": "1000",
+                "AQUIFER_MANAGER_WAL_INTERVAL_MS": "1000",
+                "AQUIFER_MANAGER_WAL_SCAN_INTERVAL_MS": "20000",
+            },
+        )
+        async with ZonedStack(settings, meter_brokers=True, meter_clients=True) as stack:
+            settings.backends.record(folder)
+            console.rule("[bold]Aquifer: a classic and a diskless topic in three zones")
+            console.print(
+                f"three replicas, acks=all, clients in zone 1, {STORE_DELAY_S * 1000:.0f} ms added to store requests"
+            )
+            ok = await _story(stack, lines, min_bytes)
+    console.rule("[bold green]all digests match and the WAL is empty" if ok else "[bold red]FAILED")
+    return 0 if ok else 1
+
+
+async def _story(stack: ZonedStack, lines: list[Line], min_bytes: int) -> bool:
+    await asyncio.to_thread(_create_topics, stack.bootstrap)
+    base_ms, ok, measured = time.time_ns() // 1_000_000, True, {}
+    for topic in _TOPICS:
+        with console.status(f"producing to {topic}"):
+            latencies_s = await asyncio.to_thread(
+                probe_latencies_s, stack.bootstrap, _PROBE.format(topic), _PARTITIONS, _CLIENT
+            )
+            before = stack.traffic()
+            produced = await asyncio.to_thread(
+                produce,
+                stack.bootstrap,
+                topic,
+                repeated(lines, min_bytes),
+                partitions=_PARTITIONS,
+                base_ms=base_ms,
+                progress=lambda _: None,
+                client=_CLIENT,
+            )
+        ok &= await _reads_back(stack.bootstrap, topic, produced, "after producing")
+        measured[topic] = Measurement(
+            produced=produced, traffic=stack.traffic() - before, latencies_s=latencies_s
+        )
+    async with ManagerTierWatch.open(stack, "diskless", _PARTITIONS) as tiers:
+        survivors = await kill_leader(stack, "diskless", tiers)
+    for topic, each in measured.items():
+        ok &= await _reads_back(survivors, topic, each.produced, "with one broker down")
+    for process in stack.supervisor.status():
+        if process.state is ProcessState.STOPPED:
+            await stack.supervisor.child(process.name).start()
+            console.print(f"restarted {process.name}")
+    await _drain(stack)
+    produced = measured["diskless"].produced
+    ok &= await _reads_back(stack.bootstrap, "diskless", produced, "without WAL files")
+    console.print(comparison(measured))
+    console.print(ASSUMPTIONS)
+    return ok
+
+
+def _create_topics(bootstrap: str) -> None:
+    admin = AdminClient({"bootstrap.servers": bootstrap, **_CLIENT})
+    topics = [
+        NewTopic(name, _PARTITIONS, _ZONES, config={"min.insync.replicas": "2", **config})
+        for topic, config in _TOPICS.items()
+        for name in (topic, _PROBE.format(topic))
+    ]
+    for created in admin.create_topics(topics).values():
+        created.result(CLIENT_S)
+
+
+async def _reads_back(bootstrap: str, topic: str, produced: Outcome, when: str) -> bool:
+    console.print(f"[bold]{topic}[/], read {when}:")
+    ends = {number: digest.records for number, digest in produced.digests.items()}
+    consumed = await asyncio.to_thread(
+        consume, bootstrap, topic, uuid4().hex, ends, progress=lambda _: None, client=_CLIENT
+    )
+    return compare(produced, consumed)
+
+
+async def _drain(stack: ZonedStack) -> None:
+    """Rolls the diskless segments now instead of after ten minutes, and waits for an empty WAL prefix."""
+    files, started_s = len(await asyncio.to_thread(stack.wal_keys)), time.monotonic()
+    config = {"segment.ms": "1000", "local.retention.bytes": "1"}
+    for topic in ("diskless", _PROBE.format("diskless")):
+        await asyncio.to_thread(set_topic_config, stack.bootstrap, topic, config)
+    with console.status("tiering segments and deleting WAL files"):
+        while left := await asyncio.to_thread(stack.wal_keys):
+            if time.monotonic() - started_s > _DRAIN_S:
+                raise TimeoutError(f"{len(left)} WAL files remain after {_DRAIN_S:.0f} s")
+            await asyncio.sleep(0.5)
+    console.print(
+        f"[bold]WAL drained[/]: segments tiered and {files} files deleted in {time.monotonic() - started_s:.1f} s"
+    )

@@ -1,0 +1,1 @@
+"""Availability zones on one machine, with metered traffic between them."""
