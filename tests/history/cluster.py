@@ -68,6 +68,7 @@ class Cluster(Stack):
         metadata = self.metadata_links[number + 1] = TcpProxy(self._ports["metadata"][0].number)
         clients = f"PLAINTEXT://{self.address('broker', number)}"
         return super()._broker_properties(number) | {
+            "broker.rack": f"zone-{number + 1}",
             "listeners": f"{clients},REPLICATION://127.0.0.1:{port}",
             "advertised.listeners": f"{clients},REPLICATION://{replication.address}",
             "listener.security.protocol.map": "PLAINTEXT:PLAINTEXT,REPLICATION:PLAINTEXT",
@@ -84,12 +85,18 @@ async def running_cluster(data_dir, broker_properties):
         metadata={
             "AQUIFER_METADATA_CLUSTER__BROKER_LEASE_MS": str(LEASE_S * 1000),
             "AQUIFER_METADATA_CLUSTER__LEASE_CHECK_INTERVAL_S": "0.2",
+            "AQUIFER_METADATA_CLUSTER__WAL_EPOCH_MS": "2000",
         },
-        manager={"AQUIFER_MANAGER_TASK_INTERVAL_MS": "1000"},
+        manager={
+            "AQUIFER_MANAGER_TASK_INTERVAL_MS": "1000",
+            "AQUIFER_MANAGER_WAL_INTERVAL_MS": "1000",
+            "AQUIFER_MANAGER_WAL_SCAN_INTERVAL_MS": "5000",
+        },
         broker={
             "replica.lag.time.max.ms": str(LEASE_S * 1000),
             "replica.fetch.backoff.ms": "200",
             "leader.imbalance.check.interval.seconds": "3",
+            "diskless.segment.ms": "4000",
             **broker_properties,
         },
     )

@@ -105,6 +105,16 @@ async def kill_metadata(cluster, *_):
     await cluster.supervisor.child("metadata").start()
 
 
+async def kill_manager(cluster, *_):
+    await cluster.kill("manager")
+    await cluster.supervisor.child("manager").start()
+
+
+async def kill_storage(cluster, *_):
+    await cluster.kill("storage")
+    await cluster.supervisor.child("storage").start()
+
+
 async def stop_postgres(cluster, _, duration_s):
     await cluster.supervisor.child("postgres").stop()
     await asyncio.sleep(duration_s)
@@ -119,6 +129,8 @@ _ONCE_PER_ROUND = {
     lose_page_cache: 2,
     kill_all_and_wipe_one: 1,
     kill_metadata: 1,
+    kill_manager: 1,
+    kill_storage: 1,
     stop_postgres: 1,
 }
 _REPEATABLE = {kill: 4, restart: 1, pause: 4, cut_followers: 3, stall_metadata_link: 2, isolate: 4}

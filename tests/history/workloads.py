@@ -31,6 +31,7 @@ def standard_workloads():
         Workload(
             "tiered", remote_storage_enable="true", segment_ms="4000", local_retention_bytes="1"
         ),
+        DisklessWorkload("diskless", diskless_enable="true", local_retention_bytes="1"),
     ]
 
 
@@ -195,3 +196,17 @@ class Workload:
             elif message.error().code() == KafkaError._PARTITION_EOF:
                 ends.append(message)
         return ends
+
+
+class DisklessWorkload(Workload):
+    """Produces through one zone's broker, so most commits go to another broker."""
+
+    def producer(self, bootstrap, settings=None):
+        return super().producer(bootstrap, {"client.id": "diskless_az=zone-2", **(settings or {})})
+
+    def check(self, cluster):
+        """Reads the log only after the WAL prefix has emptied."""
+        deadline = time.monotonic() + RECOVERY_S
+        while (left := cluster.wal_keys()) and time.monotonic() < deadline:
+            time.sleep(0.5)
+        return super().check(cluster) | ({(None, "WAL files remain"): left} if left else {})
