@@ -46,7 +46,7 @@ def requirements_page() -> str:
 def _tests_by_requirement() -> dict[str, list[str]]:
     found: dict[str, list[str]] = defaultdict(list)
     for path in sorted((ROOT / "tests").rglob("*.py")):
-        cited = set(re.findall(r"\bSR-\d+\b", path.read_text()))
+        cited = set(re.findall(r"\b(?:SR|DL)-\d+\b", path.read_text()))
         for requirement in cited:
             name = path.relative_to(ROOT / "tests")
             found[requirement].append(f"[{name}](../tests/{name})")

@@ -80,6 +80,30 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "a broker has had too little processor time for cold reads beside its producers for a quarter of an hour"
+      - alert: AquiferWalUploadsFailing
+        expr: sum by (service_instance_id) (rate(aquifer_diskless_puts_total{aquifer_outcome!="ok"}[2m])) > 0
+        for: 3m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.service_instance_id }} fails to upload WAL files"
+      - alert: AquiferWalReadsFailing
+        expr: sum by (aquifer_outcome) (rate(aquifer_diskless_read_errors_total[2m])) > 0
+        for: 3m
+        labels: {severity: critical}
+        annotations:
+          summary: "diskless records cannot be read ({{ $labels.aquifer_outcome }})"
+      - alert: AquiferWalFilesOld
+        expr: max(aquifer_wal_oldest_age_seconds) > 3600
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "a WAL file is more than an hour old"
+      - alert: AquiferWalFilesUnreadable
+        expr: max(aquifer_wal_unreadable_files) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} WAL files have an unreadable footer"
       - alert: AquiferPartitionsOffline
         expr: max(aquifer_cluster_partitions_offline) > 0
         for: 1m

@@ -1,4 +1,7 @@
-"""The WAL File Manager with the real metadata and storage services. Tests supply the leaders' reports."""
+"""The WAL File Manager with the real metadata and storage services. Tests supply the leaders' reports.
+
+Covers DL-9, DL-23, DL-24, DL-25, DL-26, DL-27, DL-29 and DL-41.
+"""
 
 from contextlib import aclosing
 from dataclasses import replace
