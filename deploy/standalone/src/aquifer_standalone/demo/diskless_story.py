@@ -25,10 +25,12 @@ _TOPICS: Final = {
 }
 _PROBE: Final = "{}-latency"
 _ZONES: Final = 3
-_PARTITIONS: Final = 3
+_PARTITIONS: Final = 6
 _DRAIN_S: Final = 180.0
 # Connection errors are expected while a broker is down, so librdkafka's log is off.
 _CLIENT: Final = {**zone_client(0), "log_level": "0"}
+# Throughput is the data in flight per upload, so diskless topics need full batches.
+_BULK: Final = {**_CLIENT, "batch.size": "1000000", "linger.ms": "100"}
 
 
 async def run_diskless_demo(
@@ -76,7 +78,7 @@ async def _story(stack: ZonedStack, lines: list[Line], min_bytes: int) -> bool:
                 partitions=_PARTITIONS,
                 base_ms=base_ms,
                 progress=lambda _: None,
-                client=_CLIENT,
+                client=_BULK,
             )
         ok &= await _reads_back(stack.bootstrap, topic, produced, "after producing")
         measured[topic] = Measurement(
