@@ -2,6 +2,7 @@
 
 import asyncio
 import inspect
+import os
 import shutil
 from dataclasses import replace
 from functools import wraps
@@ -9,7 +10,8 @@ from functools import wraps
 import pytest
 from aquifer_broker.log.values import AppendOrigin, FetchIsolation
 from aquifer_broker.peers.messages import RequestKind
-from aquifer_core.errors import UnavailableError
+from aquifer_core.errors import CorruptDataError, CorruptRecordError, UnavailableError
+from aquifer_core.formats.record_batch import RecordBatch
 from fixtures.broker_logs import NOW_MS, client_batch, end_marker
 from fixtures.diskless_simulation import STORE, now_s, simulate_diskless
 from fixtures.replication_simulation import METADATA
@@ -311,3 +313,41 @@ async def test_recovered_replica_exports_what_a_classic_log_would(cluster):
     assert len(expected[0].aborted_transactions) == 2
     assert await observe(cluster.log(2)) == expected
     assert await observe(cluster.log(1)) == expected
+
+
+@simulated
+async def test_corrupt_placeholder_fails_reads_and_keeps_every_file(cluster):
+    await cluster.open()
+    for _ in range(3):
+        await cluster.write(1, client_batch())
+    log = cluster.log(1)
+    segments = log._state.segments
+    os.pwrite(segments.active.log_file.descriptor, b"\xff", 112 + 80)
+    segments.summarize(segments.active)
+    await cluster.write(1, client_batch())
+    for offset in (1, 2):
+        with pytest.raises(CorruptRecordError, match="position 112"):
+            await log.read(offset, 1000)
+    assert RecordBatch((await log.read(3, 1000)).records).base_offset == 3
+    await cluster.collect()
+    assert len(cluster.store.files) == 4
+
+
+@simulated
+async def test_corrupt_range_does_not_fail_its_neighbour_in_a_merged_read(cluster):
+    """DL-52."""
+    await cluster.open(2)
+    await offsets([await cluster.send(1, client_batch(), each) for each in (0, 1)])
+    await asyncio.sleep(1)
+
+    async def read(file, position, size, intact=cluster.store.read):
+        if position == 0:
+            raise CorruptDataError("checksum mismatch")
+        return await intact(file, position, size)
+
+    cluster.store.read = read
+    damaged, healthy = await asyncio.gather(
+        cluster.values(2, 0), cluster.values(2, 1), return_exceptions=True
+    )
+    assert isinstance(damaged, UnavailableError)
+    assert healthy == [b"value"]

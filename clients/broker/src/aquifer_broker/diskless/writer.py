@@ -128,7 +128,7 @@ class WalWriter:
         self, partition: TopicIdPartition, batch: RecordBatch, connection: Hashable
     ) -> bool:
         """Waits for the diskless batches that precede a classic one; False if one failed."""
-        stream = self._streams and self._streams.get(_key(partition, batch, connection))
+        stream = self._streams.get(_key(partition, batch, connection)) if self._streams else None
         if not stream:
             return True
         done, _ = await asyncio.wait([entry.result for entry in stream])

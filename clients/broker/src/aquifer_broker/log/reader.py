@@ -65,7 +65,8 @@ async def read_materialised(
     batches = segment.limited(batches, max_bytes)
     if not min_one_batch and segment.size_of(batches) > max_bytes:
         batches = batches[:0]
-    offsets, aborted = state.offsets(), None
+    offsets = state.offsets()
+    aborted: Sequence[AbortedTransaction] | None = None
     if isolation is FetchIsolation.TXN_COMMITTED:
         start, end = segment.offsets[batches.start], segment.offsets[batches.stop]
         aborted = _collect(state, start, start, end) if batches else ()

@@ -95,7 +95,9 @@ def _segment_for(
     state: LogState, resources: LogResources, plan: AppendPlan, added_bytes: int, now_ms: int
 ) -> LogSegment:
     active = state.segments.active
-    if active.must_roll(
+    summary = state.segments.diskless.get(active)
+    is_corrupt = summary is not None and not summary.is_complete
+    if is_corrupt or active.must_roll(
         state.config,
         added_bytes=added_bytes + state.segments.logical_bytes_of(active) - active.size_bytes,
         max_timestamp_ms=plan.max_timestamp_ms,
