@@ -23,6 +23,9 @@ MEMBER: Final = {"group_id": "g", "generation_id": 1, "member_id": "m", "group_i
 def values_of(api_key: ApiKey, topic_id: uuid.UUID) -> dict[str, Any]:
     """Return values for every version at once; each takes what it has."""
     topic = {"name": "t", "topic": "t", "topic_id": topic_id}
+    producer = {"transactional_id": "x", "producer_id": 7, "producer_epoch": 0}
+    added = {**producer, "topics": [{"name": "t", "partitions": [0]}]}
+    indexes = {"topics": [{"name": "t", "partition_indexes": [1]}]}
     values: dict[ApiKey, dict[str, Any]] = {
         ApiKey.PRODUCE: {
             "transactional_id": None,
@@ -119,6 +122,32 @@ def values_of(api_key: ApiKey, topic_id: uuid.UUID) -> dict[str, Any]:
         ApiKey.OFFSET_FOR_LEADER_EPOCH: {
             "topics": [{**topic, "partitions": [{"partition": 0, "leader_epoch": 0}]}]
         },
+        ApiKey.ADD_PARTITIONS_TO_TXN: {
+            "transactions": [added],
+            **{f"v3_and_below_{name}": value for name, value in added.items()},
+        },
+        ApiKey.ADD_OFFSETS_TO_TXN: {**producer, "group_id": "g"},
+        ApiKey.END_TXN: {**producer, "committed": True},
+        ApiKey.WRITE_TXN_MARKERS: {
+            "markers": [
+                {**producer, **indexes, "transaction_result": False, "coordinator_epoch": 0}
+            ]
+        },
+        ApiKey.TXN_OFFSET_COMMIT: {
+            **producer,
+            "group_id": "g",
+            "topics": [
+                {
+                    "name": "t",
+                    "partitions": [
+                        {"partition_index": 0, "committed_offset": 0, "committed_metadata": None}
+                    ],
+                }
+            ],
+        },
+        ApiKey.DESCRIBE_PRODUCERS: indexes,
+        ApiKey.DESCRIBE_TRANSACTIONS: {"transactional_ids": ["x"]},
+        ApiKey.LIST_TRANSACTIONS: {},
         ApiKey.DESCRIBE_CONFIGS: {
             "resources": [{"resource_type": 2, "resource_name": "t"}],
             "include_synonyms": True,
@@ -164,6 +193,11 @@ def values_of(api_key: ApiKey, topic_id: uuid.UUID) -> dict[str, Any]:
 
 
 EXPECTED: Final = {
+    ApiKey.ADD_PARTITIONS_TO_TXN: ErrorCode.invalid_producer_id_mapping,
+    ApiKey.ADD_OFFSETS_TO_TXN: ErrorCode.invalid_producer_id_mapping,
+    ApiKey.END_TXN: ErrorCode.invalid_producer_id_mapping,
+    ApiKey.TXN_OFFSET_COMMIT: ErrorCode.invalid_producer_id_mapping,
+    ApiKey.DESCRIBE_TRANSACTIONS: ErrorCode.transactional_id_not_found,
     ApiKey.ALTER_REPLICA_LOG_DIRS: ErrorCode.log_dir_not_found,
     ApiKey.ELECT_LEADERS: ErrorCode.election_not_needed,
     ApiKey.ALTER_PARTITION_REASSIGNMENTS: ErrorCode.no_reassignment_in_progress,

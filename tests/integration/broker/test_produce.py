@@ -114,7 +114,6 @@ async def test_a_request_that_cannot_be_served_says_why(topic: WireTopic) -> Non
         (await topic.produce(records, acks=2)).error_code,
         (await topic.produce(records, partition=9)).error_code,
         (await topic.produce(None)).error_code,
-        (await topic.produce(records, transactional_id="x")).error_code,
     ]
     topic.name = "none"
     codes.append((await topic.produce(records)).error_code)
@@ -124,19 +123,20 @@ async def test_a_request_that_cannot_be_served_says_why(topic: WireTopic) -> Non
         ErrorCode.invalid_required_acks,
         ErrorCode.unknown_topic_or_partition,
         ErrorCode.invalid_record,
-        ErrorCode.invalid_producer_id_mapping,
         ErrorCode.unknown_topic_or_partition,
         ErrorCode.unknown_topic_id,
     ]
 
 
-async def test_records_of_a_transaction_that_nobody_could_end_are_refused(
+async def test_records_of_an_unknown_transaction_are_refused(
     broker: BrokerNode, topic: WireTopic
 ) -> None:
     """They would hold back the last stable offset for ever: readers of committed records, and copying, stop at it."""
     records = client_batch(producer_id=7, epoch=0, sequence=0, transactional=True)
     for version in (9, 13):
         refused = await topic.produce(records, version=version)
+        assert refused.error_code is ErrorCode.transactional_id_authorization_failed
+        refused = await topic.produce(records, version=version, transactional_id="x")
         assert refused.error_code is ErrorCode.invalid_producer_id_mapping
     assert (await topic.produce(client_batch())).base_offset == 0
     committed = await topic.fetch(0, isolation=1)

@@ -9,6 +9,7 @@ from aquifer_core.clock import SystemClock
 from aquifer_core.cluster import REPLICATION_FEATURE, BrokerInfo
 from aquifer_core.errors import AquiferError, InvalidConfigurationError
 from aquifer_core.ids import KafkaUuid
+from aquifer_core.transactions import TRANSACTIONS_FEATURE
 from aquifer_rpc.channel import connect
 from aquifer_rpc.process.supervised import SupervisedLoop
 from aquifer_rpc.settings import GrpcClientSettings
@@ -46,6 +47,7 @@ from aquifer_broker.protocol.dispatch import Dispatcher
 from aquifer_broker.protocol.server import KafkaServer
 from aquifer_broker.protocol.tls import ListenerTls
 from aquifer_broker.replication.manager import ReplicaManager
+from aquifer_broker.transactions.components import Transactions
 
 if TYPE_CHECKING:
     from aquifer_broker.tiering.tiering import TieringComponents
@@ -131,6 +133,7 @@ class BrokerNode:
             max_lag_s=config.values["replica.lag.time.max.ms"] / 1000,
         )
         services = self._made_services = self._services(config, metadata, logs, partitions)
+        services.transactions = Transactions(services)
         self._follow_dynamic_configs(services, partitions)
         await partitions.start()
         await starting.enter_async_context(partitions.loop)
@@ -138,6 +141,7 @@ class BrokerNode:
         services.remote = tiering.remote_log if tiering is not None else None
         await self._replicate(starting, services, tiering)
         await self._clean_offsets(starting, services)
+        await starting.enter_async_context(services.transactions.running())
         await self._listen(starting, services)
         starting.callback(self._serving.set)
         # Before draining connections, so that none is blocked on a rebalance.
@@ -409,7 +413,10 @@ class BrokerNode:
         return BrokerInfo(
             broker_id=self.config.node_id,
             incarnation=self._incarnation,
-            features=(REPLICATION_FEATURE,),
+            features=(
+                REPLICATION_FEATURE,
+                TRANSACTIONS_FEATURE,
+            ),
             previous_broker_epoch=logs.previous_broker_epoch(),
             endpoints=await endpoints_told(
                 self.config, {name: server.port for name, server in self.servers.items()}

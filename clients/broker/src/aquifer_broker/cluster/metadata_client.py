@@ -42,6 +42,7 @@ from aquifer_rpc.cluster_convert import (
 from aquifer_rpc.cluster_parts import whole_changes
 
 from aquifer_broker.cluster.ports import ConfigResource, ProducerIdBlock
+from aquifer_broker.transactions.log_client import GrpcTransactionLog
 
 if TYPE_CHECKING:
     from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import (
@@ -65,6 +66,7 @@ class GrpcClusterMetadata:
         self._channel = channel
         self._stub: ClusterMetadataServiceAsyncStub = ClusterMetadataServiceStub(channel)
         self._deadline_s = deadline_s
+        self.transactions = GrpcTransactionLog(channel)
 
     async def register_broker(self, broker: BrokerInfo) -> Lease:
         """Registers this incarnation; idempotent."""

@@ -21,6 +21,7 @@ from aquifer_core.cluster import (
     TopicResult,
 )
 from aquifer_core.ids import KafkaUuid
+from aquifer_core.transactions import TransactionLog
 
 __all__ = [
     "ClusterMetadata",
@@ -89,6 +90,11 @@ class OffsetStore(Protocol):
 
 class ClusterMetadata(OffsetStore, Protocol):
     """Cluster metadata operations. Every method raises `UnavailableError` if it is unreachable."""
+
+    @property
+    def transactions(self) -> TransactionLog:
+        """The state of the transaction coordinators."""
+        ...
 
     async def register_broker(self, broker: BrokerInfo) -> Lease:
         """Registers this incarnation; idempotent.

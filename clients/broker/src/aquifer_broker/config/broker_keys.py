@@ -18,6 +18,7 @@ from aquifer_broker.config.log_keys import LOG_DEFINITIONS
 from aquifer_broker.config.remote_keys import REMOTE_DEFINITIONS
 from aquifer_broker.config.replication_keys import REPLICATION_DEFINITIONS
 from aquifer_broker.config.suite_keys import SUITE_DEFINITIONS
+from aquifer_broker.config.transaction_keys import TRANSACTION_DEFINITIONS
 
 _B, _S, _I, _L, _LIST = (
     ConfigType.BOOLEAN,
@@ -243,6 +244,7 @@ BROKER_DEFINITIONS: Final[tuple[Definition, ...]] = (
     *REPLICATION_DEFINITIONS,
     *DISKLESS_DEFINITIONS,
     *_GROUPS,
+    *TRANSACTION_DEFINITIONS,
     *REMOTE_DEFINITIONS,
     *SUITE_DEFINITIONS,
 )

@@ -169,6 +169,17 @@ class GroupCoordinator:
             group = self._groups[group_id] = Group(group_id, self._settings)
         return group.check_commit(identity, generation_id, _now_ms())
 
+    async def check_transactional_commit(
+        self, group_id: str, identity: MemberIdentity, generation_id: int
+    ) -> ErrorCode:
+        """Validates the member of a TxnOffsetCommit, which may name none and may commit during a rebalance (KIP-447)."""
+        if generation_id < 0 and not identity.member_id and identity.group_instance_id is None:
+            return ErrorCode.none
+        error = self._check_commit(group_id, identity, generation_id)
+        if error is ErrorCode.stale_member_epoch:
+            return ErrorCode.illegal_generation
+        return ErrorCode.none if error is ErrorCode.rebalance_in_progress else error
+
     async def delete(self, group_id: str) -> ErrorCode:
         """Deletes an empty group with its offsets.
 

@@ -36,13 +36,13 @@ class FindCoordinatorHandler:
 
     def _find(self, call: Call, key_type: int, key: str) -> dict[str, Any]:
         missing: dict[str, Any] = {"node_id": -1, "host": "", "port": -1}
-        if key_type == _KeyType.TRANSACTION:
+        if key_type == _KeyType.TRANSACTION and not self._services.transactions.is_cluster_upgraded:
             return {
                 **missing,
                 "error_code": ErrorCode.coordinator_not_available,
-                "error_message": "transactions are not served by this cluster",
+                "error_message": "transactions are unavailable until the metadata service and all brokers are upgraded",
             }
-        if key_type != _KeyType.GROUP:
+        if key_type not in (_KeyType.GROUP, _KeyType.TRANSACTION):
             message = f"unknown coordinator type {key_type}"
             return {**missing, "error_code": ErrorCode.invalid_request, "error_message": message}
         broker = self._services.groups.coordinator(key)

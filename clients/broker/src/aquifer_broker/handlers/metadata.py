@@ -13,7 +13,7 @@ from aquifer_broker.diskless.zones import is_diskless, zone_leader, zone_of
 from aquifer_broker.handlers.services import BrokerServices
 from aquifer_broker.handlers.topic_creation import TopicCreation, check_topic_name
 from aquifer_broker.protocol.dispatch import Answer, Call
-from aquifer_broker.protocol.versions import ADVERTISED_MIN_VERSIONS, SUPPORTED
+from aquifer_broker.protocol.versions import ADVERTISED_MIN_VERSIONS, FEATURES, SUPPORTED
 
 logger = structlog.get_logger(__name__)
 
@@ -41,6 +41,15 @@ class ApiVersionsHandler:
                     "max_version": versions.highest,
                 }
                 for api_key, versions in SUPPORTED.items()
+            ],
+            "supported_features": [
+                {"name": name, "min_version": 1, "max_version": level}
+                for name, level in FEATURES.items()
+            ],
+            "finalized_features_epoch": 1,
+            "finalized_features": [
+                {"name": name, "min_version_level": level, "max_version_level": level}
+                for name, level in FEATURES.items()
             ],
         }
 

@@ -1,6 +1,7 @@
 """OffsetCommit, OffsetFetch and OffsetDelete."""
 
 from collections.abc import Sequence
+from types import SimpleNamespace
 from typing import Any
 
 import structlog
@@ -91,9 +92,10 @@ class OffsetFetchHandler:
     async def __call__(self, call: Call) -> Answer:
         """Offsets of one group, or from v8 on of several; -1 where none is committed."""
         body = call.body
+        stable = getattr(body, "require_stable", False) and self._services.transactions.has_log
         if hasattr(body, "groups"):
-            return {"groups": [await self._group(each) for each in body.groups]}
-        answer = await self._group(body)
+            return {"groups": [await self._group(each, stable=stable) for each in body.groups]}
+        answer = await self._group(body, stable=stable)
         error = answer["error_code"]
         # v1 has no error of the whole answer.
         if call.version == 1 and error is not ErrorCode.none:
@@ -102,17 +104,35 @@ class OffsetFetchHandler:
                     partition["error_code"] = error
         return {"error_code": error, "topics": answer["topics"]}
 
-    async def _group(self, asked: Any) -> dict[str, Any]:
+    async def _group(self, asked: Any, *, stable: bool) -> dict[str, Any]:
         error = self._services.groups.refusal(asked.group_id)
         found: list[GroupOffset] = []
+        pending: set[tuple[str, int]] = set()
         if error is ErrorCode.none:
             try:
+                if stable:
+                    pending = await self._services.transactions.offsets.pending(asked.group_id)
                 found = await self._fetch(asked)
             except Exception as failure:
                 logger.warning("offsets_not_fetched", group=asked.group_id, error=str(failure))
                 error = error_code_of(failure, unavailable=ErrorCode.coordinator_load_in_progress)
         topics = self._asked_topics(asked, found) if asked.topics is not None else self._all(found)
+        if pending:
+            self._mark_unstable(topics, pending)
         return {"group_id": asked.group_id, "topics": topics, "error_code": error}
+
+    def _mark_unstable(self, topics: list[dict[str, Any]], pending: set[tuple[str, int]]) -> None:
+        for entry in topics:
+            topic = (
+                self._services.view.topic(entry["name"])
+                if "name" in entry
+                else self._services.topic_of(SimpleNamespace(**entry))
+            )
+            for each in entry["partitions"]:
+                if topic is not None and (topic.name, each["partition_index"]) in pending:
+                    each.update(
+                        _partition(each["partition_index"], None, ErrorCode.unstable_offset_commit)
+                    )
 
     async def _fetch(self, asked: Any) -> list[GroupOffset]:
         if asked.topics is None:

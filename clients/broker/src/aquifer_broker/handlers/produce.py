@@ -2,18 +2,15 @@
 
 import asyncio
 from functools import partial
-from typing import Any, ClassVar, Final
+from typing import Any, Final
 
 import structlog
 from aquifer_core.cluster import TopicInfo
 from aquifer_core.errors import (
     AquiferError,
     InvalidRequestError,
-    PreconditionError,
     StaleLeaderEpochError,
 )
-from aquifer_core.formats.checksum import Buffer
-from aquifer_core.formats.record_batch import iter_batches, validate_crc
 from kio.schema.errors import ErrorCode
 
 from aquifer_broker.diskless.messages import Commit
@@ -36,12 +33,6 @@ _ALL: Final = -1
 _ACKS: Final = (0, 1, _ALL)
 
 
-class _UnregisteredTransactionError(PreconditionError):
-    """Nothing registers transactions here, so no producer id belongs to any (INVALID_PRODUCER_ID_MAPPING)."""
-
-    kafka_error_code: ClassVar[int] = ErrorCode.invalid_producer_id_mapping
-
-
 class ProduceHandler:
     """Returns Produce v3 to v13."""
 
@@ -52,15 +43,26 @@ class ProduceHandler:
         """Appends every partition in order; acks=0 gets no response, and a closed connection on an error."""
         self._services.hot.seen()
         body = call.body
-        topics: list[dict[str, Any]] = []
         commits = PendingCommits(millis(body.timeout) / 1000)
         diskless = DisklessWrites(self._services, call.client)
-        for requested in body.topic_data:
-            partitions = [
-                await self._append(body, requested, data, commits, diskless)
-                for data in requested.partition_data
-            ]
-            topics.append({**topic_key(requested), "partition_responses": partitions})
+        appends = (
+            self._append(body, requested, data, commits, diskless)
+            for requested in body.topic_data
+            for data in requested.partition_data
+        )
+        # Concurrent appends of a transaction share one verification request.
+        results = iter(
+            [await each for each in appends]
+            if body.transactional_id is None
+            else await asyncio.gather(*appends)
+        )
+        topics = [
+            {
+                **topic_key(requested),
+                "partition_responses": [next(results) for _ in requested.partition_data],
+            }
+            for requested in body.topic_data
+        ]
         stored = diskless.seal()
         if body.acks == 0:
             _close_on_failure(topics)
@@ -92,8 +94,14 @@ class ProduceHandler:
                 allow_zstd=body.__version__ >= 7,
             )
             await diskless.drain(hosted.topic_id_partition, batch)
-            _check_transactions(body.transactional_id, batch.data)
-            info = await hosted.append(batch, leader_epoch=epoch, require_min_isr=acks_all)
+            info = await self._services.transactions.appender.append(
+                hosted,
+                batch,
+                transactional_id=body.transactional_id,
+                produce_version=body.__version__,
+                leader_epoch=epoch,
+                require_min_isr=acks_all,
+            )
         except StaleLeaderEpochError as error:
             # The producer named no epoch, so it cannot be fenced by one: it has to find the leader again.
             return _refused(data.index, ErrorCode.not_leader_or_follower, str(error))
@@ -143,10 +151,11 @@ async def append_placeholder(
     services: BrokerServices, partition: Partition, commit: Commit
 ) -> AppendInfo:
     """Appends a diskless batch on its leader, under the same checks as a classic one."""
-    del services
-    _check_transactions(commit.options.transactional_id, commit.placeholder.data)
-    return await partition.append(
+    return await services.transactions.appender.append(
+        partition,
         commit.placeholder,
+        transactional_id=commit.options.transactional_id,
+        produce_version=commit.options.version,
         leader_epoch=commit.leader_epoch,
         require_min_isr=commit.options.acks_all,
     )
@@ -157,20 +166,6 @@ def _refuse(body: Any, data: Any) -> ErrorCode:
     if body.acks not in _ACKS:
         return ErrorCode.invalid_required_acks
     return ErrorCode.invalid_record if data.records is None else ErrorCode.none
-
-
-def _check_transactions(transactional_id: str | None, records: Buffer) -> None:
-    """Reject transactions that could never end and would block the last stable offset forever.
-
-    Raises:
-        _UnregisteredTransactionError: the request, or a batch, is of a transaction.
-        CorruptRecordError: a batch may only seem to be.
-    """
-    of_transactions = [batch for batch in iter_batches(records) if batch.is_transactional]
-    for batch in of_transactions:
-        validate_crc(batch)
-    if of_transactions or transactional_id is not None:
-        raise _UnregisteredTransactionError("transactions are not supported by this cluster")
 
 
 async def _when_committed(

@@ -51,6 +51,18 @@ from aquifer_broker.handlers.topics import (
     CreateTopicsHandler,
     DeleteTopicsHandler,
 )
+from aquifer_broker.handlers.transaction_admin import (
+    DescribeProducersHandler,
+    DescribeTransactionsHandler,
+    ListTransactionsHandler,
+)
+from aquifer_broker.handlers.transactions import (
+    AddOffsetsToTxnHandler,
+    AddPartitionsToTxnHandler,
+    EndTxnHandler,
+    TxnOffsetCommitHandler,
+    WriteTxnMarkersHandler,
+)
 from aquifer_broker.protocol.dispatch import Handler
 from aquifer_broker.protocol.versions import ApiKey
 
@@ -79,6 +91,11 @@ def build_handlers(services: BrokerServices, creation: TopicCreation) -> dict[Ap
         ApiKey.OFFSET_FOR_LEADER_EPOCH: LeaderForwarding(
             services, OffsetForLeaderEpochHandler(services)
         ),
+        ApiKey.ADD_PARTITIONS_TO_TXN: AddPartitionsToTxnHandler(services),
+        ApiKey.ADD_OFFSETS_TO_TXN: AddOffsetsToTxnHandler(services),
+        ApiKey.END_TXN: EndTxnHandler(services),
+        ApiKey.WRITE_TXN_MARKERS: WriteTxnMarkersHandler(services),
+        ApiKey.TXN_OFFSET_COMMIT: TxnOffsetCommitHandler(services),
         ApiKey.DESCRIBE_CONFIGS: DescribeConfigsHandler(services),
         ApiKey.ALTER_CONFIGS: AlterConfigsHandler(services),
         ApiKey.ALTER_REPLICA_LOG_DIRS: AlterReplicaLogDirsHandler(services),
@@ -91,5 +108,10 @@ def build_handlers(services: BrokerServices, creation: TopicCreation) -> dict[Ap
         ApiKey.LIST_PARTITION_REASSIGNMENTS: ListPartitionReassignmentsHandler(services),
         ApiKey.OFFSET_DELETE: OffsetDeleteHandler(services),
         ApiKey.DESCRIBE_CLUSTER: DescribeClusterHandler(services),
+        ApiKey.DESCRIBE_PRODUCERS: LeaderForwarding(
+            services, DescribeProducersHandler(services), "partition_indexes"
+        ),
+        ApiKey.DESCRIBE_TRANSACTIONS: DescribeTransactionsHandler(services),
+        ApiKey.LIST_TRANSACTIONS: ListTransactionsHandler(services),
         ApiKey.DESCRIBE_TOPIC_PARTITIONS: DescribeTopicPartitionsHandler(services),
     }

@@ -23,6 +23,7 @@ from aquifer_broker.peers.identity import PeerIdentity
 from aquifer_broker.protocol.budget import ResponseBudget
 from aquifer_broker.protocol.dispatch import Call
 from aquifer_broker.replication.manager import ReplicaManager
+from aquifer_broker.transactions.components import Transactions
 
 INTERNAL_TOPICS: Final = frozenset(
     {"__consumer_offsets", "__transaction_state", "__share_group_state"}
@@ -53,6 +54,7 @@ class BrokerServices:
     peers: PeerClient
     peer_requests: PeerDispatcher
     replication: ReplicaManager
+    transactions: Transactions = field(init=False)
     remote: RemoteLog | None = None
     wal: WalWriter | None = None
     hot: HotTraffic = field(default_factory=HotTraffic)

@@ -26,6 +26,7 @@ from aquifer_broker.log.dirs.log_dir import LogDir
 from aquifer_broker.log.dirs.move_completion import install_copy
 from aquifer_broker.log.disk_work import on_disk
 from aquifer_broker.log.diskless.log import DisklessLog
+from aquifer_broker.log.producers.entry import ProducerEntry
 from aquifer_broker.log.producers.snapshots import write_snapshot
 from aquifer_broker.log.reader import (
     local_aborted_transactions,
@@ -266,6 +267,10 @@ class PartitionLog:
     def end_offset_for_epoch(self, epoch: int) -> tuple[int, int]:
         """(epoch, end offset) as OffsetForLeaderEpoch answers; (-1, -1) when unknown."""
         return self._state.leader_epochs.end_offset_for(epoch, self._state.log_end_offset)
+
+    def producer(self, producer_id: int) -> ProducerEntry | None:
+        """The live state of a producer; do not modify it."""
+        return self._state.producers.get(producer_id)
 
     def active_producers(self) -> Sequence[ActiveProducer]:
         """For DescribeProducers."""

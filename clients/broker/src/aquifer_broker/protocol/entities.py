@@ -78,6 +78,9 @@ def _converter(kafka_type: str | None, hint: Any) -> _Convert | None:
         return _entity_converter(hint)
     if typing.get_origin(_without_none(hint)) is tuple:
         return _tuple_of_scalars(_SCALARS.get(kafka_type))
+    if kafka_type == "datetime_i64" and _without_none(hint) is hint:
+        # kio has no null here, but Kafka still sends -1.
+        return lambda value: datetime.datetime.fromtimestamp(value / 1000, tz=datetime.UTC)
     return _SCALARS.get(kafka_type)
 
 

@@ -235,8 +235,9 @@ class Partition:
         leader_epoch: int,
         require_min_isr: bool,
         origin: AppendOrigin = AppendOrigin.CLIENT,
+        before_write: Callable[[], None] | None = None,
     ) -> AppendInfo:
-        """Appends as the leader. Leadership and the ISR are checked in the same step as the write.
+        """Appends as the leader. The checks of leadership and the ISR, `before_write` and the write are one step.
 
         Raises:
             NotLeaderError: This broker does not lead in that epoch.
@@ -252,6 +253,8 @@ class Partition:
                     f"{self.topic_id_partition} has {len(self.info.isr)} in-sync replicas,"
                     f" min.insync.replicas requires {self.min_isr}"
                 )
+            if before_write is not None:
+                before_write()
 
         return await self.log.append(records, leader_epoch=leader_epoch, origin=origin, admit=admit)
 

@@ -1,0 +1,1 @@
+"""Transactions: the coordinator, and the checks and markers at partition leaders."""

@@ -1,0 +1,299 @@
+"""The transaction coordinator: applies transitions, stores them and completes prepared transactions."""
+
+import asyncio
+import itertools
+from collections.abc import Callable, Collection
+from dataclasses import replace
+from typing import Final
+from weakref import WeakValueDictionary
+
+import structlog
+from aquifer_core.backoff import Backoff
+from aquifer_core.ids import TopicIdPartition
+from aquifer_core.ports import Clock
+from aquifer_core.transactions import PREPARED, ProducerIdentity, Transaction, TransactionLog
+from cachetools import LRUCache
+from kio.schema.errors import ErrorCode
+
+from aquifer_broker.cluster.view import ClusterView
+from aquifer_broker.coordination.group_coordinator import GroupCoordinator
+from aquifer_broker.coordination.group_placement import Moved
+from aquifer_broker.coordination.producer_ids import ProducerIdAllocator
+from aquifer_broker.transactions import metrics, transitions
+from aquifer_broker.transactions.errors import TransactionError, coordinator_errors
+from aquifer_broker.transactions.markers import MarkerSender
+
+logger = structlog.get_logger(__name__)
+
+# The id is part of a PostgreSQL index key.
+MAX_ID_BYTES: Final = 1024
+_CACHED_IDS: Final = 100_000
+_COMPLETION_WAIT_S: Final = 1.0
+_MARKER_BACKOFF: Final = Backoff.between(0.02, 1.0)
+
+_Transition = Callable[[Transaction | None, int], Transaction]
+"""Maps the current state and a spare producer id to the next state."""
+
+
+class TransactionCoordinator:
+    """Coordinates the transactional ids that hash to this broker, as group ids do. Requests raise `TransactionError`.
+
+    Every write is a compare-and-set, so a replaced coordinator can decide nothing. Completion is recorded in memory and stored with the
+    id's next write or by `sweep`. A successor may therefore repeat markers, which is harmless: no transaction starts without a write.
+    """
+
+    def __init__(
+        self,
+        log: TransactionLog,
+        *,
+        view: ClusterView,
+        placement: GroupCoordinator,
+        producer_ids: ProducerIdAllocator,
+        markers: MarkerSender,
+        clock: Clock,
+    ) -> None:
+        self._log = log
+        self._view = view
+        self._placement = placement
+        self._producer_ids = producer_ids
+        self._markers = markers
+        self._clock = clock
+        self._cache: LRUCache[str, Transaction] = LRUCache(_CACHED_IDS)
+        self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+        self._completions: dict[str, asyncio.Task[None]] = {}
+        placement.on_moved(self._forget_moved)
+
+    async def close(self) -> None:
+        """Stops sending markers; the next coordinator resumes."""
+        tasks = tuple(self._completions.values())
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+    async def initialize(
+        self, key: str, expected: ProducerIdentity, timeout_ms: int
+    ) -> ProducerIdentity:
+        """Gives the id to a producer, fencing its predecessor and aborting that one's transaction."""
+
+        def transition(current: Transaction | None, spare_id: int) -> Transaction:
+            if current is None:
+                return Transaction(
+                    transactional_id=key,
+                    producer=ProducerIdentity(spare_id, 0),
+                    timeout_ms=timeout_ms,
+                )
+            return transitions.initialize(current, expected, timeout_ms, spare_id)
+
+        state = await self._apply(key, transition)
+        if state.phase in PREPARED:
+            raise TransactionError(ErrorCode.concurrent_transactions)
+        return state.producer
+
+    async def add(
+        self,
+        key: str,
+        producer: ProducerIdentity,
+        partitions: Collection[TopicIdPartition] = (),
+        *,
+        offsets: bool = False,
+    ) -> Transaction:
+        """Adds partitions, or group offsets, to the producer's transaction."""
+        return await self._apply(
+            key,
+            lambda current, _: transitions.add(
+                transitions.owned_by(current, producer),
+                partitions,
+                offsets=offsets,
+                cluster_version=self._view.version,
+                now_ms=self._clock.now_ms(),
+            ),
+        )
+
+    async def verify(
+        self, key: str, producer: ProducerIdentity, partitions: set[TopicIdPartition], *, add: bool
+    ) -> dict[TopicIdPartition, ErrorCode]:
+        """Reports whether each partition is in the producer's ongoing transaction, after adding them if `add` is set."""
+        self._require_coordinator(key)
+        state = self._cache.get(key)
+        if add:
+            state = await self.add(key, producer, partitions)
+        elif (
+            state is None
+            or state.producer != producer
+            or state.phase in PREPARED
+            or partitions - state.partitions
+        ):
+            state = await self._apply(
+                key, lambda current, _: transitions.owned_by(current, producer)
+            )
+        return {
+            each: ErrorCode.none if each in state.partitions else ErrorCode.transaction_abortable
+            for each in partitions
+        }
+
+    async def end(
+        self, key: str, producer: ProducerIdentity, *, commit: bool, bump_epoch: bool
+    ) -> ProducerIdentity:
+        """Stores the decision and returns the identity for the next transaction. Markers follow in the background."""
+        state = await self._apply(
+            key,
+            lambda current, spare_id: transitions.end(
+                current, producer, commit=commit, bump_epoch=bump_epoch, spare_id=spare_id
+            ),
+        )
+        return state.producer
+
+    async def describe(self, key: str) -> Transaction:
+        """The state of one id."""
+        self._require_coordinator(key)
+        with coordinator_errors():
+            stored = await self._log.get(key)
+        if stored is None:
+            raise TransactionError(ErrorCode.transactional_id_not_found)
+        return self._latest(stored)
+
+    async def describe_all(self) -> list[Transaction]:
+        """The states of all ids that this broker coordinates."""
+        with coordinator_errors():
+            return [self._latest(each) for each in await self._scan(unfinished_only=False)]
+
+    async def sweep(self) -> None:
+        """Aborts overdue transactions, takes prepared ones over, and stores completions."""
+        for stored in await self._scan(unfinished_only=True):
+            key, now_ms = stored.transactional_id, self._clock.now_ms()
+            if stored.phase not in PREPARED and not transitions.is_overdue(stored, now_ms):
+                continue
+            async with self._lock(key):
+                if self._placement.refusal(key):
+                    continue
+                current = self._cache.get(key)
+                if current is None or current.version < stored.version:
+                    current = await self._acquire(key)
+                if current is None:
+                    continue
+                if transitions.is_overdue(current, now_ms):
+                    logger.info(
+                        "transaction_timed_out", transactional_id=key, timeout_ms=current.timeout_ms
+                    )
+                    await self._decide(transitions.time_out(current, await self._spare_id(current)))
+                elif current.version == stored.version and current.phase is not stored.phase:
+                    await self._store(current)
+
+    async def _apply(self, key: str, transition: _Transition) -> Transaction:
+        self._require_coordinator(key)
+        # Waiting for the previous transaction's markers is faster than the client's retry backoff.
+        if completion := self._completions.get(key):
+            await asyncio.wait([completion], timeout=_COMPLETION_WAIT_S)
+        with coordinator_errors():
+            async with self._lock(key):
+                current = self._cache.get(key) or await self._acquire(key)
+                try:
+                    state = transition(current, await self._spare_id(current))
+                except TransactionError as error:
+                    if current is not None and not error.kafka_error_code.retriable:
+                        await self._confirm(current)
+                    raise
+                if state == current:
+                    await self._confirm(state)
+                    return state
+                return await self._decide(state)
+
+    async def _confirm(self, cached: Transaction) -> None:
+        """Guards a response that needs no write against a takeover that this broker has not noticed."""
+        stored = await self._log.get(cached.transactional_id)
+        if stored is None or stored.version != cached.version:
+            self._cache.pop(cached.transactional_id, None)
+            raise TransactionError(ErrorCode.not_coordinator)
+
+    async def _acquire(self, key: str) -> Transaction | None:
+        self._cache.pop(key, None)
+        state = await self._log.acquire(key, self._placement.coordination(key))
+        if state is not None:
+            self._cache[key] = state
+            if state.phase in PREPARED:
+                self._start_completion(state)
+        return state
+
+    async def _decide(self, state: Transaction) -> Transaction:
+        state = await self._store(state)
+        if state.phase in PREPARED:
+            metrics.decided(state)
+            self._start_completion(state)
+        return state
+
+    async def _store(self, state: Transaction) -> Transaction:
+        # If the outcome stays unknown, the next request acquires the id again, which also fences this write.
+        self._cache.pop(state.transactional_id, None)
+        state = replace(state, updated_ms=self._clock.now_ms())
+        state = replace(state, version=await self._log.put(state))
+        self._cache[state.transactional_id] = state
+        return state
+
+    def _start_completion(self, state: Transaction) -> None:
+        key = state.transactional_id
+
+        def done(task: asyncio.Task[None]) -> None:
+            if self._completions.get(key) is task:
+                del self._completions[key]
+            if not task.cancelled() and (error := task.exception()):
+                # The next request or sweep starts over.
+                self._cache.pop(key, None)
+                logger.warning(
+                    "transaction_completion_failed", transactional_id=key, error=repr(error)
+                )
+
+        if superseded := self._completions.get(key):
+            superseded.cancel()
+        self._completions[key] = asyncio.create_task(self._complete(state))
+        self._completions[key].add_done_callback(done)
+
+    async def _complete(self, state: Transaction) -> None:
+        key, remaining = state.transactional_id, set(state.partitions)
+        for attempt in itertools.count(1):
+            failed = await self._markers.send(state, remaining)
+            async with self._lock(key):
+                if self._cache.get(key) is not state:
+                    return
+                if not failed:
+                    self._cache[key] = transitions.complete(state)
+                    return
+                if {ErrorCode.network_exception, ErrorCode.transaction_coordinator_fenced} & set(
+                    failed.values()
+                ):
+                    # A request without a response may still arrive, and must not end the producer's next transaction.
+                    state = await self._store(
+                        replace(state, coordinator_epoch=state.coordinator_epoch + 1)
+                    )
+            if attempt % 60 == 10:
+                errors = {str(partition): code.name for partition, code in failed.items()}
+                logger.warning("transaction_markers_delayed", transactional_id=key, errors=errors)
+            remaining = set(failed)
+            await asyncio.sleep(_MARKER_BACKOFF.delay_s(attempt))
+
+    async def _scan(self, *, unfinished_only: bool) -> list[Transaction]:
+        return [
+            each
+            async for page in self._log.scan(unfinished_only=unfinished_only)
+            for each in page
+            if not self._placement.refusal(each.transactional_id)
+        ]
+
+    async def _spare_id(self, current: Transaction | None) -> int:
+        return await self._producer_ids.allocate() if transitions.needs_producer_id(current) else -1
+
+    def _latest(self, stored: Transaction) -> Transaction:
+        cached = self._cache.get(stored.transactional_id)
+        return cached if cached and cached.version >= stored.version else stored
+
+    def _lock(self, key: str) -> asyncio.Lock:
+        return self._locks.setdefault(key, asyncio.Lock())
+
+    def _require_coordinator(self, key: str) -> None:
+        if not 0 < len(key.encode()) <= MAX_ID_BYTES:
+            raise TransactionError(ErrorCode.invalid_request)
+        if refusal := self._placement.refusal(key):
+            raise TransactionError(refusal)
+
+    def _forget_moved(self, moved: Moved) -> None:
+        for key in [each for each in self._cache if moved(each)]:
+            del self._cache[key]

@@ -1,0 +1,120 @@
+"""Calls from partition leaders and group coordinators to a transaction's coordinator."""
+
+import asyncio
+from dataclasses import dataclass, field
+from typing import Final
+
+from aquifer_core.ids import TopicIdPartition
+from aquifer_core.transactions import ProducerIdentity
+from kio.schema.errors import ErrorCode
+
+from aquifer_broker.coordination.group_coordinator import GroupCoordinator
+from aquifer_broker.protocol.versions import ApiKey
+from aquifer_broker.transactions.coordinator import TransactionCoordinator
+from aquifer_broker.transactions.errors import TransactionError, coordinator_errors
+from aquifer_broker.transactions.requests import PeerPool, by_topic
+
+_DEADLINE_S: Final = 5.0
+
+
+@dataclass(slots=True)
+class _Verification:
+    results: dict[TopicIdPartition, ErrorCode] = field(default_factory=dict)
+    done: asyncio.Event = field(default_factory=asyncio.Event)
+
+
+class CoordinatorClient:
+    """Reaches the coordinator of a transactional id, on this broker or another."""
+
+    def __init__(
+        self,
+        node_id: int,
+        placement: GroupCoordinator,
+        local: TransactionCoordinator,
+        peers: PeerPool,
+    ) -> None:
+        self._node_id = node_id
+        self._placement = placement
+        self._local = local
+        self._peers = peers
+        self._gathering: dict[tuple[str, ProducerIdentity, bool], _Verification] = {}
+
+    async def verify(
+        self, key: str, producer: ProducerIdentity, partition: TopicIdPartition, *, add: bool
+    ) -> ErrorCode:
+        """Checks that a partition is in the transaction, or adds it. Calls in one turn of the event loop share a request."""
+        shared = self._gathering.setdefault((key, producer, add), _Verification())
+        results, is_first = shared.results, not shared.results
+        results[partition] = ErrorCode.coordinator_not_available
+        if not is_first:
+            await shared.done.wait()
+            return results[partition]
+        try:
+            try:
+                await asyncio.sleep(0)
+            finally:
+                del self._gathering[key, producer, add]
+            with coordinator_errors():
+                async with asyncio.timeout(_DEADLINE_S):
+                    results.update(await self._verify(key, producer, set(results), add=add))
+        except TransactionError as error:
+            results.update(dict.fromkeys(results, error.kafka_error_code))
+        finally:
+            shared.done.set()
+        return results[partition]
+
+    async def add_offsets(self, key: str, producer: ProducerIdentity, group_id: str) -> None:
+        """Lets the transaction commit group offsets.
+
+        Raises:
+            TransactionError: The coordinator refused.
+            UnavailableError, TimeoutError: It did not respond.
+        """
+        broker_id = self._coordinator_of(key)
+        if broker_id == self._node_id:
+            await self._local.add(key, producer, offsets=True)
+            return
+        request = {**_identity(key, producer), "group_id": group_id}
+        async with asyncio.timeout(_DEADLINE_S):
+            response = await self._peers.request(broker_id, ApiKey.ADD_OFFSETS_TO_TXN, 4, request)
+        if response.error_code:
+            raise TransactionError(response.error_code)
+
+    async def _verify(
+        self, key: str, producer: ProducerIdentity, partitions: set[TopicIdPartition], *, add: bool
+    ) -> dict[TopicIdPartition, ErrorCode]:
+        broker_id = self._coordinator_of(key)
+        if broker_id == self._node_id:
+            return await self._local.verify(key, producer, partitions, add=add)
+        transaction = {
+            **_identity(key, producer),
+            "verify_only": not add,
+            "topics": [
+                {"name": name, "partitions": indexes} for name, indexes in by_topic(partitions)
+            ],
+        }
+        response = await self._peers.request(
+            broker_id, ApiKey.ADD_PARTITIONS_TO_TXN, 5, {"transactions": [transaction]}
+        )
+        if response.error_code:
+            raise TransactionError(ErrorCode.coordinator_not_available)
+        codes = {
+            (topic.name, each.partition_index): each.partition_error_code
+            for topic in response.results_by_transaction[0].topic_results
+            for each in topic.results_by_partition
+        }
+        return {each: codes[each.topic, each.partition] for each in partitions}
+
+    def _coordinator_of(self, key: str) -> int:
+        broker = self._placement.coordinator(key)
+        if broker is None:
+            raise TransactionError(ErrorCode.coordinator_not_available)
+        return broker.broker_id
+
+
+def _identity(key: str, producer: ProducerIdentity) -> dict[str, object]:
+    return {
+        "transactional_id": key,
+        "producer_id": producer.producer_id,
+        "producer_epoch": producer.epoch,
+    }

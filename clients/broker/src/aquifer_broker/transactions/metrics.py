@@ -1,0 +1,42 @@
+"""Metrics of transactions."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Final
+
+from aquifer_core.transactions import Transaction, TransactionPhase
+from aquifer_rpc.telemetry import semconv
+from opentelemetry.metrics import Observation, get_meter
+
+from aquifer_broker.transactions.hanging import HangingTransactions
+
+_METER: Final = get_meter("aquifer_broker")
+_OBSERVED: Final[list[HangingTransactions]] = []
+_DECISIONS: Final = {
+    phase: _METER.create_counter(metric.name, unit=metric.unit, description=metric.doc)
+    for phase, metric in (
+        (TransactionPhase.PREPARE_COMMIT, semconv.TRANSACTIONS_COMMITTED),
+        (TransactionPhase.PREPARE_ABORT, semconv.TRANSACTIONS_ABORTED),
+    )
+}
+_METER.create_observable_gauge(
+    semconv.TRANSACTIONS_HANGING.name,
+    callbacks=[lambda _: [Observation(len(each.found)) for each in tuple(_OBSERVED)]],
+    unit=semconv.TRANSACTIONS_HANGING.unit,
+    description=semconv.TRANSACTIONS_HANGING.doc,
+)
+
+
+def decided(state: Transaction) -> None:
+    """Counts a prepared transaction."""
+    _DECISIONS[state.phase].add(1)
+
+
+@contextmanager
+def observing(hanging: HangingTransactions) -> Iterator[None]:
+    """Reports a broker's hanging transactions while the context is open."""
+    _OBSERVED.append(hanging)
+    try:
+        yield
+    finally:
+        _OBSERVED.remove(hanging)

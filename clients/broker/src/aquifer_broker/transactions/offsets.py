@@ -1,0 +1,61 @@
+"""Transactional offset commits at the group coordinator (KIP-447)."""
+
+from collections.abc import Sequence
+
+from aquifer_core.cluster import GroupOffset
+from aquifer_core.transactions import ProducerIdentity, TransactionLog
+from kio.schema.errors import ErrorCode
+
+from aquifer_broker.coordination.group_coordinator import GroupCoordinator
+from aquifer_broker.coordination.group_values import MemberIdentity
+from aquifer_broker.transactions import transitions
+from aquifer_broker.transactions.coordinator_client import CoordinatorClient
+from aquifer_broker.transactions.errors import TransactionError, coordinator_errors
+
+
+class TransactionalOffsets:
+    """Offsets that are pending until their transaction is decided. Methods raise `TransactionError`."""
+
+    def __init__(
+        self, log: TransactionLog, groups: GroupCoordinator, coordinators: CoordinatorClient
+    ) -> None:
+        self._log = log
+        self._groups = groups
+        self._coordinators = coordinators
+
+    async def stage(
+        self,
+        key: str,
+        producer: ProducerIdentity,
+        offsets: Sequence[GroupOffset],
+        *,
+        group_id: str,
+        member: tuple[MemberIdentity, int],
+        add: bool,
+    ) -> None:
+        """Stores offsets for a member and its generation. `add` stands in for AddOffsetsToTxn."""
+        if refusal := self._groups.refusal(group_id):
+            raise TransactionError(refusal)
+        with coordinator_errors():
+            if add:
+                await self._coordinators.add_offsets(key, producer, group_id)
+            async with self._groups.writing(
+                group_id, [(each.topic, each.partition) for each in offsets]
+            ):
+                coordination = self._groups.coordination(group_id)
+                if error := await self._groups.check_transactional_commit(group_id, *member):
+                    raise TransactionError(error)
+                if await self._log.stage_offsets(key, producer, group_id, offsets, coordination):
+                    return
+            stored = await self._log.get(key)
+            if stored is None or stored.producer != producer:
+                transitions.owned_by(stored, producer)
+            raise TransactionError(ErrorCode.transaction_abortable)
+
+    async def pending(self, group_id: str) -> set[tuple[str, int]]:
+        """The partitions whose offsets are unstable. Read the committed offsets afterwards."""
+        with coordinator_errors():
+            # A partition's previous owner may have passed validation with a write that is still in flight.
+            async with self._groups.writing(group_id):
+                pass
+            return await self._log.pending_offsets(group_id)

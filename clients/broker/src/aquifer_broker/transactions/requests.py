@@ -1,0 +1,44 @@
+"""Requests between transaction coordinators and partition leaders."""
+
+import asyncio
+from collections.abc import Iterable, Mapping
+from typing import Any, Final
+
+from aquifer_core.ids import TopicIdPartition
+
+from aquifer_broker.peers.client import PeerClient
+from aquifer_broker.protocol.versions import ApiKey
+
+_MAX_CONNECTIONS: Final = 32
+
+
+class PeerPool:
+    """One connection per request in flight, so that a stalled partition does not delay other transactions."""
+
+    def __init__(self, peers: PeerClient, name: str) -> None:
+        self._peers = peers
+        self._name = name
+        self._idle: dict[int, asyncio.LifoQueue[str]] = {}
+
+    async def request(
+        self, broker_id: int, api_key: ApiKey, version: int, values: Mapping[str, Any]
+    ) -> Any:
+        """See `Peer.request`."""
+        idle = self._idle.get(broker_id)
+        if idle is None:
+            idle = self._idle[broker_id] = asyncio.LifoQueue()
+            for number in range(_MAX_CONNECTIONS):
+                idle.put_nowait(f"{self._name} {number}")
+        lane = await idle.get()
+        try:
+            return await self._peers.peer(broker_id, lane).request(api_key, version, values)
+        finally:
+            idle.put_nowait(lane)
+
+
+def by_topic(partitions: Iterable[TopicIdPartition]) -> list[tuple[str, list[int]]]:
+    """Partition numbers by topic name, sorted."""
+    topics: dict[str, list[int]] = {}
+    for topic, index in sorted({(each.topic, each.partition) for each in partitions}):
+        topics.setdefault(topic, []).append(index)
+    return list(topics.items())

@@ -1,0 +1,148 @@
+"""The state machine of a transactional id (KIP-98, KIP-360, KIP-890), as pure functions.
+
+Each returns the next state, which equals the current one for a retry, or raises `TransactionError`. `spare_id` is an unused producer
+id whenever `needs_producer_id` is true.
+"""
+
+from collections.abc import Collection
+from dataclasses import replace
+from typing import Final
+
+from aquifer_core.ids import TopicIdPartition
+from aquifer_core.transactions import NO_PRODUCER, PREPARED, ProducerIdentity, Transaction
+from aquifer_core.transactions import TransactionPhase as Phase
+from kio.schema.errors import ErrorCode
+
+from aquifer_broker.transactions.errors import TransactionError
+
+# The highest int16 is reserved for the marker that fences this epoch.
+LAST_EPOCH: Final = 2**15 - 2
+
+
+def needs_producer_id(current: Transaction | None) -> bool:
+    """Whether the next epoch bump takes a new producer id."""
+    return current is None or current.producer.epoch >= LAST_EPOCH
+
+
+def owned_by(current: Transaction | None, producer: ProducerIdentity) -> Transaction:
+    """Returns the state if the producer holds the id and may add to a transaction."""
+    if current is None or current.producer.producer_id != producer.producer_id:
+        raise TransactionError(ErrorCode.invalid_producer_id_mapping)
+    if current.producer.epoch != producer.epoch:
+        raise TransactionError(ErrorCode.producer_fenced)
+    _require_markers_written(current)
+    return current
+
+
+def initialize(
+    current: Transaction, expected: ProducerIdentity, timeout_ms: int, spare_id: int
+) -> Transaction:
+    """InitProducerId. An ongoing transaction is aborted instead, and the request must be repeated."""
+    if expected not in (NO_PRODUCER, current.producer, current.previous_producer):
+        raise TransactionError(ErrorCode.producer_fenced)
+    _require_markers_written(current)
+    if current.phase is Phase.ONGOING:
+        return replace(
+            _prepare_with_bump(current, Phase.PREPARE_ABORT, spare_id), previous_producer=expected
+        )
+    is_retry = expected not in (NO_PRODUCER, current.producer)
+    return replace(
+        current,
+        producer=current.producer if is_retry else _bumped(current, spare_id),
+        previous_producer=expected,
+        phase=Phase.EMPTY,
+        timeout_ms=timeout_ms,
+        started_ms=-1,
+    )
+
+
+def add(
+    current: Transaction,
+    partitions: Collection[TopicIdPartition],
+    *,
+    offsets: bool,
+    cluster_version: int,
+    now_ms: int,
+) -> Transaction:
+    """AddPartitionsToTxn and AddOffsetsToTxn. The first of them starts the transaction."""
+    return replace(
+        current,
+        phase=Phase.ONGOING,
+        previous_producer=NO_PRODUCER,
+        partitions=current.partitions.union(partitions),
+        cluster_version=max(current.cluster_version, cluster_version),
+        has_offsets=current.has_offsets or offsets,
+        timed_out=False,
+        started_ms=current.started_ms if current.phase is Phase.ONGOING else now_ms,
+    )
+
+
+def end(
+    current: Transaction | None,
+    producer: ProducerIdentity,
+    *,
+    commit: bool,
+    bump_epoch: bool,
+    spare_id: int,
+) -> Transaction:
+    """EndTxn. Protocol version 2 bumps the epoch, and may abort a transaction that never started."""
+    prepared = Phase.PREPARE_COMMIT if commit else Phase.PREPARE_ABORT
+    completed = Phase.COMPLETE_COMMIT if commit else Phase.COMPLETE_ABORT
+    if bump_epoch and current is not None and NO_PRODUCER != producer == current.previous_producer:
+        if current.phase is Phase.EMPTY or (commit and current.timed_out):
+            raise TransactionError(ErrorCode.producer_fenced)
+        if current.phase in (prepared, completed):
+            return current
+        raise TransactionError(ErrorCode.invalid_txn_state)
+    current = owned_by(current, producer)
+    if bump_epoch:
+        if current.phase is Phase.ONGOING or not commit:
+            return _prepare_with_bump(current, prepared, spare_id)
+    elif current.phase is Phase.ONGOING:
+        return replace(current, phase=prepared, marker_producer=producer)
+    elif current.phase is completed:
+        return current
+    raise TransactionError(ErrorCode.invalid_txn_state)
+
+
+def is_overdue(current: Transaction, now_ms: int) -> bool:
+    """Whether an ongoing transaction has exceeded its timeout."""
+    return current.phase is Phase.ONGOING and now_ms > current.started_ms + current.timeout_ms
+
+
+def time_out(current: Transaction, spare_id: int) -> Transaction:
+    """Aborts an overdue transaction. Its producer can continue once it has learned the new epoch."""
+    return replace(_prepare_with_bump(current, Phase.PREPARE_ABORT, spare_id), timed_out=True)
+
+
+def complete(current: Transaction) -> Transaction:
+    """Every partition of a prepared transaction has its marker."""
+    committed = current.phase is Phase.PREPARE_COMMIT
+    return replace(
+        current,
+        phase=Phase.COMPLETE_COMMIT if committed else Phase.COMPLETE_ABORT,
+        marker_producer=NO_PRODUCER,
+        partitions=frozenset(),
+        has_offsets=False,
+    )
+
+
+def _require_markers_written(current: Transaction) -> None:
+    if current.phase in PREPARED:
+        raise TransactionError(ErrorCode.concurrent_transactions)
+
+
+def _bumped(current: Transaction, spare_id: int) -> ProducerIdentity:
+    if needs_producer_id(current):
+        return ProducerIdentity(spare_id, 0)
+    return current.producer._replace(epoch=current.producer.epoch + 1)
+
+
+def _prepare_with_bump(current: Transaction, phase: Phase, spare_id: int) -> Transaction:
+    return replace(
+        current,
+        phase=phase,
+        producer=_bumped(current, spare_id),
+        previous_producer=current.producer,
+        marker_producer=current.producer._replace(epoch=current.producer.epoch + 1),
+    )
