@@ -19,6 +19,7 @@ from pathlib import Path
 from aquifer_rpc.settings import LogLevel, LogSettings
 from aquifer_rpc.telemetry.log_setup import configure_logging
 from bench.compaction import measure as measure_compaction
+from bench.diskless import PARTS as DISKLESS_PARTS
 from bench.e2e import measure as measure_e2e
 from bench.kafka import measure as measure_kafka
 from bench.manager import PARTS as MANAGER_PARTS
@@ -39,6 +40,7 @@ AREAS: dict[str, dict[str, Measure]] = {
     "manager": dict(MANAGER_PARTS),
     "tracing": {"": measure_tracing},
     "replication": {"": measure_replication},
+    "diskless": dict(DISKLESS_PARTS),
     "kafka": {"": measure_kafka},
 }
 """The parts of each area; a part without name is the whole area."""

@@ -21,9 +21,11 @@ _BATCH = 2_000
 _POLL_S = 0.1
 
 
-def create_topic(bootstrap: str, topic: str, partitions: int, config: Mapping[str, str]) -> None:
+def create_topic(
+    bootstrap: str, topic: str, partitions: int, config: Mapping[str, str], replicas: int = 1
+) -> None:
     admin = AdminClient({"bootstrap.servers": bootstrap})
-    new = NewTopic(topic, partitions, 1, config=dict(config))
+    new = NewTopic(topic, partitions, replicas, config=dict(config))
     for future in admin.create_topics([new]).values():
         future.result(_CLIENT_S)
 

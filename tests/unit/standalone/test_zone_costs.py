@@ -28,7 +28,7 @@ async def test_a_link_counts_bytes_both_ways_and_only_wal_requests():
     async def echo(reader, writer):
         with closing(writer):
             for _ in requests:
-                writer.write(await reader.readline())
+                writer.write((await reader.readline()).lower())
 
     async with (
         await asyncio.start_server(echo, "127.0.0.1") as server,
@@ -38,7 +38,7 @@ async def test_a_link_counts_bytes_both_ways_and_only_wal_requests():
         with closing(writer):
             for request in requests:
                 writer.write(request)
-                assert await reader.readline() == request
+                assert await reader.readline() == request.lower()
             assert await reader.read() == b""
     assert link.wal_requests == {"PUT": 1, "GET": 1}
     assert link.size_bytes == 2 * sum(map(len, requests))
