@@ -110,6 +110,12 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $value }} partitions have no leader"
+      - alert: AquiferTransactionsHanging
+        expr: sum(aquifer_transactions_hanging) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} transactions have no coordinator and block read_committed consumers"
       - alert: AquiferPartitionsUnderReplicated
         expr: max(aquifer_cluster_partitions_under_replicated) > 0
         for: 10m

@@ -169,7 +169,7 @@ class GroupCoordinator:
             group = self._groups[group_id] = Group(group_id, self._settings)
         return group.check_commit(identity, generation_id, _now_ms())
 
-    async def check_transactional_commit(
+    def check_transactional_commit(
         self, group_id: str, identity: MemberIdentity, generation_id: int
     ) -> ErrorCode:
         """Validates the member of a TxnOffsetCommit, which may name none and may commit during a rebalance (KIP-447)."""

@@ -108,9 +108,7 @@ def build_handlers(services: BrokerServices, creation: TopicCreation) -> dict[Ap
         ApiKey.LIST_PARTITION_REASSIGNMENTS: ListPartitionReassignmentsHandler(services),
         ApiKey.OFFSET_DELETE: OffsetDeleteHandler(services),
         ApiKey.DESCRIBE_CLUSTER: DescribeClusterHandler(services),
-        ApiKey.DESCRIBE_PRODUCERS: LeaderForwarding(
-            services, DescribeProducersHandler(services), "partition_indexes"
-        ),
+        ApiKey.DESCRIBE_PRODUCERS: DescribeProducersHandler(services),
         ApiKey.DESCRIBE_TRANSACTIONS: DescribeTransactionsHandler(services),
         ApiKey.LIST_TRANSACTIONS: ListTransactionsHandler(services),
         ApiKey.DESCRIBE_TOPIC_PARTITIONS: DescribeTopicPartitionsHandler(services),

@@ -43,7 +43,7 @@ class TransactionalOffsets:
                 group_id, [(each.topic, each.partition) for each in offsets]
             ):
                 coordination = self._groups.coordination(group_id)
-                if error := await self._groups.check_transactional_commit(group_id, *member):
+                if error := self._groups.check_transactional_commit(group_id, *member):
                     raise TransactionError(error)
                 if await self._log.stage_offsets(key, producer, group_id, offsets, coordination):
                     return
