@@ -42,3 +42,16 @@ def violations(history, log):
         ],
     }
     return {kind: examples for kind, examples in found.items() if examples}
+
+
+def transaction_violations(logs, aborted, committed_offset):
+    """Transaction n wrote the value n to every partition and committed the group offset n + 1."""
+    values = [{value for _, value in log} for log in logs]
+    visible = set.union(*values)
+    expected_offset = max(visible, default=-1) + 1
+    found = {
+        "aborted read": sorted(visible & aborted),
+        "torn transaction": sorted(visible - set.intersection(*values)),
+        "torn offset commit": [committed_offset] if committed_offset != expected_offset else [],
+    }
+    return {kind: examples for kind, examples in found.items() if examples}

@@ -37,6 +37,7 @@ CASES = [
     ("AquiferServiceSilent", {STORAGE: "1x10 stale"}),
     ("AquiferDependencyDown", {STORAGE: "1x30 0x10"}),
     ("AquiferPartitionsOffline", {"aquifer_cluster_partitions_offline": "0x35 1x5"}),
+    ("AquiferTransactionsHanging", {"aquifer_transactions_hanging": "1x40"}),
     ("AquiferPartitionsUnderReplicated", {"aquifer_cluster_partitions_under_replicated": "3x40"}),
     ("AquiferPartitionsUnderMinIsr", {"aquifer_replication_under_min_isr_partitions": "1x40"}),
     ("AquiferTasksFailing", {"aquifer_task_failing": "1x40"}),

@@ -1,7 +1,7 @@
 """The history checker names every kind of violation."""
 
 import pytest
-from history.checker import History, violations
+from history.checker import History, transaction_violations, violations
 
 
 @pytest.mark.parametrize(
@@ -20,3 +20,16 @@ from history.checker import History, violations
 )
 def test_violations(acknowledged, consumed, log, expected):
     assert violations(History(4, acknowledged, consumed), list(enumerate(log))) == expected
+
+
+@pytest.mark.parametrize(
+    ("logs", "offset", "expected"),
+    [
+        ([[0, 2], [0, 2]], 3, {}),
+        ([[0, 1], [0, 1]], 2, {"aborted read": [1]}),
+        ([[0, 2], [2]], 3, {"torn transaction": [0]}),
+        ([[0], [0]], 2, {"torn offset commit": [2]}),
+    ],
+)
+def test_transaction_violations(logs, offset, expected):
+    assert transaction_violations([list(enumerate(each)) for each in logs], {1}, offset) == expected
