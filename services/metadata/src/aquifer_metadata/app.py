@@ -11,6 +11,7 @@ from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import (
 from aquifer.metadata.v1.cluster_recovery_service_pb2_grpc import (
     add_ClusterRecoveryServiceServicer_to_server,
 )
+from aquifer.metadata.v1.group_state_service_pb2_grpc import add_GroupStateServiceServicer_to_server
 from aquifer.metadata.v1.remote_log_metadata_service_pb2_grpc import (
     add_RemoteLogMetadataServiceServicer_to_server,
 )
@@ -32,6 +33,7 @@ from aquifer_metadata.adapters.managers import current_trace_id
 from aquifer_metadata.adapters.postgres.cluster.brokers import SqlBrokerStore
 from aquifer_metadata.adapters.postgres.cluster.change_log import initialize_cluster
 from aquifer_metadata.adapters.postgres.cluster.configs import SqlConfigStore
+from aquifer_metadata.adapters.postgres.cluster.group_states import SqlGroupStateStore
 from aquifer_metadata.adapters.postgres.cluster.groups import SqlGroupStore
 from aquifer_metadata.adapters.postgres.cluster.health import PartitionHealth
 from aquifer_metadata.adapters.postgres.cluster.new_partitions import TopicDefaults
@@ -58,6 +60,7 @@ from aquifer_metadata.servicer.cluster_metadata_servicer import (
     ClusterStores,
 )
 from aquifer_metadata.servicer.cluster_recovery_servicer import ClusterRecoveryServicer
+from aquifer_metadata.servicer.group_state_servicer import GroupStateServicer
 from aquifer_metadata.servicer.remote_log_history_servicer import RemoteLogHistoryServicer
 from aquifer_metadata.servicer.remote_store_servicer import RemoteStoreServicer
 from aquifer_metadata.servicer.transaction_servicer import TransactionServicer
@@ -112,6 +115,10 @@ async def running_server(settings: MetadataSettings) -> AsyncIterator[GrpcServer
         server.add(
             add_TransactionServiceServicer_to_server,
             TransactionServicer(SqlTransactionLog(database)),
+        )
+        server.add(
+            add_GroupStateServiceServicer_to_server,
+            GroupStateServicer(SqlGroupStateStore(database)),
         )
         recovery = SqlRecoveryStore(
             database, signal, max_partitions=settings.cluster.max_partitions_per_topic

@@ -244,6 +244,27 @@ group_offset = Table(
     Index("group_offset_by_topic", "topic"),
 )
 
+group_state = Table(
+    "group_state",
+    metadata,
+    Column("group_id", ClientText, primary_key=True),
+    Column("version", BigInteger, nullable=False),
+    Column("document", Text, nullable=False),
+)
+
+share_state = Table(
+    "share_state",
+    metadata,
+    Column("group_id", ClientText, primary_key=True),
+    Column("topic_id", Uuid, primary_key=True),
+    Column("partition", Integer, primary_key=True, autoincrement=False),
+    Column("start_offset", BigInteger, nullable=False),
+    Column("ranges", JSONB, nullable=False),
+    Column("token", BigInteger, nullable=False, server_default="0"),
+    Column("sequence", BigInteger, nullable=False, server_default="0"),
+    Index("share_state_by_topic", "topic_id"),
+)
+
 producer_id_block = Table(
     "producer_id_block",
     metadata,

@@ -6,6 +6,7 @@ from typing import TypedDict
 from aquifer_core.cluster import ConfigChange
 from aquifer_core.config.topic import implied_configs
 from aquifer_core.errors import ErrorReason, InvalidRequestError, RemoteResourceNotFoundError
+from aquifer_core.groups import GROUP_CONFIG_PREFIX
 from aquifer_core.ports import Clock
 from sqlalchemy import select, update
 from sqlalchemy.dialects.postgresql import insert
@@ -155,7 +156,7 @@ async def _write(
 
 
 def _check_broker_name(name: str) -> None:
-    if name and not name.isdecimal():
+    if name and not (name.isdecimal() or name.startswith(GROUP_CONFIG_PREFIX)):
         raise InvalidRequestError(
             f"invalid broker id {name!r}; use a number, or an empty name for all brokers"
         )

@@ -37,6 +37,7 @@ from aquifer_metadata.adapters.postgres.remote_log.deletions import mark_topic
 from aquifer_metadata.adapters.postgres.tables import (
     group_offset,
     remote_log_segment,
+    share_state,
     topic,
     topic_partition,
 )
@@ -202,6 +203,9 @@ class SqlTopicStore:
         await connection.execute(delete(topic_partition).where(of_topic))
         await connection.execute(delete(topic).where(topic.c.topic_id == found.topic_id))
         await connection.execute(delete(group_offset).where(group_offset.c.topic == found.name))
+        await connection.execute(
+            delete(share_state).where(share_state.c.topic_id == found.topic_id)
+        )
         changes.deleted_topic_ids.add(found.topic_id)
         return TopicResult(name=found.name, topic_id=KafkaUuid(found.topic_id.bytes))
 

@@ -40,7 +40,10 @@ WITH log AS (
   SELECT greatest(0,
     (SELECT highest_offset + 1 FROM remote_log_epoch WHERE topic_id = :topic_id AND partition = :partition
      ORDER BY leader_epoch DESC LIMIT 1),
-    (SELECT earliest_log_offset FROM remote_log_partition WHERE topic_id = :topic_id AND partition = :partition)) AS end_offset)
+    (SELECT earliest_log_offset FROM remote_log_partition WHERE topic_id = :topic_id AND partition = :partition)) AS end_offset),
+shares AS (
+  UPDATE share_state SET start_offset = least(start_offset, end_offset), ranges = '[]' FROM log
+  WHERE topic_id = :topic_id AND partition = :partition)
 UPDATE group_offset SET "offset" = end_offset, leader_epoch = -1 FROM log
 WHERE topic = :topic AND partition = :partition AND "offset" > end_offset
 """)

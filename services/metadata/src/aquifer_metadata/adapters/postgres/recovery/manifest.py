@@ -58,6 +58,20 @@ class _GroupOffset(BaseModel):
     commit_timestamp_ms: int
 
 
+class _GroupState(BaseModel):
+    group_id: str
+    version: int
+    document: str
+
+
+class _ShareState(BaseModel):
+    group_id: str
+    topic_id: uuid.UUID
+    partition: int
+    start_offset: int
+    ranges: list[tuple[int, int, int, bool]]
+
+
 class _TaskPause(BaseModel):
     topic: str
     topic_id: uuid.UUID
@@ -83,12 +97,16 @@ class ClusterManifest(_Header):
     excluded_topic_ids: list[uuid.UUID] = []
     broker_configs: list[_BrokerConfig] = []
     group_offsets: list[_GroupOffset] = []
+    group_states: list[_GroupState] = []
+    share_states: list[_ShareState] = []
     task_pauses: list[_TaskPause] = []
 
 
 COPIED_TABLES: Final[Mapping[str, Table]] = {
     "broker_configs": tables.broker_config,
     "group_offsets": tables.group_offset,
+    "group_states": tables.group_state,
+    "share_states": tables.share_state,
     "task_pauses": tables.task_pause,
 }
 """Manifest fields that hold the rows of a table. A restore replaces the table's contents."""

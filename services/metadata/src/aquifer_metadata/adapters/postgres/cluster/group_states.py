@@ -1,0 +1,164 @@
+"""Membership of consumer and share groups, and delivery state of share partitions."""
+
+from collections.abc import Sequence
+from typing import Any
+from uuid import UUID
+
+from aquifer_core.cluster import Coordination
+from aquifer_core.errors import ConcurrentUpdateError
+from aquifer_core.groups import DeliveryRange, ShareState, StoredGroup
+from aquifer_core.ids import KafkaUuid
+from sqlalchemy import Row, and_, bindparam, delete, select, update
+from sqlalchemy.dialects.postgresql import insert
+from sqlalchemy.ext.asyncio import AsyncConnection
+
+from aquifer_metadata.adapters.postgres.cluster.groups import check_coordination
+from aquifer_metadata.adapters.postgres.engine.database import Database
+from aquifer_metadata.adapters.postgres.tables import group_state, share_state, topic_partition
+
+_SHARE = share_state.c
+_KEY = ("group_id", "topic_id", "partition")
+_IS_KEY = and_(*(_SHARE[name] == bindparam(f"key_{name}") for name in _KEY))
+_WRITE = update(share_state).where(
+    _IS_KEY, _SHARE.token == bindparam("claim"), _SHARE.sequence <= bindparam("limit")
+)
+
+
+class SqlGroupStateStore:
+    """Implements `GroupStateStore`. A write checks its fence last, while it holds its rows."""
+
+    def __init__(self, database: Database) -> None:
+        self._database = database
+
+    async def group_ids(self) -> list[str]:
+        """See `GroupStateStore.group_ids`."""
+
+        async def work(connection: AsyncConnection) -> list[str]:
+            return list(await connection.scalars(select(group_state.c.group_id)))
+
+        return await self._database.read(work)
+
+    async def get(self, group_id: str) -> StoredGroup:
+        """See `GroupStateStore.get`."""
+        query = select(group_state).where(group_state.c.group_id == group_id)
+
+        async def work(connection: AsyncConnection) -> StoredGroup:
+            row = (await connection.execute(query)).one_or_none()
+            return StoredGroup(row.version, row.document) if row else StoredGroup()
+
+        return await self._database.read(work)
+
+    async def put(
+        self, group_id: str, group: StoredGroup, expected_version: int, coordination: Coordination
+    ) -> None:
+        """See `GroupStateStore.put`."""
+        is_group = group_state.c.group_id == group_id
+        # Locks the row even if the group is new.
+        lock = (
+            insert(group_state)
+            .values(group_id=group_id, version=0, document="")
+            .on_conflict_do_update(
+                index_elements=["group_id"], set_={"version": group_state.c.version}
+            )
+            .returning(group_state.c.version)
+        )
+
+        async def work(connection: AsyncConnection) -> None:
+            if await connection.scalar(lock) not in (expected_version, group.version):
+                raise ConcurrentUpdateError(f"group {group_id!r} has changed; read it again")
+            if group.version:
+                await connection.execute(update(group_state).where(is_group), group._asdict())
+            else:
+                await connection.execute(delete(group_state).where(is_group))
+                await connection.execute(delete(share_state).where(_SHARE.group_id == group_id))
+            await check_coordination(connection, coordination)
+
+        await self._database.write(work)
+
+    async def shares(self, group_id: str) -> list[ShareState]:
+        """See `GroupStateStore.shares`."""
+        query = select(share_state).where(_SHARE.group_id == group_id)
+
+        async def work(connection: AsyncConnection) -> list[ShareState]:
+            return [_state(row) for row in await connection.execute(query)]
+
+        return await self._database.read(work)
+
+    async def reset_shares(
+        self, group_id: str, states: Sequence[ShareState], coordination: Coordination
+    ) -> None:
+        """See `GroupStateStore.reset_shares`."""
+        deleted = [_key(group_id, each, "key_") for each in states if each.start_offset < 0]
+        rows = [_key(group_id, each) | _values(each) for each in states if each.start_offset >= 0]
+        upsert = insert(share_state)
+        upsert = upsert.on_conflict_do_update(
+            index_elements=_KEY,
+            set_={name: upsert.excluded[name] for name in ("start_offset", "ranges", "token")},
+        )
+
+        async def work(connection: AsyncConnection) -> None:
+            if deleted:
+                await connection.execute(delete(share_state).where(_IS_KEY), deleted)
+            if rows:
+                await connection.execute(upsert, rows)
+            await check_coordination(connection, coordination)
+
+        await self._database.write(work)
+
+    async def claim_share(
+        self, group_id: str, topic_id: KafkaUuid, partition: int, leader_epoch: int, token: int
+    ) -> ShareState:
+        """See `GroupStateStore.claim_share`."""
+        new = ShareState(topic_id=topic_id, partition=partition)
+        group = select(group_state.c.version).where(group_state.c.group_id == group_id)
+        claim = (
+            insert(share_state)
+            .values(**_key(group_id, new), **_values(new), token=token)
+            .on_conflict_do_update(index_elements=_KEY, set_={"token": token, "sequence": 0})
+            .returning(share_state)
+        )
+        current_epoch = select(topic_partition.c.leader_epoch).where(
+            topic_partition.c.topic_id == UUID(bytes=topic_id.raw),
+            topic_partition.c.partition == partition,
+        )
+
+        async def work(connection: AsyncConnection) -> ShareState:
+            if await connection.scalar(group.with_for_update(read=True, key_share=True)) is None:
+                raise ConcurrentUpdateError(f"group {group_id!r} does not exist; join it first")
+            row = (await connection.execute(claim)).one()
+            if await connection.scalar(current_epoch) != leader_epoch:
+                raise ConcurrentUpdateError(f"leader epoch {leader_epoch} is not current")
+            return _state(row)
+
+        return await self._database.write(work)
+
+    async def write_share(
+        self, group_id: str, state: ShareState, token: int, sequence: int
+    ) -> None:
+        """See `GroupStateStore.write_share`."""
+        fence = {"claim": token, "limit": sequence, "sequence": sequence}
+        parameters = _key(group_id, state, "key_") | _values(state) | fence
+
+        async def work(connection: AsyncConnection) -> int:
+            return (await connection.execute(_WRITE, parameters)).rowcount
+
+        if not await self._database.write_once(work):
+            raise ConcurrentUpdateError(f"the share state of {group_id!r} was reset or claimed")
+
+
+def _key(group_id: str, state: ShareState, prefix: str = "") -> dict[str, Any]:
+    values = (group_id, UUID(bytes=state.topic_id.raw), state.partition)
+    return {prefix + name: value for name, value in zip(_KEY, values, strict=True)}
+
+
+def _values(state: ShareState) -> dict[str, Any]:
+    return {"start_offset": state.start_offset, "ranges": [list(each) for each in state.ranges]}
+
+
+def _state(row: Row[Any]) -> ShareState:
+    return ShareState(
+        topic_id=KafkaUuid(row.topic_id.bytes),
+        partition=row.partition,
+        start_offset=row.start_offset,
+        ranges=tuple(DeliveryRange(*each) for each in row.ranges),
+    )

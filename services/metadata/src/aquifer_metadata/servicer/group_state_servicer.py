@@ -1,0 +1,82 @@
+"""GroupStateService: converts, calls, converts back."""
+
+from aquifer.metadata.v1 import group_state_service_pb2 as pb
+from aquifer.metadata.v1.cluster_metadata_service_pb2 import GroupCoordinator
+from aquifer.metadata.v1.group_state_service_pb2_grpc import GroupStateServiceServicer
+from aquifer_core.cluster import Coordination
+from aquifer_core.groups import GroupStateStore, StoredGroup
+from aquifer_core.ids import KafkaUuid
+from aquifer_rpc.group_convert import share_state_from_pb, share_state_to_pb
+
+from aquifer_metadata.servicer.remote_log_metadata_servicer import Context
+
+
+class GroupStateServicer(GroupStateServiceServicer):
+    """Serves a GroupStateStore."""
+
+    def __init__(self, store: GroupStateStore) -> None:
+        self._store = store
+
+    async def ListGroupStates(
+        self, request: pb.ListGroupStatesRequest, context: Context
+    ) -> pb.ListGroupStatesResponse:
+        """See the contract."""
+        return pb.ListGroupStatesResponse(group_ids=await self._store.group_ids())
+
+    async def GetGroupState(
+        self, request: pb.GetGroupStateRequest, context: Context
+    ) -> pb.GetGroupStateResponse:
+        """See the contract."""
+        group = await self._store.get(request.group_id)
+        return pb.GetGroupStateResponse(version=group.version, document=group.document)
+
+    async def PutGroupState(
+        self, request: pb.PutGroupStateRequest, context: Context
+    ) -> pb.PutGroupStateResponse:
+        """See the contract."""
+        group = StoredGroup(request.version, request.document)
+        await self._store.put(
+            request.group_id, group, request.expected_version, _coordination(request.coordinator)
+        )
+        return pb.PutGroupStateResponse()
+
+    async def ListShareStates(
+        self, request: pb.ListShareStatesRequest, context: Context
+    ) -> pb.ListShareStatesResponse:
+        """See the contract."""
+        states = await self._store.shares(request.group_id)
+        return pb.ListShareStatesResponse(states=map(share_state_to_pb, states))
+
+    async def ResetShareStates(
+        self, request: pb.ResetShareStatesRequest, context: Context
+    ) -> pb.ResetShareStatesResponse:
+        """See the contract."""
+        states = [share_state_from_pb(each) for each in request.states]
+        await self._store.reset_shares(request.group_id, states, _coordination(request.coordinator))
+        return pb.ResetShareStatesResponse()
+
+    async def ClaimShareState(
+        self, request: pb.ClaimShareStateRequest, context: Context
+    ) -> pb.ClaimShareStateResponse:
+        """See the contract."""
+        topic_id = KafkaUuid.parse(request.topic_id)
+        state = await self._store.claim_share(
+            request.group_id, topic_id, request.partition, request.leader_epoch, request.token
+        )
+        return pb.ClaimShareStateResponse(state=share_state_to_pb(state))
+
+    async def WriteShareState(
+        self, request: pb.WriteShareStateRequest, context: Context
+    ) -> pb.WriteShareStateResponse:
+        """See the contract."""
+        state = share_state_from_pb(request.state)
+        await self._store.write_share(request.group_id, state, request.token, request.sequence)
+        return pb.WriteShareStateResponse()
+
+
+def _coordination(message: GroupCoordinator) -> Coordination:
+    return Coordination(
+        broker_id=message.broker_id,
+        broker_epoch=message.broker_epoch,
+        cluster_version=message.cluster_version,
+    )
