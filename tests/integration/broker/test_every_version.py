@@ -26,6 +26,19 @@ def values_of(api_key: ApiKey, topic_id: uuid.UUID) -> dict[str, Any]:
     producer = {"transactional_id": "x", "producer_id": 7, "producer_epoch": 0}
     added = {**producer, "topics": [{"name": "t", "partitions": [0]}]}
     indexes = {"topics": [{"name": "t", "partition_indexes": [1]}]}
+    joining = {
+        "member_id": "m",
+        "member_epoch": 0,
+        "rebalance_timeout": SECOND,
+        "subscribed_topic_names": ["t"],
+        "topic_partitions": [],
+    }
+    partition = {"partition_index": 0, "acknowledgement_batches": [], "start_offset": 0}
+    share = {
+        "group_id": "share",
+        "member_id": "m",
+        "topics": [{**topic, "topic_name": "t", "partitions": [partition]}],
+    }
     values: dict[ApiKey, dict[str, Any]] = {
         ApiKey.PRODUCE: {
             "transactional_id": None,
@@ -188,11 +201,35 @@ def values_of(api_key: ApiKey, topic_id: uuid.UUID) -> dict[str, Any]:
         },
         ApiKey.LIST_PARTITION_REASSIGNMENTS: {"topics": None},
         ApiKey.DESCRIBE_TOPIC_PARTITIONS: {"topics": [topic]},
+        ApiKey.CONSUMER_GROUP_HEARTBEAT: {**joining, "group_id": "consumer"},
+        ApiKey.CONSUMER_GROUP_DESCRIBE: {
+            "group_ids": ["consumer"],
+            "include_authorized_operations": False,
+        },
+        ApiKey.SHARE_GROUP_HEARTBEAT: {**joining, "group_id": "share"},
+        ApiKey.SHARE_GROUP_DESCRIBE: {
+            "group_ids": ["share"],
+            "include_authorized_operations": False,
+        },
+        ApiKey.SHARE_FETCH: {
+            **share,
+            "share_session_epoch": 0,
+            "max_wait": SECOND * 0,
+            "min_bytes": 0,
+            "max_records": 1,
+            "batch_size": 1,
+            "forgotten_topics_data": [],
+        },
+        ApiKey.SHARE_ACKNOWLEDGE: {**share, "share_session_epoch": 0},
+        ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS: {"groups": [{"group_id": "share", "topics": None}]},
+        ApiKey.ALTER_SHARE_GROUP_OFFSETS: {**share, "group_id": "idle"},
+        ApiKey.DELETE_SHARE_GROUP_OFFSETS: {**share, "group_id": "idle"},
     }
     return values[api_key]
 
 
 EXPECTED: Final = {
+    ApiKey.SHARE_ACKNOWLEDGE: ErrorCode.invalid_share_session_epoch,
     ApiKey.ADD_PARTITIONS_TO_TXN: ErrorCode.invalid_producer_id_mapping,
     ApiKey.ADD_OFFSETS_TO_TXN: ErrorCode.invalid_producer_id_mapping,
     ApiKey.END_TXN: ErrorCode.invalid_producer_id_mapping,

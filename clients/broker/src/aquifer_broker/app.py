@@ -26,8 +26,9 @@ from aquifer_broker.cluster.view import ClusterChange, ClusterView
 from aquifer_broker.config.broker_config import BrokerConfig
 from aquifer_broker.config.plugins import Plugins, check_plugins
 from aquifer_broker.config.suite_tls import client_tls
-from aquifer_broker.coordination.group_coordinator import GroupCoordinator
+from aquifer_broker.coordination.group_configs import GroupConfigs
 from aquifer_broker.coordination.group_values import GroupSettings
+from aquifer_broker.coordination.heartbeat.coordinator import UnifiedCoordinator
 from aquifer_broker.coordination.offset_cleanup import OffsetCleanup
 from aquifer_broker.coordination.producer_ids import ProducerIdAllocator
 from aquifer_broker.handlers.registry import build_handlers
@@ -47,6 +48,7 @@ from aquifer_broker.protocol.dispatch import Dispatcher
 from aquifer_broker.protocol.server import KafkaServer
 from aquifer_broker.protocol.tls import ListenerTls
 from aquifer_broker.replication.manager import ReplicaManager
+from aquifer_broker.share.manager import ShareManager
 from aquifer_broker.transactions.components import Transactions
 
 if TYPE_CHECKING:
@@ -106,7 +108,7 @@ class BrokerNode:
         return self._made_services
 
     @property
-    def groups(self) -> GroupCoordinator:
+    def groups(self) -> UnifiedCoordinator:
         """Consumer groups coordinated here."""
         return self.services.groups
 
@@ -140,7 +142,7 @@ class BrokerNode:
         tiering = await self._tiering(starting, services)
         services.remote = tiering.remote_log if tiering is not None else None
         await self._replicate(starting, services, tiering)
-        await self._clean_offsets(starting, services)
+        await self._maintain_groups(starting, services)
         await starting.enter_async_context(services.transactions.running())
         await self._listen(starting, services)
         starting.callback(self._serving.set)
@@ -318,6 +320,7 @@ class BrokerNode:
             + config.max_request_bytes,
             tls=self._tls.client_context if self._tls is not None and protocol == "SSL" else None,
         )
+        group_configs = GroupConfigs(self.view, values)
         return BrokerServices(
             config=config,
             clock=SystemClock(),
@@ -325,10 +328,20 @@ class BrokerNode:
             metadata=metadata,
             logs=logs,
             partitions=partitions,
-            groups=GroupCoordinator(
+            shares=ShareManager(
+                partitions=partitions,
+                store=metadata.group_states,
+                configs=group_configs,
+                clock=SystemClock(),
+                max_sessions=values["group.share.max.share.sessions"],
+            ),
+            groups=UnifiedCoordinator(
                 node_id=self.config.node_id,
                 view=self.view,
                 offsets=metadata,
+                states=metadata.group_states,
+                configs=group_configs,
+                clock=SystemClock(),
                 settings=GroupSettings(
                     min_session_timeout_ms=values["group.min.session.timeout.ms"],
                     max_session_timeout_ms=values["group.max.session.timeout.ms"],
@@ -377,21 +390,34 @@ class BrokerNode:
                 logger.warning("dynamic_config_ignored", key=key, error=str(error))
         return config
 
-    async def _clean_offsets(self, starting: AsyncExitStack, services: BrokerServices) -> None:
+    async def _maintain_groups(self, starting: AsyncExitStack, services: BrokerServices) -> None:
         values = self.config.values
+        retention_ms = values["offsets.retention.minutes"] * 60_000
+        check_interval_s = values["offsets.retention.check.interval.ms"] / 1000
         cleanup = OffsetCleanup(
             groups=services.groups,
             view=self.view,
             clock=services.clock,
-            retention_ms=values["offsets.retention.minutes"] * 60_000,
+            retention_ms=retention_ms,
         )
         loop = SupervisedLoop(
             "offset cleanup",
             cleanup.run,
-            interval_s=values["offsets.retention.check.interval.ms"] / 1000,
+            interval_s=check_interval_s,
         )
         await starting.enter_async_context(loop)
         cleanup.on_deleted_topics(loop.wake)
+        groups = services.groups
+        for each in (
+            SupervisedLoop(
+                "group expiry",
+                lambda: groups.expire_groups(retention_ms),
+                interval_s=check_interval_s,
+            ),
+            SupervisedLoop("member expiry", groups.expire_members, interval_s=0.5, backoff_max_s=2),
+            SupervisedLoop("share lock expiry", services.shares.sweep, interval_s=0.5),
+        ):
+            await starting.enter_async_context(each)
 
     async def _listen(self, starting: AsyncExitStack, services: BrokerServices) -> None:
         creation = await starting.enter_async_context(TopicCreation(services))

@@ -41,6 +41,7 @@ from aquifer_rpc.cluster_convert import (
 )
 from aquifer_rpc.cluster_parts import whole_changes
 
+from aquifer_broker.cluster.group_state_client import GrpcGroupStateStore
 from aquifer_broker.cluster.ports import ConfigResource, ProducerIdBlock
 from aquifer_broker.transactions.log_client import GrpcTransactionLog
 
@@ -66,6 +67,7 @@ class GrpcClusterMetadata:
         self._channel = channel
         self._stub: ClusterMetadataServiceAsyncStub = ClusterMetadataServiceStub(channel)
         self._deadline_s = deadline_s
+        self.group_states = GrpcGroupStateStore(channel)
         self.transactions = GrpcTransactionLog(channel)
 
     async def register_broker(self, broker: BrokerInfo) -> Lease:

@@ -20,6 +20,7 @@ from aquifer_core.cluster import (
     ReplicaReport,
     TopicResult,
 )
+from aquifer_core.groups import GroupStateStore
 from aquifer_core.ids import KafkaUuid
 from aquifer_core.transactions import TransactionLog
 
@@ -94,6 +95,11 @@ class ClusterMetadata(OffsetStore, Protocol):
     @property
     def transactions(self) -> TransactionLog:
         """The state of the transaction coordinators."""
+        ...
+
+    @property
+    def group_states(self) -> GroupStateStore:
+        """The state of consumer and share groups."""
         ...
 
     async def register_broker(self, broker: BrokerInfo) -> Lease:

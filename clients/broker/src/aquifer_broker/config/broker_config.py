@@ -10,6 +10,7 @@ from aquifer_core.errors import InvalidConfigurationError, InvalidRequestError
 from aquifer_core.ids import KafkaUuid
 
 from aquifer_broker.config.broker_keys import BROKER_DEFINITIONS, DEFINITIONS_BY_NAME
+from aquifer_broker.config.group_keys import check_group_configs
 from aquifer_broker.config.listeners import (
     Listener,
     parse_host_port,
@@ -86,6 +87,7 @@ class BrokerConfig:
                 metadata={"key": "aquifer.metadata.endpoints", "value": ""},
             )
         _check_groups(values)
+        check_group_configs({}, values)
         _check_remote(values)
         check_tls(values)
         listeners = _broker_listeners("listeners", values)

@@ -14,6 +14,7 @@ from aquifer_core.config.definitions import (
 )
 
 from aquifer_broker.config.diskless_keys import DISKLESS_DEFINITIONS
+from aquifer_broker.config.group_keys import GROUP_BROKER_DEFINITIONS
 from aquifer_broker.config.log_keys import LOG_DEFINITIONS
 from aquifer_broker.config.remote_keys import REMOTE_DEFINITIONS
 from aquifer_broker.config.replication_keys import REPLICATION_DEFINITIONS
@@ -244,6 +245,7 @@ BROKER_DEFINITIONS: Final[tuple[Definition, ...]] = (
     *REPLICATION_DEFINITIONS,
     *DISKLESS_DEFINITIONS,
     *_GROUPS,
+    *GROUP_BROKER_DEFINITIONS,
     *TRANSACTION_DEFINITIONS,
     *REMOTE_DEFINITIONS,
     *SUITE_DEFINITIONS,

@@ -108,11 +108,9 @@ class OffsetCleanup:
     def _is_expired(self, group_id: str, offsets: Sequence[GroupOffset]) -> bool:
         group = self._groups.get(group_id)
         empty = self._empty.get(group_id)
-        if not offsets or empty is None:
+        if not offsets or empty is None or self._groups.retains_offsets(group_id):
             return False
-        if group is not None and (
-            group.state is not GroupState.EMPTY or group.members.added != empty.visits
-        ):
+        if group is not None and (group.members.added != empty.visits):
             return False
         # By a clock that is never set, so that all groups do not expire when the other one is.
         if (self._clock.monotonic_s() - empty.since_s) * 1000 <= self._retention_ms:

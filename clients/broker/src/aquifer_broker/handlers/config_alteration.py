@@ -12,7 +12,9 @@ from aquifer_core.errors import InvalidConfigurationError, InvalidRequestError
 from aquifer_broker.cluster.ports import ConfigResource
 from aquifer_broker.config.broker_keys import DEFINITIONS_BY_NAME
 from aquifer_broker.config.config_text import config_text
+from aquifer_broker.config.group_keys import check_group_configs
 from aquifer_broker.config.topic_config import validate_topic_configs
+from aquifer_broker.coordination.group_configs import config_name
 from aquifer_broker.handlers.config_resources import ResourceType, no_topic, resource_type
 from aquifer_broker.handlers.services import BrokerServices
 
@@ -31,6 +33,8 @@ class ConfigAlteration:
         Raises:
             RemoteResourceNotFoundError: no such topic.
         """
+        if resource_type(resource) is ResourceType.GROUP:
+            return self._services.groups.configs.stored(resource.resource_name)
         if resource_type(resource) is ResourceType.BROKER:
             return self._services.view.dynamic_configs(resource.resource_name)
         topic = self._services.view.topic(resource.resource_name)
@@ -42,6 +46,7 @@ class ConfigAlteration:
         self, resource: Any, changes: Sequence[ConfigChange], *, validate_only: bool
     ) -> None:
         """Checks the outcome, then writes; waits a little until this broker has seen it."""
+        name = resource.resource_name
         before = self.current(resource)
         after = self._after(before, changes)
         timeout_s = self._services.config.request_timeout_ms / 1000
@@ -54,6 +59,9 @@ class ConfigAlteration:
             ]
             self._check_topic(before, after)
             kind = ConfigResource.TOPIC
+        elif resource_type(resource) is ResourceType.GROUP:
+            check_group_configs(after, self._services.config.values)
+            kind, name = ConfigResource.BROKER, config_name(name)
         else:
             # Any broker can remove a key stored by another version.
             _check_dynamic(
@@ -64,7 +72,7 @@ class ConfigAlteration:
         async with asyncio.timeout(timeout_s):
             await self._services.metadata.alter_configs(
                 kind,
-                resource.resource_name,
+                name,
                 [_explicit(change, before, after) for change in changes],
                 validate_only=validate_only,
             )

@@ -13,6 +13,7 @@ from aquifer_core.errors import InvalidConfigurationError
 from aquifer_broker.config.broker_config import BrokerConfig
 from aquifer_broker.config.broker_keys import BROKER_DEFINITIONS
 from aquifer_broker.config.config_text import config_text
+from aquifer_broker.config.group_keys import GROUP_DEFINITIONS
 from aquifer_broker.log.config import parse_server_defaults
 
 
@@ -24,6 +25,7 @@ class _Source(IntEnum):
     DYNAMIC_DEFAULT_BROKER = 3
     STATIC_BROKER = 4
     DEFAULT = 5
+    GROUP = 8
 
 
 _TYPE_NUMBERS: Final[Mapping[ConfigType, int]] = {
@@ -88,6 +90,24 @@ def broker_entries(
         )
         layers.append((_Source.DEFAULT, name, config_text(definition.default)))
         entries.append(_entry(definition, layers, read_only=not definition.dynamic))
+    return entries
+
+
+def group_entries(
+    config: BrokerConfig, configs: Mapping[str, str], wanted: Sequence[str] | None
+) -> list[dict[str, Any]]:
+    """Configs of a group; `wanted` None: all."""
+    entries = []
+    for name, definition in GROUP_DEFINITIONS.items():
+        if wanted is None or name in wanted:
+            layers: list[_Layer] = [(_Source.GROUP, name, configs[name])] if name in configs else []
+            layers += [
+                (_Source.STATIC_BROKER, key, config.properties[key])
+                for key in definition.synonyms
+                if key in config.properties
+            ]
+            layers.append((_Source.DEFAULT, name, config_text(definition.default)))
+            entries.append(_entry(definition, layers, read_only=False))
     return entries
 
 

@@ -14,6 +14,7 @@ class ResourceType(IntEnum):
 
     TOPIC = 2
     BROKER = 4
+    GROUP = 32
 
 
 def resource_type(resource: Any) -> ResourceType:
@@ -22,11 +23,13 @@ def resource_type(resource: Any) -> ResourceType:
     Raises:
         InvalidRequestError: there are no settings of it.
     """
+    if resource.resource_type == ResourceType.GROUP and not resource.resource_name:
+        raise InvalidRequestError("the group id must not be empty")
     try:
         return ResourceType(resource.resource_type)
     except ValueError:
         raise InvalidRequestError(
-            f"unsupported resource type {resource.resource_type}: use topic (2) or broker (4)"
+            f"unsupported resource type {resource.resource_type}: use topic (2), broker (4) or group (32)"
         ) from None
 
 

@@ -10,7 +10,12 @@ from aquifer_core.errors import InvalidRequestError
 from kio.schema.errors import ErrorCode
 
 from aquifer_broker.handlers.config_alteration import ConfigAlteration
-from aquifer_broker.handlers.config_entries import Dynamic, broker_entries, topic_entries
+from aquifer_broker.handlers.config_entries import (
+    Dynamic,
+    broker_entries,
+    group_entries,
+    topic_entries,
+)
 from aquifer_broker.handlers.config_resources import (
     ResourceType,
     dynamic_of,
@@ -94,6 +99,9 @@ class DescribeConfigsHandler:
     def _all_entries(self, resource: Any) -> list[dict[str, Any]]:
         wanted = resource.configuration_keys or None
         config = self._services.config
+        if resource_type(resource) is ResourceType.GROUP:
+            stored = self._services.groups.configs.stored(resource.resource_name)
+            return group_entries(config, stored, wanted)
         if resource_type(resource) is ResourceType.TOPIC:
             topic = self._services.view.topic(resource.resource_name)
             if topic is None:

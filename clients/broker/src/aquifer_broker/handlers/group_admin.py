@@ -30,12 +30,14 @@ class DescribeGroupsHandler:
 
     async def _one(self, group_id: str, version: int) -> dict[str, Any]:
         groups = self._services.groups
-        error = groups.refusal(group_id)
+        error = await groups.load(group_id)
         group = groups.get(group_id)
         state = GroupState.DEAD
         if error is ErrorCode.none and group is None:
             try:
-                if await groups.offsets.fetch_offsets(group_id, None):
+                if not groups.loaded(group_id) and await groups.offsets.fetch_offsets(
+                    group_id, None
+                ):
                     state = GroupState.EMPTY
                 elif version >= 6:
                     error = ErrorCode.group_id_not_found
@@ -63,6 +65,7 @@ class ListGroupsHandler:
         here = {group.group_id: group for group in groups.groups()}
         try:
             stored = await groups.offsets.list_groups()
+            others = await groups.load_all()
         except Exception as failure:
             logger.warning("groups_not_listed", error=str(failure))
             code = error_code_of(failure, unavailable=ErrorCode.coordinator_load_in_progress)
@@ -71,7 +74,18 @@ class ListGroupsHandler:
         listed += [
             _listed(group_id, None)
             for group_id in stored
-            if group_id not in here and groups.refusal(group_id) is ErrorCode.none
+            if group_id not in here
+            and group_id not in others
+            and groups.refusal(group_id) is ErrorCode.none
+        ]
+        listed += [
+            {
+                "group_id": group_id,
+                "protocol_type": group.kind,
+                "group_state": group.state,
+                "group_type": group.kind,
+            }
+            for group_id, group in others.items()
         ]
         states = {state.lower() for state in getattr(call.body, "states_filter", ())}
         types = {kind.lower() for kind in getattr(call.body, "types_filter", ())}
@@ -81,7 +95,7 @@ class ListGroupsHandler:
                 each
                 for each in listed
                 if (not states or each["group_state"].lower() in states)
-                and (not types or _TYPE in types)
+                and (not types or each["group_type"] in types)
             ],
         }
 

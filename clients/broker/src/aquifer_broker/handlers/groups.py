@@ -146,9 +146,8 @@ class HeartbeatHandler:
         """Keeps a member's session."""
         body = call.body
         return {
-            "error_code": self._services.groups.heartbeat(
-                body.group_id, _identity(body), body.generation_id
-            )
+            "error_code": await self._services.groups.load(body.group_id)
+            or self._services.groups.heartbeat(body.group_id, _identity(body), body.generation_id)
         }
 
 
@@ -162,6 +161,8 @@ class LeaveGroupHandler:
         """Remove members; up to v2 a request has exactly one."""
         body = call.body
         leaving = body.members if hasattr(body, "members") else (body,)
+        if code := await self._services.groups.load(body.group_id):
+            return {"error_code": code, "members": ()}
         codes = self._services.groups.leave(body.group_id, [_identity(each) for each in leaving])
         if isinstance(codes, ErrorCode):
             return {"error_code": codes, "members": ()}

@@ -9,6 +9,7 @@ from aquifer_core.cluster import GroupOffset
 from kio.schema.errors import ErrorCode
 
 from aquifer_broker.coordination.group_values import GroupState, MemberIdentity
+from aquifer_broker.coordination.heartbeat.values import GroupType
 from aquifer_broker.coordination.subscriptions import subscribed_topics
 from aquifer_broker.handlers.error_codes import error_code_of
 from aquifer_broker.handlers.services import BrokerServices, topic_key
@@ -105,7 +106,7 @@ class OffsetFetchHandler:
         return {"error_code": error, "topics": answer["topics"]}
 
     async def _group(self, asked: Any, *, stable: bool) -> dict[str, Any]:
-        error = self._services.groups.refusal(asked.group_id)
+        error = self._services.groups.refusal(asked.group_id) or await self._check_member(asked)
         found: list[GroupOffset] = []
         pending: set[tuple[str, int]] = set()
         if error is ErrorCode.none:
@@ -133,6 +134,16 @@ class OffsetFetchHandler:
                     each.update(
                         _partition(each["partition_index"], None, ErrorCode.unstable_offset_commit)
                     )
+
+    async def _check_member(self, requested: Any) -> ErrorCode:
+        """From v9, members of a consumer group identify themselves."""
+        if not getattr(requested, "member_id", None) or requested.member_epoch < 0:
+            return ErrorCode.none
+        groups = self._services.groups
+        error = await groups.load(requested.group_id)
+        if error or (group := groups.loaded(requested.group_id)) is None:
+            return error
+        return group.check_offsets(requested.member_id, requested.member_epoch)
 
     async def _fetch(self, asked: Any) -> list[GroupOffset]:
         if asked.topics is None:
@@ -226,6 +237,11 @@ class OffsetDeleteHandler:
 
     async def _refusal(self, group_id: str) -> tuple[ErrorCode, set[str]]:
         groups = self._services.groups
+        if stored := groups.loaded(group_id):
+            code = (
+                ErrorCode.group_id_not_found if stored.kind is GroupType.SHARE else ErrorCode.none
+            )
+            return code, {name for names in stored.subscriptions().values() for name in names}
         group = groups.get(group_id)
         if group is None:
             known = await groups.offsets.fetch_offsets(group_id, None)

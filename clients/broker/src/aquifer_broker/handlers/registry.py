@@ -1,5 +1,6 @@
 """All handlers by API."""
 
+from aquifer_broker.coordination.heartbeat.values import GroupType
 from aquifer_broker.handlers.configs import (
     AlterConfigsHandler,
     DescribeConfigsHandler,
@@ -13,6 +14,7 @@ from aquifer_broker.handlers.group_admin import (
     DescribeGroupsHandler,
     ListGroupsHandler,
 )
+from aquifer_broker.handlers.group_heartbeats import GroupDescribeHandler, GroupHeartbeatHandler
 from aquifer_broker.handlers.groups import (
     FindCoordinatorHandler,
     HeartbeatHandler,
@@ -45,6 +47,8 @@ from aquifer_broker.handlers.records import (
     OffsetForLeaderEpochHandler,
 )
 from aquifer_broker.handlers.services import BrokerServices
+from aquifer_broker.handlers.share_fetch import ShareHandlers
+from aquifer_broker.handlers.share_offsets import ShareOffsetsHandlers
 from aquifer_broker.handlers.topic_creation import TopicCreation
 from aquifer_broker.handlers.topics import (
     CreatePartitionsHandler,
@@ -69,6 +73,7 @@ from aquifer_broker.protocol.versions import ApiKey
 
 def build_handlers(services: BrokerServices, creation: TopicCreation) -> dict[ApiKey, Handler]:
     """One handler for every API of the version table."""
+    shares, share_offsets = ShareHandlers(services), ShareOffsetsHandlers(services)
     return {
         ApiKey.PRODUCE: ProduceHandler(services),
         ApiKey.FETCH: FetchBackoff(FetchHandler(services)),
@@ -111,5 +116,14 @@ def build_handlers(services: BrokerServices, creation: TopicCreation) -> dict[Ap
         ApiKey.DESCRIBE_PRODUCERS: DescribeProducersHandler(services),
         ApiKey.DESCRIBE_TRANSACTIONS: DescribeTransactionsHandler(services),
         ApiKey.LIST_TRANSACTIONS: ListTransactionsHandler(services),
+        ApiKey.CONSUMER_GROUP_HEARTBEAT: GroupHeartbeatHandler(services, GroupType.CONSUMER),
+        ApiKey.CONSUMER_GROUP_DESCRIBE: GroupDescribeHandler(services, GroupType.CONSUMER),
         ApiKey.DESCRIBE_TOPIC_PARTITIONS: DescribeTopicPartitionsHandler(services),
+        ApiKey.SHARE_GROUP_HEARTBEAT: GroupHeartbeatHandler(services, GroupType.SHARE),
+        ApiKey.SHARE_GROUP_DESCRIBE: GroupDescribeHandler(services, GroupType.SHARE),
+        ApiKey.SHARE_FETCH: shares.fetch,
+        ApiKey.SHARE_ACKNOWLEDGE: shares.acknowledge,
+        ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS: share_offsets.describe,
+        ApiKey.ALTER_SHARE_GROUP_OFFSETS: share_offsets.alter,
+        ApiKey.DELETE_SHARE_GROUP_OFFSETS: share_offsets.delete,
     }

@@ -11,7 +11,7 @@ from aquifer_broker.cluster.hosted_partitions import HostedPartitions
 from aquifer_broker.cluster.ports import ClusterMetadata
 from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.config.broker_config import BrokerConfig
-from aquifer_broker.coordination.group_coordinator import GroupCoordinator
+from aquifer_broker.coordination.heartbeat.coordinator import UnifiedCoordinator
 from aquifer_broker.coordination.producer_ids import ProducerIdAllocator
 from aquifer_broker.diskless.writer import WalWriter
 from aquifer_broker.handlers.hot_traffic import HotTraffic
@@ -23,6 +23,7 @@ from aquifer_broker.peers.identity import PeerIdentity
 from aquifer_broker.protocol.budget import ResponseBudget
 from aquifer_broker.protocol.dispatch import Call
 from aquifer_broker.replication.manager import ReplicaManager
+from aquifer_broker.share.manager import ShareManager
 from aquifer_broker.transactions.components import Transactions
 
 INTERNAL_TOPICS: Final = frozenset(
@@ -47,7 +48,8 @@ class BrokerServices:
     metadata: ClusterMetadata
     logs: LogManager
     partitions: HostedPartitions
-    groups: GroupCoordinator
+    groups: UnifiedCoordinator
+    shares: ShareManager
     producer_ids: ProducerIdAllocator
     response_budget: ResponseBudget
     identity: PeerIdentity

@@ -85,7 +85,7 @@ class Dispatcher:
         if answer is None:
             return None
         buffers = await _encoded(request, answer)
-        if request.api_key is not ApiKey.FETCH or client.is_broker:
+        if request.api_key not in (ApiKey.FETCH, ApiKey.SHARE_FETCH) or client.is_broker:
             return Reply(buffers)
         size_bytes = sum(map(len, buffers))
         self._response_budget.hold(size_bytes)

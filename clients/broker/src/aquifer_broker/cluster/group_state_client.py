@@ -1,0 +1,112 @@
+"""gRPC client of GroupStateService."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Final
+
+from aquifer.metadata.v1 import group_state_service_pb2 as pb
+from aquifer.metadata.v1.group_state_service_pb2_grpc import GroupStateServiceStub
+from aquifer_core.cluster import Coordination
+from aquifer_core.errors import AquiferError, UnavailableError
+from aquifer_core.groups import ShareState, StoredGroup
+from aquifer_core.ids import KafkaUuid
+from aquifer_rpc.channel import Channel
+from aquifer_rpc.client.calls import call_unary
+from aquifer_rpc.cluster_convert import coordination_to_pb
+from aquifer_rpc.errors import is_unimplemented
+from aquifer_rpc.group_convert import share_state_from_pb, share_state_to_pb
+
+if TYPE_CHECKING:
+    from aquifer.metadata.v1.group_state_service_pb2_grpc import GroupStateServiceAsyncStub
+
+_DEADLINE_S: Final = 5.0
+
+
+class GrpcGroupStateStore:
+    """Implements GroupStateStore. An older metadata service has no groups, so classic groups keep working."""
+
+    def __init__(self, channel: Channel) -> None:
+        self._stub: GroupStateServiceAsyncStub = GroupStateServiceStub(channel)
+
+    async def group_ids(self) -> list[str]:
+        """Lists the stored groups."""
+        request = pb.ListGroupStatesRequest()
+        try:
+            response = await call_unary(self._stub.ListGroupStates, request, deadline_s=_DEADLINE_S)
+        except AquiferError as error:
+            if is_unimplemented(error):
+                return []
+            raise
+        return list(response.group_ids)
+
+    async def get(self, group_id: str) -> StoredGroup:
+        """Reads a group."""
+        request = pb.GetGroupStateRequest(group_id=group_id)
+        try:
+            response = await call_unary(self._stub.GetGroupState, request, deadline_s=_DEADLINE_S)
+        except AquiferError as error:
+            if is_unimplemented(error):
+                return StoredGroup()
+            raise
+        return StoredGroup(response.version, response.document)
+
+    async def put(
+        self, group_id: str, group: StoredGroup, expected_version: int, coordination: Coordination
+    ) -> None:
+        """Replaces or deletes a group."""
+        request = pb.PutGroupStateRequest(
+            group_id=group_id,
+            version=group.version,
+            document=group.document,
+            expected_version=expected_version,
+            coordinator=coordination_to_pb(coordination),
+        )
+        try:
+            await call_unary(self._stub.PutGroupState, request, deadline_s=_DEADLINE_S)
+        except AquiferError as error:
+            if is_unimplemented(error):
+                raise UnavailableError(
+                    "upgrade the metadata service to use this group type"
+                ) from error
+            raise
+
+    async def shares(self, group_id: str) -> list[ShareState]:
+        """Lists a group's share state."""
+        request = pb.ListShareStatesRequest(group_id=group_id)
+        response = await call_unary(self._stub.ListShareStates, request, deadline_s=_DEADLINE_S)
+        return [share_state_from_pb(each) for each in response.states]
+
+    async def reset_shares(
+        self, group_id: str, states: Sequence[ShareState], coordination: Coordination
+    ) -> None:
+        """Replaces or deletes share state."""
+        request = pb.ResetShareStatesRequest(
+            group_id=group_id,
+            states=map(share_state_to_pb, states),
+            coordinator=coordination_to_pb(coordination),
+        )
+        await call_unary(self._stub.ResetShareStates, request, deadline_s=_DEADLINE_S)
+
+    async def claim_share(
+        self, group_id: str, topic_id: KafkaUuid, partition: int, leader_epoch: int, token: int
+    ) -> ShareState:
+        """Becomes the only writer of a share partition."""
+        request = pb.ClaimShareStateRequest(
+            group_id=group_id,
+            topic_id=str(topic_id),
+            partition=partition,
+            leader_epoch=leader_epoch,
+            token=token,
+        )
+        response = await call_unary(self._stub.ClaimShareState, request, deadline_s=_DEADLINE_S)
+        return share_state_from_pb(response.state)
+
+    async def write_share(
+        self, group_id: str, state: ShareState, token: int, sequence: int
+    ) -> None:
+        """Stores share state under a claim."""
+        request = pb.WriteShareStateRequest(
+            group_id=group_id, state=share_state_to_pb(state), token=token, sequence=sequence
+        )
+        await call_unary(self._stub.WriteShareState, request, deadline_s=_DEADLINE_S)

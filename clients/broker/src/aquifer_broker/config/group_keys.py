@@ -1,0 +1,173 @@
+"""Broker keys and group configs of consumer groups (KIP-848) and share groups (KIP-932)."""
+
+import re
+from collections.abc import Iterator, Mapping
+from typing import Any, Final
+
+from aquifer_core.config.definitions import (
+    INT_MAX,
+    ConfigType,
+    Definition,
+    at_least,
+    between,
+    define,
+    each_of,
+    not_empty,
+    one_of,
+    refusal,
+)
+
+# Group config -> default, lower limit, upper limit, description. Each has three broker keys.
+_BOUNDED: Final = {
+    "consumer.session.timeout.ms": (
+        45_000,
+        45_000,
+        60_000,
+        "Time without a heartbeat after which a consumer is removed.",
+    ),
+    "consumer.heartbeat.interval.ms": (5_000, 5_000, 15_000, "Heartbeat interval of consumers."),
+    "share.session.timeout.ms": (
+        45_000,
+        45_000,
+        60_000,
+        "Time without a heartbeat after which a share consumer is removed.",
+    ),
+    "share.heartbeat.interval.ms": (5_000, 5_000, 15_000, "Heartbeat interval of share consumers."),
+    "share.record.lock.duration.ms": (
+        30_000,
+        15_000,
+        60_000,
+        "Time to acknowledge a record before it is delivered again.",
+    ),
+    "share.delivery.count.limit": (5, 2, 10, "Delivery attempts after which a record is archived."),
+    "share.partition.max.record.locks": (
+        2_000,
+        100,
+        4_000,
+        "How far delivery may run ahead of a partition's oldest unfinished record.",
+    ),
+}
+_DURATION: Final = re.compile(
+    r"by_duration:(?i:P(?=.)(?:(\d{1,9})D)?(?:T(?=.)(?:(\d{1,9})H)?(?:(\d{1,9})M)?(?:(\d{1,12}(?:\.\d+)?)S)?)?)"
+)
+
+
+def reset_duration_ms(strategy: str) -> int | None:
+    """The ISO 8601 duration in `by_duration:PnDTnHnMn.nS`; None for any other text."""
+    if (match := _DURATION.fullmatch(strategy)) is None:
+        return None
+    days, hours, minutes, seconds = map(float, match.groups("0"))
+    return round((((days * 24 + hours) * 60 + minutes) * 60 + seconds) * 1000)
+
+
+def _reset_strategy(value: str) -> str | None:
+    if value in ("earliest", "latest") or reset_duration_ms(value) is not None:
+        return None
+    return "must be earliest, latest or a duration such as by_duration:PT1H"
+
+
+def _limit_key(name: str, limit: str) -> str:
+    return "group." + name.replace(".", f".{limit}.", 1)
+
+
+def _bounded_keys() -> Iterator[Definition]:
+    for name, (default, low, high, doc) in _BOUNDED.items():
+        valid = between(2, 25) if name == "share.delivery.count.limit" else at_least(1)
+        for key, value, text in (
+            (f"group.{name}", default, doc),
+            (_limit_key(name, "min"), low, f"Lower limit of the group config `{name}`."),
+            (_limit_key(name, "max"), high, f"Upper limit of the group config `{name}`."),
+        ):
+            yield define(key, ConfigType.INT, value, text, validator=valid)
+
+
+GROUP_BROKER_DEFINITIONS: Final = (
+    *_bounded_keys(),
+    define(
+        "group.consumer.assignors",
+        ConfigType.LIST,
+        ("uniform", "range"),
+        "Assignors that consumers may choose. The first is the default.",
+        validator=lambda names: not_empty(names) or each_of("uniform", "range")(names),
+    ),
+    define(
+        "group.consumer.max.size",
+        ConfigType.INT,
+        INT_MAX,
+        "Maximum number of members in a consumer group.",
+        validator=at_least(1),
+    ),
+    define(
+        "group.share.max.size",
+        ConfigType.INT,
+        200,
+        "Maximum number of members in a share group.",
+        validator=between(1, 1000),
+    ),
+    define(
+        "group.share.max.share.sessions",
+        ConfigType.INT,
+        2_000,
+        "Maximum number of share sessions on this broker.",
+        validator=at_least(1),
+    ),
+)
+
+GROUP_DEFINITIONS: Final = {
+    each.name: each
+    for each in (
+        *(
+            define(name, ConfigType.INT, default, doc, synonyms=(f"group.{name}",))
+            for name, (default, _, _, doc) in _BOUNDED.items()
+        ),
+        define(
+            "share.auto.offset.reset",
+            ConfigType.STRING,
+            "latest",
+            "Where a share group starts in a partition.",
+            validator=_reset_strategy,
+        ),
+        define(
+            "share.isolation.level",
+            ConfigType.STRING,
+            "read_uncommitted",
+            "Whether records of open and aborted transactions are delivered.",
+            validator=one_of("read_uncommitted", "read_committed"),
+        ),
+        define(
+            "share.renew.acknowledge.enable",
+            ConfigType.BOOLEAN,
+            True,
+            "Whether consumers may renew acquisition locks.",
+        ),
+    )
+}
+
+
+def group_value(name: str, configs: Mapping[str, str], broker: Mapping[str, Any]) -> Any:
+    """A group's config, or else the broker's default."""
+    definition = GROUP_DEFINITIONS[name]
+    if name in configs:
+        return definition.parse(configs[name])
+    return broker.get(f"group.{name}", definition.default)
+
+
+def check_group_configs(configs: Mapping[str, str], broker: Mapping[str, Any]) -> None:
+    """Validates a group's configs together with the broker's defaults and limits.
+
+    Raises:
+        InvalidConfigurationError: names key, value and remedy.
+    """
+    for name, text in configs.items():
+        if name not in GROUP_DEFINITIONS:
+            raise refusal(name, text, f"the group configs are {', '.join(GROUP_DEFINITIONS)}")
+        value = group_value(name, configs, broker)
+        low, high = _limit_key(name, "min"), _limit_key(name, "max")
+        if name in _BOUNDED and (remedy := between(broker[low], broker[high])(value)):
+            raise refusal(name, text, f"{remedy} ({low}, {high})")
+    for kind in ("consumer", "share"):
+        name = f"{kind}.heartbeat.interval.ms"
+        interval_ms = group_value(name, configs, broker)
+        if interval_ms >= group_value(f"{kind}.session.timeout.ms", configs, broker):
+            key = name if name in configs else f"group.{name}"
+            raise refusal(key, str(interval_ms), "it must be below the session timeout")

@@ -1,0 +1,1 @@
+"""Record delivery to share groups at the partition leader (KIP-932)."""

@@ -1,0 +1,179 @@
+"""The share sessions and share partitions of a broker."""
+
+import asyncio
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, field
+from typing import Final
+
+import structlog
+from aquifer_core.config.definitions import INT_MAX
+from aquifer_core.errors import NotLeaderError
+from aquifer_core.groups import GroupStateStore
+from aquifer_core.ports import Clock
+from kio.schema.errors import ErrorCode
+
+from aquifer_broker.cluster.hosted_partitions import HostedPartitions
+from aquifer_broker.coordination.group_configs import GroupConfigs
+from aquifer_broker.coordination.heartbeat.assignors import PartitionKey
+from aquifer_broker.coordination.heartbeat.values import GroupError
+from aquifer_broker.protocol.client import Client
+from aquifer_broker.replication.partition import Partition
+from aquifer_broker.share.partition import InitialOffset, SharePartition
+from aquifer_broker.share.window import Acknowledgement, DeliverySettings
+
+logger = structlog.get_logger(__name__)
+
+OPEN_EPOCH: Final = 0
+CLOSE_EPOCH: Final = -1
+_CONCURRENT_LOADS: Final = 8
+
+
+@dataclass(slots=True, eq=False)
+class ShareSession:
+    """A member's fetch context, which ends with its connection.
+
+    Attributes:
+        epoch: Expected in the next request.
+        fetching: The partitions to fetch, least recently served first.
+        attached: Share partitions in which the member may hold records.
+    """
+
+    group_id: str
+    member_id: str
+    client: Client
+    epoch: int = 1
+    fetching: dict[PartitionKey, None] = field(default_factory=dict)
+    attached: dict[PartitionKey, SharePartition] = field(default_factory=dict)
+
+
+class ShareManager:
+    """Keeps a share partition in memory while a session is attached to it."""
+
+    def __init__(
+        self,
+        *,
+        partitions: HostedPartitions,
+        store: GroupStateStore,
+        configs: GroupConfigs,
+        clock: Clock,
+        max_sessions: int,
+    ) -> None:
+        self._hosted = partitions
+        self._store = store
+        self._configs = configs
+        self._clock = clock
+        self._max_sessions = max_sessions
+        self._sessions: dict[tuple[str, str], ShareSession] = {}
+        self._partitions: dict[tuple[str, PartitionKey], SharePartition] = {}
+        self._loads = asyncio.Semaphore(_CONCURRENT_LOADS)
+
+    def now_ms(self) -> int:
+        """The monotonic time by which locks expire."""
+        return int(self._clock.monotonic_s() * 1000)
+
+    def settings(self, group_id: str) -> DeliverySettings:
+        """A group's current delivery settings."""
+        return DeliverySettings(
+            lock_ms=self._configs.value(group_id, "share.record.lock.duration.ms"),
+            delivery_limit=self._configs.value(group_id, "share.delivery.count.limit"),
+            max_locks=self._configs.value(group_id, "share.partition.max.record.locks"),
+        )
+
+    def session(self, group_id: str, member_id: str, epoch: int, client: Client) -> ShareSession:
+        """Opens or continues a session. Reopening keeps the member's locks."""
+        session = self._sessions.get((group_id, member_id))
+        if epoch == OPEN_EPOCH:
+            if session is None and len(self._sessions) >= self._max_sessions:
+                raise GroupError(
+                    ErrorCode.share_session_limit_reached,
+                    "too many share sessions; raise group.share.max.share.sessions",
+                )
+            session = ShareSession(
+                group_id, member_id, client, attached=session.attached if session else {}
+            )
+            self._sessions[group_id, member_id] = session
+        elif session is None:
+            raise GroupError(ErrorCode.share_session_not_found, "open a session with epoch 0")
+        elif epoch in (session.epoch, CLOSE_EPOCH):
+            session.epoch, session.client = session.epoch % INT_MAX + 1, client
+        else:
+            raise GroupError(ErrorCode.invalid_share_session_epoch, f"expected {session.epoch}")
+        return session
+
+    async def attach(
+        self, session: ShareSession, key: PartitionKey, initial_offset: InitialOffset
+    ) -> None:
+        """Makes a share partition ready for a session's fetches."""
+        async with self._loads:
+            was_cached = (session.group_id, key) in self._partitions
+            try:
+                await self._attach(session, key).load(initial_offset)
+            except NotLeaderError:
+                if not was_cached:
+                    raise
+                await self._attach(session, key).load(initial_offset)
+
+    async def acknowledge(
+        self, session: ShareSession, key: PartitionKey, acknowledgements: Sequence[Acknowledgement]
+    ) -> None:
+        """Applies a partition's acknowledgements durably."""
+        self._leader(key)
+        share = self._partitions.get((session.group_id, key))
+        if share is None or not share.is_ready:
+            raise GroupError(ErrorCode.invalid_record_state, "the member holds no records here")
+        share.window.acknowledge(session.member_id, acknowledgements, self.now_ms())
+        await share.save()
+
+    async def close(self, session: ShareSession) -> None:
+        """Ends a session and releases its records."""
+        self._end(session)
+        await _save(session.attached.values())
+
+    async def sweep(self) -> None:
+        """Expires locks and sessions, and evicts unused partitions; run by a supervised loop."""
+        for session in [each for each in self._sessions.values() if each.client.gone]:
+            self._end(session)
+        settings = {
+            group_id: self.settings(group_id) for group_id in {key[0] for key in self._partitions}
+        }
+        for (group_id, _), share in self._partitions.items():
+            share.window.settings = settings[group_id]
+            share.window.expire(self.now_ms())
+        await _save(self._partitions.values())
+        used = {share for each in self._sessions.values() for share in each.attached.values()}
+        self._partitions = {
+            key: share
+            for key, share in self._partitions.items()
+            if not share.is_stale and (share in used or share.is_dirty)
+        }
+
+    def _attach(self, session: ShareSession, key: PartitionKey) -> SharePartition:
+        group_id = session.group_id
+        share = self._partitions.get((group_id, key))
+        if share is None or share.is_stale:
+            share = SharePartition(
+                group_id, self._leader(key), self._store, self.settings(group_id)
+            )
+        self._partitions[group_id, key] = session.attached[key] = share
+        return share
+
+    def _leader(self, key: PartitionKey) -> Partition:
+        hosted = self._hosted.leader_by_id(*key)
+        if isinstance(hosted, ErrorCode):
+            raise GroupError(hosted, "this broker does not lead the partition; refresh metadata")
+        return hosted
+
+    def _end(self, session: ShareSession) -> None:
+        if self._sessions.get((session.group_id, session.member_id)) is session:
+            del self._sessions[session.group_id, session.member_id]
+            session.fetching.clear()
+            for share in session.attached.values():
+                share.window.release(session.member_id)
+
+
+async def _save(shares: Iterable[SharePartition]) -> None:
+    """Stores releases. One that fails is repeated by the reload, which frees all records."""
+    writes = [each.save() for each in shares if each.is_ready and each.is_dirty]
+    for failure in await asyncio.gather(*writes, return_exceptions=True):
+        if failure is not None:
+            logger.warning("share_state_not_saved", error=str(failure))

@@ -1,0 +1,255 @@
+"""The delivery state machine of one share partition, without I/O."""
+
+from bisect import bisect_left
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import dataclass, replace
+from enum import IntEnum
+from operator import attrgetter
+from typing import NamedTuple
+
+from aquifer_core.groups import DeliveryRange
+from kio.schema.errors import ErrorCode
+
+from aquifer_broker.coordination.heartbeat.values import GroupError
+
+
+class AcknowledgeType(IntEnum):
+    """Kafka's acknowledgement types; GAP marks an offset without a record."""
+
+    GAP = 0
+    ACCEPT = 1
+    RELEASE = 2
+    REJECT = 3
+    RENEW = 4
+
+
+class Acknowledgement(NamedTuple):
+    """One outcome for consecutive offsets, inclusive."""
+
+    first: int
+    last: int
+    kind: AcknowledgeType
+
+
+class Batch(NamedTuple):
+    """The offsets of a record batch. Control batches and aborted ones are not deliverable."""
+
+    first: int
+    last: int
+    deliverable: bool = True
+
+
+class Acquired(NamedTuple):
+    """Offsets locked for a member, with the protocol's field names."""
+
+    first_offset: int
+    last_offset: int
+    delivery_count: int
+
+
+class DeliverySettings(NamedTuple):
+    """The group configs that govern delivery."""
+
+    lock_ms: int
+    delivery_limit: int
+    max_locks: int
+
+
+@dataclass(slots=True)
+class _Range:
+    first: int
+    last: int
+    deliveries: int = 0
+    complete: bool = False
+    holder: str | None = None
+    deadline_ms: int = 0
+
+    @property
+    def is_available(self) -> bool:
+        return not self.complete and self.holder is None
+
+    def matches(self, other: "_Range") -> bool:
+        if self.complete or other.complete:
+            return self.complete and other.complete
+        return (self.deliveries, self.holder, self.deadline_ms) == (
+            other.deliveries,
+            other.holder,
+            other.deadline_ms,
+        )
+
+
+class DeliveryWindow:
+    """The records from `start_offset` up to `end_offset`, each available, acquired or complete.
+
+    Attributes:
+        revision: Counts changes that must be stored. Acquisitions are not stored, as in Kafka.
+        exhausted: Counts records archived at the delivery limit.
+    """
+
+    def __init__(
+        self, start_offset: int, ranges: Iterable[DeliveryRange], settings: DeliverySettings
+    ) -> None:
+        self.start_offset = start_offset
+        self.settings = settings
+        self.revision = 0
+        self.exhausted = 0
+        self._ranges = [_Range(*each) for each in ranges]
+
+    @property
+    def end_offset(self) -> int:
+        """The first offset that was never acquired."""
+        return self._ranges[-1].last + 1 if self._ranges else self.start_offset
+
+    def snapshot(self) -> tuple[DeliveryRange, ...]:
+        """The state to store; deliveries in progress do not count."""
+        return tuple(
+            DeliveryRange(
+                each.first, each.last, each.deliveries - (each.holder is not None), each.complete
+            )
+            for each in self._ranges
+        )
+
+    def next_offset(self) -> int | None:
+        """The lowest offset that can be acquired; None if the window is full."""
+        for each in self._ranges:
+            if each.is_available:
+                return each.first
+        return self.end_offset if self._room() > 0 else None
+
+    def acquire(
+        self,
+        member_id: str,
+        fetch_offset: int,
+        batches: Iterable[Batch],
+        *,
+        max_records: int,
+        now_ms: int,
+        exact: bool = False,
+    ) -> list[Acquired]:
+        """Locks available records among the batches that were read from an earlier `next_offset`.
+
+        Unless `exact`, the limits are rounded up to the end of a batch.
+        """
+        acquired: list[Acquired] = []
+        for each in self._available(fetch_offset, batches, exact=exact):
+            # The last attempt is made alone, so that a poison record cannot take others with it.
+            is_last_attempt = each.deliveries >= max(2, self.settings.delivery_limit - 1)
+            if is_last_attempt:
+                if acquired:
+                    break
+                max_records = 1
+            if exact or is_last_attempt:
+                self._split(min(each.first + max_records, each.last + 1))
+            each.deliveries += 1
+            each.holder, each.deadline_ms = member_id, now_ms + self.settings.lock_ms
+            continues = acquired and acquired[-1][1:] == (each.first - 1, each.deliveries)
+            first = acquired.pop().first_offset if continues else each.first
+            acquired.append(Acquired(first, each.last, each.deliveries))
+            max_records -= each.last - each.first + 1
+            if max_records <= 0:
+                break
+        self._normalize()
+        return acquired
+
+    def acknowledge(
+        self, member_id: str, acknowledgements: Sequence[Acknowledgement], now_ms: int
+    ) -> None:
+        """Applies all acknowledgements or none. Offsets below the start offset are ignored.
+
+        Raises:
+            GroupError: The member does not hold one of the records.
+        """
+        changes = []
+        for first, last, kind in acknowledgements:
+            if last >= self.end_offset:
+                code = ErrorCode.invalid_request if self._ranges else ErrorCode.invalid_record_state
+                raise GroupError(code, f"offset {last} has not been delivered")
+            for each in self._between(first, last):
+                if each.holder != member_id:
+                    raise GroupError(
+                        ErrorCode.invalid_record_state,
+                        f"this member does not hold offset {each.first}; its lock may have expired",
+                    )
+                changes.append((each, kind))
+        for each, kind in changes:
+            if kind is AcknowledgeType.RENEW:
+                each.deadline_ms = now_ms + self.settings.lock_ms
+            else:
+                self._unlock(each, complete=kind is not AcknowledgeType.RELEASE)
+        self._normalize()
+
+    def release(self, member_id: str) -> None:
+        """Releases all records of a member."""
+        self._release(lambda each: each.holder == member_id)
+
+    def expire(self, now_ms: int) -> None:
+        """Releases the records whose lock has expired."""
+        self._release(lambda each: each.holder is not None and each.deadline_ms <= now_ms)
+
+    def fit(self, log_start_offset: int, log_end_offset: int) -> None:
+        """Forgets offsets that retention or a truncation has removed from the log."""
+        if self.start_offset < log_start_offset or self.end_offset > log_end_offset:
+            self._ranges = self._between(log_start_offset, log_end_offset - 1)
+            self.start_offset = min(max(self.start_offset, log_start_offset), log_end_offset)
+            self.revision += 1
+            self._normalize()
+
+    def _available(self, offset: int, batches: Iterable[Batch], *, exact: bool) -> Iterator[_Range]:
+        """Extends the window batch by batch, archiving offsets that have nothing to deliver."""
+        for first, last, deliverable in batches:
+            self._archive(offset, first - 1 if deliverable else last)
+            offset = max(offset, last + 1)
+            if (room := self._room()) > 0:
+                self._extend(min(last, self.end_offset + room - 1) if exact else last)
+            yield from (each for each in self._between(first, last) if each.is_available)
+            if last >= self.end_offset:
+                return
+
+    def _room(self) -> int:
+        return self.settings.max_locks - (self.end_offset - self.start_offset)
+
+    def _extend(self, last: int) -> None:
+        if last >= self.end_offset:
+            self._ranges.append(_Range(self.end_offset, last))
+
+    def _archive(self, first: int, last: int) -> None:
+        if first <= last:
+            self._extend(last)
+            for each in self._between(first, last):
+                if each.is_available:
+                    self._unlock(each, complete=True)
+
+    def _release(self, selects: Callable[[_Range], bool]) -> None:
+        for each in filter(selects, self._ranges):
+            self._unlock(each, complete=False)
+        self._normalize()
+
+    def _unlock(self, each: _Range, *, complete: bool) -> None:
+        if not complete and each.deliveries >= self.settings.delivery_limit:
+            complete = True
+            self.exhausted += each.last - each.first + 1
+        each.complete, each.holder, each.deadline_ms = complete, None, 0
+        self.revision += 1
+
+    def _between(self, first: int, last: int) -> list[_Range]:
+        return self._ranges[self._split(first) : self._split(last + 1)]
+
+    def _split(self, offset: int) -> int:
+        """Makes a range start at `offset` and returns its index. The original keeps the lower part."""
+        index = bisect_left(self._ranges, offset, key=attrgetter("first"))
+        if index and (lower := self._ranges[index - 1]).last >= offset:
+            self._ranges.insert(index, replace(lower, first=offset))
+            lower.last = offset - 1
+        return index
+
+    def _normalize(self) -> None:
+        """Merges equal neighbours and advances the start offset."""
+        merged: list[_Range] = []
+        for each in self._ranges:
+            if not merged and each.complete:
+                self.start_offset = each.last + 1
+            elif merged and merged[-1].matches(each):
+                merged[-1].last = each.last
+            else:
+                merged.append(each)
+        self._ranges = merged
