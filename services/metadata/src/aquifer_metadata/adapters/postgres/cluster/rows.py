@@ -1,5 +1,6 @@
 """Rows of brokers, topics and partitions <-> domain values."""
 
+import asyncio
 import uuid
 from collections import defaultdict
 from collections.abc import Collection, Iterable
@@ -38,8 +39,7 @@ from aquifer_metadata.domain.topic_config import UNCLEAN_ELECTION, is_true
 
 PartitionKey = tuple[uuid.UUID, int]
 
-_FEW_TOPICS = 10
-_ROWS_OF_A_STEP = 1_000
+_ROWS_PER_STEP = 1_000
 
 
 class StoredPartition(NamedTuple):
@@ -173,14 +173,12 @@ async def load_topics(
     if conditions:
         query = query.where(has_id_of(topic_partition.c.topic_id, [row.topic_id for row in topics]))
     partitions: dict[uuid.UUID, list[PartitionInfo]] = defaultdict(list)
-    if len(topics) <= _FEW_TOPICS:
-        for row in await connection.execute(query):
+    # Yields between steps so that a large cluster does not block the event loop. A server-side
+    # cursor would stay open if the call were cancelled.
+    for step in (await connection.execute(query)).partitions(_ROWS_PER_STEP):
+        for row in step:
             partitions[row.topic_id].append(partition_from_row(row))
-    else:
-        # In steps: the rows of a large cluster at once would stop everything else in this process.
-        async for step in (await connection.stream(query)).partitions(_ROWS_OF_A_STEP):
-            for row in step:
-                partitions[row.topic_id].append(partition_from_row(row))
+        await asyncio.sleep(0)
     return tuple(
         TopicInfo(
             topic_id=from_uuid(row.topic_id),
