@@ -49,7 +49,6 @@ async def test_a_topic_lives_from_create_to_delete(admin: AdminCommand) -> None:
         "partition_count": 3,
         "replication_factor": 1,
         "leaderless_partitions": 0,
-        "expiration_paused_topics": 0,
         "tiered": True,
         "configs": {"remote.storage.enable": "true", "retention.ms": "1000"},
         "remote_segments": None,
@@ -145,7 +144,7 @@ async def test_a_topic_that_only_the_store_may_know_is_not_called_unknown_while_
     outcome = await admin.run("segments", "list", "nope")
     assert (outcome.code, outcome.out) == (1, "")
     [line] = outcome.err.splitlines()
-    assert "topic 'nope' does not exist" in line
+    assert "there is no topic 'nope' in metadata" in line
     assert f"storage at {admin.storage}: unreachable" in line
     assert line.endswith("(PEER_UNAVAILABLE)")
 
