@@ -15,7 +15,7 @@ from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, C
 from confluent_kafka.cimpl import NewTopic
 
 RECORD_BYTES = 1000
-_CLIENT_S = 30.0
+_CLIENT_S = 120.0
 _IDLE_S = 60.0
 _BATCH = 2_000
 _POLL_S = 0.1

@@ -90,7 +90,7 @@ async def running_cluster(data_dir, broker_properties):
         manager={
             "AQUIFER_MANAGER_TASK_INTERVAL_MS": "1000",
             "AQUIFER_MANAGER_WAL_INTERVAL_MS": "1000",
-            "AQUIFER_MANAGER_WAL_SCAN_INTERVAL_MS": "5000",
+            "AQUIFER_MANAGER_WAL_SCAN_INTERVAL_MS": "15000",
         },
         broker={
             "replica.lag.time.max.ms": str(LEASE_S * 1000),

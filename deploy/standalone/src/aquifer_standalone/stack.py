@@ -124,7 +124,7 @@ class Stack:
 
     def wal_keys(self) -> list[str]:
         """The keys under the bucket's WAL prefix. Blocks."""
-        listing = self.s3.target.client(timeout_s=30).list_objects(BUCKET, "wal/", recursive=True)
+        listing = self.s3.target.client(timeout_s=120).list_objects(BUCKET, "wal/", recursive=True)
         return [str(each.object_name) for each in listing]
 
     def on_these_services(self, settings: KafkaSettings) -> KafkaSettings:

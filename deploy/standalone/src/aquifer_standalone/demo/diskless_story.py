@@ -26,7 +26,7 @@ _TOPICS: Final = {
 _PROBE: Final = "{}-latency"
 _ZONES: Final = 3
 _PARTITIONS: Final = 6
-_DRAIN_S: Final = 180.0
+_DRAIN_S: Final = 300.0
 # Connection errors are expected while a broker is down, so librdkafka's log is off.
 _CLIENT: Final = {**zone_client(0), "log_level": "0"}
 # Throughput is the data in flight per upload, so diskless topics need full batches.
@@ -130,7 +130,7 @@ async def _drain(stack: ZonedStack) -> None:
         while left := await asyncio.to_thread(stack.wal_keys):
             if time.monotonic() - started_s > _DRAIN_S:
                 raise TimeoutError(f"{len(left)} WAL files remain after {_DRAIN_S:.0f} s")
-            await asyncio.sleep(0.5)
+            await asyncio.sleep(2)
     console.print(
         f"[bold]WAL drained[/]: segments tiered and {files} files deleted in {time.monotonic() - started_s:.1f} s"
     )
