@@ -173,9 +173,10 @@ class GroupCoordinator:
         self, group_id: str, identity: MemberIdentity, generation_id: int
     ) -> ErrorCode:
         """Validates the member of a TxnOffsetCommit, which may name none and may commit during a rebalance (KIP-447)."""
+        # First, because it creates an unknown group as a plain commit does.
+        error = self._check_commit(group_id, identity, generation_id)
         if generation_id < 0 and not identity.member_id and identity.group_instance_id is None:
             return ErrorCode.none
-        error = self._check_commit(group_id, identity, generation_id)
         if error is ErrorCode.stale_member_epoch:
             return ErrorCode.illegal_generation
         return ErrorCode.none if error is ErrorCode.rebalance_in_progress else error
