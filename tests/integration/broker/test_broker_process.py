@@ -103,7 +103,7 @@ async def test_an_override_replaces_a_property(tmp_path: Path) -> None:
 async def test_a_broker_that_waits_for_the_metadata_service_can_be_stopped(tmp_path: Path) -> None:
     properties = write_properties(tmp_path / "server.properties")
     async with running(properties) as broker:
-        await broker.line_with("loop_failed")
+        await broker.line_with("waiting_for_metadata")
         assert await broker.stop() == 0
 
 

@@ -35,14 +35,14 @@ class GrpcTransactionLog:
         request = pb.AcquireTransactionRequest(
             transactional_id=transactional_id, coordinator=coordination_to_pb(coordination)
         )
-        return _found(
-            await call_unary(self._stub.AcquireTransaction, request, deadline_s=_DEADLINE_S)
-        )
+        response = await call_unary(self._stub.AcquireTransaction, request, deadline_s=_DEADLINE_S)
+        return _found(response)
 
     async def get(self, transactional_id: str) -> Transaction | None:
         """See `TransactionLog.get`."""
         request = pb.GetTransactionRequest(transactional_id=transactional_id)
-        return _found(await call_unary(self._stub.GetTransaction, request, deadline_s=_DEADLINE_S))
+        response = await call_unary(self._stub.GetTransaction, request, deadline_s=_DEADLINE_S)
+        return _found(response)
 
     async def put(self, transaction: Transaction) -> int:
         """See `TransactionLog.put`."""

@@ -115,7 +115,7 @@ def _subscription(metadata: bytes, view: ClusterView) -> tuple[list[str], set[Pa
     return sorted(subscription.topics), _partitions(owned, view)
 
 
-def _read(schema: type[Any], data: bytes) -> Any:
+def _read(schema: Any, data: bytes) -> Any:
     """Later versions only append fields."""
     try:
         array_check(schema)(memoryview(data), len(_VERSION_0))
