@@ -7,6 +7,7 @@ import pytest
 from aquifer_broker.log.values import AppendOrigin
 from aquifer_broker.protocol.entities import to_uuid
 from aquifer_broker.protocol.versions import ApiKey
+from aquifer_standalone.kafka.tools import KafkaTools
 from confluent_kafka import ShareConsumer
 from fixtures.broker_logs import client_batch, end_marker
 from fixtures.broker_node import bootstrap
@@ -166,3 +167,21 @@ async def test_librdkafka_reads_tiered_classic_and_diskless_records(mixed_log):
 
     await in_thread(run)
     assert seen == values
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(400)
+async def test_java_share_consumer_and_kafka_share_groups(kafka_installation, mixed_log):
+    """DL-49."""
+    address, values = mixed_log
+
+    async def run(tool, arguments):
+        tools = KafkaTools(kafka_installation, address)
+        main_class = f"org.apache.kafka.tools.consumer.{tool}"
+        return (await tools.run(main_class, "--group", "g", *arguments.split())).split()
+
+    assert await run("ConsoleShareConsumer", "--topic t --max-messages 300") == values
+    admin = "group.ShareGroupCommand"
+    assert (await run(admin, "--describe"))[-2:] == [b"300", b"0"]
+    await run(admin, "--reset-offsets --topic t --to-earliest --execute")
+    assert (await run(admin, "--describe"))[-2:] == [b"0", b"300"]

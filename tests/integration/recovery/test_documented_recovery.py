@@ -10,6 +10,7 @@ from aquifer.manager.v1.remote_log_manager_service_pb2_grpc import RemoteLogMana
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
 from aquifer_admin.connection import Role
 from aquifer_core.errors import InvalidConfigurationError
+from aquifer_core.groups import DeliveryRange, ShareState
 from aquifer_core.recovery import EXPIRATION_PAUSED
 from aquifer_rpc.client.calls import call_unary
 from aquifer_rpc.convert import tip_to_pb
@@ -105,6 +106,10 @@ async def test_database_lost_under_a_running_broker(cluster):
 async def test_only_the_bucket_survives_and_the_brokers_are_new(cluster):
     await cluster.start(2)
     await fill(cluster, "orders", COLD)
+    orders = cluster.nodes[2].view.topic("orders").topic_id
+    done = (DeliveryRange(60, 61, 1, complete=True),)
+    share = ShareState(topic_id=orders, partition=0, start_offset=60, ranges=done)
+    await cluster.nodes[2].groups.reset_shares("queue", [share])
     await commit(cluster, 60)
     await cluster.stop()
     await cluster.lose_database()
@@ -124,6 +129,11 @@ async def test_only_the_bucket_survives_and_the_brokers_are_new(cluster):
         "segment.ms": "9000000"
     }
     assert await committed(cluster) == [50]
+    states = cluster.nodes[1].groups.states
+    assert await states.group_ids() == ["queue"]
+    assert await states.shares("queue") == [
+        ShareState(topic_id=orders, partition=0, start_offset=50)
+    ]
     assert await cluster.produce("orders", RECORDS[:10]) == list(range(50, 60))
     assert await cluster.read("orders", 60) == RECORDS + RECORDS[:10]
     await cluster.wait_for_manifest(lambda found: found["brokers"] == [1, 4])

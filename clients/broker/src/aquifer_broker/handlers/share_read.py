@@ -80,17 +80,17 @@ class ShareRead:
             while not client.hurried:
                 self._changed.clear()
                 is_last = loop.time() >= deadline_s
-                awaits_storage = await self._attempt(0 if is_last else self._limits.min_bytes)
+                must_poll = await self._attempt(0 if is_last else self._limits.min_bytes)
                 if self.results or is_last:
                     return
-                retry_s = loop.time() + _STORAGE_POLL_S if awaits_storage else deadline_s
+                retry_s = loop.time() + _STORAGE_POLL_S if must_poll else deadline_s
                 await asyncio.sleep(0)
                 with suppress(TimeoutError):
                     async with asyncio.timeout_at(min(deadline_s, retry_s)):
                         await self._changed.wait()
 
     async def _attempt(self, min_bytes: int) -> bool:
-        """Reads and acquires once; returns whether object storage was involved."""
+        """Reads and acquires once; returns whether to retry without waiting for an event."""
         limits, wanted = self._limits, self._remaining
         reads: dict[PartitionKey, PartitionRead] = {}
         with FetchPass(
@@ -113,14 +113,15 @@ class ShareRead:
             self._services.hot.fetched(self._session.client, local=size_bytes > 0, remote=is_remote)
             await read_remote(self._services, list(reads.values()))
             is_enough = is_remote or wanted <= 0 or size_bytes >= min(min_bytes, limits.max_bytes)
+            must_poll = is_remote
             for key, read in reads.items():
                 if read.error is ErrorCode.offset_out_of_range:
-                    self._changed.set()  # Retention has passed the offset since it was chosen.
+                    must_poll = True  # Retention has passed the offset since it was chosen.
                 elif read.error:
                     self.results[key] = {"error_code": read.error}
                 elif is_enough and read.size_bytes and self._remaining > 0:
                     self._acquire(key, read)
-        return is_remote
+        return must_poll
 
     def _target(self, key: PartitionKey, share: SharePartition, records: int) -> FetchTarget | None:
         if share.is_stale:
