@@ -5,14 +5,11 @@ import datetime
 import shutil
 
 import pytest
-from aquifer_broker.config.broker_config import BrokerConfig
 from aquifer_broker.config.replication_keys import RACK_AWARE_SELECTOR
 from aquifer_broker.peers.identity import INTER_BROKER_ENDPOINT
 from aquifer_broker.peers.messages import REQUEST_HEADER, RequestKind
 from aquifer_broker.protocol.versions import ApiKey
-from aquifer_core.errors import InvalidConfigurationError
 from fixtures.broker_logs import client_batch
-from fixtures.broker_node import broker_properties
 from fixtures.polling import eventually
 from fixtures.replicated_brokers import ReplicatedBrokers, produce, receive_produce, send_produce
 from fixtures.tls_authority import Authority
@@ -229,18 +226,3 @@ async def test_brokers_replicate_over_a_named_listener_with_mutual_tls(cluster, 
 
     assert await produce(topic, client_batch(value=b"x" * 500_000)) == (OK, 0)
     assert set(cluster.nodes[1].servers) == {"PLAINTEXT", "SSL"}
-
-
-@pytest.mark.parametrize(
-    ("key", "value"),
-    [
-        ("inter.broker.listener.name", "MISSING"),
-        ("replica.lag.time.max.ms", "499"),
-        ("replica.socket.timeout.ms", "500"),
-        ("replica.selector.class", "com.example.Selector"),
-        ("leader.replication.throttled.rate", "0"),
-    ],
-)
-def test_invalid_settings_are_rejected_by_name(tmp_path, key, value):
-    with pytest.raises(InvalidConfigurationError, match=key):
-        BrokerConfig.parse({**broker_properties(tmp_path), key: value})

@@ -89,6 +89,8 @@ class BrokerNode:
             logger.warning("unknown_key", key=key)
         for key, instead in self.config.keys_without_effect.items():
             logger.warning("key_without_effect", key=key, set_instead=instead)
+        for key, reason in self.config.fallbacks.items():
+            logger.warning("unsupported_value", key=key, reason=reason)
         self._plugins = check_plugins(self.config)
         if "SSL" in self.config.security_protocols.values():
             self._tls = ListenerTls(self.config.values.get)

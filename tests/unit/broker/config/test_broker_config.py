@@ -251,3 +251,31 @@ def test_the_manager_is_not_told_an_address_that_it_cannot_connect_to(listener: 
     more = {"aquifer.broker.log.service.advertised": "broker-1:7400"}
     assert BrokerConfig.parse({**TIERED, key: listener, **more}).remote_storage_enabled
     assert BrokerConfig.parse({**MINIMAL, key: listener})
+
+
+@pytest.mark.parametrize(
+    ("key", "value"),
+    [
+        ("replica.selector.class", "com.example.Selector"),
+        ("inter.broker.listener.name", "MISSING"),
+        ("replica.fetch.wait.max.ms", "0"),
+        ("replica.fetch.backoff.ms", "0"),
+        ("replica.fetch.max.bytes", "0"),
+        ("leader.replication.throttled.rate", "0"),
+        ("replica.alter.log.dirs.io.max.bytes.per.second", "0"),
+        ("ssl.endpoint.identification.algorithm", "LDAPS"),
+        ("log.cleaner.io.max.bytes.per.second", "0.5"),
+        ("group.consumer.assignors", "com.example.Assignor"),
+    ],
+)
+def test_unsupported_values_fall_back_to_the_default_with_a_warning(key, value):
+    config = parse(**{key: value})
+    assert config.values == config.with_dynamic({}).values == parse().values
+    assert value in config.fallbacks[key]
+
+
+@pytest.mark.parametrize("key", ["replica.lag.time.max.ms", "replica.socket.timeout.ms"])
+def test_the_fetch_wait_is_lowered_to_fit_its_limits(key):
+    config = parse(**{key: "400"})
+    assert config.values["replica.fetch.wait.max.ms"] == 200
+    assert key in config.fallbacks["replica.fetch.wait.max.ms"]

@@ -1,7 +1,7 @@
 """The typed configuration of a broker node."""
 
 from collections.abc import Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final, Self
 
@@ -10,6 +10,7 @@ from aquifer_core.errors import InvalidConfigurationError, InvalidRequestError
 from aquifer_core.ids import KafkaUuid
 
 from aquifer_broker.config.broker_keys import BROKER_DEFINITIONS, DEFINITIONS_BY_NAME
+from aquifer_broker.config.fallbacks import with_fallbacks
 from aquifer_broker.config.group_keys import check_group_configs
 from aquifer_broker.config.listeners import (
     Listener,
@@ -18,7 +19,6 @@ from aquifer_broker.config.listeners import (
     parse_protocol_map,
 )
 from aquifer_broker.config.remote_keys import METADATA_PREFIX, STORAGE_PREFIX
-from aquifer_broker.config.replication_keys import check_replication
 from aquifer_broker.config.suite_tls import check_tls
 from aquifer_broker.log.config import LogConfig, parse_server_defaults
 
@@ -37,6 +37,7 @@ class BrokerConfig:
         lost_log_dirs: directory ids.
         log_defaults: defaults of topic configs.
         security_protocols: by listener name.
+        fallbacks: a warning for each key whose unsupported value was replaced, in `properties` too.
     """
 
     node_id: int
@@ -67,6 +68,7 @@ class BrokerConfig:
     remote_fetch_max_wait_ms: int
     remote_list_offsets_timeout_ms: int
     offset_metadata_max_bytes: int
+    fallbacks: Mapping[str, str] = field(default_factory=dict)
 
     @classmethod
     def parse(cls, properties: Mapping[str, str]) -> Self:
@@ -75,6 +77,7 @@ class BrokerConfig:
         Raises:
             InvalidConfigurationError: the text names key, value and remedy.
         """
+        properties, fallbacks = with_fallbacks(properties)
         values = parse_all(BROKER_DEFINITIONS, properties)
         if values["node.id"] is None:
             raise InvalidConfigurationError(
@@ -91,7 +94,6 @@ class BrokerConfig:
         _check_remote(values)
         check_tls(values)
         listeners = _broker_listeners("listeners", values)
-        check_replication(values, listeners)
         return cls(
             node_id=values["node.id"],
             values=values,
@@ -102,6 +104,7 @@ class BrokerConfig:
                 for each in BROKER_DEFINITIONS
                 if each.counts_elsewhere is not None and each.name in properties
             },
+            fallbacks=fallbacks,
             listeners=listeners,
             advertised_listeners=_advertised(values, listeners),
             security_protocols=parse_protocol_map(

@@ -1,11 +1,8 @@
 """The keys of `server.properties` for replication between brokers."""
 
-from collections.abc import Mapping, Sequence
-from typing import Any, Final
+from typing import Final
 
-from aquifer_core.config.definitions import LONG_MAX, ConfigType, at_least, define, one_of, refusal
-
-from aquifer_broker.config.listeners import Listener
+from aquifer_core.config.definitions import LONG_MAX, ConfigType, at_least, define, one_of
 
 RACK_AWARE_SELECTOR: Final = "org.apache.kafka.common.replica.RackAwareReplicaSelector"
 
@@ -93,26 +90,3 @@ REPLICATION_DEFINITIONS: Final = (
         dynamic=True,
     ),
 )
-
-
-def check_replication(values: Mapping[str, Any], listeners: Sequence[Listener]) -> None:
-    """Checks the keys against each other.
-
-    Raises:
-        InvalidConfigurationError: They contradict each other.
-    """
-    key, names = "inter.broker.listener.name", [listener.name for listener in listeners]
-    if values[key] and values[key].upper() not in names:
-        raise refusal(
-            key, values[key], f"give the name of one of the listeners: {', '.join(names)}"
-        )
-    key = "replica.fetch.wait.max.ms"
-    lag_ms, timeout_ms = values["replica.lag.time.max.ms"], values["replica.socket.timeout.ms"]
-    if values[key] > lag_ms:
-        raise refusal(
-            key, str(values[key]), f"it must not exceed replica.lag.time.max.ms ({lag_ms})"
-        )
-    if values[key] >= timeout_ms:
-        raise refusal(
-            key, str(values[key]), f"it must be below replica.socket.timeout.ms ({timeout_ms})"
-        )
