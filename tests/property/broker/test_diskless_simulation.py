@@ -351,3 +351,13 @@ async def test_corrupt_range_does_not_fail_its_neighbour_in_a_merged_read(cluste
     )
     assert isinstance(damaged, UnavailableError)
     assert healthy == [b"value"]
+
+
+@simulated
+async def test_second_batch_never_overtakes_a_first_that_keeps_failing(cluster):
+    await cluster.open()
+    for _ in range(3):
+        cluster.store.put_delays_s = [1000]
+        for number in (0, 1):
+            assert (await cluster.write(2, numbered(number))).error.retriable
+    assert await offsets([await cluster.send(2, numbered(n)) for n in (0, 1)]) == [0, 1]

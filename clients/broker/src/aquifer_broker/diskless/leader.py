@@ -126,6 +126,7 @@ class CommitHandler:
         """Tells an expired producer, which may continue at any sequence, from a new one whose first batch is late.
 
         Producers retry in order, so the lowest sequence is accepted when it comes a second time.
+        A batch whose predecessor failed at the sending broker does not get here.
         """
         batch = commit.placeholder
         key = (commit.topic_id, commit.partition, batch.producer_id, batch.producer_epoch)

@@ -31,7 +31,8 @@ class Commit(NamedTuple):
 
     Attributes:
         first_leader_epoch: The epoch that the first attempt was addressed to.
-        predecessor: The producer's previous batch, if it had no result yet.
+        predecessor: The producer's previous batch, if it had no result yet. An idempotent batch names
+            itself if an earlier one failed: with any predecessor, it must continue the sequence.
     """
 
     topic_id: KafkaUuid

@@ -16,6 +16,7 @@ from aquifer_core.ids import TopicIdPartition
 from aquifer_core.limits import WeightedSemaphore
 from aquifer_core.wal import WalFileId, WalSection, WalStore
 from aquifer_rpc.telemetry import semconv
+from cachetools import TTLCache
 from kio.schema.errors import ErrorCode
 from opentelemetry import trace
 
@@ -32,6 +33,8 @@ _PUT_TIMEOUT_S: Final = 10.0
 # Bookkeeping per batch, charged to the buffer until the batch has a result.
 _ENTRY_BYTES: Final = 2048
 _MAX_FILE_BATCHES: Final = 4096
+_FAILED_STREAMS: Final = 100_000
+_FAILURE_MEMORY_S: Final = 60.0
 _TIMED_OUT: Final = CommitResult(ErrorCode.request_timed_out)
 
 _StreamKey = tuple[TopicIdPartition, Hashable]
@@ -54,6 +57,7 @@ class _Entry:
     key: _StreamKey
     request: WriteRequest
     result: asyncio.Future[CommitResult]
+    sequence: int
     timer: asyncio.TimerHandle | None = None
     placeholder: RecordBatch | None = None
     sent: Coordinates | None = None
@@ -91,6 +95,10 @@ class WalWriter:
         # A restored database can repeat both epochs of a file id.
         self._sequences = itertools.count(secrets.randbits(62))
         self._streams: dict[_StreamKey, dict[_Entry, None]] = {}
+        # The lowest sequence that an idempotent producer has to retry.
+        self._failed: TTLCache[_StreamKey, int] = TTLCache(
+            _FAILED_STREAMS, _FAILURE_MEMORY_S, self._loop.time
+        )
         self._gathered: list[tuple[_Entry, RecordBatch]] = []
         self._gathered_bytes = 0
         self._opened_s = self._closed_s = -inf
@@ -101,13 +109,18 @@ class WalWriter:
     ) -> asyncio.Future[CommitResult]:
         """Buffers a validated batch, waiting for room. The future has a result by the deadline and must not be cancelled."""
         entry = _Entry(
-            _key(partition, batch, request.connection), request, self._loop.create_future()
+            _key(partition, batch, request.connection),
+            request,
+            self._loop.create_future(),
+            batch.base_sequence if batch.producer_id >= 0 else -1,
         )
         if not await self._reserve(batch.size_bytes + _ENTRY_BYTES, request.deadline_s):
             message = (
                 "the WAL buffer is full; check the object store or raise diskless.wal.buffer.bytes"
             )
-            _set_result(entry, CommitResult(ErrorCode.kafka_storage_error, message))
+            result = CommitResult(ErrorCode.kafka_storage_error, message)
+            self._note_failure(entry, result)
+            _set_result(entry, result)
             return entry.result
         self._streams.setdefault(entry.key, {})[entry] = None
         entry.timer = self._loop.call_at(request.deadline_s, self._complete, entry, _TIMED_OUT)
@@ -223,6 +236,8 @@ class WalWriter:
                     break
                 if entry.sent is None:
                     entry.sent = coordinates_of(entry.placeholder)
+                    if predecessor is None and self._follows_failure(entry):
+                        predecessor = entry.sent
                     ready[entry] = (entry.placeholder, predecessor)
                 predecessor = entry.sent
         for entry in sorted(ready, key=lambda each: each.sent or ()):
@@ -234,7 +249,9 @@ class WalWriter:
             return
         if result.error is ErrorCode.none:
             telemetry.record_stage("commit", self._loop.time() - entry.stored_s)
+            self._failed.pop(entry.key, None)
         else:
+            self._note_failure(entry, result)
             stream = list(self._streams[entry.key])
             for successor in stream[stream.index(entry) + 1 :]:
                 code = (
@@ -244,6 +261,13 @@ class WalWriter:
                     successor, CommitResult(code, "an earlier batch of this producer failed")
                 )
         self._finish(entry, result)
+
+    def _note_failure(self, entry: _Entry, result: CommitResult) -> None:
+        if entry.sequence >= 0 and result.error.retriable and not self._follows_failure(entry):
+            self._failed[entry.key] = entry.sequence
+
+    def _follows_failure(self, entry: _Entry) -> bool:
+        return self._failed.get(entry.key, entry.sequence) < entry.sequence
 
     def _finish(self, entry: _Entry, result: CommitResult) -> None:
         stream = self._streams[entry.key]
