@@ -38,7 +38,9 @@ def report(partition, broker_id, end=None, *, live=LIVE, unclean=False, **fields
         "leader_epoch": partition.leader_epoch,
         "partition_epoch": partition.partition_epoch,
     } | fields
-    log_end = end and LogEnd(leader_epoch=end[0], offset=end[1])
+    log_end = end and LogEnd(
+        **dict(zip(("leader_epoch", "offset", "led_epoch"), end, strict=False))
+    )
     sent = ReplicaReport(topic_id=KafkaUuid.ZERO, partition=0, log_end=log_end, **fields)
     return leadership.reported(partition, broker_id, sent, live, unclean=unclean)
 
@@ -202,3 +204,21 @@ def test_a_reassignment_ends_when_its_targets_are_in_sync() -> None:
 def test_a_reassignment_to_in_sync_replicas_is_done_at_once() -> None:
     done = leadership.reassigned(PARTITION, (2, 1), {1, 2})
     assert (done.replicas, done.isr, done.leader, done.leader_epoch) == ((2, 1), (2, 1), 1, 4)
+
+
+@pytest.mark.parametrize(
+    ("epoch", "ends", "winner"),
+    [
+        pytest.param(4, [(2, 6), (1, 6, 3), (1, 6)], 2, id="inherited record committed"),
+        pytest.param(5, [(2, 6), (1, 6, 3), (1, 6)], 2, id="successor never started"),
+        pytest.param(4, [(2, 6), (1, 6, 3), (-1, 0)], 2, id="follower wiped"),
+        pytest.param(4, [(2, 6), (1, 6, 3), (3, 7)], 3, id="leader lost its own records"),
+        pytest.param(4, [(1, 5, 2), (-1, 0), (1, 6)], 3, id="wiped after an empty epoch"),
+        pytest.param(5, [(-1, 0), (1, 6, 3), (2, 6)], 3, id="later leader wiped"),
+    ],
+)
+def test_log_comparison_considers_epochs_led_without_records(epoch, ends, winner):
+    partition = leadership.recovering(replace(PARTITION, leader_epoch=epoch))
+    for broker_id, end in enumerate(ends, 1):
+        partition = report(partition, broker_id, end)
+    assert partition.leader == winner

@@ -52,10 +52,16 @@ class BrokerInfo:
 
 @dataclass(frozen=True, slots=True, kw_only=True, order=True)
 class LogEnd:
-    """The end of a replica's log; `leader_epoch` is that of its last record, -1 if it has none."""
+    """The end of a replica's log.
+
+    Attributes:
+        leader_epoch: That of its last record, -1 if it has none.
+        led_epoch: A later epoch that the replica led with this log, 0 if there is none.
+    """
 
     leader_epoch: int
     offset: int
+    led_epoch: int = 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

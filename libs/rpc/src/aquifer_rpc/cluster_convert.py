@@ -433,7 +433,9 @@ def _assignments_to_pb(assignments: Mapping[int, tuple[int, ...]]) -> list[pb.Re
 
 
 def _log_end(message: pb.LogEnd) -> LogEnd:
-    return LogEnd(leader_epoch=message.leader_epoch, offset=message.offset)
+    return LogEnd(
+        leader_epoch=message.leader_epoch, offset=message.offset, led_epoch=message.led_epoch
+    )
 
 
 def _reason(name: str) -> ErrorReason | None:

@@ -1,9 +1,11 @@
 """The rules of `Partition` and `FollowerLog`, one event at a time."""
 
 import asyncio
+import shutil
 from dataclasses import replace
 
 import pytest
+from aquifer_broker.log.leader_start import read_log_end
 from aquifer_broker.log.manager import LogManager
 from aquifer_broker.replication.follower import FollowerLog
 from aquifer_broker.replication.partition import Partition, PartitionContext
@@ -182,3 +184,30 @@ async def test_truncation_cuts_whole_batches_and_survives_a_power_cut(broker, tm
         left = power.leave(broker.log.directory, tmp_path / "left")
     assert broker.log.log_end_offset == 3
     assert [path.stat().st_size for path in left.glob("*.log")] == [len(client_batch(3))]
+
+
+async def test_epoch_led_without_records_survives_restarts_but_not_truncation(broker, tmp_path):
+    await broker.append()
+    await broker.append()
+    broker.elect(2)
+    broker.elect(1)
+    killed = shutil.copytree(
+        tmp_path / "logs", tmp_path / "killed", ignore=shutil.ignore_patterns("*.tmp")
+    )
+    for _ in range(2):
+        async with LogManager([killed], broker_id=1, cluster_id="cluster") as logs:
+            assert read_log_end(await logs.open_log(TIP, replicated=True)).led_epoch == 2
+    await broker.log.truncate_to(1)
+    assert read_log_end(broker.log).led_epoch == 0
+
+
+async def test_inherited_records_are_not_committed_until_the_leader_start_is_saved(broker):
+    await broker.append()
+    obstacle = broker.log.directory / "leader-start"
+    obstacle.mkdir()
+    broker.elect(1)
+    broker.fetch(2, 1)
+    assert broker.log.high_watermark == 0
+    obstacle.rmdir()
+    broker.partition.check_followers()
+    assert broker.log.high_watermark == 1

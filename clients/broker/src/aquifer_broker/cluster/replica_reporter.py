@@ -4,15 +4,15 @@ import asyncio
 from functools import partial
 from typing import Final
 
-from aquifer_core.cluster import NO_LEADER, LogEnd, PartitionInfo, ReplicaReport, TopicInfo
+from aquifer_core.cluster import NO_LEADER, PartitionInfo, ReplicaReport, TopicInfo
 from aquifer_core.ids import KafkaUuid
 from aquifer_rpc.process.supervised import SupervisedLoop
 
 from aquifer_broker.cluster.ports import ClusterMetadata
 from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.log.errors import LogStorageError
+from aquifer_broker.log.leader_start import read_log_end
 from aquifer_broker.log.manager import LogManager
-from aquifer_broker.log.partition_log import PartitionLog
 
 _BATCH_SIZE: Final = 1_000
 
@@ -79,8 +79,9 @@ class ReplicaReporter:
             return report(offline=offline)
         if log is None or log.topic_id_partition.topic_id != topic.topic_id:
             return None
-        if info.leader == NO_LEADER and info.log_ends.get(self._node_id) != _log_end(log):
-            return report(log_end=_log_end(log))
+        if info.leader == NO_LEADER:
+            end = read_log_end(log)
+            return None if info.log_ends.get(self._node_id) == end else report(log_end=end)
         if info.leader == self._node_id and info.last_known_isr:
             first_end = self._first_ends.setdefault(_state_key(topic, info), log.log_end_offset)
             if log.high_watermark > first_end:
@@ -90,8 +91,3 @@ class ReplicaReporter:
 
 def _state_key(topic: TopicInfo, info: PartitionInfo) -> tuple[KafkaUuid, int, int]:
     return topic.topic_id, info.partition, info.partition_epoch
-
-
-def _log_end(log: PartitionLog) -> LogEnd:
-    epoch = log.leader_epochs.epoch_for_offset(log.log_end_offset - 1)
-    return LogEnd(leader_epoch=-1 if epoch is None else epoch, offset=log.log_end_offset)

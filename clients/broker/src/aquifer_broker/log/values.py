@@ -3,11 +3,13 @@
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from enum import IntEnum
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from aquifer_core.formats.checksum import Buffer
 from aquifer_core.formats.record_batch import RecordBatch
 from aquifer_core.formats.transaction_index import AbortedTransaction
+
+LEADER_START_NAME: Final = "leader-start"
 
 
 class AppendOrigin(IntEnum):

@@ -14,6 +14,7 @@ from aquifer_core.formats.checksum import Buffer
 from aquifer_core.formats.record_batch import RecordBatch
 from kio.schema.errors import ErrorCode
 
+from aquifer_broker.log.leader_start import save_leader_start
 from aquifer_broker.log.partition_log import PartitionLog
 from aquifer_broker.log.values import AppendInfo, AppendOrigin
 from aquifer_broker.log.waiters import LogWaiters
@@ -96,6 +97,7 @@ class Partition:
         self.info = info
         self.role = Role.INACTIVE
         self.epoch_start_offset = -1
+        self._is_start_saved = False
         self._context = context
         self._last_watched = info
         self._followers: dict[int, Follower] = {}
@@ -197,6 +199,8 @@ class Partition:
             self.epoch_start_offset = self._known_end_offset = self.log.log_end_offset
             self.role = Role.LEADER
             self._track_followers()
+            self._is_start_saved = False
+            self._save_start()
         else:
             self.role = Role.FOLLOWER
         self._context.on_role_changed(self)
@@ -410,10 +414,18 @@ class Partition:
         for broker_id, follower in self._followers.items():
             if broker_id in isr or self._context.now_s() < follower.joining_until_s:
                 candidate = min(candidate, follower.log_end_offset)
-        if candidate <= current:
+        if candidate <= current or not self._save_start():
             return False
         log.set_high_watermark(candidate)
         return True
+
+    def _save_start(self) -> bool:
+        """Whether a log comparison after a crash would know of this leadership; nothing is committed before."""
+        if not self._is_start_saved:
+            self._is_start_saved = not self._followers or save_leader_start(
+                self.log, self.leader_epoch
+            )
+        return self._is_start_saved
 
     def _complete_acks(self) -> None:
         if self.is_under_min_isr:

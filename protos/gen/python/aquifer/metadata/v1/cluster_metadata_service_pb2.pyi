@@ -2001,19 +2001,23 @@ class LogEnd(_message.Message):
 
     LEADER_EPOCH_FIELD_NUMBER: _builtins.int
     OFFSET_FIELD_NUMBER: _builtins.int
+    LED_EPOCH_FIELD_NUMBER: _builtins.int
     leader_epoch: _builtins.int
     """Leader epoch of the last record; -1 if there is none."""
     offset: _builtins.int
     """Log end offset."""
+    led_epoch: _builtins.int
+    """An epoch above `leader_epoch` that the replica led with this log; 0 if there is none."""
     def __init__(
         self,
         *,
         leader_epoch: _builtins.int = ...,
         offset: _builtins.int = ...,
+        led_epoch: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["leader_epoch", b"leader_epoch", "offset", b"offset"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["leader_epoch", b"leader_epoch", "led_epoch", b"led_epoch", "offset", b"offset"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
