@@ -65,7 +65,7 @@ public final class GrpcRemoteLogMetadataManager implements RemoteLogMetadataMana
     public CompletableFuture<Void> addRemoteLogSegmentMetadata(RemoteLogSegmentMetadata metadata) throws RemoteStorageException {
         Objects.requireNonNull(metadata, "metadata");
         if (metadata.state() != RemoteLogSegmentState.COPY_SEGMENT_STARTED) {
-            throw new IllegalArgumentException("a segment is added in COPY_SEGMENT_STARTED, not in " + metadata.state());
+            throw new IllegalArgumentException("a new segment must be in state COPY_SEGMENT_STARTED, not " + metadata.state());
         }
         return client().add(metadata);
     }
@@ -75,7 +75,7 @@ public final class GrpcRemoteLogMetadataManager implements RemoteLogMetadataMana
     public CompletableFuture<Void> updateRemoteLogSegmentMetadata(RemoteLogSegmentMetadataUpdate update) throws RemoteStorageException {
         Objects.requireNonNull(update, "update");
         if (update.state() == RemoteLogSegmentState.COPY_SEGMENT_STARTED) {
-            throw new IllegalArgumentException("a segment is not updated to COPY_SEGMENT_STARTED; add it");
+            throw new IllegalArgumentException("cannot update a segment to COPY_SEGMENT_STARTED; add it instead");
         }
         return client().update(update);
     }

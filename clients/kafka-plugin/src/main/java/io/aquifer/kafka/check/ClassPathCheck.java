@@ -30,8 +30,8 @@ final class ClassPathCheck {
         } catch (IOException error) {
             return Optional.of(Finding.problem(property + "=" + value + " cannot be read: " + error));
         }
-        return Optional.of(Finding.problem(property + "=" + value + " leads to no jar with " + className
-                + "; name the plugin's jar, or its folder followed by /*"));
+        return Optional.of(Finding.problem(property + "=" + value + " contains no jar with " + className
+                + "; specify the plugin's jar, or its folder followed by /*"));
     }
 
     private static boolean holds(Path path, String className) throws IOException {

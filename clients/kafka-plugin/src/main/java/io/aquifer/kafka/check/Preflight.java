@@ -5,7 +5,8 @@ import io.aquifer.kafka.config.Role;
 import io.aquifer.kafka.config.Settings;
 import io.aquifer.kafka.config.SettingsException;
 import java.io.IOException;
-import java.io.InputStream;
+import java.io.StringReader;
+import java.nio.charset.StandardCharsets;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.ArrayList;
@@ -14,12 +15,15 @@ import java.util.List;
 import java.util.Map;
 import java.util.Optional;
 import java.util.Properties;
+import java.util.regex.Pattern;
 
 /** Looks at a broker's properties before the broker does. Needs no class of Kafka. */
 final class Preflight {
     private static final String SYSTEM_ENABLE = "remote.log.storage.system.enable";
     private static final String CUSTOM_METADATA_MAX = "remote.log.metadata.custom.metadata.max.bytes";
     private static final int OUR_CUSTOM_METADATA_BYTES = 128;
+    private static final Pattern MARK_BEFORE_PROPERTY = Pattern.compile("\\xEF\\xBB\\xBF[ \\t]*[^\\s#!]");
+    private static final String SAVE_AS = "; save the file as UTF-8 without a byte order mark";
 
     private final boolean online;
 
@@ -30,9 +34,16 @@ final class Preflight {
 
     List<Finding> check(Path file) {
         Properties properties = new Properties();
-        try (InputStream input = Files.newInputStream(file)) {
+        try {
             // In Latin-1, as Kafka does.
-            properties.load(input);
+            String text = Files.readString(file, StandardCharsets.ISO_8859_1);
+            if (text.indexOf('\0') >= 0) {
+                return List.of(Finding.problem(file + " is UTF-16 or binary, which Kafka cannot read" + SAVE_AS));
+            }
+            if (MARK_BEFORE_PROPERTY.matcher(text).lookingAt()) {
+                return List.of(Finding.problem(file + " line 1: a byte order mark makes Kafka ignore this property" + SAVE_AS));
+            }
+            properties.load(new StringReader(text));
         } catch (IOException | IllegalArgumentException error) {
             return List.of(Finding.problem(file + " cannot be read: " + error));
         }
@@ -54,7 +65,7 @@ final class Preflight {
         String value = properties.getProperty(CUSTOM_METADATA_MAX, String.valueOf(OUR_CUSTOM_METADATA_BYTES)).strip();
         boolean enough = value.matches("\\d{1,9}") && Integer.parseInt(value) >= OUR_CUSTOM_METADATA_BYTES;
         return enough ? Optional.empty()
-                : Optional.of(Finding.problem(CUSTOM_METADATA_MAX + "=" + value + ": give " + OUR_CUSTOM_METADATA_BYTES + " or more"));
+                : Optional.of(Finding.problem(CUSTOM_METADATA_MAX + "=" + value + ": use " + OUR_CUSTOM_METADATA_BYTES + " or more"));
     }
 
     private void checkManager(Properties properties, Role role, String base, List<Finding> findings) {

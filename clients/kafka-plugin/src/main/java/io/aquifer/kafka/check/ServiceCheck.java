@@ -35,7 +35,7 @@ final class ServiceCheck {
                     findings.add(settings.role() == Role.STORAGE ? storage(endpoint, properties) : metadata(endpoint));
                 } catch (StatusRuntimeException error) {
                     String name = settings.role().endpoints().key();
-                    findings.add(Finding.problem(name + ": " + endpoint + " does not answer as it should: "
+                    findings.add(Finding.problem(name + ": " + endpoint + " failed the check: "
                             + RpcException.of(error).getMessage()));
                 }
             }
@@ -49,10 +49,10 @@ final class ServiceCheck {
                 .getCapabilities(GetCapabilitiesRequest.getDefaultInstance());
         String given = properties.getProperty(SEGMENT_BYTES, String.valueOf(DEFAULT_SEGMENT_BYTES)).strip();
         if (given.matches("\\d{1,10}") && Long.parseLong(given) > answer.getMaxSegmentBytes()) {
-            return Finding.problem(SEGMENT_BYTES + "=" + given + ": the storage service at " + endpoint + " takes segments of "
+            return Finding.problem(SEGMENT_BYTES + "=" + given + ": the storage service at " + endpoint + " accepts segments of "
                     + answer.getMaxSegmentBytes() + " bytes at most");
         }
-        return Finding.ok("storage at " + endpoint + " answers: version " + answer.getVersion() + ", " + answer.getBackend()
+        return Finding.ok("storage at " + endpoint + " is reachable: version " + answer.getVersion() + ", " + answer.getBackend()
                 + ", compression " + answer.getCompression() + ", encryption " + answer.getEncryption());
     }
 
@@ -62,7 +62,7 @@ final class ServiceCheck {
                 .withDeadlineAfter(DEADLINE_S, TimeUnit.SECONDS)
                 .isReady(IsReadyRequest.newBuilder().setTopicIdPartition(partition).build())
                 .getReady();
-        return ready ? Finding.ok("metadata at " + endpoint + " answers")
-                : Finding.problem("metadata at " + endpoint + " answers but cannot read its database");
+        return ready ? Finding.ok("metadata at " + endpoint + " is reachable")
+                : Finding.problem("metadata at " + endpoint + " is reachable but cannot read its database");
     }
 }

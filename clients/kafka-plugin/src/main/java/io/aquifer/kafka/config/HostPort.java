@@ -40,7 +40,7 @@ public record HostPort(String host, int port) {
                 .distinct()
                 .toList();
         if (all.isEmpty()) {
-            throw new SettingsException(property.key() + " is empty; give host:port, or several separated by commas");
+            throw new SettingsException(property.key() + " is empty; use host:port, or several separated by commas");
         }
         return all;
     }
@@ -55,7 +55,7 @@ public record HostPort(String host, int port) {
     }
 
     private static SettingsException refused(Property property, String text) {
-        return new SettingsException(property.key() + "=" + text + ": give host:port, or several separated by commas; a host has letters,"
+        return new SettingsException(property.key() + "=" + text + ": use host:port, or several separated by commas; a host has letters,"
                 + " digits, dots and hyphens, or is an IP address, IPv6 in brackets");
     }
 

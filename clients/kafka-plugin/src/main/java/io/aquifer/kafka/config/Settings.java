@@ -27,7 +27,7 @@ public final class Settings {
         this.brokerId = brokerId;
         String text = values.get(role.endpoints());
         if (text == null) {
-            throw new SettingsException(role.endpoints().key() + " is missing; give host:port, or several separated by commas");
+            throw new SettingsException(role.endpoints().key() + " is missing; use host:port, or several separated by commas");
         }
         this.endpoints = HostPort.parseAll(role.endpoints(), text);
         checkAll();
@@ -46,7 +46,7 @@ public final class Settings {
                 previous.put(key.substring(PREVIOUS_CONFIG.length()), value);
             } else if (key.startsWith(Property.PREFIX) && value != null) {
                 Property property = Property.of(key)
-                        .orElseThrow(() -> new SettingsException(key + " is not known; remove it or correct its name"));
+                        .orElseThrow(() -> new SettingsException(key + " is unknown; remove it or correct its name"));
                 values.put(property, value.toString().strip());
             }
         });
@@ -101,7 +101,7 @@ public final class Settings {
         } catch (NumberFormatException error) {
             // Refused below.
         }
-        throw new SettingsException(property.key() + "=" + text + ": give a whole number from " + least + " to " + Integer.MAX_VALUE);
+        throw new SettingsException(property.key() + "=" + text + ": use an integer from " + least + " to " + Integer.MAX_VALUE);
     }
 
     /** The share of traces to record. */
@@ -115,7 +115,7 @@ public final class Settings {
         } catch (NumberFormatException error) {
             // Refused below.
         }
-        throw new SettingsException(Property.TELEMETRY_SAMPLE_RATIO.key() + "=" + text + ": give a number from 0 to 1");
+        throw new SettingsException(Property.TELEMETRY_SAMPLE_RATIO.key() + "=" + text + ": use a number from 0 to 1");
     }
 
     /** A property that names a file. */
@@ -155,25 +155,25 @@ public final class Settings {
     private void checkTls() {
         String enable = text(Property.TLS_ENABLE).orElseThrow();
         if (!enable.equals("true") && !enable.equals("false")) {
-            throw new SettingsException(Property.TLS_ENABLE.key() + "=" + enable + ": give true or false");
+            throw new SettingsException(Property.TLS_ENABLE.key() + "=" + enable + ": use true or false");
         }
         text(Property.TLS_SERVER_NAME).filter(each -> !HostPort.isHost(each)).ifPresent(each -> {
-            throw new SettingsException(Property.TLS_SERVER_NAME.key() + "=" + each + ": give a host name as it stands in the certificates");
+            throw new SettingsException(Property.TLS_SERVER_NAME.key() + "=" + each + ": use a host name that appears in the certificates");
         });
         for (Property property : List.of(Property.TLS_CA_FILE, Property.TLS_CERTIFICATE_FILE, Property.TLS_KEY_FILE)) {
             file(property).filter(path -> !Files.isReadable(path)).ifPresent(path -> {
-                throw new SettingsException(property.key() + "=" + path + " cannot be read; name a readable PEM file");
+                throw new SettingsException(property.key() + "=" + path + " cannot be read; specify a readable PEM file");
             });
         }
         if (file(Property.TLS_CERTIFICATE_FILE).isPresent() != file(Property.TLS_KEY_FILE).isPresent()) {
             throw new SettingsException(Property.TLS_CERTIFICATE_FILE.key() + " and " + Property.TLS_KEY_FILE.key()
-                    + " belong together; give both or none");
+                    + " must be set together");
         }
     }
 
     private void checkTelemetry() {
         text(Property.TELEMETRY_ENDPOINT).filter(each -> !isEndpointUrl(each)).ifPresent(each -> {
-            throw new SettingsException(Property.TELEMETRY_ENDPOINT.key() + "=" + each + ": give http://host:port");
+            throw new SettingsException(Property.TELEMETRY_ENDPOINT.key() + "=" + each + ": use http://host:port");
         });
     }
 

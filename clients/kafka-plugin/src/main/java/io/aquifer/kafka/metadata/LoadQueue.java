@@ -49,7 +49,7 @@ final class LoadQueue {
             try {
                 next.run();
             } catch (RuntimeException error) {
-                LOG.error("A partition's view cannot be loaded; it stays unready until the broker leads or follows it anew", error);
+                LOG.error("Cannot load a partition's metadata; it is not ready until its next leadership change", error);
                 synchronized (this) {
                     running--;
                 }

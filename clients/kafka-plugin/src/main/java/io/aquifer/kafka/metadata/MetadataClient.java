@@ -140,7 +140,7 @@ public final class MetadataClient implements AutoCloseable {
                         operation, null, RemoteLogMetadataServiceGrpc.getGetHighestOffsetForEpochMethod(), request);
                 return answer.hasOffset() ? answer.getOffset() : -1;
             } catch (RpcException error) {
-                throw operation.failed(StorageErrors.of("asking for the highest offset of " + partition, error));
+                throw operation.failed(StorageErrors.of("reading the highest offset of " + partition, error));
             }
         }
     }

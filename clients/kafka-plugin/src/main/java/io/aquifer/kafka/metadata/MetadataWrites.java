@@ -131,8 +131,8 @@ final class MetadataWrites implements AutoCloseable {
     private RemoteStorageException readable(String name, String subject, Throwable error) {
         Throwable cause = error instanceof CompletionException && error.getCause() != null ? error.getCause() : error;
         if (cause instanceof TimeoutException) {
-            return new RemoteStorageException(name + " of " + subject + " did not show in this broker's view within "
-                    + visibleWaitMs + " ms; it may have happened");
+            return new RemoteStorageException(name + " of " + subject + " did not appear in this broker's cache within "
+                    + visibleWaitMs + " ms; the write may have succeeded");
         }
         return StorageErrors.of(name + " of " + subject, cause);
     }

@@ -13,14 +13,14 @@ final class OutageLog {
 
     void failed(String endpoint, String reason) {
         if (down.add(endpoint)) {
-            LOG.warn("The metadata service at {} does not answer; queries go on with what is known, partitions that are new wait: {}",
+            LOG.warn("The metadata service at {} is unavailable; queries use cached metadata and new partitions wait: {}",
                     endpoint, reason);
         }
     }
 
     void answered(String endpoint) {
         if (!down.isEmpty() && down.remove(endpoint)) {
-            LOG.info("The metadata service at {} answers again", endpoint);
+            LOG.info("The metadata service at {} is available again", endpoint);
         }
     }
 }

@@ -108,7 +108,7 @@ final class PartitionLoad {
             target.failed(failure);
             failures++;
             if (!failure.isEndpointDown() && WARNINGS.tryAcquire()) {
-                LOG.warn("Loading {} from {} failed and is tried again until it succeeds: {}", partition, target, failure.getMessage());
+                LOG.warn("Loading {} from {} failed; retrying: {}", partition, target, failure.getMessage());
             }
             if (failure.isEndpointDown()) {
                 // Nobody else would get further.

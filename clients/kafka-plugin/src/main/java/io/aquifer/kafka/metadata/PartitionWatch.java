@@ -81,7 +81,7 @@ final class PartitionWatch {
             return;
         }
         if (error != null && Status.fromThrowable(error).getCode() == Status.Code.OUT_OF_RANGE && view.version() > 0) {
-            LOG.warn("Changes of {} after version {} have left the history at {}; all is loaded anew",
+            LOG.warn("Changes of {} after version {} are no longer retained at {}; reloading the partition",
                     partition, view.version(), stream.target);
             failures = 0;
             view.beginAgain();
@@ -92,7 +92,7 @@ final class PartitionWatch {
         if (error != null) {
             RpcException failure = RpcException.of(error);
             stream.target.failed(failure);
-            String text = "The watch of {} at {} broke and is opened again: {}";
+            String text = "The watch of {} at {} failed; reconnecting: {}";
             if (failure.isEndpointDown() || !WARNINGS.tryAcquire()) {
                 LOG.debug(text, partition, stream.target, failure.getMessage());
             } else {

@@ -40,7 +40,8 @@ record PemFile(Property property, Path path, String text) {
     static Optional<PemFile> read(Settings settings, Property property) {
         return settings.file(property).map(path -> {
             try {
-                return new PemFile(property, path, Files.readString(path, StandardCharsets.ISO_8859_1));
+                // PEM is ASCII, so dropping NULs decodes UTF-16. A byte order mark is outside the blocks.
+                return new PemFile(property, path, Files.readString(path, StandardCharsets.ISO_8859_1).replace("\0", ""));
             } catch (IOException error) {
                 throw unreadable(property, path, error);
             }
@@ -49,7 +50,7 @@ record PemFile(Property property, Path path, String text) {
 
     /** The error for a file that is not there, or not for us. */
     static SettingsException unreadable(Property property, Path path, IOException error) {
-        return new SettingsException(property.key() + "=" + path + " cannot be read (" + error + "); name a readable PEM file");
+        return new SettingsException(property.key() + "=" + path + " cannot be read (" + error + "); specify a readable PEM file");
     }
 
     /**
@@ -65,10 +66,10 @@ record PemFile(Property property, Path path, String text) {
                 found.add((X509Certificate) factory.generateCertificate(new ByteArrayInputStream(block)));
             }
         } catch (GeneralSecurityException error) {
-            throw refused("one of its certificates cannot be read: " + error.getMessage(), "give whole PEM certificates");
+            throw refused("one of its certificates cannot be read: " + error.getMessage(), "use complete PEM certificates");
         }
         if (found.isEmpty()) {
-            throw refused("it holds no certificate", "give PEM certificates");
+            throw refused("it contains no certificate", "use PEM certificates");
         }
         return found;
     }
@@ -82,12 +83,12 @@ record PemFile(Property property, Path path, String text) {
         List<byte[]> blocks = blocks("PRIVATE KEY");
         String algorithm = certificate.getPublicKey().getAlgorithm();
         if (blocks.size() != 1) {
-            throw refused("it holds " + blocks.size() + " private keys", "give one PEM key in PKCS#8, without a password");
+            throw refused("it contains " + blocks.size() + " private keys", "use one PEM key in PKCS#8, without a password");
         }
         try {
             return KeyFactory.getInstance(algorithm).generatePrivate(new PKCS8EncodedKeySpec(blocks.get(0)));
         } catch (GeneralSecurityException error) {
-            throw refused("it holds no key of the kind " + algorithm + ", as the certificate is", "give the certificate's key in PKCS#8");
+            throw refused("it contains no key of type " + algorithm + ", which the certificate requires", "use the certificate's key in PKCS#8");
         }
     }
 
@@ -106,7 +107,7 @@ record PemFile(Property property, Path path, String text) {
             }
         }
         if (text.split(BEGIN, -1).length - 1 != whole) {
-            throw refused("it is not whole", "give a whole PEM file");
+            throw refused("it is truncated or malformed", "use a complete PEM file");
         }
         return found;
     }
@@ -115,7 +116,7 @@ record PemFile(Property property, Path path, String text) {
         try {
             return Base64.getMimeDecoder().decode(base64);
         } catch (IllegalArgumentException error) {
-            throw refused("it is not whole: " + error.getMessage(), "give a whole PEM file");
+            throw refused("it is truncated or malformed: " + error.getMessage(), "use a complete PEM file");
         }
     }
 }

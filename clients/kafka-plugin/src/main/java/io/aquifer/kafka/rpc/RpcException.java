@@ -60,7 +60,7 @@ public final class RpcException extends Exception {
 
     /** Nothing moved for too long. */
     public static RpcException stalled(Duration waited, Throwable cause) {
-        String text = "the service did not go on for " + waited.toMillis() + " ms";
+        String text = "the service made no progress for " + waited.toMillis() + " ms";
         return new RpcException(Code.UNAVAILABLE, PEER_UNAVAILABLE, text, null, cause);
     }
 

@@ -107,14 +107,14 @@ final class TlsFiles {
         if (changed || refused) {
             refused = false;
             reads.incrementAndGet();
-            LOG.info("The TLS files {} were read again; new connections are made with them", names());
+            LOG.info("The TLS files {} were reloaded; new connections use them", names());
         }
     }
 
     private void refuse(RuntimeException error) {
         refusals.incrementAndGet();
         if (!refused) {
-            LOG.warn("The TLS files {} are refused, those from before stay in use: {}", names(), error.getMessage());
+            LOG.warn("The TLS files {} are invalid; the previous ones stay in use: {}", names(), error.getMessage());
         }
         refused = true;
     }

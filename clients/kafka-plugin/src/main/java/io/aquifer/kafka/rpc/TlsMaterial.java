@@ -46,7 +46,7 @@ record TlsMaterial(List<PemFile> files, SslContext context) {
         try {
             return new TlsMaterial(files, builder.build());
         } catch (SSLException | IllegalArgumentException error) {
-            throw new SettingsException("the files of aquifer.tls are refused: " + error.getMessage() + "; give PEM files, the key in PKCS#8");
+            throw new SettingsException("the aquifer.tls files are invalid: " + error.getMessage() + "; use PEM files, the key in PKCS#8");
         }
     }
 
@@ -61,10 +61,10 @@ record TlsMaterial(List<PemFile> files, SslContext context) {
         String algorithm = SIGNATURES.get(certificate.getPublicKey().getAlgorithm());
         try {
             if (algorithm != null && !isPair(key, certificate, algorithm)) {
-                throw file.refused("it is not the key of the first certificate in " + Property.TLS_CERTIFICATE_FILE.key(), "give its key");
+                throw file.refused("it is not the key of the first certificate in " + Property.TLS_CERTIFICATE_FILE.key(), "use its key");
             }
         } catch (GeneralSecurityException error) {
-            throw file.refused("the key cannot be used: " + error.getMessage(), "give the certificate's key in PKCS#8");
+            throw file.refused("the key cannot be used: " + error.getMessage(), "use the certificate's key in PKCS#8");
         }
         return key;
     }

@@ -24,12 +24,12 @@ record Piece(long position, byte[] data, int crc32c) {
      */
     void check(long expectedPosition) throws RpcException {
         if (position != expectedPosition) {
-            throw RpcException.damaged("a piece begins at " + position + " instead of " + expectedPosition);
+            throw RpcException.damaged("a chunk starts at " + position + " instead of " + expectedPosition);
         }
         CRC32C crc = new CRC32C();
         crc.update(data);
         if ((int) crc.getValue() != crc32c) {
-            throw RpcException.damaged("the piece at " + position + " does not match its CRC");
+            throw RpcException.damaged("the chunk at " + position + " does not match its CRC");
         }
     }
 }

@@ -76,7 +76,7 @@ final class SegmentInputStream extends InputStream {
             throw new IOException("the stream is closed");
         }
         if (failed) {
-            throw new IOException("the stream has failed before");
+            throw new IOException("the stream has already failed");
         }
         if (length == 0) {
             return 0;
@@ -133,7 +133,7 @@ final class SegmentInputStream extends InputStream {
             transfer = source.open(position);
             operation.moved(transfer.available());
         } catch (RpcException error) {
-            throw failed(new IOException("reading again at position " + position + " failed: " + error.getMessage(), error));
+            throw failed(new IOException("resuming the read at position " + position + " failed: " + error.getMessage(), error));
         }
     }
 

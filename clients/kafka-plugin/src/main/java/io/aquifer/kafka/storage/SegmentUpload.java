@@ -72,7 +72,7 @@ final class SegmentUpload {
                     .withCause(error).asException();
         } finally {
             if (!done) {
-                PieceStream.cancel(call, "the copy was given up");
+                PieceStream.cancel(call, "the copy was aborted");
             }
         }
     }
@@ -118,7 +118,7 @@ final class SegmentUpload {
     private CopyLogSegmentDataResponse answer() throws StatusException, InterruptedException {
         CopyLogSegmentDataResponse answer = call.read();
         if (answer == null) {
-            throw Status.INTERNAL.withDescription("the service ended the copy without an answer").asException();
+            throw Status.INTERNAL.withDescription("the service ended the copy without a response").asException();
         }
         return answer;
     }

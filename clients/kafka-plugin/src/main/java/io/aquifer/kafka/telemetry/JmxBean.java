@@ -74,12 +74,12 @@ final class JmxBean implements DynamicMBean, AutoCloseable {
         MBeanAttributeInfo[] infos = numbers.get().keySet().stream()
                 .map(each -> new MBeanAttributeInfo(each, "long", each, true, false, false))
                 .toArray(MBeanAttributeInfo[]::new);
-        return new MBeanInfo(JmxBean.class.getName(), "Numbers of an Aquifer manager", infos, null, null, null);
+        return new MBeanInfo(JmxBean.class.getName(), "Metrics of an Aquifer manager", infos, null, null, null);
     }
 
     @Override
     public void setAttribute(Attribute attribute) throws AttributeNotFoundException {
-        throw new AttributeNotFoundException("numbers are read only");
+        throw new AttributeNotFoundException("metrics are read-only");
     }
 
     @Override

@@ -33,11 +33,11 @@ final class OperationMetrics {
         succeeded = Attributes.of(OPERATION, name, OUTCOME, "ok");
         failed = Attributes.of(OPERATION, name, OUTCOME, "error");
         durationMetric = meter.histogramBuilder("aquifer.kafka.operation.duration").setUnit("s")
-                .setDescription("Time of an operation, all attempts together.").build();
+                .setDescription("Duration of an operation, including retries.").build();
         bytesMetric = meter.counterBuilder("aquifer.kafka.operation.bytes").setUnit("By")
                 .setDescription("Bytes sent to or received from the service.").build();
         retriesMetric = meter.counterBuilder("aquifer.kafka.operation.retries")
-                .setDescription("Attempts that failed and were repeated.").build();
+                .setDescription("Attempts that failed and were retried.").build();
     }
 
     void started() {

@@ -69,6 +69,20 @@ class PreflightTest {
     }
 
     @Test
+    void anEncodingThatKafkaMisreadsIsReported() throws Exception {
+        assertEquals(0, run(new ArrayList<>(), "--offline"));
+        Path file = folder.resolve("server.properties");
+        String clean = Files.readString(file);
+        Preflight preflight = new Preflight(false);
+        List<Finding> expected = preflight.check(file);
+        assertEquals(expected, preflight.check(Files.writeString(file, "\ufeff# comment\n" + clean)));
+        Files.writeString(file, "\ufefflog.retention.ms=-1\n" + clean);
+        assertTrue(preflight.check(file).get(0).text().contains("line 1: a byte order mark"));
+        Files.writeString(file, clean, StandardCharsets.UTF_16);
+        assertTrue(preflight.check(file).get(0).text().contains("is UTF-16"));
+    }
+
+    @Test
     void theSwitchIsMissed() throws Exception {
         properties.remove("remote.log.storage.system.enable");
         assertOneProblem("remote.log.storage.system.enable=false: tiering is off; set it to true");
@@ -77,20 +91,20 @@ class PreflightTest {
     @Test
     void missingEndpointsAreNamedWithTheirPrefix() throws Exception {
         properties.remove("rsm.config.aquifer.storage.endpoints");
-        assertOneProblem("rsm.config.aquifer.storage.endpoints is missing; give host:port, or several separated by commas");
+        assertOneProblem("rsm.config.aquifer.storage.endpoints is missing; use host:port, or several separated by commas");
     }
 
     @Test
     void anUnknownPropertyIsNamedWithItsPrefix() throws Exception {
         properties.put("rlmm.config.aquifer.metadata.endpoint", "metadata:7200");
-        assertOneProblem("rlmm.config.aquifer.metadata.endpoint is not known; remove it or correct its name");
+        assertOneProblem("rlmm.config.aquifer.metadata.endpoint is unknown; remove it or correct its name");
     }
 
     @Test
     void aClassPathThatLeadsNowhereIsFound() throws Exception {
         properties.put("remote.log.storage.manager.class.path", folder + "/elsewhere/*");
-        assertOneProblem("remote.log.storage.manager.class.path=" + folder + "/elsewhere/* leads to no jar with "
-                + "io.aquifer.kafka.GrpcRemoteStorageManager; name the plugin's jar, or its folder followed by /*");
+        assertOneProblem("remote.log.storage.manager.class.path=" + folder + "/elsewhere/* contains no jar with "
+                + "io.aquifer.kafka.GrpcRemoteStorageManager; specify the plugin's jar, or its folder followed by /*");
     }
 
     @Test
@@ -103,7 +117,7 @@ class PreflightTest {
     @Test
     void tooSmallCustomMetadataIsFound() throws Exception {
         properties.put("remote.log.metadata.custom.metadata.max.bytes", "16");
-        assertOneProblem("remote.log.metadata.custom.metadata.max.bytes=16: give 128 or more");
+        assertOneProblem("remote.log.metadata.custom.metadata.max.bytes=16: use 128 or more");
     }
 
     @Test
@@ -116,8 +130,8 @@ class PreflightTest {
             List<String> lines = new ArrayList<>();
             assertEquals(1, run(lines));
             assertEquals(2, lines.size(), lines.toString());
-            assertTrue(lines.get(0).startsWith("problem: aquifer.storage.endpoints: 127.0.0.1:" + port + " does not answer"), lines.get(0));
-            assertTrue(lines.get(1).startsWith("problem: aquifer.metadata.endpoints: 127.0.0.1:" + port + " does not answer"), lines.get(1));
+            assertTrue(lines.get(0).startsWith("problem: aquifer.storage.endpoints: 127.0.0.1:" + port + " failed the check"), lines.get(0));
+            assertTrue(lines.get(1).startsWith("problem: aquifer.metadata.endpoints: 127.0.0.1:" + port + " failed the check"), lines.get(1));
         }
     }
 

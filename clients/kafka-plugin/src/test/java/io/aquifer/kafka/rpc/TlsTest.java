@@ -11,6 +11,7 @@ import io.aquifer.kafka.support.SelfSigned;
 import io.grpc.netty.GrpcSslContexts;
 import io.netty.handler.ssl.ClientAuth;
 import io.netty.handler.ssl.SslContext;
+import java.nio.charset.StandardCharsets;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.HashMap;
@@ -58,6 +59,17 @@ class TlsTest {
                 "aquifer.tls.ca.file", server.certificate().toString(),
                 "aquifer.tls.certificate.file", broker.certificate().toString(),
                 "aquifer.tls.key.file", broker.key().toString()));
+        assertEquals(1, service.calls.size());
+    }
+
+    @Test
+    void pemFilesMayHaveAByteOrderMark() throws Exception {
+        Path ca = Files.writeString(folder.resolve("marked.pem"), "\ufeff" + Files.readString(server.certificate()));
+        Path key = Files.writeString(folder.resolve("utf16.key"), Files.readString(broker.key()), StandardCharsets.UTF_16);
+        delete(Map.of(
+                "aquifer.tls.ca.file", ca.toString(),
+                "aquifer.tls.certificate.file", broker.certificate().toString(),
+                "aquifer.tls.key.file", key.toString()));
         assertEquals(1, service.calls.size());
     }
 

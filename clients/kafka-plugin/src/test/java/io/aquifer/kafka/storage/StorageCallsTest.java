@@ -213,7 +213,7 @@ class StorageCallsTest {
         service.silent = true;
         configure(Map.of("aquifer.storage.endpoints", service.address(), "aquifer.stall.ms", "100", "aquifer.max.attempts", "2"));
         var error = assertThrows(RemoteStorageException.class, () -> manager.fetchLogSegment(segment.metadata(), 0));
-        assertTrue(error.getMessage().contains("did not go on"), error.getMessage());
+        assertTrue(error.getMessage().contains("made no progress"), error.getMessage());
     }
 
     @Test
