@@ -4,10 +4,12 @@ import asyncio
 
 import pytest
 from aiokafka import AIOKafkaConsumer
+from aiokafka.admin import AIOKafkaAdminClient
 from aiokafka.errors import KafkaConnectionError
 from aquifer_broker.app import BrokerNode
 from aquifer_manager.adapters.failure_topic import KafkaFailureTopic
 from fixtures.broker_node import bootstrap
+from fixtures.replicated_brokers import ReplicatedBrokers
 
 TOPIC = "__remote_segments_to_be_deleted"
 
@@ -38,3 +40,16 @@ async def test_without_brokers_publishing_fails_and_leaves_nothing_open() -> Non
     async with KafkaFailureTopic("127.0.0.1:1", TOPIC) as topic:
         with pytest.raises(KafkaConnectionError):
             await topic.publish("segment", None)
+
+
+async def test_the_topic_has_three_replicas_on_three_brokers(tmp_path):
+    async with ReplicatedBrokers(tmp_path) as brokers:
+        await brokers.start(1, 2, 3)
+        servers = bootstrap(brokers.nodes[3])
+        async with KafkaFailureTopic(servers, TOPIC) as topic:
+            await topic.publish("segment", b"{}")
+        admin = AIOKafkaAdminClient(bootstrap_servers=servers)
+        brokers.push_async_callback(admin.close)
+        await admin.start()
+        (described,) = await admin.describe_topics([TOPIC])
+        assert sorted(described["partitions"][0]["replicas"]) == [1, 2, 3]

@@ -66,15 +66,18 @@ class KafkaFailureTopic:
             await admin.start()
             if self._topic in await admin.list_topics():
                 return
-            # The brokers' default replication; the client wants an assignment with it, and an empty one says nothing.
-            made: Any = NewTopic(
-                name=self._topic,
-                num_partitions=1,
-                replication_factor=-1,
-                replica_assignments={},
-                topic_configs={"cleanup.policy": "compact"},
-            )
-            await admin.create_topics([made])
+            # Three replicas, like Kafka's internal topics; the brokers' default (-1) in a cluster that rejects three.
+            for replicas in (3, -1):
+                topic: Any = NewTopic(
+                    name=self._topic,
+                    num_partitions=1,
+                    replication_factor=replicas,
+                    replica_assignments={} if replicas == -1 else None,  # aiokafka requires it
+                    topic_configs={"cleanup.policy": "compact"},
+                )
+                response = await admin.create_topics([topic])
+                if not any(code for _, code, *_ in response.topic_errors):
+                    return
         except TopicAlreadyExistsError:
             return
         finally:
