@@ -12,6 +12,8 @@ from aquifer_core.errors import (
     UnavailableError,
 )
 from aquifer_core.state import RemoteLogSegmentState
+from aquifer_manager.adapters.store_guard import StoreGuard
+from aquifer_rpc.channel import connect
 from aquifer_rpc.server.lifecycle import GrpcServer
 from aquifer_rpc.settings import GrpcServerSettings
 from aquifer_storage.adapters.filesystem import FilesystemObjectStore
@@ -125,6 +127,26 @@ async def test_status_detects_the_wrong_store_of_an_unlinked_service(services):
     async with services.storage(endpoints="", key_prefix="production/"):
         status = await services.admin.run("status", "--json")
     assert f"storage at {services.admin.storage}" in status.document["down"]
+
+
+@pytest.mark.parametrize("wrong", [{"key_prefix": "production/"}, {"folder": "other"}])
+async def test_the_manager_refuses_the_wrong_store_of_an_unlinked_service(
+    services, metadata_channel, wrong
+):
+    async def require():
+        channel = connect(services.admin.storage)
+        try:
+            await StoreGuard(metadata_channel, channel).require()
+        finally:
+            await channel.close()
+
+    async with services.storage(endpoints="") as storage:
+        await require()
+        await services.tier(storage)
+        await require()
+    async with services.storage(endpoints="", **wrong):
+        with pytest.raises(PreconditionError, match="nothing is copied or deleted"):
+            await require()
 
 
 async def test_an_unverified_service_reads_but_does_not_delete(services):

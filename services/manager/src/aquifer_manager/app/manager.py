@@ -28,6 +28,7 @@ from aquifer_manager.adapters.failure_topic import KafkaFailureTopic
 from aquifer_manager.adapters.index_cache import DiskIndexCache
 from aquifer_manager.adapters.manifest_writer import ManifestWriter
 from aquifer_manager.adapters.remote_index import IndexStore
+from aquifer_manager.adapters.store_guard import StoreGuard
 from aquifer_manager.adapters.telemetry import OtelTelemetry, observe
 from aquifer_manager.adapters.wal_catalog import GrpcWalCatalog
 from aquifer_manager.adapters.wal_metrics import observe_wal
@@ -169,6 +170,7 @@ class Manager:
         )
         topic = await _failure_topic(settings, stack)
         failures = DeletionFailures(storage, topic, clock=clock)
+        channels = self._service_channels(stack)
         parts = manager_parts(
             settings,
             storage,
@@ -179,6 +181,7 @@ class Manager:
             indexes=remote_indexes,
             clock=clock,
             telemetry=self._telemetry,
+            require_store=StoreGuard(*channels).require if channels else None,
         )
         self.pool = pool = ReaderPool(
             readers=settings.reader_threads, max_pending=settings.reader_max_pending_tasks
@@ -206,7 +209,7 @@ class Manager:
         await stack.enter_async_context(self._loop("remote indexes", remote_indexes.update, 1.0))
         observe_s = settings.observe_interval_ms / 1000
         await stack.enter_async_context(self._loop("logs", parts.observer.observe, observe_s))
-        if channels := self._service_channels(stack):
+        if channels:
             await self._start_manifest_writer(stack, channels)
             wal = WalFileManager(
                 GrpcWalCatalog(channels[0]),

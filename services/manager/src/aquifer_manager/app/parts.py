@@ -1,5 +1,7 @@
 """Assembles the manager's tasks, scheduler and operator queries."""
 
+from collections.abc import Awaitable, Callable
+
 from aquifer_core.backoff import Backoff
 from aquifer_core.errors import ErrorReason
 from aquifer_core.ports import Clock, RemoteLogMetadataManager, RemoteStorageManager
@@ -54,6 +56,7 @@ def manager_parts(
     indexes: RemoteIndexes,
     clock: Clock,
     telemetry: Telemetry,
+    require_store: Callable[[], Awaitable[None]] | None = None,
 ) -> ManagerParts:
     """Build the components that register, schedule and explain.
 
@@ -67,6 +70,7 @@ def manager_parts(
         indexes: local remote indexes.
         clock: measures and waits.
         telemetry: spans and counters.
+        require_store: raises if storage uses the wrong store.
     """
     made = _Workshop(
         settings,
@@ -78,6 +82,7 @@ def manager_parts(
         indexes=indexes,
         clock=clock,
         telemetry=telemetry,
+        require_store=require_store,
     )
     expiration = made.expiration()
     scheduler = made.scheduler(expiration)
@@ -121,6 +126,7 @@ class _Workshop:
         indexes: RemoteIndexes,
         clock: Clock,
         telemetry: Telemetry,
+        require_store: Callable[[], Awaitable[None]] | None = None,
     ) -> None:
         self._settings = settings
         self._storage = storage
@@ -146,7 +152,12 @@ class _Workshop:
             fresh_for_s=max(settings.task_interval_ms / 1000, _PAUSES_FRESH_S),
         )
         self._deletion = SegmentDeletion(
-            storage, metadata, failures, clock=clock, telemetry=telemetry
+            storage,
+            metadata,
+            failures,
+            clock=clock,
+            telemetry=telemetry,
+            require_store=require_store,
         )
         self._uploads = UploadSlots(
             per_broker=settings.copy_runs_per_broker,
@@ -160,6 +171,7 @@ class _Workshop:
             indexes=indexes,
             clock=clock,
             backoff=FETCH_BACKOFF,
+            require_store=require_store,
         )
         self._copy_quota = ByteQuota(
             settings.copy_max_bytes_per_second,

@@ -8,6 +8,8 @@ What may have happened is never assumed not to have happened:
   again, because the upload may still have been writing.
 """
 
+from collections.abc import Awaitable, Callable
+
 import structlog
 from aquifer_core.backoff import Backoff
 from aquifer_core.errors import (
@@ -50,6 +52,7 @@ class SegmentCopy:
         clock: Clock,
         backoff: Backoff,
         commit_timeout_s: float = 30.0,
+        require_store: Callable[[], Awaitable[None]] | None = None,
     ) -> None:
         """Initialize.
 
@@ -61,7 +64,9 @@ class SegmentCopy:
             clock: measures and waits.
             backoff: between attempts to record something.
             commit_timeout_s: for how long one run tries to record something.
+            require_store: raises if storage uses the wrong store.
         """
+        self._require_store = require_store
         self._metadata = metadata
         self._deletion = deletion
         self._uploads = uploads
@@ -88,6 +93,8 @@ class SegmentCopy:
         Raises:
             AquiferError: the upload failed; this or a later run rolls it back.
         """
+        if self._require_store:
+            await self._require_store()
         work, segment_id = assignment.work, segment.segment_id.id
         work.in_progress.add(segment_id)
         work.begun[segment_id] = segment

@@ -1,5 +1,7 @@
 """Deletes one remote segment: metadata first, then the objects, then metadata again (Kafka's RemoteLogManager)."""
 
+from collections.abc import Awaitable, Callable
+
 import structlog
 from aquifer_core.errors import AquiferError
 from aquifer_core.ports import Clock, RemoteLogMetadataManager, RemoteStorageManager
@@ -23,7 +25,9 @@ class SegmentDeletion:
         *,
         clock: Clock,
         telemetry: Telemetry,
+        require_store: Callable[[], Awaitable[None]] | None = None,
     ) -> None:
+        self._require_store = require_store
         self._storage = storage
         self._metadata = metadata
         self._failures = failures
@@ -74,6 +78,8 @@ class SegmentDeletion:
         topic = segment.topic_id_partition.topic
         self._telemetry.count("delete.requests", 1, topic)
         try:
+            if self._require_store:
+                await self._require_store()
             await self._storage.delete_log_segment_data(segment)
         except AquiferError as error:
             self._telemetry.count("delete.errors", 1, topic)

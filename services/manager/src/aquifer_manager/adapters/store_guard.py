@@ -1,0 +1,67 @@
+"""Detects a wrong bucket or prefix for storage services that have no metadata endpoint and so cannot detect it themselves."""
+
+from contextlib import suppress
+
+from aquifer.metadata.v1.remote_store_service_pb2 import SampleSegmentsRequest
+from aquifer.metadata.v1.remote_store_service_pb2_grpc import RemoteStoreServiceStub
+from aquifer.storage.v1 import remote_storage_service_pb2 as pb
+from aquifer.storage.v1.remote_storage_service_pb2_grpc import RemoteStorageServiceStub
+from aquifer_core.errors import (
+    AquiferError,
+    CorruptSegmentError,
+    ErrorReason,
+    PreconditionError,
+    RemoteResourceNotFoundError,
+)
+from aquifer_rpc.channel import Channel
+from aquifer_rpc.client.calls import call_unary
+from aquifer_rpc.errors import is_unimplemented
+
+
+class StoreGuard:
+    """Samples the store whenever storage reports another location."""
+
+    def __init__(self, metadata: Channel, storage: Channel) -> None:
+        self._metadata = RemoteStoreServiceStub(metadata)
+        self._storage = RemoteStorageServiceStub(storage)
+        self._storage_verifies = False
+        self._verified_location: str | None = None
+
+    async def require(self) -> None:
+        """Return if segments may be copied and deleted.
+
+        Raises:
+            PreconditionError: it is the wrong store (STORE_MISMATCH).
+            UnavailableError: a service is unavailable.
+        """
+        if self._storage_verifies:
+            return
+        found = await call_unary(self._storage.GetCapabilities, pb.GetCapabilitiesRequest())
+        self._storage_verifies = found.verifies_store
+        if found.verifies_store or found.location == self._verified_location:
+            return
+        if not await self._matches_metadata():
+            raise PreconditionError(
+                f"{found.location or 'the store'} has none of the newest segments in metadata, so nothing is copied or deleted."
+                " Correct the storage service's endpoint, bucket or key prefix. To use this store as it is,"
+                " set AQUIFER_STORAGE_METADATA__ENDPOINTS and run `aquifer store adopt`",
+                reason=ErrorReason.STORE_MISMATCH,
+            )
+        self._verified_location = found.location
+
+    async def _matches_metadata(self) -> bool:
+        try:
+            sample = await call_unary(self._metadata.SampleSegments, SampleSegmentsRequest())
+        except AquiferError as error:
+            if is_unimplemented(error):  # an older metadata service
+                return True
+            raise
+        for segment in sample.segments:
+            request = pb.DescribeSegmentRequest(metadata=segment)
+            try:
+                with suppress(CorruptSegmentError):  # corrupt, but present
+                    await call_unary(self._storage.DescribeSegment, request)
+            except RemoteResourceNotFoundError:
+                continue
+            return True
+        return not sample.segments
