@@ -128,3 +128,23 @@ async def test_an_unknown_kms_key_stores_nothing(opened):
         with pytest.raises(RemoteStorageUnavailableError, match="KMS key"):
             await store.put("key", b"1")
         assert await store.size_bytes("key") is None
+
+
+@pytest.mark.parametrize("length", [232, 233, 249])
+async def test_long_topic_names_fit(opened, restricted, length):
+    folder = f"{PREFIX}{'t' * length}-{'i' * 22}/"
+    keys = [f"{folder}0/a.indexes", f"{folder}0/a.log"]
+    async with opened(**restricted) as store:
+        await store.create(keys[0], b"index")
+        upload = await store.start_upload(keys[1], 5 << 20)
+        await upload.put_part(1, b"log")
+        assert await upload.complete()
+        await store.start_upload(keys[1], 5 << 20)
+    async with opened(**restricted) as store:
+        for prefix in (f"{PREFIX}t", folder):
+            assert [each.key async for each in store.list_objects(prefix)] == keys
+        assert [await store.get(key) for key in keys] == [b"index", b"log"]
+        assert await store.is_stamped(keys[1])
+        assert await store.abort_uploads(keys[1]) == 1
+        await store.delete(keys)
+        assert [await store.size_bytes(key) for key in keys] == [None, None]

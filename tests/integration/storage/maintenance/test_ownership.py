@@ -164,3 +164,14 @@ async def test_long_topic_names_fit_the_file_system(files, tmp_path, prefix, len
         )
     await storage.delete_log_segment_data(metadata)
     assert await contents(files) == {}
+
+
+@pytest.mark.parametrize("copied_from_minio", [False, True])
+async def test_long_keys_stay_readable_in_other_stores(
+    behind_proxy, s3_server, bucket, copied_from_minio
+):
+    key = f"{'t' * 272}/0/a.log"
+    split = ["_aquifer/split-keys", f"{key[:254]}+/{key[254:]}"]
+    for name in split if copied_from_minio else [key]:
+        s3_server.client().put_object(bucket, name, io.BytesIO(b"1"), 1)
+    assert (await contents(behind_proxy()))[key] == b"1"

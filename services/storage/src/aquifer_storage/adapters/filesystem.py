@@ -21,6 +21,7 @@ from aquifer_core.errors import (
 )
 from aquifer_core.formats.checksum import Buffer
 
+from aquifer_storage.adapters.long_keys import join_key, split_key
 from aquifer_storage.adapters.request_record import RequestTotals
 from aquifer_storage.adapters.worker_threads import WorkerThreads
 from aquifer_storage.domain.ports import ObjectInfo, ObjectUpload, Written
@@ -31,11 +32,6 @@ _TEMPORARY: Final = ".uploads"
 _TEMPORARY_NAME: Final = re.compile(r"(?:[0-9a-f]{32}|probe)-[0-9a-f]{32}")
 _STAMP_ATTRIBUTE: Final = "user.writer"
 _STAMP: Final = b"aquifer"
-_NAME_MAX: Final = 255
-_CONTINUED: Final = "+/"
-"""Splits a part of a key that is too long for a file name. Topic names cannot contain `+`."""
-_OVERLONG_NAME: Final = re.compile(rf"[^/]{{{_NAME_MAX - 1}}}(?=[^/]{{2}})")
-_SPLIT_NAME: Final = re.compile(rf"([^/]{{{_NAME_MAX - 1}}}){re.escape(_CONTINUED)}")
 _RETRY_AFTER_MS: Final = 1_000
 _ATTEMPTS: Final = 1_000
 """To write into a directory that deletions take away each time."""
@@ -203,7 +199,7 @@ class FilesystemObjectStore:
         )
 
     def _path(self, key: str) -> Path:
-        path = self._root / _relative_path(key)
+        path = self._root / split_key(key)
         if ".." in path.parts or not path.is_relative_to(self._root):
             raise InternalError(f"object key {key!r} points outside the store")
         return path
@@ -245,14 +241,14 @@ class FilesystemObjectStore:
                 return
 
     def _find(self, prefix: str) -> list[ObjectInfo]:
-        folder = (self._root / _relative_path(prefix)).parent if "/" in prefix else self._root
+        folder = (self._root / split_key(prefix)).parent if "/" in prefix else self._root
         found = []
         for directory, names, files in os.walk(folder):
             if Path(directory) == self._root:
                 names[:] = [name for name in names if name != _TEMPORARY]
             for name in files:
                 path = Path(directory) / name
-                key = _SPLIT_NAME.sub(r"\1", path.relative_to(self._root).as_posix())
+                key = join_key(path.relative_to(self._root).as_posix())
                 if key.startswith(prefix):
                     with suppress(FileNotFoundError):
                         found.append(_listed(key, path.stat()))
@@ -377,10 +373,6 @@ def _optional_attribute() -> Iterator[None]:
     except OSError as error:
         if error.errno not in (errno.ENODATA, errno.ENOTSUP, errno.EPERM, errno.EACCES):
             raise
-
-
-def _relative_path(key: str) -> str:
-    return _OVERLONG_NAME.sub(rf"\g<0>{_CONTINUED}", key)
 
 
 def _write_at(path: Path, position: int, data: Buffer) -> None:

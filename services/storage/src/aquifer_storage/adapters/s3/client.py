@@ -16,6 +16,7 @@ from minio.error import S3Error
 from minio.helpers import DictType
 from urllib3.exceptions import IncompleteRead
 
+from aquifer_storage.adapters.long_keys import join_key, split_key
 from aquifer_storage.adapters.s3.aws_credentials import RefreshingCredentials, aws_provider
 from aquifer_storage.adapters.s3.connections import connection_pools
 from aquifer_storage.adapters.s3.errors import RETRY_AFTER_MS
@@ -112,6 +113,7 @@ class S3Client(CheckedWrites):
         self._credentials = provider
         self._key_prefix = options.key_prefix
         self._may_head_bucket = True
+        self._splits_keys: bool | None = None
         if options.virtual_host_style:
             self.enable_virtual_style_endpoint()  # type: ignore[no-untyped-call]
         elif options.virtual_host_style is not None:
@@ -123,15 +125,50 @@ class S3Client(CheckedWrites):
             return self._credentials.current
         return self._credentials.retrieve()
 
+    def stored_key(self, key: str) -> str:
+        """Return the name in the bucket: split only in stores that reject long components, so existing objects keep their names."""
+        split = split_key(key)
+        if split != key and self._splits_keys is None:
+            self._splits_keys = self._must_split()
+        return split if self._splits_keys else key
+
+    def _must_split(self) -> bool:
+        """Probe the store. A marker records the result, so that a copy of the bucket in another store stays readable."""
+        folder = f"{self._key_prefix}_aquifer/"
+        marker = split_key(f"{folder}split-keys")
+        if self._exists(marker):
+            return True
+        try:
+            self._exists(f"{folder}{'x' * 256}/probe")
+        except S3Error as error:
+            if error.code not in ("XMinioInvalidObjectName", "KeyTooLongError"):
+                raise
+            self.put(marker, b"1")
+            return True
+        return False
+
+    def _exists(self, stored_key: str) -> bool:
+        try:
+            release(self.get_object(self.bucket, stored_key))
+        except S3Error as error:
+            if error.code not in ("NoSuchKey", "NoSuchObject"):
+                raise
+            return False
+        return True
+
     def upload_ids(self, key: str) -> list[str]:
         """Ids of the unfinished uploads of a key."""
         found = self.list_uploads(key, "", PAGE_OBJECTS)
-        return [str(upload.upload_id) for upload in found.uploads if upload.object_name == key]
+        return [
+            str(upload.upload_id)
+            for upload in found.uploads
+            if upload.object_name == self.stored_key(key)
+        ]
 
     def uploads_page(self, prefix: str, after_key: str) -> UploadsPage:
         """List up to one page of unfinished uploads after those of a key."""
         found = self.list_uploads(prefix, after_key, PAGE_OBJECTS)
-        keys = [str(upload.object_name) for upload in found.uploads]
+        keys = [join_key(str(upload.object_name)) for upload in found.uploads]
         return UploadsPage(keys=keys, is_truncated=found.is_truncated)
 
     def get(self, key: str, position: int, length_bytes: int | None) -> bytes:
@@ -163,7 +200,9 @@ class S3Client(CheckedWrites):
         Raises:
             RemoteStorageUnavailableError: what comes is not that range, or in another form.
         """
-        response = self.get_object(self.bucket, key, offset=position, length=length_bytes or 0)
+        response = self.get_object(
+            self.bucket, self.stored_key(key), offset=position, length=length_bytes or 0
+        )
         other = unasked(response, position, length_bytes)
         if other is not None:
             release(response)
@@ -175,7 +214,7 @@ class S3Client(CheckedWrites):
 
     def size_bytes(self, key: str) -> int:
         """Size of an object."""
-        return self.stat_object(self.bucket, key).size or 0
+        return self.stat_object(self.bucket, self.stored_key(key)).size or 0
 
     def is_stamped(self, key: str) -> bool:
         """Whether Aquifer wrote an object."""
@@ -188,12 +227,15 @@ class S3Client(CheckedWrites):
 
     def remove(self, key: str) -> None:
         """Delete an object."""
-        self.remove_object(self.bucket, key)
+        self.remove_object(self.bucket, self.stored_key(key))
 
     def list_page(self, prefix: str, start_after: str) -> list[Object]:
         """List up to one page of objects after a key."""
         found: Iterator[Object] = self.list_objects(
-            self.bucket, prefix=prefix, recursive=True, start_after=start_after or None
+            self.bucket,
+            prefix=self.stored_key(prefix),
+            recursive=True,
+            start_after=self.stored_key(start_after) or None,
         )
         return list(islice(found, PAGE_OBJECTS))
 

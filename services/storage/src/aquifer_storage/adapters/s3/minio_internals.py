@@ -28,6 +28,10 @@ class BucketRequests(Minio):
     sign_payloads: bool
     """Whether signatures cover the SHA-256 of bodies sent without TLS, rather than only their checksum."""
 
+    def stored_key(self, key: str) -> str:
+        """Return the name of a key or prefix in the bucket."""
+        return key
+
     def send(
         self,
         method: str,
@@ -43,21 +47,29 @@ class BucketRequests(Minio):
         if sha256 is not None:
             headers = {**(headers or {}), _SHA256_HEADER: sha256}
         return self._execute(
-            method, self.bucket, key, body=body, headers=headers, query_params=query
+            method,
+            self.bucket,
+            key and self.stored_key(key),
+            body=body,
+            headers=headers,
+            query_params=query,
         )
 
     def create_upload(self, key: str, headers: DictType) -> str:
         """Start a multipart upload and return its id."""
-        return self._create_multipart_upload(self.bucket, key, headers)
+        return self._create_multipart_upload(self.bucket, self.stored_key(key), headers)
 
     def abort_upload(self, key: str, upload_id: str) -> None:
         """Abort a multipart upload."""
-        self._abort_multipart_upload(self.bucket, key, upload_id)
+        self._abort_multipart_upload(self.bucket, self.stored_key(key), upload_id)
 
     def list_uploads(self, prefix: str, after_key: str, limit: int) -> ListMultipartUploadsResult:
         """List one page of incomplete multipart uploads."""
         return self._list_multipart_uploads(
-            self.bucket, prefix=prefix, key_marker=after_key or None, max_uploads=limit
+            self.bucket,
+            prefix=self.stored_key(prefix),
+            key_marker=self.stored_key(after_key) or None,
+            max_uploads=limit,
         )
 
     def close(self) -> None:

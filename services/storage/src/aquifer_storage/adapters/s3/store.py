@@ -12,6 +12,7 @@ from aquifer_core.formats.checksum import Buffer
 from aquifer_core.ports import Clock
 from minio.datatypes import Object
 
+from aquifer_storage.adapters.long_keys import join_key
 from aquifer_storage.adapters.request_record import RequestTotals
 from aquifer_storage.adapters.s3.client import (
     PAGE_OBJECTS,
@@ -203,7 +204,7 @@ class S3ObjectStore:
         while is_more:
             page = await self._page(prefix, last)
             for found in page:
-                last = str(found.object_name)
+                last = join_key(str(found.object_name))
                 yield ObjectInfo(
                     key=last, size_bytes=found.size or 0, modified_ms=modified_ms(found)
                 )
