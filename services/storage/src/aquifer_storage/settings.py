@@ -176,7 +176,7 @@ class DiskCacheSettings(Group):
 
 
 class EncryptionSettings(Group):
-    """Encryption of what is stored."""
+    """Encryption of stored data."""
 
     key_ring_file: Path | None = None
     """JSON file that lists the key-encryption keys, reloaded on change. Enables encryption of new segments."""

@@ -199,7 +199,7 @@ async def _run_giving_way(connection: AsyncConnection, revision: str, index_wait
         cause = _first_cause(error)
         if connection.invalidated:
             raise RemoteStorageUnavailableError(
-                f"the database connection broke while the schema was migrated: {describe(getattr(cause, 'orig', cause))}; a repeat goes on from there",
+                f"the database connection broke while the schema was migrated: {describe(getattr(cause, 'orig', cause))}; run it again to resume",
                 reason=ErrorReason.DATABASE_UNAVAILABLE,
             ) from cause
         if getattr(getattr(cause, "orig", None), "sqlstate", None) not in _GAVE_WAY:

@@ -167,7 +167,7 @@ def _parse(content: bytes, path: Path) -> tuple[str, dict[str, str]]:
         raise InvalidConfigurationError(f"key ring {path}: {error}") from error
     except (KeyError, TypeError, AttributeError) as error:
         raise InvalidConfigurationError(
-            f'{path} is no key ring: {{"active": id, "keys": {{id: file}}}} is expected'
+            f'{path} is not a key ring: {{"active": id, "keys": {{id: file}}}} is expected'
         ) from error
     if not isinstance(active, str) or active not in names:
         raise InvalidConfigurationError(

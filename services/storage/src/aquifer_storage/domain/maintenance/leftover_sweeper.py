@@ -86,7 +86,7 @@ class LeftoverSweeper:
         """
         now_ms = await self._store_clock.store_time_ms()
         if now_ms is None:
-            logger.warning("leftovers_not_swept", reason="the store does not tell its time")
+            logger.warning("leftovers_not_swept", reason="the store does not report its time")
             return 0
         newest_ms = now_ms - int(self._older_than_s * 1000)
         swept = unproven = 0
