@@ -348,3 +348,20 @@ async def test_a_resource_that_is_altered_twice_in_one_request_is_refused(
                 "other": ErrorCode.none,
             }
     assert broker.view.topics["t"].configs == {}
+
+
+async def test_replacing_all_configs_keeps_expiration_paused(broker, cluster_metadata):
+    await in_thread(
+        lambda: create_topic(
+            bootstrap(broker), "t", aquifer_expiration_paused="true", retention_ms="-1"
+        )
+    )
+    await eventually(lambda: broker.services.partitions.get("t", 0))
+    configs = [{"name": "segment.ms", "value": "60000"}]
+    resource = {"resource_type": 2, "resource_name": "t", "configs": configs}
+    async with KafkaWire(broker.port("PLAINTEXT")) as wire:
+        await wire.ask(ApiKey.ALTER_CONFIGS, 1, {"resources": [resource], "validate_only": False})
+    assert cluster_metadata.topics["t"].configs == {
+        "aquifer.expiration.paused": "true",
+        "segment.ms": "60000",
+    }

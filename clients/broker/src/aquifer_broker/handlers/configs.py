@@ -7,6 +7,7 @@ from typing import Any
 import structlog
 from aquifer_core.cluster import ConfigChange, ConfigOperation
 from aquifer_core.errors import InvalidRequestError
+from aquifer_core.recovery import EXPIRATION_PAUSED
 from kio.schema.errors import ErrorCode
 
 from aquifer_broker.handlers.config_alteration import ConfigAlteration
@@ -151,6 +152,7 @@ class AlterConfigsHandler:
             async def replace() -> Mapping[str, Any]:
                 given = {each.name: each.value for each in resource.configs}
                 gone = self._alteration.current(resource).keys() - given.keys()
+                gone.discard(EXPIRATION_PAUSED)  # omitting it does not confirm a recovery
                 changes = [ConfigChange(key=key, value=value) for key, value in given.items()]
                 changes += [
                     ConfigChange(key=key, value=None, operation=ConfigOperation.DELETE)
