@@ -12,6 +12,7 @@ from pathlib import Path
 import psutil
 import pytest
 from aquifer_broker.protocol.versions import ApiKey
+from aquifer_client import ClusterMetadataClient
 from aquifer_standalone.ports import LOOPBACK, hold_port
 from aquifer_standalone.process import ChildProcess
 from aquifer_standalone.readiness import kafka_serving
@@ -101,7 +102,10 @@ async def test_a_broker_at_its_defaults_has_no_trace_of_tiering(
         assert_same(await asyncio.to_thread(consume, broker.bootstrap, name, 300), acked)
         connections = broker.process.net_connections(kind="tcp")
         listening = {each.laddr.port for each in connections if each.status == "LISTEN"}
-        assert listening == {broker.port}
+        async with ClusterMetadataClient.connect(suite.stack.address("metadata")) as cluster:
+            brokers = (await cluster.snapshot()).brokers
+        (registered,) = (each for each in brokers if each.broker_id == BROKER_ID)
+        assert listening == {broker.port, *(each.port for each in registered.endpoints)}
         called = {
             f"{each.raddr.ip.removeprefix('::ffff:')}:{each.raddr.port}"
             for each in connections

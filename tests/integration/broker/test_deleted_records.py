@@ -1,5 +1,6 @@
 """What the disk had not yet when the power went: no record that is acknowledged afterwards goes with a deletion of before (SR-25)."""
 
+from datetime import timedelta
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, Final, cast
@@ -18,9 +19,14 @@ WAIT_S: Final = 120.0
 
 
 async def delete_records(tiered: TieredBroker, offset: int) -> None:
-    services = SimpleNamespace(partitions=tiered.partitions, remote=tiered.tiering.remote_log)
+    services = SimpleNamespace(
+        partitions=tiered.partitions, logs=tiered.logs, remote=tiered.tiering.remote_log
+    )
     wanted = SimpleNamespace(partition_index=0, offset=offset)
-    body = SimpleNamespace(topics=[SimpleNamespace(name="events", partitions=[wanted])])
+    body = SimpleNamespace(
+        topics=[SimpleNamespace(name="events", partitions=[wanted])],
+        timeout=timedelta(seconds=WAIT_S),
+    )
     handler = DeleteRecordsHandler(cast(BrokerServices, services))
     answer: Any = await handler(cast(Call, SimpleNamespace(body=body)))
     [partition] = answer["topics"][0]["partitions"]

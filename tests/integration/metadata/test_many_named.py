@@ -4,7 +4,7 @@ from contextlib import aclosing
 
 import pytest
 from aquifer_core.clock import SystemClock
-from aquifer_core.cluster import ClusterUpdate, GroupOffset, TopicPartition
+from aquifer_core.cluster import GroupOffset, TopicPartition
 from aquifer_core.errors import RemoteResourceNotFoundError
 from aquifer_metadata.adapters.postgres.cluster import change_log as cluster_log
 from aquifer_metadata.adapters.postgres.cluster.groups import SqlGroupStore
@@ -50,8 +50,8 @@ async def test_a_change_of_many_topics_reaches_the_watches(metadata_database: Da
     watch = SqlClusterWatch(metadata_database, ChangeSignal(metadata_database), SystemClock())
     async with aclosing(watch.changes(version)) as changes:  # type: ignore[type-var]
         delta = await anext(changes)
-    assert isinstance(delta.content, ClusterUpdate)
-    assert len(delta.content.topics) == MANY
+    assert not delta.is_snapshot
+    assert len(delta.topics) == MANY
 
 
 async def test_an_election_that_names_many_partitions_is_judged(

@@ -6,7 +6,7 @@ Real coordinators of brokers over the real stores of the metadata service; the m
 import asyncio
 from collections import Counter
 from collections.abc import Sequence
-from dataclasses import asdict, dataclass, field
+from dataclasses import dataclass, field
 
 from aquifer_broker.cluster import ports
 from aquifer_broker.cluster.view import ClusterView
@@ -85,8 +85,8 @@ class Offsets:
         try:
             await self._store.commit(
                 group_id,
-                [cluster.GroupOffset(**asdict(each)) for each in offsets],
-                cluster.GroupCoordinator(**asdict(said)),
+                offsets,
+                said,
             )
         except ConcurrentUpdateError:
             self.arrived.set()
@@ -96,7 +96,7 @@ class Offsets:
         self, group_id: str, partitions: Sequence[tuple[str, int]] | None
     ) -> list[ports.GroupOffset]:
         found = await self._store.fetch(group_id, ())
-        return [ports.GroupOffset(**asdict(each)) for each in found]
+        return list(found)
 
     async def delete_offsets(
         self,
@@ -104,7 +104,7 @@ class Offsets:
         partitions: Sequence[tuple[str, int]] | None,
         said: ports.Coordination,
     ) -> None:
-        await self._store.delete(group_id, (), cluster.GroupCoordinator(**asdict(said)))
+        await self._store.delete(group_id, (), said)
 
     async def list_groups(self) -> list[str]:
         return list(await self._store.group_ids())
@@ -192,7 +192,7 @@ class Coordination:
     async def register(self, broker_id: int) -> None:
         """A broker starts, or has lost its lease and takes another."""
         node = self.nodes[broker_id]
-        said = cluster.Broker(broker_id=node.broker_id, incarnation=node.incarnation)
+        said = BrokerInfo(broker_id=node.broker_id, incarnation=node.incarnation)
         lease = await self.brokers.register(said)
         if lease.broker_epoch == node.broker_epoch:
             return
