@@ -7,7 +7,8 @@ from pathlib import Path
 import pytest
 from fixtures.members import ROOT, closure, members
 
-_IMAGES = sorted(path.parent for path in ROOT.glob("*/*/Dockerfile"))
+# The Strimzi example extends a Kafka image; the rules here are for the Python images.
+_IMAGES = sorted({path.parent for path in ROOT.glob("*/*/Dockerfile")} - {ROOT / "deploy/strimzi"})
 _IDS = [str(path.relative_to(ROOT)) for path in _IMAGES]
 
 

@@ -35,7 +35,7 @@ async def scalar(database, statement):
 @pytest.mark.parametrize(
     ("dsn", "expected"),
     [
-        ("postgres://u:p%40%2F+@h/d\n", {"password": "p@/+", "dbname": "d"}),
+        ("postgres://u:p%40%2F+@localhost/d\n", {"password": "p@/+", "dbname": "d"}),
         ("postgresql://a:1,[::1]:2/d", {"host": "a,::1", "port": "1,2"}),
         ("postgresql://%2Frun%2Fpg/d", {"host": "/run/pg"}),
         ("password='a b' connect_timeout=9", {"password": "a b", "connect_timeout": "9"}),
