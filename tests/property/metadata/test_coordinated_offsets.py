@@ -30,7 +30,6 @@ from aquifer_metadata.adapters.postgres.cluster.groups import SqlGroupStore
 from aquifer_metadata.adapters.postgres.cluster.rows import load_brokers
 from aquifer_metadata.adapters.postgres.engine.change_signal import ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database, DatabaseOptions
-from aquifer_metadata.domain import cluster
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 from kio.schema.errors import ErrorCode
@@ -228,7 +227,7 @@ class Coordination:
             self.term += 1
 
     async def _look(self, *nodes: Node) -> None:
-        async def seen(connection: AsyncConnection) -> tuple[int, tuple[cluster.Broker, ...]]:
+        async def seen(connection: AsyncConnection) -> tuple[int, tuple[BrokerInfo, ...]]:
             return await current_version(connection), await load_brokers(connection)
 
         version, brokers = await self.database.snapshot(seen)
