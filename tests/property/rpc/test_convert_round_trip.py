@@ -24,6 +24,7 @@ from aquifer_core.segment import (
 )
 from aquifer_core.state import RemoteLogSegmentState, RemotePartitionDeleteState
 from aquifer_rpc import convert
+from aquifer_rpc.convert import storage as storage_convert
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -148,12 +149,15 @@ def test_manifests_round_trip(value: StoredSegment) -> None:
 
 @given(st.builds(CopyResult, custom_metadata=customs, stored_bytes=naturals, log_sha256=st.text()))
 def test_copy_results_round_trip(value: CopyResult) -> None:
-    assert convert.copy_result_from_pb(convert.copy_result_to_pb(value)) == value
+    assert storage_convert.copy_result_from_pb(storage_convert.copy_result_to_pb(value)) == value
 
 
 @given(progress)
 def test_verify_progress_round_trips(value: VerifyProgress) -> None:
-    assert convert.verify_progress_from_pb(convert.verify_progress_to_pb(value)) == value
+    assert (
+        storage_convert.verify_progress_from_pb(storage_convert.verify_progress_to_pb(value))
+        == value
+    )
 
 
 @given(

@@ -20,6 +20,7 @@ from aquifer_core.segment import (
 )
 from aquifer_rpc import convert
 from aquifer_rpc.client.calls import call_stream, call_unary, call_upload
+from aquifer_rpc.convert import storage as storage_convert
 from aquifer_rpc.large_messages import WirePiece, decode_piece
 from google.protobuf.message import Message
 
@@ -85,7 +86,7 @@ class GrpcRemoteStorageManager(RemoteStorageManager):
                 deadline_s=self._connection.config.stream_deadline_s,
                 affinity=_affinity(metadata),
             )
-        return convert.copy_result_from_pb(answer)
+        return storage_convert.copy_result_from_pb(answer)
 
     async def fetch_log_segment(
         self,
@@ -211,7 +212,7 @@ class GrpcRemoteStorageManager(RemoteStorageManager):
         )
         async with aclosing(answers):
             async for answer in answers:
-                yield convert.verify_progress_from_pb(answer)
+                yield storage_convert.verify_progress_from_pb(answer)
 
     async def list_stored_segments(self, prefix: str = "") -> AsyncIterator[StoredSegment]:
         """See `RemoteStorageManager`."""

@@ -47,12 +47,6 @@ from aquifer_rpc.convert._segment import (
     stored_segment_from_pb,
     stored_segment_to_pb,
 )
-from aquifer_rpc.convert._storage import (
-    copy_result_from_pb,
-    copy_result_to_pb,
-    verify_progress_from_pb,
-    verify_progress_to_pb,
-)
 from aquifer_rpc.convert._task_pauses import (
     pause_targets_from_pb,
     pause_targets_to_pb,
@@ -61,8 +55,6 @@ from aquifer_rpc.convert._task_pauses import (
 )
 
 __all__ = [
-    "copy_result_from_pb",
-    "copy_result_to_pb",
     "index_type_from_pb",
     "index_type_to_pb",
     "isolation_from_pb",
@@ -102,6 +94,4 @@ __all__ = [
     "tip_from_pb",
     "tip_to_pb",
     "uuid_from_pb",
-    "verify_progress_from_pb",
-    "verify_progress_to_pb",
 ]

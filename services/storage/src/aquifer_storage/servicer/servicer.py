@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 from aquifer.storage.v1 import remote_storage_service_pb2 as pb
 from aquifer.storage.v1.remote_storage_service_pb2_grpc import RemoteStorageServiceServicer
 from aquifer_rpc import convert
+from aquifer_rpc.convert import storage as storage_convert
 from aquifer_rpc.large_messages import MAX_DATA_BYTES, encoded_pieces
 
 from aquifer_storage import __version__
@@ -44,7 +45,7 @@ class RemoteStorageServicer(RemoteStorageServiceServicer):
         stream = CopyStream(aiter(request_iterator))
         metadata = await stream.begin()
         result = await self._storage.copy_received(metadata, stream.small_bytes, stream.receive)
-        return convert.copy_result_to_pb(result)
+        return storage_convert.copy_result_to_pb(result)
 
     async def FetchLogSegment(
         self, request: pb.FetchLogSegmentRequest, context: Context
@@ -113,7 +114,7 @@ class RemoteStorageServicer(RemoteStorageServiceServicer):
         """Verifies a segment."""
         metadata = convert.segment_metadata_from_pb(request.metadata)
         async for progress in self._storage.verify_segment(metadata):
-            yield convert.verify_progress_to_pb(progress)
+            yield storage_convert.verify_progress_to_pb(progress)
 
     async def ListStoredSegments(
         self, request: pb.ListStoredSegmentsRequest, context: Context
