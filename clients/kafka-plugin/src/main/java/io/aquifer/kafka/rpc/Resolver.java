@@ -19,15 +19,14 @@ import java.util.concurrent.ScheduledExecutorService;
 import java.util.concurrent.TimeUnit;
 import java.util.function.BiFunction;
 import java.util.stream.Stream;
-import org.slf4j.Logger;
-import org.slf4j.LoggerFactory;
 
 /**
  * Makes each address of a DNS name an endpoint, and follows changes. A name with one address, or none yet, is left to gRPC. A failed
  * lookup keeps the last addresses. Thread-safe.
  */
 final class Resolver {
-    private static final Logger LOG = LoggerFactory.getLogger(Resolver.class);
+    // Not slf4j: the check command runs this class outside a broker, which is what supplies slf4j.
+    private static final System.Logger LOG = System.getLogger(Resolver.class.getName());
 
     /** Finds the addresses of a host. */
     @FunctionalInterface
@@ -90,7 +89,7 @@ final class Resolver {
             try {
                 update(name, addresses(name));
             } catch (UnknownHostException | RuntimeException error) {
-                LOG.warn("Cannot resolve {}; keeping its last addresses: {}", name, error.toString());
+                LOG.log(System.Logger.Level.WARNING, "Cannot resolve {0}; keeping its last addresses: {1}", name, error.toString());
             }
         }
     }
@@ -115,7 +114,7 @@ final class Resolver {
                 : addresses.stream().map(each -> old.containsKey(each) ? old.remove(each) : open.apply(each, name)).toList());
         retired.addAll(old.values());
         publish();
-        LOG.info("{} resolves to {}", name, addresses);
+        LOG.log(System.Logger.Level.DEBUG, "{0} resolves to {1}", name, addresses);
     }
 
     /** Runs one interval after an endpoint was removed, so that callers that had chosen it can start. Calls in flight finish. */

@@ -72,6 +72,7 @@ class MetadataOutageTest {
         assertEquals(Optional.empty(), cut.remoteLogSegmentMetadata(partition, 0, 150));
         proxy.mend();
         Eventually.eventually("the second segment has arrived", () -> cut.remoteLogSegmentMetadata(partition, 0, 150).isPresent());
+        Eventually.eventually("the deletion has arrived", () -> cut.listRemoteLogSegments(partition).next().startOffset() == 100);
         assertEquals(Optional.empty(), cut.remoteLogSegmentMetadata(partition, 0, 50));
         assertEquals(second.remoteLogSegmentId(), cut.listRemoteLogSegments(partition).next().remoteLogSegmentId());
     }
