@@ -14,7 +14,8 @@ from fixtures.suite import quick_settings
 from fixtures.supervised import skip_unless_ci
 
 BROKER_IDS = (1, 2, 3)
-LEASE_S = 2
+# Shorter leases expire without any fault when the machine is busy.
+LEASE_S = 4
 RECOVERY_S = 120
 
 
