@@ -1,4 +1,4 @@
-# `make` prints this help. Everything runs in .venv, which the first target that needs it makes.
+# `make` prints this help. Everything runs in .venv, which is created on first use.
 .DEFAULT_GOAL := help
 SHELL := bash
 PYTHON ?= $(shell command -v python3.11 || command -v python3)
@@ -21,7 +21,7 @@ help: ## Print this help
 	@awk 'BEGIN {FS = ":.*## "} /^##@/ {printf "\n%s\n", substr($$0, 5)} /^[a-z0-9-]+:.*## / {printf "  %-18s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
 ##@ Set up
-setup: .venv/installed ## Make .venv with every member (editable) and every tool
+setup: .venv/installed ## Create .venv with all packages (editable) and tools
 .venv/installed: requirements-dev.txt constraints.txt $(addsuffix /pyproject.toml,$(MEMBERS))
 	$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11) and "Aquifer needs Python 3.11 or newer; set PYTHON=...")'
 	$(PYTHON) -m venv .venv
@@ -32,7 +32,7 @@ lock: setup ## Refresh constraints.txt from what is installed
 	{ echo '# Every third-party version the project is built and tested with. Refresh with `make lock`.'; \
 	  $(BIN)/python -m pip freeze --exclude-editable; } > constraints.txt
 	@touch .venv/installed
-clean: ## Remove what builds and tests leave behind
+clean: ## Remove build output and caches
 	rm -rf build .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache
 	find . -name __pycache__ -not -path './.venv/*' -prune -exec rm -rf {} +
 
@@ -50,9 +50,9 @@ lint: setup ## ruff and buf
 	$(BIN)/buf lint
 types: setup ## mypy (strict) on the source
 	$(BIN)/mypy $(TYPED)
-imports: setup ## The three contracts of who may import whom
+imports: setup ## Check the import layers
 	$(BIN)/lint-imports --config .importlinter
-protos: setup ## Generate the typed Python of the contracts
+protos: setup ## Generate Python from the .proto files
 	$(RUN) $(BIN)/python protos/generate.py
 protos-check: setup ## Fail when the generated Python is out of date
 	@$(RUN) $(BIN)/python protos/generate.py --check > /dev/null 2> build-protos.log || { cat build-protos.log; rm -f build-protos.log; exit 1; }
@@ -68,29 +68,29 @@ test: setup ## All but the soak and image tests, against real PostgreSQL, a real
 	$(RUN) $(BIN)/pytest -n $(JOBS) --dist loadgroup --reruns $(RERUNS) -rfERs $(ARGS)
 test-unit: setup ## Tests without servers
 	$(RUN) $(BIN)/pytest tests/unit tests/property $(ARGS)
-test-e2e: setup ## The suite as processes, with Kafka clients
+test-e2e: setup ## End-to-end tests with real processes and Kafka clients
 	$(RUN) $(BIN)/pytest tests/e2e $(ARGS)
-test-chaos: setup ## Kills, outages and damage
+test-chaos: setup ## Kills, outages and corruption
 	$(RUN) $(BIN)/pytest tests/chaos $(ARGS)
-test-images: setup ## Build the Python images with docker or buildah and run the main job through them
+test-images: setup ## Build the Python images with docker or buildah and tier a topic with them
 	$(RUN) $(BIN)/pytest tests/images --timeout 3600 -rfEs $(ARGS)
 soak: setup ## Long runs under load and faults, and the rolling upgrade
 	$(RUN) $(BIN)/pytest tests/soak --timeout 3600 -rfEs $(ARGS)
-bench: setup ## Measure; writes build/bench.json and prints it as a table
+bench: setup ## Run the benchmarks; print a table and write build/bench.json
 	$(RUN) PYTHONPATH=tests $(BIN)/python -m bench $(ARGS)
 
 ##@ Run
-demo: setup ## The main job: tier a real Kafka log out and read it back (INPUT=FILE for your own lines)
+demo: setup ## Tier a Kafka log and read it back (INPUT=FILE for your own lines)
 	$(RUN) $(BIN)/python -m aquifer_standalone demo $(if $(INPUT),--input "$(INPUT:~/%=$(HOME)/%)") $(if $(STORE),--store $(STORE))
 demo-kafka: setup ## The same with a real Apache Kafka broker and the plugin (needs Java 17 and Maven)
 	$(RUN) $(BIN)/python -m aquifer_standalone demo-kafka
 demo-diskless: setup ## Compare a classic and a diskless topic in three zones: traffic, latency, cost (INPUT=FILE)
 	$(RUN) $(BIN)/python -m aquifer_standalone demo-diskless $(if $(INPUT),--input "$(INPUT:~/%=$(HOME)/%)")
-up: setup ## Start everything on loopback, keep it running (DATA=folder, BROKERS=3, STORE=minio|existing, DATABASE=existing)
+up: setup ## Start a local cluster in the background (DATA=folder, BROKERS=3, STORE=minio|existing, DATABASE=existing)
 	$(RUN) $(BIN)/aquifer-standalone up --data $(DATA) --brokers $(BROKERS) $(if $(STORE),--store $(STORE)) $(if $(DATABASE),--database $(DATABASE))
-down: setup ## Stop what `make up` started
+down: setup ## Stop the local cluster
 	$(RUN) $(BIN)/aquifer-standalone down --data $(DATA)
-status: setup ## Say what `make up` runs and where clients connect
+status: setup ## Show the local cluster's processes and addresses
 	$(RUN) $(BIN)/aquifer-standalone status --data $(DATA)
 
 .PHONY: help setup lock clean java fmt lint types imports protos protos-check docs docs-check check test test-unit test-e2e test-chaos test-images soak bench demo demo-kafka demo-diskless up down status
