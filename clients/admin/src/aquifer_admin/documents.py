@@ -66,7 +66,7 @@ def segment_event(event: facts_pb2.SegmentEvent) -> Document:
 
 
 def finding(found: storage_pb2.VerifyFinding) -> Document:
-    """Something wrong with a stored segment."""
+    """A defect in a stored segment."""
     return {
         "part": found.part,
         "chunk": found.chunk if found.HasField("chunk") else None,
@@ -101,7 +101,7 @@ def topic(known: cluster_pb2.Topic) -> Document:
 
 
 def topic_partition(known: cluster_pb2.Partition) -> Document:
-    """A partition as the cluster knows it."""
+    """Replicas and leadership of a partition."""
     return {
         "partition": known.partition,
         "leader": _or_none(known.leader),
@@ -184,7 +184,7 @@ def task_state(task: manager_pb2.TaskState) -> Document:
 
 
 def task_action(action: manager_pb2.TaskAction) -> Document:
-    """Something a run did, or would do."""
+    """An action or finding of a run."""
     return {
         "action": action.action,
         "reason": action.reason,

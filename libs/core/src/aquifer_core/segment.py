@@ -242,7 +242,7 @@ class CopyResult:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class VerifyFinding:
-    """Something wrong with a stored segment."""
+    """A defect in a stored segment."""
 
     part: str
     chunk: int | None

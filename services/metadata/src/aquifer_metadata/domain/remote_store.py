@@ -9,7 +9,7 @@ from aquifer_core.store_binding import StoreBinding
 
 
 class RemoteStore(Protocol):
-    """What metadata knows about the object store as a whole."""
+    """Store-wide metadata."""
 
     async def binding(self) -> StoreBinding | None:
         """The store that metadata describes."""

@@ -142,7 +142,7 @@ class LogDescription(_message.Message):
     LOCAL_SEGMENTS_FIELD_NUMBER: _builtins.int
     RETENTION_PREVIEW_FIELD_NUMBER: _builtins.int
     missing: _builtins.bool
-    """True when the broker does not host it; nothing else is set then."""
+    """The broker does not host the partition; the fields below are unset."""
     leader: _builtins.bool
     """Whether the broker leads it."""
     leader_epoch: _builtins.int
@@ -311,7 +311,7 @@ class CopyResult(_message.Message):
     STORED_BYTES_FIELD_NUMBER: _builtins.int
     REMOTE_LOG_INDEX_FIELD_NUMBER: _builtins.int
     custom_metadata: _builtins.bytes
-    """Opaque bytes to keep with the segment's metadata; absent for nothing."""
+    """Opaque bytes to keep with the segment's metadata; absent if there are none."""
     stored_bytes: _builtins.int
     """Bytes written to the store."""
     remote_log_index: _builtins.bytes
@@ -381,9 +381,9 @@ class UpdateRemoteLogOffsetsRequest(_message.Message):
     leader_epoch: _builtins.int
     """Leader epoch of the manager's view."""
     log_start_offset: _builtins.int
-    """Raises the log start offset; absent: leave it."""
+    """Raises the log start offset; absent: unchanged."""
     highest_remote_offset: _builtins.int
-    """Highest offset that is remote and finished; absent: leave it."""
+    """Highest offset of a finished copy; absent: unchanged."""
     @_builtins.property
     def topic_id_partition(self) -> _partition_pb2.TopicIdPartition:
         """Partition."""

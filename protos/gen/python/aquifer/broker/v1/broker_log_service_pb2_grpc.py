@@ -92,8 +92,8 @@ class BrokerLogServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def CopySegment(self, request, context):
-        """Uploads a rolled segment to the storage service. Progress comes about once a second, the last message is the result.
-        Cancelling stops the upload and removes what was written.
+        """Uploads a rolled segment to the storage service. Progress is sent about once a second, and the
+        last message has the result. Cancelling stops the upload and deletes the partial copy.
 
         Errors:
         * `NOT_FOUND` (SEGMENT_NOT_FOUND): no rolled segment with this base offset.
@@ -114,7 +114,7 @@ class BrokerLogServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def RollSegment(self, request, context):
-        """Rolls the active segment when it holds records. Idempotent: an empty active segment stays.
+        """Rolls the active segment unless it is empty. Idempotent.
 
         Errors: only the common ones.
         """

@@ -48,8 +48,8 @@ class BrokerLogServiceStub:
     Errors: only the common ones.
     """
     CopySegment: _grpc.UnaryStreamMultiCallable[_broker_log_service_pb2.CopySegmentRequest, _broker_log_service_pb2.CopySegmentResponse]
-    """Uploads a rolled segment to the storage service. Progress comes about once a second, the last message is the result.
-    Cancelling stops the upload and removes what was written.
+    """Uploads a rolled segment to the storage service. Progress is sent about once a second, and the
+    last message has the result. Cancelling stops the upload and deletes the partial copy.
 
     Errors:
     * `NOT_FOUND` (SEGMENT_NOT_FOUND): no rolled segment with this base offset.
@@ -62,7 +62,7 @@ class BrokerLogServiceStub:
     Errors: only the common ones.
     """
     RollSegment: _grpc.UnaryUnaryMultiCallable[_broker_log_service_pb2.RollSegmentRequest, _broker_log_service_pb2.RollSegmentResponse]
-    """Rolls the active segment when it holds records. Idempotent: an empty active segment stays.
+    """Rolls the active segment unless it is empty. Idempotent.
 
     Errors: only the common ones.
     """
@@ -93,8 +93,8 @@ class BrokerLogServiceAsyncStub(BrokerLogServiceStub):
     Errors: only the common ones.
     """
     CopySegment: _aio.UnaryStreamMultiCallable[_broker_log_service_pb2.CopySegmentRequest, _broker_log_service_pb2.CopySegmentResponse]  # type: ignore[assignment]
-    """Uploads a rolled segment to the storage service. Progress comes about once a second, the last message is the result.
-    Cancelling stops the upload and removes what was written.
+    """Uploads a rolled segment to the storage service. Progress is sent about once a second, and the
+    last message has the result. Cancelling stops the upload and deletes the partial copy.
 
     Errors:
     * `NOT_FOUND` (SEGMENT_NOT_FOUND): no rolled segment with this base offset.
@@ -107,7 +107,7 @@ class BrokerLogServiceAsyncStub(BrokerLogServiceStub):
     Errors: only the common ones.
     """
     RollSegment: _aio.UnaryUnaryMultiCallable[_broker_log_service_pb2.RollSegmentRequest, _broker_log_service_pb2.RollSegmentResponse]  # type: ignore[assignment]
-    """Rolls the active segment when it holds records. Idempotent: an empty active segment stays.
+    """Rolls the active segment unless it is empty. Idempotent.
 
     Errors: only the common ones.
     """
@@ -147,8 +147,8 @@ class BrokerLogServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _broker_log_service_pb2.CopySegmentRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_abc.Iterator[_broker_log_service_pb2.CopySegmentResponse], _abc.AsyncIterator[_broker_log_service_pb2.CopySegmentResponse]]:
-        """Uploads a rolled segment to the storage service. Progress comes about once a second, the last message is the result.
-        Cancelling stops the upload and removes what was written.
+        """Uploads a rolled segment to the storage service. Progress is sent about once a second, and the
+        last message has the result. Cancelling stops the upload and deletes the partial copy.
 
         Errors:
         * `NOT_FOUND` (SEGMENT_NOT_FOUND): no rolled segment with this base offset.
@@ -173,7 +173,7 @@ class BrokerLogServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _broker_log_service_pb2.RollSegmentRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_broker_log_service_pb2.RollSegmentResponse, _abc.Awaitable[_broker_log_service_pb2.RollSegmentResponse]]:
-        """Rolls the active segment when it holds records. Idempotent: an empty active segment stays.
+        """Rolls the active segment unless it is empty. Idempotent.
 
         Errors: only the common ones.
         """

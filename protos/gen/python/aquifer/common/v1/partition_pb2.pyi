@@ -31,7 +31,7 @@ class _IsolationLevelEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Isolat
     """Decided transactions only, up to the last stable offset."""
 
 class IsolationLevel(_IsolationLevel, metaclass=_IsolationLevelEnumTypeWrapper):
-    """What a consumer sees of transactions."""
+    """Visibility of transactional records to a consumer."""
 
 ISOLATION_LEVEL_UNSPECIFIED: IsolationLevel.ValueType  # 0
 """Not given; treated as READ_UNCOMMITTED."""
@@ -160,7 +160,7 @@ Global___TopicConfig: _TypeAlias = TopicConfig  # noqa: Y015
 
 @_typing.final
 class AbortedTransaction(_message.Message):
-    """A transaction that was aborted, as consumers need it to skip its records."""
+    """An aborted transaction, whose records READ_COMMITTED consumers skip."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -211,7 +211,7 @@ class TaskPause(_message.Message):
     """Free-text reason; may be empty."""
     @_builtins.property
     def partition(self) -> Global___TopicIdPartition:
-        """The partition; absent: all of the topic."""
+        """The partition; absent: the whole topic."""
 
     def __init__(
         self,

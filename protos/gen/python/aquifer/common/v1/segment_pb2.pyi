@@ -35,7 +35,7 @@ class _RemoteLogSegmentStateEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[
     REMOTE_LOG_SEGMENT_STATE_DELETE_SEGMENT_STARTED: _RemoteLogSegmentState.ValueType  # 3
     """The copy is to be deleted; readers no longer see it."""
     REMOTE_LOG_SEGMENT_STATE_DELETE_SEGMENT_FINISHED: _RemoteLogSegmentState.ValueType  # 4
-    """The objects are gone."""
+    """The objects are deleted."""
 
 class RemoteLogSegmentState(_RemoteLogSegmentState, metaclass=_RemoteLogSegmentStateEnumTypeWrapper):
     """State of one copy of a segment. Kafka's byte ids are these values minus one."""
@@ -49,7 +49,7 @@ REMOTE_LOG_SEGMENT_STATE_COPY_SEGMENT_FINISHED: RemoteLogSegmentState.ValueType 
 REMOTE_LOG_SEGMENT_STATE_DELETE_SEGMENT_STARTED: RemoteLogSegmentState.ValueType  # 3
 """The copy is to be deleted; readers no longer see it."""
 REMOTE_LOG_SEGMENT_STATE_DELETE_SEGMENT_FINISHED: RemoteLogSegmentState.ValueType  # 4
-"""The objects are gone."""
+"""The objects are deleted."""
 Global___RemoteLogSegmentState: _TypeAlias = RemoteLogSegmentState  # noqa: Y015
 
 class _RemotePartitionDeleteState:
@@ -65,7 +65,7 @@ class _RemotePartitionDeleteStateEnumTypeWrapper(_enum_type_wrapper._EnumTypeWra
     REMOTE_PARTITION_DELETE_STATE_DELETE_PARTITION_STARTED: _RemotePartitionDeleteState.ValueType  # 2
     """Deletion is in progress; segments that are not yet deleted stay readable."""
     REMOTE_PARTITION_DELETE_STATE_DELETE_PARTITION_FINISHED: _RemotePartitionDeleteState.ValueType  # 3
-    """All segments are deleted; the partition is forgotten."""
+    """All segments are deleted; the partition's metadata is purged."""
 
 class RemotePartitionDeleteState(_RemotePartitionDeleteState, metaclass=_RemotePartitionDeleteStateEnumTypeWrapper):
     """State of the deletion of a partition's remote data. Kafka's byte ids are these values minus one."""
@@ -77,7 +77,7 @@ REMOTE_PARTITION_DELETE_STATE_DELETE_PARTITION_MARKED: RemotePartitionDeleteStat
 REMOTE_PARTITION_DELETE_STATE_DELETE_PARTITION_STARTED: RemotePartitionDeleteState.ValueType  # 2
 """Deletion is in progress; segments that are not yet deleted stay readable."""
 REMOTE_PARTITION_DELETE_STATE_DELETE_PARTITION_FINISHED: RemotePartitionDeleteState.ValueType  # 3
-"""All segments are deleted; the partition is forgotten."""
+"""All segments are deleted; the partition's metadata is purged."""
 Global___RemotePartitionDeleteState: _TypeAlias = RemotePartitionDeleteState  # noqa: Y015
 
 class _IndexType:
@@ -122,7 +122,7 @@ Global___IndexType: _TypeAlias = IndexType  # noqa: Y015
 
 @_typing.final
 class RemoteLogSegmentId(_message.Message):
-    """Names one copy of a log segment. A retry of a copy is another copy and has another id."""
+    """Identifies one copy of a log segment. Each copy attempt has a new id."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -150,7 +150,7 @@ Global___RemoteLogSegmentId: _TypeAlias = RemoteLogSegmentId  # noqa: Y015
 
 @_typing.final
 class RemoteLogSegmentMetadata(_message.Message):
-    """Everything known about one copy of a segment."""
+    """Metadata of one copy of a segment."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -202,10 +202,10 @@ class RemoteLogSegmentMetadata(_message.Message):
     custom_metadata: _builtins.bytes
     """Opaque bytes of the RemoteStorageManager, at most 128. Absent and empty differ."""
     txn_index_empty: _builtins.bool
-    """True when the segment surely holds no aborted transaction."""
+    """True if the segment is known to have no aborted transactions."""
     @_builtins.property
     def segment_id(self) -> Global___RemoteLogSegmentId:
-        """Names the copy."""
+        """Id of the copy."""
 
     @_builtins.property
     def segment_leader_epochs(self) -> _containers.ScalarMap[_builtins.int, _builtins.int]:
@@ -253,16 +253,16 @@ class RemoteLogSegmentMetadataUpdate(_message.Message):
     event_timestamp_ms: _builtins.int
     """When the change was made."""
     custom_metadata: _builtins.bytes
-    """Replaces the stored bytes, also when absent."""
+    """Replaces the stored bytes, even when absent."""
     state: Global___RemoteLogSegmentState.ValueType
     """State to move to; never COPY_SEGMENT_STARTED."""
     broker_id: _builtins.int
-    """Broker the change is for."""
+    """Broker on whose behalf the change is made."""
     reason: _builtins.str
     """Free-text reason, kept in the history."""
     @_builtins.property
     def segment_id(self) -> Global___RemoteLogSegmentId:
-        """Names the copy."""
+        """Id of the copy."""
 
     def __init__(
         self,
@@ -321,7 +321,7 @@ class StoredSegment(_message.Message):
     WRITER_VERSION_FIELD_NUMBER: _builtins.int
     CUSTOM_METADATA_FIELD_NUMBER: _builtins.int
     stored_bytes: _builtins.int
-    """Bytes in the store, all objects together."""
+    """Total size of the stored objects."""
     original_bytes: _builtins.int
     """Bytes of the original `.log` file."""
     chunk_count: _builtins.int

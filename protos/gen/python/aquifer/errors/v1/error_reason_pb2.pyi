@@ -43,13 +43,13 @@ class _ErrorReasonEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_ErrorReas
     ERROR_REASON_INVALID_SEGMENT: _ErrorReason.ValueType  # 9
     """Segment metadata breaks an invariant; the message names it. Do not retry."""
     ERROR_REASON_INVALID_OFFSET_RANGE: _ErrorReason.ValueType  # 10
-    """A range whose end lies before its start, or a negative bound. Do not retry."""
+    """A range ends before its start, or has a negative bound. Do not retry."""
     ERROR_REASON_INVALID_CONFIGURATION: _ErrorReason.ValueType  # 11
-    """A configuration key or value is refused. Metadata: `key`. Do not retry."""
+    """A configuration key or value is invalid. Metadata: `key`. Do not retry."""
     ERROR_REASON_INVALID_TOPIC: _ErrorReason.ValueType  # 12
     """The topic name is not legal in Kafka. Metadata: `topic`. Do not retry."""
     ERROR_REASON_INVALID_PARTITIONS: _ErrorReason.ValueType  # 13
-    """The number of partitions is not acceptable. Metadata: `topic`. Do not retry."""
+    """The number of partitions is invalid. Metadata: `topic`. Do not retry."""
     ERROR_REASON_INVALID_REPLICATION_FACTOR: _ErrorReason.ValueType  # 14
     """The replication factor is invalid or exceeds the number of live brokers. Metadata: `topic`."""
     ERROR_REASON_TOPIC_ALREADY_EXISTS: _ErrorReason.ValueType  # 15
@@ -133,13 +133,13 @@ ERROR_REASON_INVALID_REQUEST: ErrorReason.ValueType  # 8
 ERROR_REASON_INVALID_SEGMENT: ErrorReason.ValueType  # 9
 """Segment metadata breaks an invariant; the message names it. Do not retry."""
 ERROR_REASON_INVALID_OFFSET_RANGE: ErrorReason.ValueType  # 10
-"""A range whose end lies before its start, or a negative bound. Do not retry."""
+"""A range ends before its start, or has a negative bound. Do not retry."""
 ERROR_REASON_INVALID_CONFIGURATION: ErrorReason.ValueType  # 11
-"""A configuration key or value is refused. Metadata: `key`. Do not retry."""
+"""A configuration key or value is invalid. Metadata: `key`. Do not retry."""
 ERROR_REASON_INVALID_TOPIC: ErrorReason.ValueType  # 12
 """The topic name is not legal in Kafka. Metadata: `topic`. Do not retry."""
 ERROR_REASON_INVALID_PARTITIONS: ErrorReason.ValueType  # 13
-"""The number of partitions is not acceptable. Metadata: `topic`. Do not retry."""
+"""The number of partitions is invalid. Metadata: `topic`. Do not retry."""
 ERROR_REASON_INVALID_REPLICATION_FACTOR: ErrorReason.ValueType  # 14
 """The replication factor is invalid or exceeds the number of live brokers. Metadata: `topic`."""
 ERROR_REASON_TOPIC_ALREADY_EXISTS: ErrorReason.ValueType  # 15

@@ -26,7 +26,7 @@ if _version_not_supported:
 
 
 class RemoteLogManagerServiceStub:
-    """Decides what is copied and deleted, and reads the cold part of logs.
+    """Schedules copying and deletion, and reads remote records.
 
     Errors common to all RPCs:
     * `UNAVAILABLE` (OBJECT_STORE_UNAVAILABLE, DATABASE_UNAVAILABLE, PEER_UNAVAILABLE, NOT_READY): retry after the delay in
@@ -125,7 +125,7 @@ class RemoteLogManagerServiceStub:
 
 
 class RemoteLogManagerServiceServicer:
-    """Decides what is copied and deleted, and reads the cold part of logs.
+    """Schedules copying and deletion, and reads remote records.
 
     Errors common to all RPCs:
     * `UNAVAILABLE` (OBJECT_STORE_UNAVAILABLE, DATABASE_UNAVAILABLE, PEER_UNAVAILABLE, NOT_READY): retry after the delay in
@@ -136,8 +136,8 @@ class RemoteLogManagerServiceServicer:
     """
 
     def RegisterBroker(self, request, context):
-        """Registers a broker with the address of its BrokerLogService. Forgets what an earlier incarnation had announced. Idempotent
-        for one incarnation.
+        """Registers a broker with the address of its BrokerLogService. Discards the announcements of an
+        earlier incarnation. Idempotent for one incarnation.
 
         Errors: only the common ones.
         """
@@ -146,7 +146,7 @@ class RemoteLogManagerServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def Heartbeat(self, request, context):
-        """Keeps the registration and names partitions with newly rolled segments, which become due at once.
+        """Renews the registration, and triggers the copy tasks of partitions with newly rolled segments.
 
         Errors:
         * `NOT_FOUND` (BROKER_NOT_FOUND): not registered here. Register and announce all partitions again.
@@ -193,14 +193,15 @@ class RemoteLogManagerServiceServicer:
         * `OUT_OF_RANGE` (OFFSET_OUT_OF_RANGE): the offset is not remote.
         * `NOT_FOUND` (SEGMENT_NOT_FOUND): the segment was deleted meanwhile. Check the log start offset, then retry.
         * `RESOURCE_EXHAUSTED` (READER_QUEUE_FULL, FETCH_QUOTA): retry after the delay in `RetryInfo`.
-        * `DATA_LOSS` (CHECKSUM_MISMATCH): stored bytes are damaged. Do not retry.
+        * `DATA_LOSS` (CHECKSUM_MISMATCH): stored bytes are corrupt. Do not retry.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def PlanFetch(self, request, context):
-        """Decides the same as `Fetch` without the data; the broker then reads the records from the storage service itself.
+        """Returns the plan of a `Fetch` without the data, which the broker then reads from the storage
+        service.
 
         Errors: as `Fetch`.
         """
@@ -213,7 +214,7 @@ class RemoteLogManagerServiceServicer:
 
         Errors:
         * `RESOURCE_EXHAUSTED` (READER_QUEUE_FULL): retry after the delay in `RetryInfo`.
-        * `DATA_LOSS` (CHECKSUM_MISMATCH): stored bytes are damaged. Do not retry.
+        * `DATA_LOSS` (CHECKSUM_MISMATCH): stored bytes are corrupt. Do not retry.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -262,7 +263,7 @@ class RemoteLogManagerServiceServicer:
 
         Errors:
         * `NOT_FOUND` (PARTITION_NOT_FOUND): not registered with this manager.
-        * what the run failed with.
+        * any error raised by the run.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -272,7 +273,7 @@ class RemoteLogManagerServiceServicer:
         """Explains why segments are still local, not yet deleted, or unreadable. May read one record batch as a test; changes nothing.
 
         Errors:
-        * `NOT_FOUND` (SEGMENT_NOT_FOUND): metadata does not have the segment asked for.
+        * `NOT_FOUND` (SEGMENT_NOT_FOUND): the requested segment is not in metadata.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -393,7 +394,7 @@ def add_RemoteLogManagerServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class RemoteLogManagerService:
-    """Decides what is copied and deleted, and reads the cold part of logs.
+    """Schedules copying and deletion, and reads remote records.
 
     Errors common to all RPCs:
     * `UNAVAILABLE` (OBJECT_STORE_UNAVAILABLE, DATABASE_UNAVAILABLE, PEER_UNAVAILABLE, NOT_READY): retry after the delay in

@@ -32,8 +32,8 @@ class ClusterMetadataServiceStub:
     * `UNAVAILABLE` (DATABASE_UNAVAILABLE, NOT_READY): retry after the delay in `RetryInfo`.
     * `DEADLINE_EXCEEDED` (DEADLINE_EXCEEDED): a write may have happened; retry.
     * `INVALID_ARGUMENT` (INVALID_REQUEST): a field is missing or malformed. Do not retry.
-    * `INTERNAL` (INTERNAL): report the request id.
-    RPCs over several topics answer per topic: a `TopicResult` with the reason of its own failure.
+    * `INTERNAL` (INTERNAL): report the request id. RPCs on several topics return a `TopicResult` for
+    each, with its own error reason.
     """
 
     def __init__(self, channel):
@@ -156,8 +156,8 @@ class ClusterMetadataServiceServicer:
     * `UNAVAILABLE` (DATABASE_UNAVAILABLE, NOT_READY): retry after the delay in `RetryInfo`.
     * `DEADLINE_EXCEEDED` (DEADLINE_EXCEEDED): a write may have happened; retry.
     * `INVALID_ARGUMENT` (INVALID_REQUEST): a field is missing or malformed. Do not retry.
-    * `INTERNAL` (INTERNAL): report the request id.
-    RPCs over several topics answer per topic: a `TopicResult` with the reason of its own failure.
+    * `INTERNAL` (INTERNAL): report the request id. RPCs on several topics return a `TopicResult` for
+    each, with its own error reason.
     """
 
     def RegisterBroker(self, request, context):
@@ -204,8 +204,8 @@ class ClusterMetadataServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def DeleteTopics(self, request, context):
-        """Deletes topics. In the same transaction their remote partitions become DELETE_PARTITION_MARKED: no copy can be added to them
-        any more, and managers delete what they have until nothing is left (`ListPartitionDeletions`).
+        """Deletes topics. In the same transaction their remote partitions become DELETE_PARTITION_MARKED,
+        which blocks new copies. Managers then delete their segments (`ListPartitionDeletions`).
 
         Reasons per topic: TOPIC_NOT_FOUND.
         """
@@ -297,8 +297,8 @@ class ClusterMetadataServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def WatchClusterMetadata(self, request, context):
-        """Streams the state of the cluster, until cancelled: first a snapshot when `from_version` is 0 or too old, then every change in
-        order. A heartbeat without change comes at least every five seconds.
+        """Streams the state of the cluster, until cancelled: first a snapshot when `from_version` is 0 or
+        too old, then every change in order. A heartbeat is sent at least every five seconds.
 
         Errors: only the common ones. Resume from the last version received.
         """
@@ -307,7 +307,7 @@ class ClusterMetadataServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def AllocateProducerIds(self, request, context):
-        """Reserves a block of producer ids that is never given again.
+        """Reserves a block of producer ids, which are never reissued.
 
         Errors: only the common ones. A repeat reserves another block.
         """
@@ -338,7 +338,8 @@ class ClusterMetadataServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def DeleteOffsets(self, request, context):
-        """Deletes offsets of a group, or the whole group. Idempotent. With a coordinator as CommitOffsets.
+        """Deletes offsets of a group, or the whole group. Idempotent. The coordinator is fenced as in
+        CommitOffsets.
 
         Errors: those of CommitOffsets.
         """
@@ -497,8 +498,8 @@ class ClusterMetadataService:
     * `UNAVAILABLE` (DATABASE_UNAVAILABLE, NOT_READY): retry after the delay in `RetryInfo`.
     * `DEADLINE_EXCEEDED` (DEADLINE_EXCEEDED): a write may have happened; retry.
     * `INVALID_ARGUMENT` (INVALID_REQUEST): a field is missing or malformed. Do not retry.
-    * `INTERNAL` (INTERNAL): report the request id.
-    RPCs over several topics answer per topic: a `TopicResult` with the reason of its own failure.
+    * `INTERNAL` (INTERNAL): report the request id. RPCs on several topics return a `TopicResult` for
+    each, with its own error reason.
     """
 
     @staticmethod

@@ -32,9 +32,9 @@ class _RetentionReasonEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Reten
     RETENTION_REASON_RETENTION_TIME: _RetentionReason.ValueType  # 1
     """Its newest record is older than the retention time."""
     RETENTION_REASON_RETENTION_SIZE: _RetentionReason.ValueType  # 2
-    """The log is larger than the retention size without it."""
+    """The log reaches the retention size even without this segment."""
     RETENTION_REASON_LOG_START_OFFSET_BREACH: _RetentionReason.ValueType  # 3
-    """It lies wholly below the log start offset."""
+    """It is entirely below the log start offset."""
     RETENTION_REASON_NOT_IN_LINEAGE: _RetentionReason.ValueType  # 4
     """Its leader epochs fell out of the leader's lineage."""
     RETENTION_REASON_DELETE_UNFINISHED: _RetentionReason.ValueType  # 5
@@ -50,9 +50,9 @@ RETENTION_REASON_UNSPECIFIED: RetentionReason.ValueType  # 0
 RETENTION_REASON_RETENTION_TIME: RetentionReason.ValueType  # 1
 """Its newest record is older than the retention time."""
 RETENTION_REASON_RETENTION_SIZE: RetentionReason.ValueType  # 2
-"""The log is larger than the retention size without it."""
+"""The log reaches the retention size even without this segment."""
 RETENTION_REASON_LOG_START_OFFSET_BREACH: RetentionReason.ValueType  # 3
-"""It lies wholly below the log start offset."""
+"""It is entirely below the log start offset."""
 RETENTION_REASON_NOT_IN_LINEAGE: RetentionReason.ValueType  # 4
 """Its leader epochs fell out of the leader's lineage."""
 RETENTION_REASON_DELETE_UNFINISHED: RetentionReason.ValueType  # 5
@@ -70,7 +70,7 @@ class AddRemoteLogSegmentMetadataRequest(_message.Message):
     METADATA_FIELD_NUMBER: _builtins.int
     LEADER_EPOCH_FIELD_NUMBER: _builtins.int
     leader_epoch: _builtins.int
-    """Leader epoch of the broker this is for; absent only for importers."""
+    """Leader epoch of the writing broker; absent only for importers."""
     @_builtins.property
     def metadata(self) -> _segment_pb2.RemoteLogSegmentMetadata:
         """State COPY_SEGMENT_STARTED."""
@@ -117,7 +117,7 @@ class UpdateRemoteLogSegmentMetadataRequest(_message.Message):
     UPDATE_FIELD_NUMBER: _builtins.int
     LEADER_EPOCH_FIELD_NUMBER: _builtins.int
     leader_epoch: _builtins.int
-    """Leader epoch of the broker this is for; absent only for importers and partition deletion."""
+    """Leader epoch of the writing broker; absent only for importers and partition deletion."""
     @_builtins.property
     def update(self) -> _segment_pb2.RemoteLogSegmentMetadataUpdate:
         """The change."""
@@ -280,7 +280,7 @@ class PutRemotePartitionDeleteMetadataRequest(_message.Message):
     event_timestamp_ms: _builtins.int
     """Time of the event."""
     broker_id: _builtins.int
-    """Broker or manager that does it; -1 for none."""
+    """Broker or manager that makes the change; -1 for none."""
     @_builtins.property
     def topic_id_partition(self) -> _partition_pb2.TopicIdPartition:
         """Partition."""
@@ -348,9 +348,9 @@ class PartitionDeletion(_message.Message):
     state: _segment_pb2.RemotePartitionDeleteState.ValueType
     """DELETE_PARTITION_MARKED or DELETE_PARTITION_STARTED."""
     event_timestamp_ms: _builtins.int
-    """When it came into this state."""
+    """When it entered this state."""
     broker_id: _builtins.int
-    """Broker that it was done for; -1 for none."""
+    """Broker on whose behalf the change was made; -1 for none."""
     @_builtins.property
     def topic_id_partition(self) -> _partition_pb2.TopicIdPartition:
         """Partition, with the name that its topic had."""
@@ -483,7 +483,7 @@ Global___ListRemoteLogSegmentsAtRequest: _TypeAlias = ListRemoteLogSegmentsAtReq
 
 @_typing.final
 class ListRemoteLogSegmentsAtResponse(_message.Message):
-    """A page of a listing of a past time."""
+    """A page of a point-in-time listing."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -651,7 +651,7 @@ Global___GetSegmentRunRequest: _TypeAlias = GetSegmentRunRequest  # noqa: Y015
 
 @_typing.final
 class GetSegmentRunResponse(_message.Message):
-    """Segments that follow each other."""
+    """Contiguous segments."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -661,7 +661,9 @@ class GetSegmentRunResponse(_message.Message):
     """Whether any finished segment of the epoch from the first one on, or of a later epoch, may have a transaction index."""
     @_builtins.property
     def segments(self) -> _containers.RepeatedCompositeFieldContainer[_segment_pb2.RemoteLogSegmentMetadata]:
-        """By start offset; empty when none holds the offset. Fewer than asked for only where nothing follows without a gap."""
+        """By start offset; empty when none holds the offset. Fewer than requested only at a gap or the
+        end.
+        """
 
     def __init__(
         self,
@@ -690,7 +692,7 @@ class FindSegmentForTimestampRequest(_message.Message):
     timestamp_ms: _builtins.int
     """Timestamp."""
     min_end_offset: _builtins.int
-    """Segments that end below this offset do not count."""
+    """Segments that end below this offset are ignored."""
     @_builtins.property
     def topic_id_partition(self) -> _partition_pb2.TopicIdPartition:
         """Partition."""
@@ -963,7 +965,7 @@ class UpdateEarliestLogOffsetRequest(_message.Message):
     offset: _builtins.int
     """New log start offset."""
     leader_epoch: _builtins.int
-    """Leader epoch of the broker this is for."""
+    """Leader epoch of the writing broker."""
     @_builtins.property
     def topic_id_partition(self) -> _partition_pb2.TopicIdPartition:
         """Partition."""
@@ -1024,7 +1026,7 @@ class RetentionPolicy(_message.Message):
     local_only_bytes: _builtins.int
     """Bytes of the local log that are not remote."""
     copy_abandoned_after_ms: _builtins.int
-    """A COPY_SEGMENT_STARTED entry older than this and not in progress is garbage."""
+    """A COPY_SEGMENT_STARTED entry older than this and not in progress is deleted."""
     @_builtins.property
     def in_progress(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Segment ids of copies in progress; nothing at or after one of them is touched."""
@@ -1118,7 +1120,7 @@ Global___ListRetentionCandidatesRequest: _TypeAlias = ListRetentionCandidatesReq
 
 @_typing.final
 class ListRetentionCandidatesResponse(_message.Message):
-    """What retention deletes."""
+    """The segments that retention would delete."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1126,7 +1128,7 @@ class ListRetentionCandidatesResponse(_message.Message):
     NEW_LOG_START_OFFSET_FIELD_NUMBER: _builtins.int
     REMOTE_BYTES_FIELD_NUMBER: _builtins.int
     new_log_start_offset: _builtins.int
-    """To be set before anything is deleted; absent: does not move."""
+    """Must be applied before any deletion; absent: unchanged."""
     remote_bytes: _builtins.int
     """Bytes of finished segments in the lineage, each offset counted once."""
     @_builtins.property
@@ -1247,13 +1249,13 @@ class PartitionSummary(_message.Message):
     version: _builtins.int
     """Increases with every change of the partition; 0: nothing is known of it."""
     unchanged: _builtins.bool
-    """The version is the one that the caller knows; everything below is absent."""
+    """The version equals `known_version`; the fields below are unset."""
     earliest_log_offset: _builtins.int
     """Recorded log start offset; absent: never recorded."""
     segments: _builtins.int
-    """Segments that are not gone."""
+    """Number of segments that are not DELETE_SEGMENT_FINISHED."""
     unfinished_segments: _builtins.int
-    """Those in another state than COPY_SEGMENT_FINISHED."""
+    """How many of those are not COPY_SEGMENT_FINISHED."""
     oldest_timestamp_ms: _builtins.int
     """Lowest max timestamp of any segment, using the event time where it is unknown; -1 without segments."""
     highest_end_offset: _builtins.int
@@ -1293,7 +1295,7 @@ class SummarizePartitionsResponse(_message.Message):
     PARTITIONS_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def partitions(self) -> _containers.RepeatedCompositeFieldContainer[Global___PartitionSummary]:
-        """In the order asked."""
+        """In request order."""
 
     def __init__(
         self,
@@ -1349,12 +1351,12 @@ class WatchPartitionResponse(_message.Message):
     version: _builtins.int
     """Version after the change; strictly increasing."""
     delete_state: _segment_pb2.RemotePartitionDeleteState.ValueType
-    """State of the partition's deletion, where that changed."""
+    """State of the partition's deletion, if that changed."""
     earliest_log_offset: _builtins.int
-    """Recorded log start offset, where that changed."""
+    """Recorded log start offset, if that changed."""
     @_builtins.property
     def segment(self) -> _segment_pb2.RemoteLogSegmentMetadata:
-        """Segment after the change, where a segment changed."""
+        """Segment after the change, if a segment changed."""
 
     def __init__(
         self,
@@ -1428,13 +1430,13 @@ class SegmentEvent(_message.Message):
     to_state: _segment_pb2.RemoteLogSegmentState.ValueType
     """State after."""
     broker_id: _builtins.int
-    """Broker that it was done for."""
+    """Broker on whose behalf the change was made."""
     leader_epoch: _builtins.int
     """Leader epoch of the write, where given."""
     reason: _builtins.str
     """Reason for the deletion."""
     trace_id: _builtins.str
-    """Trace that did it; empty when not traced."""
+    """Trace id of the write; empty if it was not traced."""
     timestamp_ms: _builtins.int
     """Time of the event."""
     def __init__(
@@ -1495,7 +1497,7 @@ class UpdateTaskPausesRequest(_message.Message):
     PAUSED_BY_FIELD_NUMBER: _builtins.int
     REASON_FIELD_NUMBER: _builtins.int
     resume: _builtins.bool
-    """Resume, do not pause."""
+    """Resume instead of pausing."""
     paused_by: _builtins.str
     """Who requests the pause; at most 1,000 characters."""
     reason: _builtins.str

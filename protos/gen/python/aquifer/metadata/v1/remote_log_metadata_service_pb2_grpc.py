@@ -175,7 +175,8 @@ class RemoteLogMetadataServiceServicer:
 
         Errors:
         * `INVALID_ARGUMENT` (INVALID_SEGMENT): the state is not COPY_SEGMENT_STARTED, or the id is known with other content.
-        * `FAILED_PRECONDITION` (STALE_LEADER_EPOCH): a higher leader epoch has been seen. Refresh leadership.
+        * `FAILED_PRECONDITION` (STALE_LEADER_EPOCH): a higher leader epoch has been seen. Refresh
+        leadership.
         * `FAILED_PRECONDITION` (INVALID_PARTITION_TRANSITION): the partition is being deleted.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
@@ -188,7 +189,8 @@ class RemoteLogMetadataServiceServicer:
         Errors:
         * `NOT_FOUND` (SEGMENT_NOT_FOUND): unknown segment.
         * `FAILED_PRECONDITION` (INVALID_SEGMENT_TRANSITION): forbidden; metadata has `from` and `to`.
-        * `FAILED_PRECONDITION` (STALE_LEADER_EPOCH): a higher leader epoch has been seen. Refresh leadership.
+        * `FAILED_PRECONDITION` (STALE_LEADER_EPOCH): a higher leader epoch has been seen. Refresh
+        leadership.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -308,7 +310,7 @@ class RemoteLogMetadataServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def GetEarliestLogOffset(self, request, context):
-        """The log start offset that the leader recorded; absent when it never did.
+        """Returns the log start offset that the leader recorded, if any.
 
         Errors: only the common ones.
         """
@@ -320,14 +322,16 @@ class RemoteLogMetadataServiceServicer:
         """Raises the recorded log start offset; a lower value changes nothing.
 
         Errors:
-        * `FAILED_PRECONDITION` (STALE_LEADER_EPOCH): a higher leader epoch has been seen. Refresh leadership.
+        * `FAILED_PRECONDITION` (STALE_LEADER_EPOCH): a higher leader epoch has been seen. Refresh
+        leadership.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ListRetentionCandidates(self, request, context):
-        """Decides what retention deletes now, oldest first, each offset of the lineage counted once. Changes nothing.
+        """Lists the segments that retention would delete now, oldest first, counting each offset of the
+        lineage once. Changes nothing.
 
         Errors: only the common ones.
         """

@@ -46,7 +46,8 @@ class RemoteLogMetadataServiceStub:
 
     Errors:
     * `INVALID_ARGUMENT` (INVALID_SEGMENT): the state is not COPY_SEGMENT_STARTED, or the id is known with other content.
-    * `FAILED_PRECONDITION` (STALE_LEADER_EPOCH): a higher leader epoch has been seen. Refresh leadership.
+    * `FAILED_PRECONDITION` (STALE_LEADER_EPOCH): a higher leader epoch has been seen. Refresh
+      leadership.
     * `FAILED_PRECONDITION` (INVALID_PARTITION_TRANSITION): the partition is being deleted.
     """
     UpdateRemoteLogSegmentMetadata: _grpc.UnaryUnaryMultiCallable[_remote_log_metadata_service_pb2.UpdateRemoteLogSegmentMetadataRequest, _remote_log_metadata_service_pb2.UpdateRemoteLogSegmentMetadataResponse]
@@ -55,7 +56,8 @@ class RemoteLogMetadataServiceStub:
     Errors:
     * `NOT_FOUND` (SEGMENT_NOT_FOUND): unknown segment.
     * `FAILED_PRECONDITION` (INVALID_SEGMENT_TRANSITION): forbidden; metadata has `from` and `to`.
-    * `FAILED_PRECONDITION` (STALE_LEADER_EPOCH): a higher leader epoch has been seen. Refresh leadership.
+    * `FAILED_PRECONDITION` (STALE_LEADER_EPOCH): a higher leader epoch has been seen. Refresh
+      leadership.
     """
     GetRemoteLogSegmentMetadata: _grpc.UnaryUnaryMultiCallable[_remote_log_metadata_service_pb2.GetRemoteLogSegmentMetadataRequest, _remote_log_metadata_service_pb2.GetRemoteLogSegmentMetadataResponse]
     """Finds the finished segment that holds an offset for a leader epoch; a response without metadata means there is none.
@@ -123,7 +125,7 @@ class RemoteLogMetadataServiceStub:
     Errors: only the common ones.
     """
     GetEarliestLogOffset: _grpc.UnaryUnaryMultiCallable[_remote_log_metadata_service_pb2.GetEarliestLogOffsetRequest, _remote_log_metadata_service_pb2.GetEarliestLogOffsetResponse]
-    """The log start offset that the leader recorded; absent when it never did.
+    """Returns the log start offset that the leader recorded, if any.
 
     Errors: only the common ones.
     """
@@ -131,10 +133,12 @@ class RemoteLogMetadataServiceStub:
     """Raises the recorded log start offset; a lower value changes nothing.
 
     Errors:
-    * `FAILED_PRECONDITION` (STALE_LEADER_EPOCH): a higher leader epoch has been seen. Refresh leadership.
+    * `FAILED_PRECONDITION` (STALE_LEADER_EPOCH): a higher leader epoch has been seen. Refresh
+      leadership.
     """
     ListRetentionCandidates: _grpc.UnaryUnaryMultiCallable[_remote_log_metadata_service_pb2.ListRetentionCandidatesRequest, _remote_log_metadata_service_pb2.ListRetentionCandidatesResponse]
-    """Decides what retention deletes now, oldest first, each offset of the lineage counted once. Changes nothing.
+    """Lists the segments that retention would delete now, oldest first, counting each offset of the
+    lineage once. Changes nothing.
 
     Errors: only the common ones.
     """
@@ -193,7 +197,8 @@ class RemoteLogMetadataServiceAsyncStub(RemoteLogMetadataServiceStub):
 
     Errors:
     * `INVALID_ARGUMENT` (INVALID_SEGMENT): the state is not COPY_SEGMENT_STARTED, or the id is known with other content.
-    * `FAILED_PRECONDITION` (STALE_LEADER_EPOCH): a higher leader epoch has been seen. Refresh leadership.
+    * `FAILED_PRECONDITION` (STALE_LEADER_EPOCH): a higher leader epoch has been seen. Refresh
+      leadership.
     * `FAILED_PRECONDITION` (INVALID_PARTITION_TRANSITION): the partition is being deleted.
     """
     UpdateRemoteLogSegmentMetadata: _aio.UnaryUnaryMultiCallable[_remote_log_metadata_service_pb2.UpdateRemoteLogSegmentMetadataRequest, _remote_log_metadata_service_pb2.UpdateRemoteLogSegmentMetadataResponse]  # type: ignore[assignment]
@@ -202,7 +207,8 @@ class RemoteLogMetadataServiceAsyncStub(RemoteLogMetadataServiceStub):
     Errors:
     * `NOT_FOUND` (SEGMENT_NOT_FOUND): unknown segment.
     * `FAILED_PRECONDITION` (INVALID_SEGMENT_TRANSITION): forbidden; metadata has `from` and `to`.
-    * `FAILED_PRECONDITION` (STALE_LEADER_EPOCH): a higher leader epoch has been seen. Refresh leadership.
+    * `FAILED_PRECONDITION` (STALE_LEADER_EPOCH): a higher leader epoch has been seen. Refresh
+      leadership.
     """
     GetRemoteLogSegmentMetadata: _aio.UnaryUnaryMultiCallable[_remote_log_metadata_service_pb2.GetRemoteLogSegmentMetadataRequest, _remote_log_metadata_service_pb2.GetRemoteLogSegmentMetadataResponse]  # type: ignore[assignment]
     """Finds the finished segment that holds an offset for a leader epoch; a response without metadata means there is none.
@@ -270,7 +276,7 @@ class RemoteLogMetadataServiceAsyncStub(RemoteLogMetadataServiceStub):
     Errors: only the common ones.
     """
     GetEarliestLogOffset: _aio.UnaryUnaryMultiCallable[_remote_log_metadata_service_pb2.GetEarliestLogOffsetRequest, _remote_log_metadata_service_pb2.GetEarliestLogOffsetResponse]  # type: ignore[assignment]
-    """The log start offset that the leader recorded; absent when it never did.
+    """Returns the log start offset that the leader recorded, if any.
 
     Errors: only the common ones.
     """
@@ -278,10 +284,12 @@ class RemoteLogMetadataServiceAsyncStub(RemoteLogMetadataServiceStub):
     """Raises the recorded log start offset; a lower value changes nothing.
 
     Errors:
-    * `FAILED_PRECONDITION` (STALE_LEADER_EPOCH): a higher leader epoch has been seen. Refresh leadership.
+    * `FAILED_PRECONDITION` (STALE_LEADER_EPOCH): a higher leader epoch has been seen. Refresh
+      leadership.
     """
     ListRetentionCandidates: _aio.UnaryUnaryMultiCallable[_remote_log_metadata_service_pb2.ListRetentionCandidatesRequest, _remote_log_metadata_service_pb2.ListRetentionCandidatesResponse]  # type: ignore[assignment]
-    """Decides what retention deletes now, oldest first, each offset of the lineage counted once. Changes nothing.
+    """Lists the segments that retention would delete now, oldest first, counting each offset of the
+    lineage once. Changes nothing.
 
     Errors: only the common ones.
     """
@@ -343,7 +351,8 @@ class RemoteLogMetadataServiceServicer(metaclass=_abc_1.ABCMeta):
 
         Errors:
         * `INVALID_ARGUMENT` (INVALID_SEGMENT): the state is not COPY_SEGMENT_STARTED, or the id is known with other content.
-        * `FAILED_PRECONDITION` (STALE_LEADER_EPOCH): a higher leader epoch has been seen. Refresh leadership.
+        * `FAILED_PRECONDITION` (STALE_LEADER_EPOCH): a higher leader epoch has been seen. Refresh
+          leadership.
         * `FAILED_PRECONDITION` (INVALID_PARTITION_TRANSITION): the partition is being deleted.
         """
 
@@ -358,7 +367,8 @@ class RemoteLogMetadataServiceServicer(metaclass=_abc_1.ABCMeta):
         Errors:
         * `NOT_FOUND` (SEGMENT_NOT_FOUND): unknown segment.
         * `FAILED_PRECONDITION` (INVALID_SEGMENT_TRANSITION): forbidden; metadata has `from` and `to`.
-        * `FAILED_PRECONDITION` (STALE_LEADER_EPOCH): a higher leader epoch has been seen. Refresh leadership.
+        * `FAILED_PRECONDITION` (STALE_LEADER_EPOCH): a higher leader epoch has been seen. Refresh
+          leadership.
         """
 
     @_abc_1.abstractmethod
@@ -504,7 +514,7 @@ class RemoteLogMetadataServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _remote_log_metadata_service_pb2.GetEarliestLogOffsetRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_remote_log_metadata_service_pb2.GetEarliestLogOffsetResponse, _abc.Awaitable[_remote_log_metadata_service_pb2.GetEarliestLogOffsetResponse]]:
-        """The log start offset that the leader recorded; absent when it never did.
+        """Returns the log start offset that the leader recorded, if any.
 
         Errors: only the common ones.
         """
@@ -518,7 +528,8 @@ class RemoteLogMetadataServiceServicer(metaclass=_abc_1.ABCMeta):
         """Raises the recorded log start offset; a lower value changes nothing.
 
         Errors:
-        * `FAILED_PRECONDITION` (STALE_LEADER_EPOCH): a higher leader epoch has been seen. Refresh leadership.
+        * `FAILED_PRECONDITION` (STALE_LEADER_EPOCH): a higher leader epoch has been seen. Refresh
+          leadership.
         """
 
     @_abc_1.abstractmethod
@@ -527,7 +538,8 @@ class RemoteLogMetadataServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _remote_log_metadata_service_pb2.ListRetentionCandidatesRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_remote_log_metadata_service_pb2.ListRetentionCandidatesResponse, _abc.Awaitable[_remote_log_metadata_service_pb2.ListRetentionCandidatesResponse]]:
-        """Decides what retention deletes now, oldest first, each offset of the lineage counted once. Changes nothing.
+        """Lists the segments that retention would delete now, oldest first, counting each offset of the
+        lineage once. Changes nothing.
 
         Errors: only the common ones.
         """

@@ -76,7 +76,7 @@ class _CheckOutcomeEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_CheckOut
     """The store lacks a required feature and cannot be used."""
 
 class CheckOutcome(_CheckOutcome, metaclass=_CheckOutcomeEnumTypeWrapper):
-    """What a check has found."""
+    """Outcome of a store check."""
 
 CHECK_OUTCOME_UNSPECIFIED: CheckOutcome.ValueType  # 0
 """Never valid."""
@@ -210,7 +210,7 @@ class CopyLogSegmentDataRequest(_message.Message):
 
     @_builtins.property
     def chunk(self) -> Global___CopyChunk:
-        """Every further message but the last."""
+        """Every message between the first and the last."""
 
     @_builtins.property
     def finish(self) -> Global___CopyFinish:
@@ -244,13 +244,15 @@ class CopyLogSegmentDataResponse(_message.Message):
     LOG_SHA256_FIELD_NUMBER: _builtins.int
     REMOTE_LOG_INDEX_FIELD_NUMBER: _builtins.int
     custom_metadata: _builtins.bytes
-    """Opaque bytes to keep with the segment's metadata, at most 128; absent for nothing."""
+    """Opaque bytes to keep with the segment's metadata, at most 128; absent if there are none."""
     stored_bytes: _builtins.int
-    """Bytes written to the store, all objects together."""
+    """Total bytes written to the store."""
     log_sha256: _builtins.str
     """Hex SHA-256 of the original `.log` bytes."""
     remote_log_index: _builtins.bytes
-    """The remote log index that was stored with the segment; absent when it is large or the segment was copied before: `FetchIndex` has it."""
+    """The remote log index that was stored with the segment; absent if it is large or the segment was
+    already stored. Use `FetchIndex` then.
+    """
     def __init__(
         self,
         *,
@@ -361,7 +363,7 @@ class FetchRecordsRequest(_message.Message):
 
     @_builtins.property
     def next_segment(self) -> _segment_pb2.RemoteLogSegmentMetadata:
-        """The segment that a sequential reader asks for next, so that read-ahead may cross into it."""
+        """The following segment, so that read-ahead can continue into it."""
 
     def __init__(
         self,
@@ -384,7 +386,7 @@ Global___FetchRecordsRequest: _TypeAlias = FetchRecordsRequest  # noqa: Y015
 
 @_typing.final
 class FetchRecordsResponse(_message.Message):
-    """A piece of the batches; may cut a batch, the concatenation does not."""
+    """A piece of the record data. A batch may span messages."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -585,7 +587,7 @@ Global___VerifySegmentRequest: _TypeAlias = VerifySegmentRequest  # noqa: Y015
 
 @_typing.final
 class VerifyFinding(_message.Message):
-    """Something wrong with a stored segment."""
+    """A defect in a stored segment."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -637,12 +639,12 @@ class VerifySegmentResponse(_message.Message):
     verified_bytes: _builtins.int
     """Stored bytes checked so far."""
     total_bytes: _builtins.int
-    """Stored bytes in all."""
+    """Total stored bytes."""
     done: _builtins.bool
     """True in the last message."""
     @_builtins.property
     def findings(self) -> _containers.RepeatedCompositeFieldContainer[Global___VerifyFinding]:
-        """Findings since the message before."""
+        """Findings since the previous message."""
 
     def __init__(
         self,
@@ -803,7 +805,7 @@ Global___WarmSegmentRequest: _TypeAlias = WarmSegmentRequest  # noqa: Y015
 
 @_typing.final
 class WarmSegmentResponse(_message.Message):
-    """Progress of a warming."""
+    """Progress of cache warming."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -863,7 +865,7 @@ class CheckStoreResponse(_message.Message):
     name: _builtins.str
     """Name of the check, for example `conditional-put`."""
     outcome: Global___CheckOutcome.ValueType
-    """What it has found."""
+    """Outcome of the check."""
     message: _builtins.str
     """Human-readable description."""
     duration_ms: _builtins.int

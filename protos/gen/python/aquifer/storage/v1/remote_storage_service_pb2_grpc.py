@@ -147,20 +147,23 @@ class RemoteStorageServiceServicer:
         Errors:
         * `NOT_FOUND` (SEGMENT_NOT_FOUND): the segment is not in the store.
         * `OUT_OF_RANGE` (POSITION_PAST_END): `start_position` is past the end.
-        * `DATA_LOSS` (CHECKSUM_MISMATCH): stored bytes are damaged; metadata names segment, chunk and position.
+        * `DATA_LOSS` (CHECKSUM_MISMATCH): stored bytes are corrupt; metadata names segment, chunk and
+        position.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def FetchRecords(self, request, context):
-        """Reads whole record batches from the one that holds an offset, or the next one after a hole. An empty stream means that no
-        batch is left at or after the offset, or that the first one is larger than `max_bytes` without `min_one_batch`.
+        """Reads wgap record batches from the one that holds an offset, or the next one after a hole. An
+        empty stream means that no batch is left at or after the offset, or that the first one is
+        larger than `max_bytes` without `min_one_batch`.
 
         Errors:
         * `NOT_FOUND` (SEGMENT_NOT_FOUND): the segment is not in the store.
         * `OUT_OF_RANGE` (OFFSET_OUT_OF_RANGE): the offset is outside the segment.
-        * `DATA_LOSS` (CHECKSUM_MISMATCH): stored bytes are damaged; metadata names segment, chunk and position.
+        * `DATA_LOSS` (CHECKSUM_MISMATCH): stored bytes are corrupt; metadata names segment, chunk and
+        position.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -171,15 +174,16 @@ class RemoteStorageServiceServicer:
 
         Errors:
         * `NOT_FOUND` (SEGMENT_NOT_FOUND): the segment is not in the store.
-        * `NOT_FOUND` (INDEX_NOT_FOUND): the segment has no such index; a missing transaction index is this, never empty.
-        * `DATA_LOSS` (CHECKSUM_MISMATCH): stored bytes are damaged.
+        * `NOT_FOUND` (INDEX_NOT_FOUND): the segment has no such index; a missing transaction index
+        gives this error, never an empty stream.
+        * `DATA_LOSS` (CHECKSUM_MISMATCH): stored bytes are corrupt.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def DeleteLogSegmentData(self, request, context):
-        """Deletes every object of a segment. Idempotent: already gone is success.
+        """Deletes every object of a segment. Succeeds if they are already deleted.
 
         Errors: only the common ones. After `UNAVAILABLE` some objects may be gone already; retry.
         """
@@ -198,7 +202,8 @@ class RemoteStorageServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def VerifySegment(self, request, context):
-        """Reads everything of a segment back and checks every checksum. Damage is a finding, not an error.
+        """Reads a whole segment and verifies every checksum. Corruption is reported as a finding, not an
+        error.
 
         Errors:
         * `NOT_FOUND` (SEGMENT_NOT_FOUND): the segment is not in the store.
@@ -223,7 +228,7 @@ class RemoteStorageServiceServicer:
 
         Errors:
         * `NOT_FOUND` (SEGMENT_NOT_FOUND): the segment is not in the store.
-        * `DATA_LOSS` (CHECKSUM_MISMATCH): the manifest is damaged.
+        * `DATA_LOSS` (CHECKSUM_MISMATCH): the manifest is corrupt.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -235,8 +240,9 @@ class RemoteStorageServiceServicer:
 
         Errors:
         * `NOT_FOUND` (SEGMENT_NOT_FOUND): the segment is not in the store.
-        * `INVALID_ARGUMENT` (INVALID_OFFSET_RANGE): the positions are not a range.
-        * `DATA_LOSS` (CHECKSUM_MISMATCH): stored bytes are damaged; metadata names segment, chunk and position.
+        * `INVALID_ARGUMENT` (INVALID_OFFSET_RANGE): the range of positions is invalid.
+        * `DATA_LOSS` (CHECKSUM_MISMATCH): stored bytes are corrupt; metadata names segment, chunk and
+        position.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

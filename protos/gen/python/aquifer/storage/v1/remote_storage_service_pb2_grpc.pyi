@@ -64,27 +64,31 @@ class RemoteStorageServiceStub:
     Errors:
     * `NOT_FOUND` (SEGMENT_NOT_FOUND): the segment is not in the store.
     * `OUT_OF_RANGE` (POSITION_PAST_END): `start_position` is past the end.
-    * `DATA_LOSS` (CHECKSUM_MISMATCH): stored bytes are damaged; metadata names segment, chunk and position.
+    * `DATA_LOSS` (CHECKSUM_MISMATCH): stored bytes are corrupt; metadata names segment, chunk and
+      position.
     """
     FetchRecords: _grpc.UnaryStreamMultiCallable[_remote_storage_service_pb2.FetchRecordsRequest, _remote_storage_service_pb2.FetchRecordsResponse]
-    """Reads whole record batches from the one that holds an offset, or the next one after a hole. An empty stream means that no
-    batch is left at or after the offset, or that the first one is larger than `max_bytes` without `min_one_batch`.
+    """Reads wgap record batches from the one that holds an offset, or the next one after a hole. An
+    empty stream means that no batch is left at or after the offset, or that the first one is
+    larger than `max_bytes` without `min_one_batch`.
 
     Errors:
     * `NOT_FOUND` (SEGMENT_NOT_FOUND): the segment is not in the store.
     * `OUT_OF_RANGE` (OFFSET_OUT_OF_RANGE): the offset is outside the segment.
-    * `DATA_LOSS` (CHECKSUM_MISMATCH): stored bytes are damaged; metadata names segment, chunk and position.
+    * `DATA_LOSS` (CHECKSUM_MISMATCH): stored bytes are corrupt; metadata names segment, chunk and
+      position.
     """
     FetchIndex: _grpc.UnaryStreamMultiCallable[_remote_storage_service_pb2.FetchIndexRequest, _remote_storage_service_pb2.FetchIndexResponse]
     """Reads a whole index.
 
     Errors:
     * `NOT_FOUND` (SEGMENT_NOT_FOUND): the segment is not in the store.
-    * `NOT_FOUND` (INDEX_NOT_FOUND): the segment has no such index; a missing transaction index is this, never empty.
-    * `DATA_LOSS` (CHECKSUM_MISMATCH): stored bytes are damaged.
+    * `NOT_FOUND` (INDEX_NOT_FOUND): the segment has no such index; a missing transaction index
+      gives this error, never an empty stream.
+    * `DATA_LOSS` (CHECKSUM_MISMATCH): stored bytes are corrupt.
     """
     DeleteLogSegmentData: _grpc.UnaryUnaryMultiCallable[_remote_storage_service_pb2.DeleteLogSegmentDataRequest, _remote_storage_service_pb2.DeleteLogSegmentDataResponse]
-    """Deletes every object of a segment. Idempotent: already gone is success.
+    """Deletes every object of a segment. Succeeds if they are already deleted.
 
     Errors: only the common ones. After `UNAVAILABLE` some objects may be gone already; retry.
     """
@@ -95,7 +99,8 @@ class RemoteStorageServiceStub:
     * `NOT_FOUND` (SEGMENT_NOT_FOUND): the segment, or its log, is not in the store.
     """
     VerifySegment: _grpc.UnaryStreamMultiCallable[_remote_storage_service_pb2.VerifySegmentRequest, _remote_storage_service_pb2.VerifySegmentResponse]
-    """Reads everything of a segment back and checks every checksum. Damage is a finding, not an error.
+    """Reads a whole segment and verifies every checksum. Corruption is reported as a finding, not an
+    error.
 
     Errors:
     * `NOT_FOUND` (SEGMENT_NOT_FOUND): the segment is not in the store.
@@ -112,7 +117,7 @@ class RemoteStorageServiceStub:
 
     Errors:
     * `NOT_FOUND` (SEGMENT_NOT_FOUND): the segment is not in the store.
-    * `DATA_LOSS` (CHECKSUM_MISMATCH): the manifest is damaged.
+    * `DATA_LOSS` (CHECKSUM_MISMATCH): the manifest is corrupt.
     """
     WarmSegment: _grpc.UnaryStreamMultiCallable[_remote_storage_service_pb2.WarmSegmentRequest, _remote_storage_service_pb2.WarmSegmentResponse]
     """Loads a range of a segment into this replica's caches until they are full. Chunks in use are not evicted, and unread warmed
@@ -120,8 +125,9 @@ class RemoteStorageServiceStub:
 
     Errors:
     * `NOT_FOUND` (SEGMENT_NOT_FOUND): the segment is not in the store.
-    * `INVALID_ARGUMENT` (INVALID_OFFSET_RANGE): the positions are not a range.
-    * `DATA_LOSS` (CHECKSUM_MISMATCH): stored bytes are damaged; metadata names segment, chunk and position.
+    * `INVALID_ARGUMENT` (INVALID_OFFSET_RANGE): the range of positions is invalid.
+    * `DATA_LOSS` (CHECKSUM_MISMATCH): stored bytes are corrupt; metadata names segment, chunk and
+      position.
     """
     CheckStore: _grpc.UnaryStreamMultiCallable[_remote_storage_service_pb2.CheckStoreRequest, _remote_storage_service_pb2.CheckStoreResponse]
     """Tests the object store features that segments need. Writes a few objects under `.aquifer-check/` and deletes them. A store
@@ -179,27 +185,31 @@ class RemoteStorageServiceAsyncStub(RemoteStorageServiceStub):
     Errors:
     * `NOT_FOUND` (SEGMENT_NOT_FOUND): the segment is not in the store.
     * `OUT_OF_RANGE` (POSITION_PAST_END): `start_position` is past the end.
-    * `DATA_LOSS` (CHECKSUM_MISMATCH): stored bytes are damaged; metadata names segment, chunk and position.
+    * `DATA_LOSS` (CHECKSUM_MISMATCH): stored bytes are corrupt; metadata names segment, chunk and
+      position.
     """
     FetchRecords: _aio.UnaryStreamMultiCallable[_remote_storage_service_pb2.FetchRecordsRequest, _remote_storage_service_pb2.FetchRecordsResponse]  # type: ignore[assignment]
-    """Reads whole record batches from the one that holds an offset, or the next one after a hole. An empty stream means that no
-    batch is left at or after the offset, or that the first one is larger than `max_bytes` without `min_one_batch`.
+    """Reads wgap record batches from the one that holds an offset, or the next one after a hole. An
+    empty stream means that no batch is left at or after the offset, or that the first one is
+    larger than `max_bytes` without `min_one_batch`.
 
     Errors:
     * `NOT_FOUND` (SEGMENT_NOT_FOUND): the segment is not in the store.
     * `OUT_OF_RANGE` (OFFSET_OUT_OF_RANGE): the offset is outside the segment.
-    * `DATA_LOSS` (CHECKSUM_MISMATCH): stored bytes are damaged; metadata names segment, chunk and position.
+    * `DATA_LOSS` (CHECKSUM_MISMATCH): stored bytes are corrupt; metadata names segment, chunk and
+      position.
     """
     FetchIndex: _aio.UnaryStreamMultiCallable[_remote_storage_service_pb2.FetchIndexRequest, _remote_storage_service_pb2.FetchIndexResponse]  # type: ignore[assignment]
     """Reads a whole index.
 
     Errors:
     * `NOT_FOUND` (SEGMENT_NOT_FOUND): the segment is not in the store.
-    * `NOT_FOUND` (INDEX_NOT_FOUND): the segment has no such index; a missing transaction index is this, never empty.
-    * `DATA_LOSS` (CHECKSUM_MISMATCH): stored bytes are damaged.
+    * `NOT_FOUND` (INDEX_NOT_FOUND): the segment has no such index; a missing transaction index
+      gives this error, never an empty stream.
+    * `DATA_LOSS` (CHECKSUM_MISMATCH): stored bytes are corrupt.
     """
     DeleteLogSegmentData: _aio.UnaryUnaryMultiCallable[_remote_storage_service_pb2.DeleteLogSegmentDataRequest, _remote_storage_service_pb2.DeleteLogSegmentDataResponse]  # type: ignore[assignment]
-    """Deletes every object of a segment. Idempotent: already gone is success.
+    """Deletes every object of a segment. Succeeds if they are already deleted.
 
     Errors: only the common ones. After `UNAVAILABLE` some objects may be gone already; retry.
     """
@@ -210,7 +220,8 @@ class RemoteStorageServiceAsyncStub(RemoteStorageServiceStub):
     * `NOT_FOUND` (SEGMENT_NOT_FOUND): the segment, or its log, is not in the store.
     """
     VerifySegment: _aio.UnaryStreamMultiCallable[_remote_storage_service_pb2.VerifySegmentRequest, _remote_storage_service_pb2.VerifySegmentResponse]  # type: ignore[assignment]
-    """Reads everything of a segment back and checks every checksum. Damage is a finding, not an error.
+    """Reads a whole segment and verifies every checksum. Corruption is reported as a finding, not an
+    error.
 
     Errors:
     * `NOT_FOUND` (SEGMENT_NOT_FOUND): the segment is not in the store.
@@ -227,7 +238,7 @@ class RemoteStorageServiceAsyncStub(RemoteStorageServiceStub):
 
     Errors:
     * `NOT_FOUND` (SEGMENT_NOT_FOUND): the segment is not in the store.
-    * `DATA_LOSS` (CHECKSUM_MISMATCH): the manifest is damaged.
+    * `DATA_LOSS` (CHECKSUM_MISMATCH): the manifest is corrupt.
     """
     WarmSegment: _aio.UnaryStreamMultiCallable[_remote_storage_service_pb2.WarmSegmentRequest, _remote_storage_service_pb2.WarmSegmentResponse]  # type: ignore[assignment]
     """Loads a range of a segment into this replica's caches until they are full. Chunks in use are not evicted, and unread warmed
@@ -235,8 +246,9 @@ class RemoteStorageServiceAsyncStub(RemoteStorageServiceStub):
 
     Errors:
     * `NOT_FOUND` (SEGMENT_NOT_FOUND): the segment is not in the store.
-    * `INVALID_ARGUMENT` (INVALID_OFFSET_RANGE): the positions are not a range.
-    * `DATA_LOSS` (CHECKSUM_MISMATCH): stored bytes are damaged; metadata names segment, chunk and position.
+    * `INVALID_ARGUMENT` (INVALID_OFFSET_RANGE): the range of positions is invalid.
+    * `DATA_LOSS` (CHECKSUM_MISMATCH): stored bytes are corrupt; metadata names segment, chunk and
+      position.
     """
     CheckStore: _aio.UnaryStreamMultiCallable[_remote_storage_service_pb2.CheckStoreRequest, _remote_storage_service_pb2.CheckStoreResponse]  # type: ignore[assignment]
     """Tests the object store features that segments need. Writes a few objects under `.aquifer-check/` and deletes them. A store
@@ -303,7 +315,8 @@ class RemoteStorageServiceServicer(metaclass=_abc_1.ABCMeta):
         Errors:
         * `NOT_FOUND` (SEGMENT_NOT_FOUND): the segment is not in the store.
         * `OUT_OF_RANGE` (POSITION_PAST_END): `start_position` is past the end.
-        * `DATA_LOSS` (CHECKSUM_MISMATCH): stored bytes are damaged; metadata names segment, chunk and position.
+        * `DATA_LOSS` (CHECKSUM_MISMATCH): stored bytes are corrupt; metadata names segment, chunk and
+          position.
         """
 
     @_abc_1.abstractmethod
@@ -312,13 +325,15 @@ class RemoteStorageServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _remote_storage_service_pb2.FetchRecordsRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_abc.Iterator[_remote_storage_service_pb2.FetchRecordsResponse], _abc.AsyncIterator[_remote_storage_service_pb2.FetchRecordsResponse]]:
-        """Reads whole record batches from the one that holds an offset, or the next one after a hole. An empty stream means that no
-        batch is left at or after the offset, or that the first one is larger than `max_bytes` without `min_one_batch`.
+        """Reads wgap record batches from the one that holds an offset, or the next one after a hole. An
+        empty stream means that no batch is left at or after the offset, or that the first one is
+        larger than `max_bytes` without `min_one_batch`.
 
         Errors:
         * `NOT_FOUND` (SEGMENT_NOT_FOUND): the segment is not in the store.
         * `OUT_OF_RANGE` (OFFSET_OUT_OF_RANGE): the offset is outside the segment.
-        * `DATA_LOSS` (CHECKSUM_MISMATCH): stored bytes are damaged; metadata names segment, chunk and position.
+        * `DATA_LOSS` (CHECKSUM_MISMATCH): stored bytes are corrupt; metadata names segment, chunk and
+          position.
         """
 
     @_abc_1.abstractmethod
@@ -331,8 +346,9 @@ class RemoteStorageServiceServicer(metaclass=_abc_1.ABCMeta):
 
         Errors:
         * `NOT_FOUND` (SEGMENT_NOT_FOUND): the segment is not in the store.
-        * `NOT_FOUND` (INDEX_NOT_FOUND): the segment has no such index; a missing transaction index is this, never empty.
-        * `DATA_LOSS` (CHECKSUM_MISMATCH): stored bytes are damaged.
+        * `NOT_FOUND` (INDEX_NOT_FOUND): the segment has no such index; a missing transaction index
+          gives this error, never an empty stream.
+        * `DATA_LOSS` (CHECKSUM_MISMATCH): stored bytes are corrupt.
         """
 
     @_abc_1.abstractmethod
@@ -341,7 +357,7 @@ class RemoteStorageServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _remote_storage_service_pb2.DeleteLogSegmentDataRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_remote_storage_service_pb2.DeleteLogSegmentDataResponse, _abc.Awaitable[_remote_storage_service_pb2.DeleteLogSegmentDataResponse]]:
-        """Deletes every object of a segment. Idempotent: already gone is success.
+        """Deletes every object of a segment. Succeeds if they are already deleted.
 
         Errors: only the common ones. After `UNAVAILABLE` some objects may be gone already; retry.
         """
@@ -364,7 +380,8 @@ class RemoteStorageServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _remote_storage_service_pb2.VerifySegmentRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_abc.Iterator[_remote_storage_service_pb2.VerifySegmentResponse], _abc.AsyncIterator[_remote_storage_service_pb2.VerifySegmentResponse]]:
-        """Reads everything of a segment back and checks every checksum. Damage is a finding, not an error.
+        """Reads a whole segment and verifies every checksum. Corruption is reported as a finding, not an
+        error.
 
         Errors:
         * `NOT_FOUND` (SEGMENT_NOT_FOUND): the segment is not in the store.
@@ -393,7 +410,7 @@ class RemoteStorageServiceServicer(metaclass=_abc_1.ABCMeta):
 
         Errors:
         * `NOT_FOUND` (SEGMENT_NOT_FOUND): the segment is not in the store.
-        * `DATA_LOSS` (CHECKSUM_MISMATCH): the manifest is damaged.
+        * `DATA_LOSS` (CHECKSUM_MISMATCH): the manifest is corrupt.
         """
 
     @_abc_1.abstractmethod
@@ -407,8 +424,9 @@ class RemoteStorageServiceServicer(metaclass=_abc_1.ABCMeta):
 
         Errors:
         * `NOT_FOUND` (SEGMENT_NOT_FOUND): the segment is not in the store.
-        * `INVALID_ARGUMENT` (INVALID_OFFSET_RANGE): the positions are not a range.
-        * `DATA_LOSS` (CHECKSUM_MISMATCH): stored bytes are damaged; metadata names segment, chunk and position.
+        * `INVALID_ARGUMENT` (INVALID_OFFSET_RANGE): the range of positions is invalid.
+        * `DATA_LOSS` (CHECKSUM_MISMATCH): stored bytes are corrupt; metadata names segment, chunk and
+          position.
         """
 
     @_abc_1.abstractmethod
