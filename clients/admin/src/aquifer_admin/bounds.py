@@ -3,10 +3,10 @@
 from typing import Final
 
 MAX_INT32: Final = 2**31 - 1
-"""Partitions, numbers of them, and positions in segments."""
+"""Upper bound of partition numbers, partition counts and segment positions."""
 MAX_INT64: Final = 2**63 - 1
 """Offsets."""
 MAX_REPLICAS: Final = 10_000
-"""What Kafka's client library takes."""
+"""The limit of Kafka's client library."""
 MAX_SECONDS: Final = 7 * 86_400
 """Upper bound of a call deadline: one week."""

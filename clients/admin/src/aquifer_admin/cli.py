@@ -80,13 +80,13 @@ def main(arguments: list[str] | None = None) -> int:
 
 
 def _give_up_output() -> None:
-    """Python would try once more to write what is left when the process ends, and complain."""
+    """Prevents Python from retrying the failed write at exit and printing a warning."""
     with open(os.devnull, "w") as nowhere:
         os.dup2(nowhere.fileno(), sys.stdout.fileno())
 
 
 def _check_text(arguments: list[str]) -> None:
-    """Refuses what the terminal's encoding made no text of: no name of a topic is like that, and no request could carry it."""
+    """Rejects undecodable arguments, which no request could carry."""
     for each in arguments:
         if not each.isascii() and each != each.encode(errors="ignore").decode():
             raise typer.BadParameter(f"{each!a} is not valid UTF-8")
@@ -94,7 +94,7 @@ def _check_text(arguments: list[str]) -> None:
 
 def _refuse(error: typer.TyperException) -> int:
     text = error.format_message()
-    # Without text it is the help that was asked for by giving no command.
+    # An error without text means that no command was given and help was shown.
     if text:
         hint = " (`--help` shows the usage)" if error.exit_code == 2 else ""
         _fail(f"{text}{hint}")

@@ -151,7 +151,7 @@ async def read_segments(
 async def read_segments_at(
     peer: Peer, partition: partition_pb2.TopicIdPartition, at_ms: int
 ) -> list[segment_pb2.RemoteLogSegmentMetadata]:
-    """Every segment of a partition that was not gone at a past time, as it was then.
+    """A partition's segments as they were at a past time.
 
     Raises:
         OffsetOutOfRangeError: the history does not reach back that far.
@@ -169,7 +169,7 @@ async def read_segments_of_all(
     partitions: Sequence[partition_pb2.TopicIdPartition],
     at_ms: int | None = None,
 ) -> list[list[segment_pb2.RemoteLogSegmentMetadata]]:
-    """Segments of many partitions, in their order, a few partitions at a time; now, or at a past time."""
+    """Current or past segments of many partitions, in order, with bounded concurrency."""
     return await in_parallel(
         read_segments(peer, partition)
         if at_ms is None
@@ -179,7 +179,7 @@ async def read_segments_of_all(
 
 
 async def in_parallel(calls: Iterable[Coroutine[Any, Any, T]]) -> list[T]:
-    """Results in the order of the calls; the first failure ends the others and is raised as it is."""
+    """Returns results in call order. The first failure cancels the rest and is raised unwrapped."""
     slots = asyncio.Semaphore(_MAX_CONCURRENT_CALLS)
     coroutines = list(calls)
 
@@ -193,7 +193,7 @@ async def in_parallel(calls: Iterable[Coroutine[Any, Any, T]]) -> list[T]:
     except ExceptionGroup as failures:
         raise failures.exceptions[0] from None
     finally:
-        # Those that were waiting for a slot when another one failed: Python complains about what is never awaited.
+        # Close the coroutines that never started, to avoid "never awaited" warnings.
         for call in coroutines:
             call.close()
     return [task.result() for task in tasks]

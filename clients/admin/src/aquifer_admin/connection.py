@@ -17,7 +17,7 @@ Res = TypeVar("Res")
 
 
 class Role(StrEnum):
-    """A service of the suite."""
+    """An Aquifer service."""
 
     METADATA = "metadata"
     MANAGER = "manager"
@@ -77,9 +77,9 @@ class Peer:
         """Calls a unary RPC.
 
         Args:
-            method: of a stub.
+            method: the stub method.
             request: the message.
-            timeout_s: the deadline; None: that of every call.
+            timeout_s: the deadline; None uses the default.
             once: never retry: a retry would only report the effect of the first attempt.
 
         Raises:
@@ -157,7 +157,7 @@ class Session:
         return self._peer(role, self.options.addresses(role))
 
     def replicas(self, role: Role) -> list[Peer]:
-        """Each replica of a service on its own."""
+        """One peer per replica of a service."""
         return [self._peer(role, (address,)) for address in self.options.addresses(role)]
 
     def broker(self, address: str) -> Peer:
@@ -177,7 +177,7 @@ class Session:
 
 
 def cause(error: AquiferError) -> str:
-    """The text of an error in one line; of a failed connection only what the operating system said."""
+    """An error as one line; for a failed connection, only the operating system's message."""
     text = " ".join(error.message.split())
     if error.reason is not ErrorReason.PEER_UNAVAILABLE:
         return text

@@ -124,7 +124,7 @@ def topic_outcome(result: cluster_pb2.TopicResult) -> Document:
 
 
 def partition_state(state: manager_pb2.PartitionState, manager: str) -> Document:
-    """A partition as its manager works on it, with the five offsets."""
+    """A partition's state in its manager, including its offsets."""
     where = state.topic_id_partition
     tasks = [task_state(task) for task in state.tasks]
     failing = [task for task in tasks if task["last_error_reason"] is not None]
@@ -157,7 +157,7 @@ def partition_state(state: manager_pb2.PartitionState, manager: str) -> Document
 
 
 def task_pause(pause: partition_pb2.TaskPause) -> Document:
-    """Something that an operator paused; without partition the whole topic."""
+    """A pause; without a partition it covers the whole topic."""
     of_partition = pause.HasField("partition")
     return {
         "topic": pause.topic,
@@ -213,7 +213,7 @@ def remote_totals(segments: Iterable[segment_pb2.RemoteLogSegmentMetadata]) -> t
 
 
 def enum_name(enum: Any, number: int, prefix: str) -> str:
-    """Name of a value of the contracts, without what all names begin with; the number for one that this version does not know."""
+    """Name of a protobuf enum value without its prefix, or its number if unknown."""
     known = dict(zip(enum.values(), enum.keys(), strict=True))
     return str(known.get(number, number)).removeprefix(prefix)
 

@@ -31,9 +31,9 @@ class Outcomes:
     """Results per segment.
 
     Attributes:
-        rows: documents of those that it was done with, well or badly.
+        rows: documents of the processed segments, including those with findings.
         deleted: ids of segments deleted since they were listed.
-        errors: those that it was not done with.
+        errors: the segments that could not be processed.
     """
 
     rows: list[Document]
@@ -45,7 +45,7 @@ class Outcomes:
         return {"segments": self.rows, "deleted": self.deleted, "errors": self.errors}
 
     def below(self, body: RenderableType, undone: str) -> RenderableType:
-        """A report for people, with what is missing from it; `undone` is a title."""
+        """Appends the unprocessed segments to a report, under the title `undone`."""
         parts = [body]
         if self.deleted:
             parts.append(f"Deleted during the run: {', '.join(self.deleted)}")
@@ -60,16 +60,16 @@ async def each_segment(
     work: Callable[[segment_pb2.RemoteLogSegmentMetadata], Awaitable[Document]],
     is_bad: Callable[[Document], bool] = lambda _: False,
 ) -> Outcomes:
-    """Does the work for each; one that is deleted meanwhile cannot be bad.
+    """Runs `work` on each segment. A segment deleted concurrently is not a failure.
 
     Args:
-        session: with the metadata service, which is asked about what is bad or not there.
+        session: used to check whether a bad or missing segment has been deleted.
         segments: as they were listed.
-        work: makes the document of one.
-        is_bad: whether a document says that something is wrong with the segment.
+        work: processes one segment and returns its document.
+        is_bad: whether a document reports a problem.
 
     Raises:
-        AquiferError: nothing could be done; of the first segment.
+        AquiferError: every segment failed; the first error.
     """
     deleted: list[str] = []
 

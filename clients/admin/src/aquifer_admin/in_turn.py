@@ -12,15 +12,15 @@ T = TypeVar("T")
 async def in_turn(
     subjects: Sequence[S], work: Callable[[S], Awaitable[T]]
 ) -> tuple[list[T], list[tuple[S, AquiferError]]]:
-    """Does the work for each; a failure with one hides nothing of what was found, or done, with the others.
+    """Runs `work` on each subject in order, keeping the other results if one fails.
 
     If a service is unavailable, the remaining items fail with the same error without being tried.
 
     Returns:
-        Results, and the subjects without one with the reason.
+        The results, and the failed subjects with their errors.
 
     Raises:
-        AquiferError: there is no result; of the first subject.
+        AquiferError: every subject failed; the first error.
     """
     done: list[T] = []
     failed: list[tuple[S, AquiferError]] = []

@@ -20,7 +20,8 @@ async def read_partitions(
     """State of all partitions of all managers, or of some, each partition once."""
     peers = session.replicas(Role.MANAGER) if managers is None else managers
     listings = await in_parallel(_read_listing(peer, topic) for peer in peers)
-    # A partition that moved may still be listed by its old manager; the one of the leader counts.
+    # A partition that moved may still be listed by its old manager; the leader's manager takes
+    # precedence.
     best: dict[tuple[str, int], Document] = {}
     for row in (row for listing in listings for row in listing):
         key = (row["topic_id"], row["partition"])
@@ -48,7 +49,7 @@ async def _read_listing(peer: Peer, topic: str) -> list[Document]:
 async def managers_of(
     session: Session, where: partition_pb2.TopicIdPartition
 ) -> list[tuple[Peer, manager_pb2.PartitionState]]:
-    """The managers that know a partition, the one that works for its leader first."""
+    """The managers that know a partition, the leader's manager first."""
     known: list[tuple[Peer, manager_pb2.PartitionState]] = []
     request = manager_pb2.DescribePartitionRequest(topic_id_partition=where)
     for peer in session.replicas(Role.MANAGER):
@@ -64,7 +65,7 @@ async def managers_of(
 async def find_manager(
     session: Session, where: partition_pb2.TopicIdPartition
 ) -> tuple[Peer, manager_pb2.PartitionState]:
-    """The manager that works for the partition's leader, else one that knows the partition."""
+    """The manager of the partition's leader, or else any that knows the partition."""
     known = await managers_of(session, where)
     if not known:
         raise RemoteResourceNotFoundError(

@@ -11,7 +11,7 @@ from aquifer.common.v1 import segment_pb2
 STARTED: Final = segment_pb2.REMOTE_LOG_SEGMENT_STATE_COPY_SEGMENT_STARTED
 FINISHED: Final = segment_pb2.REMOTE_LOG_SEGMENT_STATE_COPY_SEGMENT_FINISHED
 
-# A copy that began longer ago is none that a broker is about to finish by itself.
+# An older copy is assumed to be abandoned by its broker.
 ABANDONED_AFTER_MS: Final = 3_600_000
 
 PartitionKey = tuple[str, str, int]
@@ -21,18 +21,18 @@ class Action(StrEnum):
     """Planned action for a stored segment."""
 
     ADD = "add"
-    """Metadata does not know it: it is added and finished."""
+    """Not in metadata: add and finish it."""
     FINISH = "finish"
-    """Metadata knows it as begun long ago, as an interrupted rebuild leaves it: it is finished."""
+    """Started long ago, as after an interrupted rebuild: finish it."""
     KNOWN = "known"
-    """Metadata knows it, in whatever state: nothing is done."""
+    """Already in metadata, in any state: skip it."""
     SUPERSEDED = "superseded"
-    """Another segment of the same lineage holds all of its offsets: nothing is done; a scrub deletes it."""
+    """Covered by another segment of the same lineage: skip it. A scrub deletes it."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PlannedSegment:
-    """A stored segment and what becomes of it."""
+    """A stored segment and its planned action."""
 
     stored: segment_pb2.StoredSegment
     action: Action
@@ -44,7 +44,7 @@ class PlannedSegment:
 
 
 def partition_key(metadata: segment_pb2.RemoteLogSegmentMetadata) -> PartitionKey:
-    """Names the partition: topic, topic id, number."""
+    """Topic, topic id and partition number."""
     where = metadata.segment_id.topic_id_partition
     return where.topic, where.topic_id, where.partition
 
@@ -66,11 +66,11 @@ def plan_partition(
     *,
     offline: bool = False,
 ) -> list[PlannedSegment]:
-    """Decides about the stored segments of one partition, in the order of their start offsets.
+    """Plans an action for each of the stored segments of one partition, in the order of their start offsets.
 
     Args:
-        stored: what the store holds of the partition.
-        known: what metadata knows of it.
+        stored: the partition's segments in the store.
+        known: the partition's segments in metadata.
         now_ms: wall clock.
         offline: no broker node is running, so the database may be a backup and its rows out of date.
     """
@@ -80,7 +80,7 @@ def plan_partition(
         stored_ids = {each.metadata.segment_id.id for each in stored}
         kept = [each for each in kept if each.segment_id.id in stored_ids]
     planned = []
-    # The longer of two that begin alike first: it supersedes the other.
+    # For equal start offsets, the longer segment sorts first and supersedes the other.
     for each in sorted(stored, key=_longest_first):
         metadata = each.metadata
         row = rows.get(metadata.segment_id.id)

@@ -26,7 +26,7 @@ from aquifer_admin.rebuild_plan import (
 )
 
 _REASON = "rebuilt from the object store"
-# Listing reads one manifest after the other.
+# A listing reads the manifests sequentially.
 _LISTING_S = 24 * 3600.0
 
 
@@ -39,7 +39,7 @@ class Holdings:
 
 
 async def read_holdings(peer: Peer, topic: str | None, progress: Progress) -> Holdings:
-    """Every segment of the store, or of one topic name; damaged manifests do not hide the others."""
+    """Every segment of the store, or of one topic name; corrupt manifests do not hide the others."""
     stub = RemoteStorageServiceStub(peer.channel)
     request = storage_pb2.ListStoredSegmentsRequest(prefix=f"{topic}-" if topic else "")
     bar = progress.add_task("reading manifests", total=None)
@@ -62,7 +62,7 @@ async def read_holdings(peer: Peer, topic: str | None, progress: Progress) -> Ho
 async def plan(
     peer: Peer, segments: Sequence[segment_pb2.StoredSegment], *, offline: bool = False
 ) -> dict[PartitionKey, list[PlannedSegment]]:
-    """What to do with each stored segment, partition by partition."""
+    """Plans an action for each stored segment, by partition."""
     stored = by_partition(segments)
     keys = sorted(stored)
     known = await in_parallel(read_segments(peer, _partition(key)) for key in keys)

@@ -26,7 +26,7 @@ from rich.text import Text
 
 from aquifer_admin.documents import Document
 
-# What is piped must not be wrapped at the width of a terminal that is not there.
+# Do not wrap piped output.
 _WIDTH_WITHOUT_TERMINAL = 240
 _WIDTH_UNBOUNDED = 100_000
 
@@ -34,7 +34,7 @@ _UNITS = ("B", "KiB", "MiB", "GiB", "TiB", "PiB")
 
 
 class OutputError(Exception):
-    """The response cannot be written to where it should go; the text says why."""
+    """The output cannot be written."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -49,7 +49,7 @@ class Report:
 
 
 def as_text(value: Any) -> str:
-    """Any value of a document."""
+    """Formats any document value."""
     if value is None:
         return "-"
     if isinstance(value, bool):
@@ -103,7 +103,7 @@ class Column:
     """A column of a table: a field of the rows' documents, and how it is shown.
 
     Attributes:
-        wraps: for long texts; other columns stay in one line, also where the terminal is too narrow for the table.
+        wraps: wraps long text; other columns never wrap, even in a narrow terminal.
         bad: values to be marked.
     """
 
@@ -118,7 +118,7 @@ class Column:
 def table(
     title: str, columns: Sequence[Column], rows: Sequence[Document], *, caption: str | None = None
 ) -> RenderableType:
-    """One line per row; `none` when there is none."""
+    """One line per row, or `none` if there are no rows."""
     if not rows:
         return Text(f"{title}: none")
     made = Table(
@@ -137,7 +137,7 @@ def table(
             column.header,
             justify=column.justify,
             overflow="fold",
-            # Columns whose width is given are not measured cell by cell, which takes half of the time of a long table.
+            # A fixed width avoids measuring every cell, which takes half the time for a long table.
             width=None if column.wraps else widest,
             no_wrap=not column.wraps,
         )
@@ -163,7 +163,7 @@ def details(title: str, columns: Sequence[Column], document: Document) -> Render
 
 
 def stacked(*parts: RenderableType) -> RenderableType:
-    """Parts under each other, with an empty line between; in a text, brackets are brackets and no markup."""
+    """Stacks parts with blank lines between them. Strings are not parsed as markup."""
     spaced: list[RenderableType] = []
     for part in parts:
         spaced.extend((Text(part) if isinstance(part, str) else part, Text()))
@@ -175,7 +175,7 @@ def emit(report: Report, *, as_json: bool) -> None:
 
     Raises:
         BrokenPipeError: the pipe was closed; the CLI framework then exits silently with 1.
-        OutputError: it takes no more.
+        OutputError: the write failed.
     """
     try:
         _write(report, as_json=as_json)

@@ -35,10 +35,10 @@ async def finished_segments(
 async def find_segment(
     session: Session, segment_id: str, topic: str | None, partition: int | None
 ) -> segment_pb2.RemoteLogSegmentMetadata:
-    """Looks for an id through the listings, of all topics when none is named.
+    """Searches the listings for an id, in all topics unless one is given.
 
     Raises:
-        RemoteResourceNotFoundError: it is in none of them.
+        RemoteResourceNotFoundError: the segment was not found.
         BadParameter: the id is invalid.
     """
     check_id(segment_id)
@@ -60,7 +60,7 @@ async def find_segment(
 async def partitions_to_search(
     session: Session, topic: str | None, partition: int | None
 ) -> list[partition_pb2.TopicIdPartition]:
-    """Partitions that a search is narrowed to; all that there are when no topic is named.
+    """The partitions to search; all of them if no topic is given.
 
     Raises:
         RemoteResourceNotFoundError: there is no such topic or partition.
@@ -74,10 +74,10 @@ async def partitions_to_search(
 def deleted_partition(
     topic: str | None, topic_id: str, partition: int | None
 ) -> partition_pb2.TopicIdPartition:
-    """A partition as given: the cluster does not know it any more.
+    """Builds a deleted topic's partition from the arguments alone.
 
     Raises:
-        BadParameter: something is missing.
+        BadParameter: a required option is missing.
     """
     check_id(topic_id)
     if topic is None or partition is None:
@@ -98,7 +98,7 @@ def check_id(segment_id: str) -> None:
 
 
 def unknown_segment(segment_id: str) -> RemoteResourceNotFoundError:
-    """The failure of a search."""
+    """The error for a segment that was not found."""
     return RemoteResourceNotFoundError(
         f"segment {segment_id} was not found in the topics searched; see `aquifer segments list TOPIC`",
         reason=ErrorReason.SEGMENT_NOT_FOUND,

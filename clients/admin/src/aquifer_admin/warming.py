@@ -14,7 +14,7 @@ from aquifer_admin.documents import Document
 from aquifer_admin.each_segment import each_segment
 from aquifer_admin.render import Column, Report, as_bytes, progress_by_bytes, table
 
-# A warming reads from the store: it gets the time that this rate needs on top of --timeout.
+# The time to read a segment at this rate is added to --timeout.
 _SLOWEST_BYTES_PER_SECOND = 1024 * 1024
 
 _WARMED = (

@@ -34,12 +34,12 @@ if TYPE_CHECKING:
 class ClusterMetadataClient:
     """Client of the cluster metadata; an async context manager.
 
-    What a broker does for itself (leases, in-sync replicas, producer ids) is not here: it belongs to the broker. Every method
-    raises `UnavailableError` when no metadata service answers.
+    Broker-only RPCs (leases, ISR changes, producer ids) are not exposed. Every method raises
+    `UnavailableError` if no metadata service responds.
     """
 
     def __init__(self, channel: Channel) -> None:
-        """Takes a channel over and closes it at the end."""
+        """Takes ownership of the channel."""
         self._channel = channel
         self._stub: ClusterMetadataServiceAsyncStub = ClusterMetadataServiceStub(channel)
 
@@ -61,7 +61,7 @@ class ClusterMetadataClient:
         await self._channel.close()
 
     async def snapshot(self) -> ClusterSnapshot:
-        """The whole cluster as it is now."""
+        """The current state of the cluster."""
         request = pb.WatchClusterMetadataRequest(accepts_parts=True)
         answers = call_stream(self._stub.WatchClusterMetadata, request)
         async with aclosing(whole_changes(answers)) as changes:
@@ -73,7 +73,7 @@ class ClusterMetadataClient:
     async def create_topics(
         self, topics: Sequence[NewTopic], *, validate_only: bool = False
     ) -> list[TopicResult]:
-        """Outcomes in the order given. Not repeated by itself: a second try would meet the topics of the first."""
+        """Creates topics and returns results in order. Not retried, because it is not idempotent."""
         request = pb.CreateTopicsRequest(
             topics=map(new_topic_to_pb, topics), validate_only=validate_only
         )
@@ -84,7 +84,9 @@ class ClusterMetadataClient:
     async def delete_topics(
         self, names: Collection[str] = (), topic_ids: Collection[KafkaUuid] = ()
     ) -> list[TopicResult]:
-        """Outcomes, names first, then ids. Remote data is deleted later, by the manager. Not repeated by itself."""
+        """Deletes topics and returns results for names, then ids. The manager deletes remote data
+        later. Not retried.
+        """
         request = pb.DeleteTopicsRequest(names=names, topic_ids=map(str, topic_ids))
         await self._channel.until_connected()
         answer = await call_unary(self._stub.DeleteTopics, request, retry=False)
@@ -93,7 +95,7 @@ class ClusterMetadataClient:
     async def create_partitions(
         self, total_counts: Mapping[str, int], *, validate_only: bool = False
     ) -> list[TopicResult]:
-        """Raises the number of partitions of topics (name -> number afterwards). Not repeated by itself."""
+        """Adds partitions to topics (name -> new total). Not retried."""
         request = pb.CreatePartitionsRequest(
             topics=[
                 pb.NewPartitions(name=name, total_count=count)
@@ -113,20 +115,20 @@ class ClusterMetadataClient:
         *,
         validate_only: bool = False,
     ) -> dict[str, str]:
-        """Sets settings, or takes them back to their defaults (None), all or none. Idempotent.
+        """Atomically sets configs, or resets those given as None. Idempotent.
 
         Args:
-            resource: kind of what is configured.
+            resource: the resource type.
             name: topic name, or broker id; empty for the default of all brokers.
             changes: setting -> value.
             validate_only: check only.
 
         Returns:
-            What is set afterwards.
+            The explicitly set configs after the change.
 
         Raises:
             RemoteResourceNotFoundError: no such topic.
-            InvalidConfigurationError: a setting or value is refused.
+            InvalidConfigurationError: a setting or value is invalid.
         """
         request = pb.AlterConfigsRequest(
             resource_type=pb.ConfigResourceType.ValueType(resource),

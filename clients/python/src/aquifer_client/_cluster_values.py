@@ -28,7 +28,7 @@ class Endpoint:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Broker:
-    """A broker; `alive` says whether its lease is."""
+    """A broker; `alive` is true while its lease is valid."""
 
     broker_id: int
     incarnation: str
@@ -52,7 +52,7 @@ class Partition:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Topic:
-    """A topic; `configs` holds what was set, without defaults."""
+    """A topic; `configs` holds only explicitly set values."""
 
     topic_id: KafkaUuid
     name: str
@@ -60,7 +60,7 @@ class Topic:
     configs: Mapping[str, str]
 
     def id_of(self, partition: int) -> TopicIdPartition:
-        """The full name of one of its partitions."""
+        """The `TopicIdPartition` of one of its partitions."""
         return TopicIdPartition(self.topic_id, self.name, partition)
 
 
@@ -87,7 +87,7 @@ class NewTopic:
         num_partitions, replication_factor: -1 takes the cluster's default.
         assignments: partition -> replicas, instead of the two numbers.
         configs: settings other than the defaults.
-        topic_id: of a topic whose remote segments are known already, after a rebuild or to take a deletion back; None: a new one.
+        topic_id: an id to reuse, after a rebuild or to undo a deletion; None generates one.
     """
 
     name: str
@@ -100,7 +100,7 @@ class NewTopic:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TopicResult:
-    """Outcome for one topic; `reason` is None when it was done."""
+    """Outcome for one topic; `reason` is None on success."""
 
     name: str
     topic_id: KafkaUuid | None

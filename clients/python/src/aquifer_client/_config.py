@@ -42,9 +42,9 @@ class RemoteRoleConfig:
 
     Attributes:
         endpoints: `endpoints`, addresses as host:port, separated by commas.
-        deadline_s: `deadline.ms` (30000), of calls with one answer.
-        stream_deadline_s: `stream.deadline.ms` (600000), of calls that move the bytes of a segment.
-        max_attempts: `max.attempts` (5), of one call, the first included.
+        deadline_s: `deadline.ms` (30000), for unary calls.
+        stream_deadline_s: `stream.deadline.ms` (600000), for segment transfers.
+        max_attempts: `max.attempts` (5), per call, including the first.
         tls: `tls.ca.file`, `tls.certificate.file`, `tls.key.file`, `tls.server.name`; plaintext without any.
     """
 
@@ -59,7 +59,8 @@ class RemoteRoleConfig:
         """Parse a plugin's properties, without their prefix.
 
         Raises:
-            InvalidConfigurationError: a key is unknown, `endpoints` is missing, or a value is refused.
+            InvalidConfigurationError: a key is unknown, `endpoints` is missing, or a value is
+                invalid.
         """
         for key in configs:
             if key not in _KNOWN and key not in _PASSED_ALONG:

@@ -9,7 +9,7 @@ from aquifer_client._config import RemoteRoleConfig
 
 
 class Connection:
-    """A channel that is made by `configure` and gone after `close`."""
+    """A channel that `configure` opens and `close` closes."""
 
     def __init__(self) -> None:
         self._config: RemoteRoleConfig | None = None
@@ -19,7 +19,7 @@ class Connection:
         """Connects as configured.
 
         Raises:
-            InvalidConfigurationError: refused properties, or configured already.
+            InvalidConfigurationError: the properties are invalid, or it is already configured.
         """
         if self._channel is not None:
             raise InvalidConfigurationError("already configured; create a new instance")
@@ -32,7 +32,7 @@ class Connection:
         """The parsed configuration.
 
         Raises:
-            InvalidConfigurationError: nothing yet.
+            InvalidConfigurationError: it is not configured yet.
         """
         if self._config is None:
             raise InvalidConfigurationError("not configured yet; call configure first")

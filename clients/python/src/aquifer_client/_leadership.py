@@ -9,7 +9,7 @@ from aquifer_rpc import convert
 
 __all__ = ["leadership_requests", "stop_requests"]
 
-# With the longest names some 1.5 MB; a message may have 4 MiB.
+# About 1.5 MB with the longest names; the message limit is 4 MiB.
 _PER_MESSAGE: Final = 5_000
 
 T = TypeVar("T")
@@ -18,7 +18,7 @@ T = TypeVar("T")
 def leadership_requests(
     leaders: Mapping[TopicIdPartition, int], followers: Collection[TopicIdPartition]
 ) -> Iterator[pb.OnPartitionLeadershipChangesRequest]:
-    """Requests that say it together, in any order."""
+    """Splits a leadership change into requests that can be sent in any order."""
     for led in _parts(list(leaders.items())):
         yield pb.OnPartitionLeadershipChangesRequest(
             leaders=[
@@ -35,7 +35,7 @@ def leadership_requests(
 
 
 def stop_requests(partitions: Collection[TopicIdPartition]) -> Iterator[pb.OnStopPartitionsRequest]:
-    """Requests that say it together, in any order."""
+    """Splits a leadership change into requests that can be sent in any order."""
     for stopped in _parts(list(partitions)):
         yield pb.OnStopPartitionsRequest(partitions=list(map(convert.tip_to_pb, stopped)))
 

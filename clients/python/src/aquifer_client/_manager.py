@@ -38,12 +38,12 @@ _RUN_DEADLINE_S = 600.0
 class RemoteLogManagerClient:
     """Client of one manager or its replicas; an async context manager.
 
-    What a broker announces about itself (registration, leadership, settings) is not here: it belongs to the broker.
-    Every method raises the errors that the contract names, and `UnavailableError` when no manager answers.
+    Broker-only RPCs (registration, leadership, configs) are not exposed. Every method raises the
+    errors listed in the .proto file, and `UnavailableError` if no manager responds.
     """
 
     def __init__(self, channel: Channel) -> None:
-        """Takes a channel over and closes it at the end."""
+        """Takes ownership of the channel."""
         self._channel = channel
         self._stub: RemoteLogManagerServiceAsyncStub = RemoteLogManagerServiceStub(channel)
 
@@ -77,7 +77,7 @@ class RemoteLogManagerClient:
         return partition_state_from_pb(answer.partition)
 
     async def list_partitions(self, topic: str = "") -> AsyncIterator[PartitionState]:
-        """All partitions registered with the manager; with `topic` only those of it."""
+        """All partitions registered with the manager, optionally only those of `topic`."""
         pages = call_stream(self._stub.ListPartitions, pb.ListPartitionsRequest(topic=topic))
         async with aclosing(pages):
             async for page in pages:
@@ -85,7 +85,7 @@ class RemoteLogManagerClient:
                     yield partition_state_from_pb(partition)
 
     async def watch_partitions(self, topic: str = "") -> AsyncIterator[PartitionState]:
-        """All partitions, then each one whenever it changes, without end; raises when the watch breaks."""
+        """Yields all partitions, then each change, indefinitely. Raises if the watch fails."""
         pages = call_stream(
             self._stub.WatchPartitions,
             pb.WatchPartitionsRequest(topic=topic),
@@ -104,17 +104,17 @@ class RemoteLogManagerClient:
         dry_run: bool = False,
         deadline_s: float = _RUN_DEADLINE_S,
     ) -> tuple[TaskAction, ...]:
-        """Runs a task now and returns what it did when the run has ended; not repeated by itself.
+        """Runs a task now, waits for it and returns its actions. Not retried.
 
         Args:
-            topic_id_partition: whose task.
-            task: which one.
-            dry_run: say what would be done, change nothing; for expirations and scrubs.
+            topic_id_partition: the partition.
+            task: the task type.
+            dry_run: report the actions without applying them; for expiration and scrubs.
             deadline_s: how long the run may take.
 
         Raises:
             RemoteResourceNotFoundError: not registered with this manager.
-            AquiferError: what the run failed with.
+            AquiferError: the run failed.
         """
         request = pb.RunTaskRequest(
             topic_id_partition=convert.tip_to_pb(topic_id_partition),
@@ -135,13 +135,14 @@ class RemoteLogManagerClient:
         """Stops copies and expirations until they are resumed; runs in flight complete. Idempotent.
 
         Args:
-            partitions: to pause.
-            topics: to pause as a whole, by name.
+            partitions: partitions to pause.
+            topics: names of whole topics to pause.
             paused_by: human-readable name of the requester.
-            reason: why, for people.
+            reason: free text stored with the pause.
 
         Returns:
-            Whether metadata has it, so that it holds at all managers and after restarts; otherwise one manager remembers it.
+            True if the pause is stored in metadata, and so applies to all managers and survives
+                restarts; False if it is only in one manager's memory.
         """
         request = pb.PauseTasksRequest(
             partitions=map(convert.tip_to_pb, partitions),
@@ -154,7 +155,7 @@ class RemoteLogManagerClient:
     async def resume_tasks(
         self, partitions: Collection[TopicIdPartition] = (), topics: Collection[str] = ()
     ) -> bool:
-        """Ends a pause. Idempotent. Answers whether metadata has it, as for pauses."""
+        """Ends a pause. Idempotent. Returns whether the change is durable, like `pause_tasks`."""
         request = pb.ResumeTasksRequest(
             partitions=map(convert.tip_to_pb, partitions), topics=topics
         )
@@ -171,7 +172,7 @@ class RemoteLogManagerClient:
         min_one_batch: bool = True,
         isolation: IsolationLevel = IsolationLevel.READ_UNCOMMITTED,
     ) -> RemoteFetchPlan:
-        """What `fetch` would read, without the data.
+        """Returns the plan of a `fetch`, without the data.
 
         Raises:
             OffsetOutOfRangeError, RemoteResourceNotFoundError, QuotaExceededError: as `fetch`.
@@ -201,22 +202,22 @@ class RemoteLogManagerClient:
         min_one_batch: bool = True,
         isolation: IsolationLevel = IsolationLevel.READ_UNCOMMITTED,
     ) -> AsyncGenerator[bytes, None]:
-        """Record batches of the cold part, from the one that holds the offset; the pieces together are whole batches.
+        """Yields remote record batches, starting with the one that contains the offset. A batch may span pieces.
 
         Args:
             topic_id_partition: the partition.
-            leader_epoch: that the lineage has for the offset.
+            leader_epoch: the lineage's epoch for the offset.
             fetch_offset: first offset wanted.
-            max_bytes: most bytes to return.
+            max_bytes: maximum bytes to return.
             lineage: leader epoch -> start offset, of the leader.
             min_one_batch: return the first batch even when it is larger.
-            isolation: what is seen of transactions; the records of aborted ones are in the bytes anyway.
+            isolation: the isolation level. Aborted records are returned at either level.
 
         Raises:
             OffsetOutOfRangeError: the offset is not remote.
             RemoteResourceNotFoundError: the segment was deleted meanwhile.
-            QuotaExceededError: `retry_after_ms` says when to come back.
-            CorruptDataError: stored bytes are damaged.
+            QuotaExceededError: retry after `retry_after_ms`.
+            CorruptDataError: stored bytes are corrupt.
         """
         request = pb.FetchRequest(
             topic_id_partition=convert.tip_to_pb(topic_id_partition),
@@ -244,10 +245,10 @@ class RemoteLogManagerClient:
         log_start_offset: int,
         local_log_start_offset: int,
     ) -> FoundOffset | None:
-        """The first remote record at or after a timestamp; None when none is remote, and the local log is to be searched.
+        """The first remote record at or after a timestamp; None if the local log must be searched.
 
         Raises:
-            QuotaExceededError: too many reads wait; `retry_after_ms` says when to come back.
+            QuotaExceededError: the reader queue is full; retry after `retry_after_ms`.
         """
         request = pb.FindOffsetForTimestampRequest(
             topic_id_partition=convert.tip_to_pb(topic_id_partition),

@@ -10,7 +10,7 @@ from aquifer_rpc import convert
 
 
 class TaskType(IntEnum):
-    """Tasks of a partition; values as in the contract. `UNKNOWN` is one that only a newer manager has."""
+    """Task types, with their protobuf values. `UNKNOWN` stands for a newer manager's type."""
 
     UNKNOWN = 0
     COPY = 1
@@ -48,7 +48,7 @@ class PartitionState:
     """State of one partition as its manager sees it.
 
     Attributes:
-        leader: whether this manager works for the leader.
+        leader: whether the leader is registered with this manager.
         log_start_offset: first offset, including remote data.
         local_log_start_offset: first local offset.
         highest_remote_offset: last copied offset; None when nothing is remote.
@@ -79,7 +79,7 @@ class PartitionState:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TaskAction:
-    """Something a run of a task did, or would do.
+    """An action or finding of a task run.
 
     Attributes:
         action: `copied`, `deleted`, `missing`, `extra` or `corrupt`.
@@ -97,8 +97,8 @@ class RemoteFetchPlan:
 
     Attributes:
         segment: None when no batch at or after the offset is remote.
-        fetch_offset: where to read the segment; differs from the offset asked for after a hole.
-        max_bytes: most bytes to read.
+        fetch_offset: the offset to read from; after a gap it differs from the requested one.
+        max_bytes: maximum bytes to read.
         aborted_transactions: (producer id, first offset), for READ_COMMITTED.
         next_segment: for read-ahead.
     """

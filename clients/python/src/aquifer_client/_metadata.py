@@ -50,7 +50,7 @@ logger = structlog.get_logger(__name__)
 
 
 class GrpcRemoteLogMetadataManager(RemoteLogMetadataManager):
-    """A RemoteLogMetadataManager that asks the metadata service; every call may go to any replica of it."""
+    """A RemoteLogMetadataManager backed by the metadata service; any replica serves any call."""
 
     def __init__(self) -> None:
         self._connection = Connection()
@@ -60,7 +60,7 @@ class GrpcRemoteLogMetadataManager(RemoteLogMetadataManager):
         """Connects; see `RemoteRoleConfig` for the keys.
 
         Raises:
-            InvalidConfigurationError: refused properties, or configured already.
+            InvalidConfigurationError: the properties are invalid, or it is already configured.
         """
         self._made_stub = RemoteLogMetadataServiceStub(self._connection.open(configs))
 
@@ -143,7 +143,7 @@ class GrpcRemoteLogMetadataManager(RemoteLogMetadataManager):
         )
         async with aclosing(self._listed(request)) as listing:
             async for segment in listing:
-                if segment.start_offset >= start_offset:  # older services list all
+                if segment.start_offset >= start_offset:  # older services ignore the start offset
                     yield segment
 
     async def _listed(

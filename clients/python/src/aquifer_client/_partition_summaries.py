@@ -27,7 +27,7 @@ def summaries_from_pb(
     """The response, in the order asked.
 
     Raises:
-        InternalError: it has another number of partitions than were asked for.
+        InternalError: the response has the wrong number of partitions.
     """
     if len(answer.partitions) != asked:
         raise InternalError(f"requested {asked} partitions, received {len(answer.partitions)}")

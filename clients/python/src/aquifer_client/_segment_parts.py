@@ -29,7 +29,7 @@ class Piece(Protocol):
 
     @property
     def data(self) -> bytes | memoryview:
-        """The bytes; a message of protobuf copies them each time."""
+        """The payload. A protobuf message copies it on every access."""
         ...
 
     @property
@@ -41,7 +41,7 @@ class Piece(Protocol):
 async def copy_messages(
     metadata: RemoteLogSegmentMetadata, data: LogSegmentData
 ) -> AsyncGenerator[CopyMessage, None]:
-    """The messages of a copy in the order of the contract: spec, the indexes, the log, finish."""
+    """The messages of a copy in protocol order: spec, the indexes, the log, finish."""
     small = small_parts(data)
     specs = [pb.PartSpec(part=part, size_bytes=len(content)) for part, content in small]
     specs.append(pb.PartSpec(part=pb.SEGMENT_PART_SEGMENT, size_bytes=data.log_segment.size_bytes))

@@ -39,10 +39,11 @@ _PIECE_STREAMS: Final[Mapping[type[Message], str]] = {
 
 
 class GrpcRemoteStorageManager(RemoteStorageManager):
-    """A RemoteStorageManager that asks the storage service.
+    """A RemoteStorageManager backed by the storage service.
 
-    Every call of one segment goes to the same endpoint while that answers (rendezvous hash of the segment id), so that the
-    caches of replicas do not overlap; calls are repeated as `aquifer_rpc` repeats them, copies only until a replica is connected.
+    Calls for one segment go to the same endpoint while it is available (rendezvous hash of the
+    segment id), so replica caches do not overlap. `aquifer_rpc` retries calls; a copy is retried
+    only until a replica is connected.
     """
 
     def __init__(self) -> None:
@@ -55,7 +56,7 @@ class GrpcRemoteStorageManager(RemoteStorageManager):
         """Connects; see `RemoteRoleConfig` for the keys.
 
         Raises:
-            InvalidConfigurationError: refused properties, or configured already.
+            InvalidConfigurationError: the properties are invalid, or it is already configured.
         """
         channel = self._connection.open(configs)
         self._made_stub = RemoteStorageServiceStub(channel)
@@ -150,14 +151,14 @@ class GrpcRemoteStorageManager(RemoteStorageManager):
         start_position: int = 0,
         end_position: int | None = None,
     ) -> int:
-        """Loads a range of positions into the caches of the service, from the front on, as far as there is room. Idempotent.
+        """Loads a byte range into the service's caches, from its start and as far as it fits. Idempotent.
 
         Returns:
             Bytes of the log that are cached now.
 
         Raises:
             RemoteResourceNotFoundError: the segment is not in the store.
-            CorruptSegmentError: stored bytes are damaged.
+            CorruptSegmentError: stored bytes are corrupt.
         """
         request = pb.WarmSegmentRequest(
             metadata=convert.segment_metadata_to_pb(metadata),
@@ -182,11 +183,12 @@ class GrpcRemoteStorageManager(RemoteStorageManager):
         """Wraps the segment's data key with the active key of the service; no data moves. Idempotent.
 
         Returns:
-            Ids of the key before and of the key now; equal when nothing was to do, None when the segment is not encrypted.
+            The previous and current key ids: equal if nothing changed, None if the segment is not
+                encrypted.
 
         Raises:
             RemoteResourceNotFoundError: the segment is not in the store.
-            PreconditionError: one of the keys is not there (ENCRYPTION_KEY_UNAVAILABLE).
+            PreconditionError: one of the keys is missing (ENCRYPTION_KEY_UNAVAILABLE).
         """
         request = pb.RewrapSegmentRequest(metadata=convert.segment_metadata_to_pb(metadata))
         answer = await call_unary(self._stub.RewrapSegment, request, affinity=_affinity(metadata))

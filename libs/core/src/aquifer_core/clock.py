@@ -12,7 +12,7 @@ class SystemClock:
         return time.time_ns() // 1_000_000
 
     def monotonic_s(self) -> float:
-        """Seconds of a clock that never goes back."""
+        """Monotonic time in seconds."""
         return time.monotonic()
 
     async def sleep(self, seconds: float) -> None:

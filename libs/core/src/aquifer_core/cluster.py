@@ -111,7 +111,7 @@ class PartitionInfo:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TopicInfo:
-    """A topic; `configs` holds only what was set."""
+    """A topic; `configs` holds only explicitly set values."""
 
     topic_id: KafkaUuid
     name: str
@@ -145,7 +145,7 @@ class ClusterUpdate:
 
 
 class ConfigOperation(Enum):
-    """How a setting changes; the values are Kafka's."""
+    """A config operation, with Kafka's values."""
 
     SET = 0
     DELETE = 1
@@ -173,7 +173,7 @@ class Lease:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TopicResult:
-    """Outcome for one topic; `reason` None: done. `topic` is the state afterwards where it exists."""
+    """Result for one topic. `reason` is None on success; `topic` is its new state, if it exists."""
 
     name: str
     topic_id: KafkaUuid | None = None
@@ -210,7 +210,7 @@ class Coordination:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NewTopic:
-    """A topic to create; counts of -1 stand for the defaults, assignments win over both. Without an id it gets a new one."""
+    """A topic to create. Counts of -1 use the defaults, assignments override them, and a missing id is generated."""
 
     name: str
     num_partitions: int = -1
@@ -282,7 +282,7 @@ class ReplicaReport:
 
 @dataclass(frozen=True, slots=True, kw_only=True, order=True)
 class TopicPartition:
-    """Names a partition as clients do."""
+    """A topic name and partition number."""
 
     topic: str
     partition: int
@@ -293,9 +293,9 @@ class TransactionState:
     """State of a transactional id.
 
     Attributes:
-        state: Kafka's name of it.
+        state: Kafka's name for the state.
         start_timestamp_ms: when the transaction began, -1 for none.
-        version: rises with each write; in a write the version it is based on, 0 for none.
+        version: increases with each write. In a write, the expected current version, or 0 if new.
     """
 
     transactional_id: str

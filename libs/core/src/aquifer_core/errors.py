@@ -1,7 +1,7 @@
 """Aquifer's exception hierarchy.
 
-Domain code raises these; `aquifer_rpc` carries them over the wire as `google.rpc.Status` and back without loss.
-`reason` is for programs and stays stable, the text is for people and may change::
+Domain code raises these; `aquifer_rpc` carries them over the wire as `google.rpc.Status` and back
+without loss. `reason` is stable; the message text may change::
 
     AquiferError
     ├── RemoteResourceNotFoundError     NOT_FOUND
@@ -80,11 +80,11 @@ class ErrorReason(StrEnum):
 
 
 class AquiferError(Exception):
-    """Base of every error that Aquifer raises on purpose.
+    """Base class of Aquifer's errors.
 
     Attributes:
-        message: for people.
-        reason: for programs.
+        message: human-readable text.
+        reason: stable, machine-readable code.
         metadata: string pairs for programs; keys are lowerCamel and documented with the reason.
         retry_after_ms: how long to wait before a retry can help; None when a retry cannot help.
     """
@@ -126,13 +126,13 @@ class RemoteResourceNotFoundError(AquiferError):
 
 
 class InvalidRequestError(AquiferError):
-    """The request can never succeed as it is."""
+    """The request is invalid; retrying cannot help."""
 
     default_reason = ErrorReason.INVALID_REQUEST
 
 
 class InvalidConfigurationError(InvalidRequestError):
-    """A configuration key or value is refused; the text names key, value and remedy."""
+    """A configuration key or value is invalid; the text names key, value and remedy."""
 
     default_reason = ErrorReason.INVALID_CONFIGURATION
 
@@ -150,7 +150,7 @@ class PositionOutOfRangeError(AquiferError):
 
 
 class OffsetOutOfRangeError(AquiferError):
-    """An offset that the tier asked does not hold."""
+    """The offset is outside the range of the queried tier."""
 
     default_reason = ErrorReason.OFFSET_OUT_OF_RANGE
 
@@ -174,7 +174,7 @@ class StaleLeaderEpochError(PreconditionError):
 
 
 class NotLeaderError(PreconditionError):
-    """The broker asked does not lead the partition, or not in that epoch."""
+    """The broker does not lead the partition in the given epoch."""
 
     default_reason = ErrorReason.NOT_LEADER
 
@@ -186,7 +186,7 @@ class ConcurrentUpdateError(AquiferError):
 
 
 class QuotaExceededError(AquiferError):
-    """A queue is full or a quota is spent; `retry_after_ms` says when to come back."""
+    """A queue is full or a quota is exhausted; retry after `retry_after_ms`."""
 
     default_reason = ErrorReason.FETCH_QUOTA
 
@@ -204,7 +204,7 @@ class RemoteStorageUnavailableError(UnavailableError):
 
 
 class DeadlineExceededError(AquiferError):
-    """The time given was over; the operation may or may not have happened."""
+    """The deadline expired; the operation may or may not have taken effect."""
 
     default_reason = ErrorReason.DEADLINE_EXCEEDED
 
@@ -216,7 +216,7 @@ class CorruptDataError(AquiferError):
 
 
 class CorruptSegmentError(CorruptDataError):
-    """A stored segment is damaged; metadata keys `segmentId`, `chunk`, `position` where known."""
+    """A stored segment is corrupt; metadata keys `segmentId`, `chunk`, `position` where known."""
 
 
 class CorruptRecordError(CorruptDataError):

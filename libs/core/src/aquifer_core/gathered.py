@@ -119,7 +119,7 @@ class RequestBatcher(Generic[Q, A]):
         return group
 
     async def _settle(self, group: Sequence[tuple[Q, _Turn]]) -> None:
-        """Gives each of a group its response or its error."""
+        """Delivers the result or error to each request of a batch."""
         try:
             answers = await self._ask([question for question, _ in group])
         except Exception as error:

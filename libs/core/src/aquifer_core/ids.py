@@ -29,7 +29,7 @@ class KafkaUuid:
 
     @classmethod
     def random(cls) -> Self:
-        """A random id whose text does not start with a dash, as Kafka makes them (tools would take it for a flag)."""
+        """A random id. As in Kafka, it never starts with a dash, which tools would parse as a flag."""
         while True:
             raw = bytearray(os.urandom(_UUID_BYTES))
             raw[6] = (raw[6] & 0x0F) | 0x40
@@ -79,7 +79,7 @@ class TopicIdPartition:
 
 @dataclass(frozen=True, slots=True, order=True)
 class RemoteLogSegmentId:
-    """One copy of a log segment. A retry of a copy is another copy and gets another id."""
+    """Identifies one copy of a log segment. Each copy attempt gets a new id."""
 
     topic_id_partition: TopicIdPartition
     id: KafkaUuid

@@ -51,7 +51,7 @@ def floor_mod(value: int, divisor: int) -> int:
 
 
 def to_positive(value: int) -> int:
-    """Return `Utils.toPositive`: the number without its sign bit, which is not its absolute."""
+    """Return `Utils.toPositive`: the number without its sign bit, which is not its absolute value."""
     return value & 0x7FFFFFFF
 
 

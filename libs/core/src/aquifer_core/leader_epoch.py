@@ -94,7 +94,7 @@ class LeaderEpochCache:
         return True
 
     def truncate_from_start(self, start_offset: int) -> bool:
-        """Forget epochs that end before an offset, because the log starts there now; idempotent.
+        """Remove epochs that end before the new log start offset; idempotent.
 
         The last entry at or below the offset stays, moved to the offset.
 
@@ -109,7 +109,7 @@ class LeaderEpochCache:
         return True
 
     def truncate_from_end(self, end_offset: int) -> bool:
-        """Forget epochs that start at or after an offset, because the log ends there; idempotent.
+        """Remove epochs that start at or after the new log end offset; idempotent.
 
         Returns:
             Whether anything changed.
@@ -177,7 +177,7 @@ def build_filtered_leader_epoch_map(leader_epochs: Mapping[int, int]) -> dict[in
 def bound_highest_remote_offset(
     cache: LeaderEpochCache, epoch: int, highest_offset: int, log_end_offset: int
 ) -> int:
-    """Lower an epoch's highest remote offset to what the local lineage still holds of it.
+    """Cap an epoch's highest remote offset at the epoch's end in the local lineage.
 
     After an unclean election the leader's epoch may end before what was copied in it.
     """
@@ -240,8 +240,8 @@ def is_segment_within_leader_epochs(
         for epoch, start_offset in lineage.items()
         if epoch > inside[0].epoch
     ]
-    # The rest of the segment's epochs must be the very next entries of the lineage, and the one
-    # after them must start behind the segment.
+    # The segment's remaining epochs must be consecutive entries of the lineage, and the next entry
+    # must start after the segment.
     rest = inside[1:]
     if rest != expected[: len(rest)]:
         return False

@@ -35,10 +35,10 @@ class SegmentEvent:
     """One line of a segment's history.
 
     Attributes:
-        sequence: rises with time, with gaps.
-        from_state: None: the copy began.
+        sequence: increasing, with gaps.
+        from_state: None for the first event.
         leader_epoch: of the leader that requested the change; None if it was not a leader.
-        reason: for people; may be empty.
+        reason: free text; may be empty.
         trace_id: of the call that made the change, 32 hex digits; empty: it was not traced.
         timestamp_ms: by the metadata store's clock.
     """
@@ -73,7 +73,7 @@ class RemoteLogMetadataManager(ABC):
 
         Args:
             metadata: state must be COPY_SEGMENT_STARTED.
-            leader_epoch: of the leader this write is for; None only for importers that are not leaders.
+            leader_epoch: the writing leader's epoch; None only for importers.
 
         Raises:
             InvalidRequestError: another state, or the id is known with other content.
@@ -89,8 +89,8 @@ class RemoteLogMetadataManager(ABC):
 
         Raises:
             InvalidRequestError: the target is COPY_SEGMENT_STARTED.
-            RemoteResourceNotFoundError: unknown segment. Moving to DELETE_SEGMENT_FINISHED a segment that history
-                says is gone succeeds.
+            RemoteResourceNotFoundError: unknown segment. Repeating DELETE_SEGMENT_FINISHED for a
+                segment that history records as deleted succeeds.
             InvalidStateTransitionError: forbidden by the state machine.
             StaleLeaderEpochError: a higher leader epoch has been seen for the partition.
         """
@@ -101,7 +101,7 @@ class RemoteLogMetadataManager(ABC):
     ) -> RemoteLogSegmentMetadata | None:
         """The finished segment that holds `offset` for `leader_epoch`; None when there is none.
 
-        Among several the one that reaches furthest. No search across epochs.
+        If several match, the one with the highest end offset. Other epochs are not searched.
 
         Raises:
             RemoteResourceNotFoundError: the partition's deletion has finished.
@@ -111,13 +111,13 @@ class RemoteLogMetadataManager(ABC):
     async def highest_offset_for_epoch(
         self, topic_id_partition: TopicIdPartition, leader_epoch: int
     ) -> int | None:
-        """Highest offset ever finished for the epoch; never decreases, also not after deletion. None: none yet."""
+        """Highest offset ever finished for the epoch; never decreases, even after deletion. None if there is none."""
 
     @abstractmethod
     async def put_remote_partition_delete_metadata(
         self, metadata: RemotePartitionDeleteMetadata
     ) -> None:
-        """Records a step of the partition's deletion. FINISHED forgets its segments.
+        """Records a step of the partition's deletion. FINISHED purges its segments.
 
         Raises:
             InvalidStateTransitionError: forbidden by the state machine.
@@ -127,7 +127,7 @@ class RemoteLogMetadataManager(ABC):
     def list_partition_deletions(self) -> AsyncIterator[RemotePartitionDeleteMetadata]:
         """Partitions in DELETE_PARTITION_MARKED or _STARTED, ordered by topic id and partition.
 
-        The topic's name is the one that it had; time and broker are those of the last step.
+        Each entry has the topic's former name, and the time and broker of the last step.
         """
 
     @abstractmethod
@@ -158,7 +158,7 @@ class RemoteLogMetadataManager(ABC):
 
         Args:
             lineage: leader epoch -> start offset of the leader's epoch cache.
-            min_end_offset: segments ending below (below the log start) do not count.
+            min_end_offset: segments that end below this offset (the log start) are ignored.
         """
 
     @abstractmethod
@@ -169,7 +169,9 @@ class RemoteLogMetadataManager(ABC):
         policy: RetentionPolicy,
         now_ms: int,
     ) -> RetentionPlan:
-        """What retention deletes now, oldest first, each offset of the lineage counted once (Kafka's RLMExpirationTask)."""
+        """Segments that retention would delete now, oldest first, each offset of the lineage
+        counted once (Kafka's RLMExpirationTask).
+        """
 
     @abstractmethod
     async def earliest_log_offset(self, topic_id_partition: TopicIdPartition) -> int | None:
@@ -203,15 +205,15 @@ class RemoteLogMetadataManager(ABC):
     def watch_partition(
         self, topic_id_partition: TopicIdPartition, from_version: int = 0
     ) -> AsyncIterator[PartitionChange]:
-        """Changes after `from_version`, then new ones as they happen, without end. 0 begins with what exists now."""
+        """Yields changes after `from_version`, indefinitely. Version 0 starts with the current state."""
 
     @abstractmethod
     async def segment_history(self, segment_id: RemoteLogSegmentId) -> list[SegmentEvent]:
-        """Every state change of a segment, oldest first, also after it is gone; empty for an id never seen."""
+        """A segment's state changes, oldest first, even after its deletion; empty for an unknown id."""
 
     @abstractmethod
     async def close(self) -> None:
-        """Releases everything; idempotent."""
+        """Releases all resources; idempotent."""
 
     async def put_remote_log_segment_data(
         self, metadata: RemoteLogSegmentMetadata, *, leader_epoch: int | None = None

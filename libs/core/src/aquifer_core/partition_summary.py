@@ -15,14 +15,15 @@ MAX_SUMMARIES = 1000
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PartitionSummary:
-    """A partition's remote metadata in numbers, all of one moment.
+    """Aggregates of a partition's remote metadata, from one snapshot.
 
     Attributes:
-        version: rises with every change of the partition; 0: nothing is known of it.
+        version: increases with every change; 0 for an unknown partition.
         earliest_log_offset: recorded log start offset; None: never recorded.
-        segments: that are not gone.
-        unfinished_segments: those of them in another state than COPY_SEGMENT_FINISHED.
-        oldest_timestamp_ms: lowest time of their newest records; of the last change where that is unknown; -1: no segment.
+        segments: number of segments that are not fully deleted.
+        unfinished_segments: how many of those are not in COPY_SEGMENT_FINISHED.
+        oldest_timestamp_ms: lowest max timestamp of any segment, using its event time if unknown;
+            -1 without segments.
         highest_end_offset: of all segments; -1: no segment.
         highest_offsets: by leader epoch, the highest offset ever finished.
     """
@@ -47,7 +48,7 @@ class PartitionSummaries(Protocol):
     async def partition_summaries(
         self, partitions: Sequence[tuple[TopicIdPartition, int | None]]
     ) -> list[PartitionSummary | None]:
-        """Summaries, in the order asked; idempotent.
+        """Summaries in request order; idempotent.
 
         Args:
             partitions: at most `MAX_SUMMARIES`, each with the version that the caller knows, or None.
@@ -58,6 +59,6 @@ class PartitionSummaries(Protocol):
         Raises:
             InvalidRequestError: too many partitions.
             RemoteStorageUnavailableError: the metadata is unavailable.
-            SummariesUnsupportedError: the service behind it is too old.
+            SummariesUnsupportedError: the metadata service is too old.
         """
         ...

@@ -45,11 +45,11 @@ class Clock(Protocol):
         ...
 
     def monotonic_s(self) -> float:
-        """Seconds of a clock that never goes back."""
+        """Monotonic time in seconds."""
         ...
 
     async def sleep(self, seconds: float) -> None:
-        """Waits by this clock."""
+        """Sleeps on this clock."""
         ...
 
 
@@ -69,12 +69,13 @@ class RemoteStorageManager(ABC):
     ) -> CopyResult:
         """Copies a segment with its indexes; what was copied is readable before this returns.
 
-        Idempotent for one segment id: a repeat overwrites nothing and answers as the first did. A failed copy deletes what it
-        wrote, as far as the store lets it.
+        Idempotent per segment id: a retry overwrites nothing and returns the same result. A failed
+        copy deletes its objects on a best-effort basis.
 
         Raises:
             InvalidRequestError: sizes do not match the bytes, or offsets are outside the segment.
-            CorruptRecordError: the log is not a sequence of whole, sound record batches whose offsets rise.
+            CorruptRecordError: the log is not a sequence of complete, valid batches with increasing
+                offsets.
             CorruptIndexError: an index is malformed.
             ConcurrentUpdateError: an earlier copy of this id failed and is being deleted; copy with a new id.
         """
@@ -88,10 +89,11 @@ class RemoteStorageManager(ABC):
     ) -> AsyncIterator[bytes | memoryview]:
         """The original file's bytes from `start_position` to `end_position` (inclusive; None: to the end), in order.
 
-        Lazy: little is read ahead of the consumer, and closing the iterator stops the transfer. An end past the file's end is cut.
+        Lazy: little is read ahead of the consumer, and closing the iterator stops the transfer. An
+        end past the file's end is clamped.
 
         Raises:
-            InvalidRequestError: the positions are no range (reason INVALID_OFFSET_RANGE).
+            InvalidRequestError: the range is invalid (reason INVALID_OFFSET_RANGE).
             RemoteResourceNotFoundError: the segment is not in the store.
             PositionOutOfRangeError: `start_position` is past the end.
             CorruptSegmentError: stored bytes do not match their checksum.
@@ -107,11 +109,12 @@ class RemoteStorageManager(ABC):
         min_one_batch: bool = True,
         next_segment: RemoteLogSegmentMetadata | None = None,
     ) -> AsyncIterator[bytes | memoryview]:
-        """Whole record batches of this segment, from the one that holds `fetch_offset` (or the next one after a hole).
+        """Wgap record batches of this segment, from the one that holds `fetch_offset` (or the next
+        one after a hole).
 
-        At most `max_bytes`; a first batch that is larger is returned alone with `min_one_batch` and not at all without it. Yields
-        nothing when no batch at or after the offset is left. Pieces may cut batches, their concatenation does not.
-        `next_segment` is what a sequential reader asks for next: a manager that reads ahead may begin with it.
+        At most `max_bytes`; a first batch that is larger is returned alone with `min_one_batch` and
+        not at all without it. Yields nothing when no batch at or after the offset is left. A batch
+        may span pieces. `next_segment` is a read-ahead hint.
 
         Raises:
             InvalidRequestError: `max_bytes` is not positive.
@@ -130,7 +133,7 @@ class RemoteStorageManager(ABC):
 
     @abstractmethod
     async def delete_log_segment_data(self, metadata: RemoteLogSegmentMetadata) -> None:
-        """Deletes every object of the segment. Idempotent: already gone is success."""
+        """Deletes every object of the segment. Succeeds if they are already deleted."""
 
     @abstractmethod
     async def describe_segment(self, metadata: RemoteLogSegmentMetadata) -> StoredSegment:
@@ -142,7 +145,7 @@ class RemoteStorageManager(ABC):
 
     @abstractmethod
     def verify_segment(self, metadata: RemoteLogSegmentMetadata) -> AsyncIterator[VerifyProgress]:
-        """Reads everything back and checks every checksum; findings are reported, not raised.
+        """Reads the whole segment and verifies every checksum; findings are reported, not raised.
 
         Raises:
             RemoteResourceNotFoundError: the segment is not in the store.
@@ -154,4 +157,4 @@ class RemoteStorageManager(ABC):
 
     @abstractmethod
     async def close(self) -> None:
-        """Releases everything; idempotent."""
+        """Releases all resources; idempotent."""

@@ -28,7 +28,7 @@ def plan_retention(
     policy: RetentionPolicy,
     now_ms: int,
 ) -> RetentionPlan:
-    """Decides what to delete of a partition's remote segments now.
+    """Selects the remote segments of a partition to delete now.
 
     Selects, in order: (1) from the oldest up to the first valid retained segment, those below the log start
     offset or beyond the time or size limit; (2) segments of epochs before the lineage, and abandoned copies;
@@ -73,7 +73,7 @@ def plan_retention(
 
 
 class _Decision:
-    """The walk over finished segments from the oldest upwards."""
+    """State of the scan over finished segments, oldest first."""
 
     def __init__(
         self,
@@ -153,7 +153,7 @@ class _Decision:
 
 
 class _Weights:
-    """Bytes of a log held by segments that may overlap: each offset belongs to the first segment that holds it."""
+    """Sizes of possibly overlapping segments; each offset counts toward the first that contains it."""
 
     def __init__(self, ordered: _Segments) -> None:
         self._starts: list[int] = []
@@ -184,7 +184,7 @@ class _Weights:
 
 
 def _share(start: int, end: int, segment: RemoteLogSegmentMetadata) -> int:
-    """Bytes of a part of a segment, as if its offsets were equally large; exact for the whole."""
+    """Estimated size of part of a segment, assuming equal-sized records; exact for the whole."""
     offsets = segment.end_offset - segment.start_offset + 1
     return segment.segment_size_bytes * (end - start + 1) // offsets
 
@@ -216,7 +216,7 @@ def _before_copies_in_progress(ordered: _Segments, policy: RetentionPolicy) -> _
 
 
 def _unfinished(segments: _Segments) -> list[RetentionCandidate]:
-    """Each attempt gives a segment's last event a new time."""
+    """Each deletion attempt updates the segment's event time."""
     deleting = [
         segment
         for segment in segments

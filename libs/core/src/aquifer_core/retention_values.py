@@ -31,7 +31,8 @@ class RetentionPolicy:
         log_end_offset: of the leader; a segment reaching it or past it is not in the lineage.
         local_only_bytes: bytes of the local log that are not remote; they count towards the size.
         in_progress: copies in progress now; nothing at or after one of them is touched.
-        copy_abandoned_after_ms: a COPY_SEGMENT_STARTED entry older than this, not in progress, is garbage.
+        copy_abandoned_after_ms: a COPY_SEGMENT_STARTED entry older than this, not in progress, is
+            deleted.
     """
 
     retention_ms: int
@@ -57,7 +58,7 @@ class RetentionPlan:
 
     Attributes:
         candidates: in the order of deletion.
-        new_log_start_offset: to be set before anything is deleted; None when it does not move.
+        new_log_start_offset: must be applied before any deletion; None if unchanged.
         remote_bytes: bytes of finished segments in the lineage, each offset counted once.
     """
 

@@ -41,18 +41,19 @@ class RemoteLogSegmentMetadata:
     """Metadata of one copy of a log segment, as in Kafka.
 
     Attributes:
-        segment_id: names the copy.
+        segment_id: id of the copy.
         start_offset: first offset, inclusive.
-        end_offset: last offset, inclusive: the next local segment's base offset - 1, also when the file ends earlier.
+        end_offset: last offset, inclusive: the next local segment's base offset - 1, even if the
+            file ends earlier.
         broker_id: the broker that wrote the last event of this segment.
         max_timestamp_ms: largest record timestamp; -1 when unknown.
         event_timestamp_ms: when the last event was written.
         segment_size_bytes: bytes of the `.log` file alone.
-        segment_leader_epochs: leader epoch -> first offset of it inside this segment; never empty. The first one starts at
-            `start_offset`: where it is given with a higher offset, records below the log start precede it, whose epochs a leader
-            forgets (KIP-107), and they count to it.
+        segment_leader_epochs: leader epoch -> its first offset in this segment; never empty. The
+            first entry is lowered to `start_offset`, because a leader drops the epochs of records
+            below the log start (KIP-107).
         custom_metadata: opaque bytes of the RemoteStorageManager, at most 128.
-        txn_index_empty: True when the segment surely has no aborted transaction.
+        txn_index_empty: True when the segment is known to have no aborted transaction.
 
     Raises:
         InvalidRequestError: a value breaks one of these rules.
@@ -112,13 +113,13 @@ class RemoteLogSegmentMetadata:
         return self.segment_id.topic_id_partition
 
     def epoch_ranges(self) -> dict[int, tuple[int, int]]:
-        """Leader epoch -> (first, last) offset of it inside this segment, both inclusive."""
+        """Leader epoch -> (first, last) offset in this segment, both inclusive."""
         epochs = list(self.segment_leader_epochs.items())
         ends = [start - 1 for _, start in epochs[1:]] + [self.end_offset]
         return {epoch: (start, end) for (epoch, start), end in zip(epochs, ends, strict=True)}
 
     def with_update(self, update: "RemoteLogSegmentMetadataUpdate") -> Self:
-        """The metadata after an update: state, broker, event time and custom metadata are replaced, also by none.
+        """The metadata after an update: state, broker, event time and custom metadata are replaced, even by None.
 
         Raises:
             InvalidRequestError: the update is for another segment.
@@ -136,10 +137,11 @@ class RemoteLogSegmentMetadata:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RemoteLogSegmentMetadataUpdate:
-    """A state change of one segment. Custom metadata replaces what is stored, also when it is None.
+    """A state change of one segment. Custom metadata replaces what is stored, even when it is None.
 
     Attributes:
-        reason: why, for the history ("copied", "retention time", ...); not part of Kafka's event.
+        reason: recorded in the history ("copied", "retention time", ...); not part of Kafka's
+            event.
     """
 
     segment_id: RemoteLogSegmentId
@@ -203,11 +205,11 @@ class StoredSegment:
         stored_bytes: bytes in the store, all objects.
         original_bytes: bytes of the `.log` file.
         chunk_count: chunks of the `.log` object.
-        codec: compression of the chunks, "none" for stored as they were.
+        codec: compression of the chunks, "none" if uncompressed.
         key_id: encryption key, None when not encrypted.
         sha256: part name -> hex digest of its original bytes.
-        writer_version: what wrote it.
-        custom_metadata: what the copy answered, to rebuild metadata with; not in `metadata`.
+        writer_version: version of the writer.
+        custom_metadata: returned by the copy and needed to rebuild metadata; not set in `metadata`.
     """
 
     metadata: RemoteLogSegmentMetadata
@@ -224,14 +226,15 @@ class StoredSegment:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CopyResult:
-    """Answer of a copy.
+    """Result of a copy.
 
     Attributes:
-        custom_metadata: opaque bytes to keep with the segment's metadata, at most 128; None for nothing.
+        custom_metadata: opaque bytes to keep with the segment's metadata, at most 128; None if
+            there are none.
         stored_bytes: bytes written to the store, all objects together.
         log_sha256: hex SHA-256 of the original `.log` bytes.
-        remote_log_index: that was stored with the segment; None when it is large or the copy only repeats an earlier one: it can be
-            fetched then.
+        remote_log_index: the stored chunk table. None if it is large or the segment was already
+            stored; fetch it in that case.
     """
 
     custom_metadata: bytes | None

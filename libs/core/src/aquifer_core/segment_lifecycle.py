@@ -27,7 +27,7 @@ _NEVER_FINISHED: Final = frozenset({COPY_FAILED, RetentionReason.COPY_ABANDONED.
 
 
 def check_new_segment(metadata: RemoteLogSegmentMetadata) -> None:
-    """Refuses to add a segment that is not about to be copied.
+    """Checks the initial state of a new segment.
 
     Raises:
         InvalidRequestError: its state is not COPY_SEGMENT_STARTED (INVALID_SEGMENT).
@@ -41,11 +41,11 @@ def check_new_segment(metadata: RemoteLogSegmentMetadata) -> None:
 
 
 def check_same_segment(known: RemoteLogSegmentMetadata, added: RemoteLogSegmentMetadata) -> None:
-    """Accepts a repeated addition, refuses everything else under a known id.
+    """Accepts an identical retry; rejects any other reuse of a segment id.
 
     Raises:
         InvalidRequestError: the known segment has other content (INVALID_SEGMENT).
-        InvalidStateTransitionError: the known segment has moved on.
+        InvalidStateTransitionError: the known segment is in a later state.
     """
     check_transition(added.segment_id, known.state, added.state)
     if known != added:
@@ -56,7 +56,7 @@ def check_same_segment(known: RemoteLogSegmentMetadata, added: RemoteLogSegmentM
 
 
 def check_update_target(update: RemoteLogSegmentMetadataUpdate) -> None:
-    """Refuses an update back to the beginning.
+    """Rejects an update to the initial state.
 
     Raises:
         InvalidRequestError: the target is COPY_SEGMENT_STARTED (INVALID_SEGMENT).
@@ -73,7 +73,7 @@ def check_transition(
     source: RemoteLogSegmentState,
     target: RemoteLogSegmentState,
 ) -> None:
-    """Refuses a move that the segment's state machine forbids.
+    """Rejects an invalid state transition.
 
     Raises:
         InvalidStateTransitionError: metadata keys `from`, `to`, `segmentId`.
@@ -86,7 +86,7 @@ def check_transition(
 
 
 def check_update(update: RemoteLogSegmentMetadataUpdate, source: RemoteLogSegmentState) -> None:
-    """Refuses an update that the state machine forbids, or that deletes as never finished what has been finished meanwhile.
+    """Rejects an invalid transition, or the rollback of a copy that has since finished.
 
     A caller that rolls back another's copy acts on possibly stale state, so the current state is checked here.
 
@@ -112,14 +112,14 @@ def check_update(update: RemoteLogSegmentMetadataUpdate, source: RemoteLogSegmen
 def check_update_of_unknown(
     update: RemoteLogSegmentMetadataUpdate, last_state: RemoteLogSegmentState | None
 ) -> None:
-    """Accepts that a deletion is finished again, refuses every other update of a segment that is not there.
+    """Rejects any update of a missing segment, except a repeated DELETE_SEGMENT_FINISHED.
 
     Args:
-        last_state: what history says of the segment, None when it was never seen.
+        last_state: the segment's last state in history; None if unknown.
 
     Raises:
         RemoteResourceNotFoundError: it was never seen (SEGMENT_NOT_FOUND).
-        InvalidStateTransitionError: it is gone and cannot come back.
+        InvalidStateTransitionError: the segment is deleted.
     """
     if last_state is None:
         raise RemoteResourceNotFoundError(
@@ -132,7 +132,7 @@ def check_update_of_unknown(
 def check_leader_epoch(
     topic_id_partition: TopicIdPartition, given: int | None, current: int | None
 ) -> None:
-    """Refuses a leader that has been replaced.
+    """Rejects a stale leader epoch.
 
     Args:
         given: leader epoch of the write, None when it is not for a leader.
@@ -154,7 +154,7 @@ def check_partition_accepts_segments(
     """Refuses new segments of a partition whose remote data is being deleted.
 
     Raises:
-        PreconditionError: it is (INVALID_PARTITION_TRANSITION).
+        PreconditionError: the partition is being deleted (INVALID_PARTITION_TRANSITION).
     """
     if delete_state is not None:
         raise PreconditionError(
@@ -170,7 +170,7 @@ def check_partition_delete_transition(
     source: RemotePartitionDeleteState | None,
     target: RemotePartitionDeleteState,
 ) -> None:
-    """Refuses a step that the partition deletion's state machine forbids.
+    """Rejects an invalid transition of a partition's deletion.
 
     Raises:
         InvalidStateTransitionError: metadata keys `from` (empty for none) and `to`.

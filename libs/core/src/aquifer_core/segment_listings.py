@@ -25,7 +25,7 @@ class SegmentListings(Protocol):
 async def segments_from(
     metadata: RemoteLogMetadataManager, tip: TopicIdPartition, start_offset: int
 ) -> AsyncIterator[RemoteLogSegmentMetadata]:
-    """The listing from an offset on, of any RemoteLogMetadataManager: what cannot begin there is listed whole and left out."""
+    """Lists segments from an offset, filtering the full listing if the plugin cannot seek."""
     listing = (
         metadata.list_remote_log_segments_from(tip, start_offset)
         if start_offset > 0 and isinstance(metadata, SegmentListings)

@@ -18,17 +18,18 @@ __all__ = [
 ]
 
 MAX_RUN_SEGMENTS = 16
-"""Segments of one answer."""
+"""Maximum segments per run."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SegmentRun:
-    """Finished segments of a leader epoch from one that holds an offset on, without a gap, as they are at one moment.
+    """A snapshot of contiguous finished segments in one leader epoch, starting at an offset.
 
     Attributes:
         segments: by start offset; empty when none holds the offset.
-        may_have_transactions: whether any finished segment of the epoch from the first one on, or any of a later epoch, may have a transaction
-            index; those that are in no lineage count, too. Without meaning when there are no segments.
+        may_have_transactions: whether any finished segment of the epoch from the first one on, or
+            any of a later epoch, may have a transaction index; segments outside the lineage count
+            too. Undefined if there are no segments.
     """
 
     segments: tuple[RemoteLogSegmentMetadata, ...]
@@ -46,25 +47,26 @@ class SegmentRuns(Protocol):
     async def segment_run(
         self, topic_id_partition: TopicIdPartition, leader_epoch: int, offset: int, max_bytes: int
     ) -> SegmentRun:
-        """Segments from an offset on; idempotent.
+        """Returns the run of segments that starts at an offset; idempotent.
 
         Args:
             topic_id_partition: partition.
             leader_epoch: of the offset in the reader's lineage; a run never crosses epochs.
-            offset: that the first segment holds, as `RemoteLogMetadataManager.remote_log_segment_metadata` finds it.
-            max_bytes: when those found hold about as many from the offset on, no further one is added. There are at most `MAX_RUN_SEGMENTS`,
-                and fewer than this allows only where nothing follows without a gap.
+            offset: selects the first segment, as in
+                `RemoteLogMetadataManager.remote_log_segment_metadata`.
+            max_bytes: approximate size limit, counted from the offset. A run also ends at a gap and
+                after `MAX_RUN_SEGMENTS`.
 
         Raises:
             RemoteResourceNotFoundError: the partition's deletion has finished.
             RemoteStorageUnavailableError: the metadata is unavailable.
-            RunsUnsupportedError: the service behind it is too old.
+            RunsUnsupportedError: the metadata service is too old.
         """
         ...
 
 
 def bytes_left(segment: RemoteLogSegmentMetadata, offset: int) -> int:
-    """About how many bytes a segment has from an offset of its on, as if all records were of the same size."""
+    """Estimated bytes from an offset to the segment's end, assuming equal-sized records."""
     offsets = segment.end_offset - segment.start_offset + 1
     return segment.segment_size_bytes * (segment.end_offset - offset + 1) // offsets
 
@@ -72,11 +74,11 @@ def bytes_left(segment: RemoteLogSegmentMetadata, offset: int) -> int:
 def trimmed_run(
     chain: Sequence[tuple[int, int, RemoteLogSegmentMetadata]], offset: int, max_bytes: int
 ) -> Iterator[RemoteLogSegmentMetadata]:
-    """The part of a chain that is a run: without gaps, and no longer than asked for.
+    """The contiguous prefix of a chain, within the size limit.
 
     Args:
         chain: first and last offset in the epoch, and the segment; by first offset, from the one that holds `offset` on.
-        offset: where the reader begins.
+        offset: the first offset to read.
         max_bytes: see `SegmentRuns.segment_run`.
     """
     found_bytes, reached = 0, offset - 1

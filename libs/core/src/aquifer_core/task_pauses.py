@@ -18,16 +18,16 @@ __all__ = [
 _MOST_CHARACTERS: Final = 1000
 
 PauseTarget: TypeAlias = TopicIdPartition | str
-"""A partition, or all partitions of the topic with a name, whatever its id is."""
+"""A partition, or a topic name that covers all its partitions regardless of topic id."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TaskPause:
-    """An operator's wish that no copies and expirations begin.
+    """An operator's pause of copying and expiration.
 
     Attributes:
-        target: what is paused.
-        since_ms: since when, by the wall clock.
+        target: the paused partition or topic.
+        since_ms: wall-clock start time.
         paused_by: human-readable name of the requester, or empty.
         reason: human-readable reason, or empty.
     """
@@ -44,7 +44,7 @@ class TaskPause:
 
 
 class PausesUnsupportedError(InternalError):
-    """The service is of a version that keeps no pauses."""
+    """The metadata service is too old to store pauses."""
 
 
 @runtime_checkable
@@ -54,12 +54,12 @@ class TaskPauses(Protocol):
     async def pause_tasks(
         self, targets: Collection[PauseTarget], *, paused_by: str = "", reason: str = ""
     ) -> None:
-        """Pauses partitions and topics; idempotent: what is paused already stays as it was paused.
+        """Pauses partitions and topics. Idempotent: existing pauses are unchanged.
 
         Raises:
             InvalidRequestError: see `check_new_pauses`.
-            RemoteStorageUnavailableError: they may be paused; repeat it.
-            PausesUnsupportedError: the service behind it is too old.
+            RemoteStorageUnavailableError: the outcome is unknown; retry.
+            PausesUnsupportedError: the metadata service is too old.
         """
         ...
 
@@ -67,8 +67,8 @@ class TaskPauses(Protocol):
         """Ends these pauses, and no others: a partition of a paused topic stays paused. Idempotent.
 
         Raises:
-            RemoteStorageUnavailableError: they may be resumed; repeat it.
-            PausesUnsupportedError: the service behind it is too old.
+            RemoteStorageUnavailableError: the outcome is unknown; retry.
+            PausesUnsupportedError: the metadata service is too old.
         """
         ...
 
@@ -77,13 +77,13 @@ class TaskPauses(Protocol):
 
         Raises:
             RemoteStorageUnavailableError: the metadata is unavailable.
-            PausesUnsupportedError: the service behind it is too old.
+            PausesUnsupportedError: the metadata service is too old.
         """
         ...
 
 
 def check_new_pauses(targets: Collection[PauseTarget], paused_by: str, reason: str) -> None:
-    """Makes sure that pauses can be kept.
+    """Validates pauses before they are stored.
 
     Raises:
         InvalidRequestError: a topic has no name, or a text is too long or holds a NUL.

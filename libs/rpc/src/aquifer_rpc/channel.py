@@ -25,14 +25,14 @@ def connect(
 ) -> "Channel":
     """A channel to one address, or to several replicas of one service.
 
-    Nothing is connected before the first call. Close it, or use it as an async context manager.
+    Connects on the first call. Close it, or use it as an async context manager.
 
     Args:
         target: `host:port`, several of them separated by commas, or a list.
         settings: None takes the defaults.
 
     Raises:
-        InvalidConfigurationError: a TLS file cannot be read, or the files do not fit together.
+        InvalidConfigurationError: a TLS file cannot be read, or the files do not match.
     """
     texts = target.split(",") if isinstance(target, str) else target
     targets = list(dict.fromkeys(text.strip() for text in texts if text.strip()))
@@ -76,7 +76,7 @@ class Channel(grpc.aio.Channel):
         await next(iter(self._endpoints)).channel.wait_for_state_change(last_observed_state)
 
     async def channel_ready(self) -> None:
-        """Waits until one of the addresses is connected; give it a deadline."""
+        """Waits until any address is connected. The caller must set a timeout."""
         ready: set[asyncio.Task[None]] = set()
         while not ready:  # the addresses may change meanwhile
             await self._resolver.refresh()
@@ -91,9 +91,9 @@ class Channel(grpc.aio.Channel):
                 await asyncio.gather(*waits, return_exceptions=True)
 
     async def until_connected(self) -> None:
-        """Waits for a connection, 3 s at most; for calls that may be made only once.
+        """Waits up to 3 s for a connection; for calls that cannot be retried.
 
-        One that is made while the channel pauses between two attempts to connect fails though the server may be back.
+        A call made during the reconnect backoff fails even if the server has recovered.
         """
         with suppress(TimeoutError):
             async with asyncio.timeout(_CONNECTED_S):
@@ -112,7 +112,7 @@ class Channel(grpc.aio.Channel):
         return self._method("stream_unary", method, args, kwargs)
 
     def stream_stream(self, method: str, *args: Any, **kwargs: Any) -> Any:
-        """Nothing of ours streams both ways."""
+        """Bidirectional streaming is not supported."""
         raise TypeError(f"{method}: bidirectional streaming is not supported")
 
     def _method(
@@ -162,7 +162,7 @@ def _options(settings: GrpcClientSettings) -> list[tuple[str, Any]]:
         ("grpc.min_reconnect_backoff_ms", int(settings.connect_timeout_s * 1000)),
         ("grpc.initial_reconnect_backoff_ms", int(settings.reconnect_backoff_min_s * 1000)),
         ("grpc.max_reconnect_backoff_ms", int(settings.reconnect_backoff_max_s * 1000)),
-        # Retries at two levels multiply; ours know RetryInfo.
+        # Retries at two levels multiply; ours honour RetryInfo.
         ("grpc.enable_retries", 0),
         ("grpc.use_local_subchannel_pool", int(settings.private_connection)),
     ]

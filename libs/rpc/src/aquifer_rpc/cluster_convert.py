@@ -421,7 +421,7 @@ def _assignments_from_pb(messages: Iterable[pb.ReplicaAssignment]) -> dict[int, 
 
 
 def _id_to_pb(topic_id: KafkaUuid | None) -> str:
-    """Empty for a topic that does not exist, also for one that was only checked."""
+    """Empty if the topic does not exist or was only validated."""
     return "" if topic_id is None or topic_id == KafkaUuid.ZERO else str(topic_id)
 
 

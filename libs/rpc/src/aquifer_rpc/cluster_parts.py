@@ -9,9 +9,10 @@ from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
 async def whole_changes(
     parts: AsyncGenerator[pb.WatchClusterMetadataResponse, None],
 ) -> AsyncGenerator[pb.WatchClusterMetadataResponse, None]:
-    """The changes of a watch that was begun with `accepts_parts`, each as one message; closes the watch when it is closed.
+    """Reassembles multi-part changes from a watch with `accepts_parts`. Closing it closes the watch.
 
-    What came of a change when the stream broke is dropped: the caller resumes from the version before it.
+    An incomplete change is dropped if the stream fails; the caller resumes from the previous
+    version.
     """
     whole: pb.WatchClusterMetadataResponse | None = None
     async with aclosing(parts):
@@ -37,7 +38,7 @@ def _joined(whole: pb.WatchClusterMetadataResponse) -> pb.WatchClusterMetadataRe
 
 
 def _joined_topics(pieces: Iterable[pb.Topic]) -> Iterable[pb.Topic]:
-    """Pieces of a topic follow one another."""
+    """The parts of a topic are consecutive."""
     topic: pb.Topic | None = None
     for piece in pieces:
         if topic is not None and topic.topic_id == piece.topic_id:

@@ -22,7 +22,7 @@ STATUS_DETAILS_KEY: Final = "grpc-status-details-bin"
 REQUEST_ID_METADATA: Final = "requestId"
 
 _KIND = "kind"
-# Trailers are limited to 8 KiB by default, and the text travels in them twice.
+# Trailers are limited to 8 KiB by default, and they contain the text twice.
 _MAX_MESSAGE_BYTES = 1000
 _MAX_VALUE_BYTES = 200
 _MAX_PAIRS = 8
@@ -105,7 +105,7 @@ _CODE_OF_NUMBER: Final[dict[int, StatusCode]] = {code.value[0]: code for code in
 
 
 def code_of(error: BaseException) -> StatusCode:
-    """The status code that an error travels with; INTERNAL for what is not an `AquiferError`."""
+    """The gRPC status code of an error; INTERNAL unless it is an `AquiferError`."""
     return (
         CODES[_known_class(type(error))]
         if isinstance(error, AquiferError)
@@ -119,7 +119,7 @@ def to_status(error: BaseException, request_id: str = "") -> status_pb2.Status:
     An exception that is not an `AquiferError` becomes INTERNAL with nothing but the request id: its text may hold secrets and
     belongs in the log of the process that raised it.
 
-    Long texts and metadata values are cut so that the status fits in the trailers.
+    Long texts and metadata values are truncated so that the status fits in the trailers.
     """
     if not isinstance(error, AquiferError):
         text = f"internal error, see the server's log for request {request_id}"
@@ -141,7 +141,7 @@ def to_status(error: BaseException, request_id: str = "") -> status_pb2.Status:
 
 
 def from_status(status: status_pb2.Status) -> AquiferError:
-    """Decodes what `to_status` encoded; also statuses of others, as far as they go."""
+    """Inverse of `to_status`. Statuses from other servers are decoded on a best-effort basis."""
     code = _CODE_OF_NUMBER.get(status.code, StatusCode.UNKNOWN)
     info = error_details_pb2.ErrorInfo()
     retry = error_details_pb2.RetryInfo()
@@ -183,7 +183,7 @@ def is_unimplemented(error: AquiferError) -> bool:
 
 
 def is_made_up(code: StatusCode, message: str) -> bool:
-    """Whether grpc.aio itself says so for a message that it could not send, and the peer did not."""
+    """Whether grpc.aio generated the status locally after a failed send."""
     return code is StatusCode.INTERNAL and message == "Internal error from Core"
 
 
@@ -219,7 +219,7 @@ def _bare(code: StatusCode, message: str, retry_after_ms: int | None) -> Aquifer
 
 
 def _too_large(text: str) -> AquiferError:
-    """gRPC's name for it is that of a spent quota, which frees itself in time."""
+    """gRPC reports an oversized message as RESOURCE_EXHAUSTED, but retrying cannot help."""
     if text.startswith(_REQUESTS_TOO_LARGE):
         return core.InvalidRequestError(
             f"the request is too large; split it into smaller ones: {text}"
@@ -228,7 +228,7 @@ def _too_large(text: str) -> AquiferError:
 
 
 def _is_unknown(code: StatusCode, message: str) -> bool:
-    """Whether an INTERNAL means that the peer's answer is not known; one that dies while it answers shows as RST_STREAM."""
+    """Whether an INTERNAL means an unknown outcome, such as RST_STREAM from a peer that died."""
     return is_made_up(code, message) or (code is StatusCode.INTERNAL and "RST_STREAM" in message)
 
 
@@ -243,7 +243,7 @@ def _known_class(cls: type[BaseException]) -> type[AquiferError]:
 
 
 def _reason(text: str) -> ErrorReason | None:
-    """None for a reason that a newer peer knows and we do not: the class's default stands in."""
+    """None for a newer peer's unknown reason, so that the class's default applies."""
     return ErrorReason(text) if text in ErrorReason.__members__ else None
 
 

@@ -26,12 +26,12 @@ async def check(
     deadline_s: float = 3.0,
     tls: TlsClientSettings | None = None,
 ) -> str | None:
-    """None when the server serves, else what is wrong in one line.
+    """None if the server is serving, otherwise a one-line description of the problem.
 
     Args:
         address: `host:port`.
         service: full name of a service; empty: the server as a whole.
-        deadline_s: for connection and answer together; nothing is repeated.
+        deadline_s: covers connecting and the response; there are no retries.
         tls: None for plaintext.
     """
     try:

@@ -70,10 +70,10 @@ def encoded_data(response: type[_Response], field: int, data: Buffer) -> Iterato
 
 
 def decode_piece(wire: bytes) -> WirePiece:
-    """Read a message as `encoded_pieces` makes it; fields that it does not know are skipped.
+    """Decode a message from `encoded_pieces`, skipping unknown fields.
 
     Raises:
-        DecodeError: it is not a message.
+        DecodeError: the message is malformed.
     """
     view = memoryview(wire)
     position = checksum = 0
@@ -138,7 +138,7 @@ def large_bytes_or(
 
 
 def _only_field(field: int) -> Callable[[bytes], memoryview | None]:
-    """Gives the content of messages that are one field with a length and nothing else."""
+    """Returns the payload of a message that consists of one length-delimited field."""
     tag = _tag(field, _LENGTH)
 
     def content(wire: bytes) -> memoryview | None:

@@ -30,13 +30,13 @@ MEBIBYTE = 1024 * 1024
 
 
 class Group(BaseModel):
-    """Base of nested groups: frozen, closed, documented field by field."""
+    """Base of nested settings groups: frozen, with unknown fields rejected."""
 
     model_config = ConfigDict(frozen=True, extra="forbid", use_attribute_docstrings=True)
 
 
 class TlsServerSettings(Group):
-    """TLS of a server; with `client_ca_file` clients must show a certificate as well (mTLS)."""
+    """TLS of a server; with `client_ca_file` clients must present a certificate (mTLS)."""
 
     certificate_file: Path
     """PEM certificate chain of the server."""
@@ -190,7 +190,7 @@ class ServiceSettings(BaseSettings):
         frozen=True,
         extra="forbid",
         env_nested_delimiter=NESTED_DELIMITER,
-        # A variable of a group changes that field only; the group's other defaults stay what the service chose.
+        # A variable overrides only its own field; the group keeps the service's other defaults.
         nested_model_default_partial_update=True,
         use_attribute_docstrings=True,
     )

@@ -72,7 +72,7 @@ _ACTION = (
     Column(key="size_bytes", header="SIZE", show=as_bytes, justify="right"),
 )
 
-# A run copies or reads whole segments before it answers.
+# A run copies or reads whole segments before it responds.
 _RUN_TIMEOUT_S = 600.0
 
 

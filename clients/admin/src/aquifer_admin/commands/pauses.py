@@ -61,7 +61,7 @@ OptionalPartition = Annotated[
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Change:
-    """What is paused or resumed."""
+    """The target of a pause or resume."""
 
     paused: bool
     partitions: Sequence[partition_pb2.TopicIdPartition]
@@ -153,7 +153,7 @@ async def _named(
 
 
 async def _left_behind(session: Session, topic: str, partition: int | None) -> _Change:
-    """Pauses of a topic that is not there any more."""
+    """Pauses of a topic that no longer exists."""
     left = [each for each in await _pauses(session) if each.topic == topic]
     return _Change(
         paused=False,
@@ -185,7 +185,8 @@ async def _switch(session: Session, topic: str, partition: int | None, change: _
         {"manager": peer.address, "error_reason": error.reason.value, "error": error.message}
         for peer, error in failed
     ]
-    # A partition of a paused topic stays paused until the topic is resumed: say what is, not what was asked for.
+    # A partition of a paused topic stays paused until the topic is resumed: report the actual
+    # state.
     done = not untold and all(row["paused"] is change.paused for row in rows)
     document: Document = {
         "topic": topic,
@@ -227,6 +228,6 @@ def _who() -> str:
     """Human-readable identity of the user running the command."""
     try:
         user = getpass.getuser()
-    except (OSError, KeyError):  # no name for the user's number, as in some containers
+    except (OSError, KeyError):  # the uid has no user name, as in some containers
         user = "unknown"
     return f"{user}@{socket.gethostname()}"[:200]

@@ -50,7 +50,7 @@ _RUN_TIMEOUT_S = 600.0
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Found:
-    """Findings of one partition, and whether there are more than these."""
+    """Findings of one partition, and whether they were truncated."""
 
     partition: int
     findings: list[Document]
@@ -141,7 +141,7 @@ async def _scrub(
     shallow: bool,
     timeout_s: float,
 ) -> _Found:
-    """Scrubs one partition at the manager of its leader, or at any when none has it."""
+    """Scrubs one partition on its leader's manager, or on any manager if it has none."""
     known = await managers_of(session, where)
     peer = known[0][0] if known else session.replicas(Role.MANAGER)[0]
     stub = RemoteLogManagerServiceStub(peer.channel)
@@ -159,7 +159,7 @@ async def _scrub(
 
 
 def _left(partitions: Sequence[int]) -> str | None:
-    """What is to be done about partitions with more findings than one answer holds."""
+    """Advice for partitions whose findings were truncated."""
     if not partitions:
         return None
     numbers = ", ".join(map(str, partitions))

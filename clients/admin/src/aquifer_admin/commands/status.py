@@ -260,7 +260,7 @@ def _cluster_totals(snapshot: cluster_pb2.ClusterSnapshot) -> Document:
         "partitions": len(partitions),
         "leaderless_partitions": sum(each.leader < 0 for each in partitions),
         "under_replicated_partitions": sum(map(is_under_replicated, partitions)),
-        # Unknown until the managers have answered: no lag is something else.
+        # Unknown until the managers respond, which is not the same as zero lag.
         **dict.fromkeys(_managed_totals([])),
     }
 

@@ -17,7 +17,7 @@ from aquifer_admin.render import Column, Report, as_duration, progress_by_count,
 
 app = typer.Typer(help="Check or adopt the object store.", no_args_is_help=True)
 
-# A check may wait for a store that answers late; the whole suite gets this on top of --timeout.
+# Added to --timeout for the whole set of checks, because the store may be slow.
 _SUITE_S = 600.0
 
 _CHECK = (

@@ -74,7 +74,7 @@ async def _explain(
     offset: int | None,
     segment: str | None,
 ) -> list[Document]:
-    """Explanations of one partition by the manager of its leader, or by any when none has it."""
+    """Explains one partition on its leader's manager, or on any manager if it has none."""
     known = await managers_of(session, where)
     peer = known[0][0] if known else session.replicas(Role.MANAGER)[0]
     stub = RemoteLogManagerServiceStub(peer.channel)

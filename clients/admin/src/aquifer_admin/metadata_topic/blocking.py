@@ -11,13 +11,13 @@ T = TypeVar("T")
 
 
 async def in_thread(function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
-    """Calls a function in a thread of its own that ends with the process at the latest.
+    """Calls a function in a daemon thread.
 
-    The threads of `asyncio.to_thread` are waited for at the end of the program: an interrupt would take effect when the call
-    is over, which for a topic that is read to its end may be any time.
+    Python joins the threads of `asyncio.to_thread` at exit, so an interrupt would wait for the
+    call, which may be reading a whole topic.
     """
     answer: Future[T] = Future()
-    # From here on it cannot be cancelled under the thread that settles it.
+    # From here on the future cannot be cancelled while the thread completes it.
     answer.set_running_or_notify_cancel()
 
     def run() -> None:

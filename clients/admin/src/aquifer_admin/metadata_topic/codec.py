@@ -61,7 +61,7 @@ def decode(value: bytes) -> Record:
     """Read the value of a record.
 
     Raises:
-        CorruptRecordError: it is of no known kind or version, or ends too early.
+        CorruptRecordError: the type or version is unknown, or the value is truncated.
     """
     reader = _Reader(value)
     frame, kind, version = (reader(readers.read_unsigned_varint) for _ in range(3))
@@ -114,7 +114,7 @@ def _read_epoch(reader: _Reader) -> tuple[int, int]:
 
 
 def _read_state(reader: _Reader) -> State:
-    """Values of the contracts are Kafka's plus one."""
+    """Protobuf enum values are Kafka's plus one."""
     number = reader(readers.read_int8)
     if not 0 <= number < len(_STATES):
         raise CorruptRecordError(f"unknown segment state {number}; expected 0 to 3")

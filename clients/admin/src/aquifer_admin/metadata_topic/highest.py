@@ -20,11 +20,11 @@ class EpochHighestOffset:
 def peaks_of_gone(
     segments: Mapping[SegmentKey, Segment], finished: Collection[SegmentKey]
 ) -> list[EpochHighestOffset]:
-    """The peaks of epochs that nothing shows any more but a segment that is, or is being, deleted.
+    """The highest offsets of epochs that only a deleted or deleting segment records.
 
     Args:
         segments: last states, deleted ones included.
-        finished: those whose copy was finished once.
+        finished: the segments that ever reached COPY_SEGMENT_FINISHED.
     """
     highest: dict[tuple[str, int, int], EpochHighestOffset] = {}
     for key in finished:

@@ -23,15 +23,15 @@ class Action(StrEnum):
     """Planned action for a segment."""
 
     ADD = "add"
-    """The other side does not know it."""
+    """The target does not have the segment."""
     ADVANCE = "advance"
-    """It is further here: copied there, or about to be deleted."""
+    """The segment is in a later state at the source."""
     REMOVE = "remove"
-    """It is deleted here and not there."""
+    """The segment is deleted at the source but not at the target."""
     REMEMBER = "remember"
-    """It is gone from both sides, and only it says how far its leader epoch reached."""
+    """The segment is deleted on both sides, but is the only record of its epoch's highest offset."""
     KNOWN = "known"
-    """Nothing is to be done."""
+    """The target is up to date."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -57,13 +57,13 @@ class Move:
 
 
 def partition_key(segment: Segment) -> PartitionKey:
-    """Names the partition: topic, topic id, number."""
+    """Topic, topic id and partition number."""
     where = segment.segment_id.topic_id_partition
     return where.topic, where.topic_id, where.partition
 
 
 def segment_key(segment_id: segment_pb2.RemoteLogSegmentId) -> SegmentKey:
-    """Names the segment."""
+    """The key of a segment."""
     where = segment_id.topic_id_partition
     return where.topic_id, where.partition, segment_id.id
 
@@ -71,7 +71,8 @@ def segment_key(segment_id: segment_pb2.RemoteLogSegmentId) -> SegmentKey:
 def fold(records: Iterable[Record]) -> ReplayedMetadata:
     """Replay records, which must be in order within each partition.
 
-    As in Kafka, a change of an unknown segment is dropped, and so is a step back; nothing is remembered of a deleted partition.
+    As in Kafka, updates of unknown segments and backward transitions are ignored, and a deleted
+    partition's state is dropped.
     """
     found = ReplayedMetadata(segments={}, finished=set())
     for record in records:
@@ -97,8 +98,8 @@ def plan(
     """The writes that bring `present` up to `wanted`, by partition and offset.
 
     Args:
-        wanted: last states on this side, deleted ones included.
-        present: last states on the other side.
+        wanted: last states at the source, deleted ones included.
+        present: last states at the target.
         peaks: those that are or will be gone, and whose finished copy the other side must have seen anyway.
     """
     planned: dict[PartitionKey, list[Move]] = {}
@@ -113,7 +114,7 @@ def plan(
 
 def _move(segment: Segment, there: Segment | None, *, is_peak: bool) -> Move:
     before = there.state if there is not None else 0
-    # Nothing needs to be copied any more to be deleted.
+    # A deletion can start without the copy having finished.
     skipped = FINISHED if segment.state > FINISHED and not is_peak else None
     states = tuple(
         state

@@ -54,7 +54,7 @@ async def deleted_segments(peer: Peer, segments: Sequence[Segment]) -> dict[Segm
 
 
 async def higher_peaks(peer: Peer, peaks: Sequence[EpochHighestOffset]) -> set[SegmentKey]:
-    """Segments that reached further in a leader epoch than metadata knows."""
+    """Segments that end above metadata's highest offset for a leader epoch."""
     stub = RemoteLogMetadataServiceStub(peer.channel)
 
     async def is_higher(peak: EpochHighestOffset) -> bool:
@@ -91,7 +91,7 @@ async def write_moves(
 
 
 async def _write(peer: Peer, record: Segment | Update) -> None:
-    """As an importer: without a leader epoch."""
+    """Writes as an importer, without a leader epoch."""
     stub = RemoteLogMetadataServiceStub(peer.channel)
     if isinstance(record, Segment):
         added = facts_pb2.AddRemoteLogSegmentMetadataRequest(metadata=record)

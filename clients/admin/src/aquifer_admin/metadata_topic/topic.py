@@ -46,8 +46,8 @@ class MetadataTopic:
     """Blocking client, to be run in a thread. Every method translates cluster errors.
 
     Args:
-        properties: of librdkafka, `bootstrap.servers` among them.
-        timeout_s: of each request, and the longest time without news.
+        properties: librdkafka properties, including `bootstrap.servers`.
+        timeout_s: timeout of each request, and the longest time without progress.
     """
 
     def __init__(self, properties: Mapping[str, str], timeout_s: float) -> None:
@@ -55,7 +55,7 @@ class MetadataTopic:
         self._timeout_s = timeout_s
 
     def read(self, progress: Callable[[int], None]) -> list[Record]:
-        """Every record up to the end that the topic has now, partition by partition in its order.
+        """Every record up to the topic's current end, in order within each partition.
 
         Raises:
             RemoteResourceNotFoundError: there is no such topic.
@@ -97,7 +97,7 @@ class MetadataTopic:
             raise DeadlineExceededError(f"{NAME}: {left} records were not acknowledged in time")
 
     def make(self, replication_factor: int) -> None:
-        """Make the topic as a broker would; nothing happens when it exists."""
+        """Create the topic with a broker's settings, unless it exists."""
         new = NewTopic(NAME, _PARTITIONS, replication_factor, config=_CONFIG)
         with self._failures():
             admin = AdminClient(self._properties)
@@ -172,7 +172,7 @@ def _take(message: Message, values: dict[int, list[Record]], waiting: set[int]) 
     error, partition = message.error(), message.partition()
     if error is None:
         value = message.value()
-        assert partition is not None  # of a message without error
+        assert partition is not None  # set unless the message is an error
         try:
             values[partition].append(decode(value if isinstance(value, bytes) else b""))
         except CorruptRecordError as failure:
@@ -200,7 +200,7 @@ def _append(producer: Producer, record: Segment | Update, partitions: int) -> No
 
 
 def topic_id_text(found: Uuid) -> str:
-    """Kafka's text of an id; the library writes it in another alphabet, so that every other one differs."""
+    """An id in Kafka's URL-safe base64; librdkafka uses a different alphabet."""
     return str(found).translate(_KAFKA_ALPHABET)
 
 

@@ -227,7 +227,7 @@ class _Reader:
                 return False
             raise KafkaException(error)
         partition, offset = message.partition(), message.offset()
-        assert partition is not None  # of a message without error
+        assert partition is not None  # set unless the message is an error
         assert offset is not None
         key, value = message.key(), message.value()
         self.digests[partition].add(offset, message.timestamp()[1], key, value)

@@ -111,7 +111,7 @@ def between(low: float, high: float) -> Validator:
 
 
 def one_of(*allowed: str) -> Validator:
-    """One of a few words."""
+    """One of the given strings."""
     return lambda value: None if value in allowed else f"must be one of {', '.join(allowed)}"
 
 
@@ -129,7 +129,7 @@ def parse_all(definitions: Iterable[Definition], properties: Mapping[str, str]) 
     """Parsed value of every defined key, defaults included.
 
     Raises:
-        InvalidConfigurationError: a value is refused, or a key and its alias contradict each other.
+        InvalidConfigurationError: a value is invalid, or a key and its alias contradict each other.
     """
     return {each.name: _value(each, properties) for each in definitions}
 

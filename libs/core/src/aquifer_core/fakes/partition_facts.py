@@ -18,7 +18,7 @@ _FINISHED = RemoteLogSegmentState.COPY_SEGMENT_FINISHED
 
 @dataclass(slots=True)
 class KnownSegment:
-    """A segment with the partition's versions in which it changed last and in which its copy was finished."""
+    """A segment, with the partition versions of its last change and of its copy finishing."""
 
     metadata: RemoteLogSegmentMetadata
     version: int
@@ -30,11 +30,11 @@ class PartitionFacts:
     """State and watchers of one partition.
 
     Attributes:
-        segments: by id; those whose deletion has finished are gone.
+        segments: by id, excluding fully deleted ones.
         highest_offsets: by leader epoch; deleted segments count.
         highest_leader_epoch: None: none was seen.
         version: counts the changes.
-        changes: every one, oldest first.
+        changes: all changes, oldest first.
     """
 
     segments: dict[KafkaUuid, KnownSegment] = field(default_factory=dict)
@@ -76,7 +76,7 @@ class PartitionFacts:
         return sorted(kept, key=lambda entry: entry[0])
 
     def summary(self) -> PartitionSummary:
-        """All of it in numbers."""
+        """The partition's summary."""
         listed = self.listed()
         ages = [
             each.max_timestamp_ms if each.max_timestamp_ms >= 0 else each.event_timestamp_ms
@@ -93,7 +93,7 @@ class PartitionFacts:
         )
 
     def check_epoch(self, tip: TopicIdPartition, leader_epoch: int | None) -> None:
-        """Refuses the word of a leader that was replaced.
+        """Rejects a stale leader epoch.
 
         Raises:
             StaleLeaderEpochError: a higher leader epoch was seen.
@@ -109,13 +109,13 @@ class PartitionFacts:
             )
 
     def add(self, metadata: RemoteLogSegmentMetadata) -> None:
-        """Takes up a copy that has begun."""
+        """Records a started copy."""
         self.version += 1
         self.segments[metadata.segment_id.id] = KnownSegment(metadata, self.version)
         self._announce(PartitionChange(version=self.version, segment=metadata))
 
     def change(self, known: KnownSegment, after: RemoteLogSegmentMetadata) -> None:
-        """Moves a segment on."""
+        """Applies a state change to a segment."""
         before = known.metadata.state
         self.version += 1
         known.metadata, known.version = after, self.version
@@ -134,19 +134,19 @@ class PartitionFacts:
         self._announce(PartitionChange(version=self.version, earliest_log_offset=offset))
 
     def delete(self, metadata: RemotePartitionDeleteMetadata) -> None:
-        """Records how far the partition's deletion is."""
+        """Records the state of the partition's deletion."""
         self.version += 1
         self.deletion = metadata
         self._announce(PartitionChange(version=self.version, delete_state=metadata.state))
 
     def forget(self) -> None:
-        """Drops all that a finished deletion leaves no use for."""
+        """Drops the state of a fully deleted partition."""
         self.segments.clear()
         self.highest_offsets.clear()
         self.earliest_log_offset = None
 
     async def watch(self, from_version: int) -> AsyncIterator[PartitionChange]:
-        """Changes after a version, then new ones as they come, without end; from 0 what exists now comes first."""
+        """Yields changes after a version, indefinitely. Version 0 starts with the current state."""
         version = from_version
         if version == 0:
             version = self.version
@@ -181,7 +181,7 @@ class PartitionFacts:
 
 
 def _covers(other: tuple[int, int, KnownSegment], entry: tuple[int, int, KnownSegment]) -> bool:
-    """Whether another copy holds all of this one and more, or the same and was finished later."""
+    """Whether another copy strictly contains this one, or equals it and finished later."""
     start, end, known = entry
     other_start, other_end, other_known = other
     if other_start > start or other_end < end:

@@ -49,7 +49,7 @@ class InMemoryRemoteLogMetadataManager(RemoteLogMetadataManager):
         self._pauses: dict[PauseTarget, TaskPause] = {}
 
     async def configure(self, configs: Mapping[str, str]) -> None:
-        """Takes any properties and needs none."""
+        """Ignores the properties."""
 
     async def add_remote_log_segment_metadata(
         self, metadata: RemoteLogSegmentMetadata, *, leader_epoch: int | None = None
@@ -304,7 +304,7 @@ class InMemoryRemoteLogMetadataManager(RemoteLogMetadataManager):
         """Do nothing: the metadata is kept."""
 
     async def is_ready(self, topic_id_partition: TopicIdPartition) -> bool:
-        """Always: memory has no start-up."""
+        """Always true."""
         return True
 
     def watch_partition(

@@ -69,7 +69,7 @@ class InMemoryRemoteStorageManager(RemoteStorageManager):
     """Keeps segments in a dictionary.
 
     Attributes:
-        failures: errors to raise, by method name, one for each call from the first on; an entry None lets its call through.
+        failures: errors to raise on successive calls, by method name; None lets a call succeed.
         calls: names of the methods called, in order.
     """
 
@@ -196,7 +196,7 @@ class InMemoryRemoteStorageManager(RemoteStorageManager):
         return index
 
     async def delete_log_segment_data(self, metadata: RemoteLogSegmentMetadata) -> None:
-        """Forgets a segment."""
+        """Deletes a segment."""
         self._called("delete_log_segment_data")
         self._segments.pop(metadata.segment_id, None)
 
@@ -230,7 +230,7 @@ class InMemoryRemoteStorageManager(RemoteStorageManager):
                 yield segment
 
     async def close(self) -> None:
-        """Keeps everything, so that a test can still look."""
+        """Keeps the data, so that tests can inspect it."""
         self._called("close")
 
     def _called(self, method: str) -> None:

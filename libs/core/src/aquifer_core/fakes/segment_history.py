@@ -11,7 +11,7 @@ __all__ = ["SegmentHistory"]
 
 
 class SegmentHistory:
-    """Events in the order in which they happened; segments that are gone keep theirs."""
+    """Segment events in order, including those of deleted segments."""
 
     def __init__(self, clock: Clock, trace_id: Callable[[], str]) -> None:
         """`trace_id` gives that of the call in progress, or an empty text."""
@@ -26,7 +26,7 @@ class SegmentHistory:
         leader_epoch: int | None,
         reason: str,
     ) -> None:
-        """Records that a segment is in a state now; `before` None: it was not known."""
+        """Records a state change; `before` is None for a new segment."""
         self._events.append(
             SegmentEvent(
                 sequence=len(self._events) + 1,
@@ -46,12 +46,12 @@ class SegmentHistory:
         return [event for event in self._events if event.segment_id == segment_id]
 
     def last_state(self, segment: KafkaUuid) -> RemoteLogSegmentState | None:
-        """The state that an id reached last, in whatever partition; None: never seen."""
+        """The last state of an id in any partition; None if unknown."""
         return next(
             (event.to_state for event in reversed(self._events) if event.segment_id.id == segment),
             None,
         )
 
     def last_state_in(self, segment_id: RemoteLogSegmentId) -> RemoteLogSegmentState | None:
-        """The same, when the id was seen in its partition."""
+        """The last state of an id in its own partition."""
         return self.last_state(segment_id.id) if self.of(segment_id) else None

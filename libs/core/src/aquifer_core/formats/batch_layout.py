@@ -25,7 +25,7 @@ __all__ = [
 ]
 
 LOG_OVERHEAD_BYTES: Final = 12
-"""Base offset and batch length: what `batchLength` does not count."""
+"""Size of the base offset and length fields, which `batchLength` excludes."""
 BATCH_HEADER_BYTES: Final = 61
 MAGIC: Final = 2
 

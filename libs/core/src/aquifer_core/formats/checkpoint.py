@@ -32,7 +32,7 @@ def decode_text(data: Buffer, name: str) -> str:
 
 
 def parse_checkpoint(data: Buffer, name: str, field_count: int) -> Iterator[tuple[str, list[str]]]:
-    """Yield where each entry stands, for messages, and its fields.
+    """Yield each entry's location (for error messages) and fields.
 
     Raises:
         CorruptIndexError: The version, count or number of fields is wrong; the message names the file and
@@ -69,7 +69,7 @@ def parse_int32(text: str, where: str) -> int:
     """Parse a decimal number of 32 bits.
 
     Raises:
-        CorruptIndexError: It is none; the message starts with where.
+        CorruptIndexError: The text is not such a number; the message starts with `where`.
     """
     return _parse_int(text, 32, where)
 
@@ -78,7 +78,7 @@ def parse_int64(text: str, where: str) -> int:
     """Parse a decimal number of 64 bits.
 
     Raises:
-        CorruptIndexError: It is none; the message starts with where.
+        CorruptIndexError: The text is not such a number; the message starts with `where`.
     """
     return _parse_int(text, 64, where)
 

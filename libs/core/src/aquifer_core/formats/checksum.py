@@ -7,7 +7,7 @@ from awscrt.checksums import crc32c as _extended  # type: ignore[import-untyped]
 __all__ = ["Buffer", "crc32c"]
 
 Buffer: TypeAlias = bytes | bytearray | memoryview
-"""What parsers of this package accept; a memoryview must be contiguous bytes."""
+"""Input type of this package's parsers; a memoryview must be contiguous bytes."""
 
 
 def crc32c(data: Buffer, crc: int = 0) -> int:
@@ -15,6 +15,6 @@ def crc32c(data: Buffer, crc: int = 0) -> int:
 
     Args:
         data: The bytes to check, which are not copied.
-        crc: The checksum of what came before, to continue it.
+        crc: The running checksum to continue from.
     """
     return int(_extended(data, crc))

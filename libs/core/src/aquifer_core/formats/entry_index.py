@@ -28,10 +28,10 @@ class EntryIndex(ABC, Generic[E]):
     ENTRY_BYTES: ClassVar[int]
 
     def __init__(self, data: Buffer, base_offset: int) -> None:
-        """Look at an index.
+        """Wrap the bytes of an index.
 
         Args:
-            data: The index without preallocated zeros behind its entries.
+            data: The index, without trailing preallocated zeros.
             base_offset: Base offset of the segment, which entries are relative to.
         """
         self._data = data

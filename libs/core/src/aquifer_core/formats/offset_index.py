@@ -72,7 +72,7 @@ class OffsetIndex(EntryIndex[OffsetPosition]):
         """Check the whole index: the sanity check, and that offsets and positions increase.
 
         Raises:
-            CorruptIndexError: Something is wrong; the message names the entry.
+            CorruptIndexError: The index is invalid; the message names the entry.
         """
         self.sanity_check()
         previous = OffsetPosition(self.base_offset - 1, -1)

@@ -60,8 +60,8 @@ _CODECS: Final = tuple(CompressionCodec)
 class RecordBatch:
     """One record batch inside a buffer, not copied.
 
-    The view is only valid while the buffer's bytes stay as they are; header fields are read once,
-    when the batch is made.
+    The view is only valid while the buffer's bytes are unchanged; header fields are read once, on
+    construction.
     """
 
     __slots__ = ("_buffer", "_header", "position")
@@ -287,7 +287,7 @@ def validate_crc(batch: RecordBatch) -> None:
 
 
 def check_crc(batch: memoryview, header: BatchHeader) -> None:
-    """Check the stored CRC-32C of the whole batch that has a header against its bytes.
+    """Verify the CRC-32C of a batch whose header is already parsed.
 
     Raises:
         CorruptRecordError: They differ.
@@ -317,9 +317,9 @@ def patch_max_timestamp_and_type(
     max_timestamp_ms: int,
     timestamp_type: TimestampType = TimestampType.LOG_APPEND_TIME,
 ) -> None:
-    """Set the maximal timestamp and the timestamp type in place and recompute the CRC.
+    """Set the max timestamp and the timestamp type in place and recompute the CRC.
 
-    With LogAppendTime every record's timestamp is the maximal one, so no record is touched.
+    With LogAppendTime every record's timestamp is the max timestamp, so no record is touched.
     """
     (length,) = _LENGTH.unpack_from(buffer, position + 8)
     (attributes,) = _SHORT.unpack_from(buffer, position + ATTRIBUTES_POSITION)
@@ -359,7 +359,7 @@ def rebuild_batch(
 
 
 def _refuse_short(view: memoryview, position: int, available: int) -> None:
-    """Judge fewer bytes than a header: too short to be complete, or corrupt."""
+    """Reject input shorter than a header, as truncated or corrupt."""
     if available < BATCH_PREFIX.size:
         return
     _, length, _, magic = BATCH_PREFIX.unpack_from(view, position)

@@ -13,7 +13,7 @@ from aquifer_core.formats.snappy_framing import iter_snappy_blocks
 __all__ = ["decompress_records", "open_batch"]
 
 _LIMIT_BYTES: Final = 128 << 20
-"""What the records of a batch may grow to; a client may send kilobytes that would fill any memory."""
+"""Maximum decompressed size of a batch; guards against decompression bombs."""
 _FIRST_BYTES: Final = 64 << 10
 
 _DECOMPRESS_INTO: Final[dict[CompressionCodec, Callable[[Any, Any], int]]] = {
@@ -27,7 +27,7 @@ def open_batch(batch: RecordBatch) -> Iterator[Record]:
     """Yields the records of a batch of any codec.
 
     Raises:
-        CorruptRecordError: The batch cannot be opened, or not within 128 MiB.
+        CorruptRecordError: The batch cannot be decompressed, or exceeds 128 MiB.
     """
     return decode_records(batch, decompress_records)
 

@@ -23,7 +23,7 @@ from aquifer_core.formats.varint import append_varint, read_varint, read_varlong
 
 __all__ = ["Record", "decode_records", "encode_batch"]
 
-# Header keys are UTF-8, but brokers do not enforce it; this keeps foreign bytes intact both ways.
+# Header keys are UTF-8, but brokers do not enforce it; this lets invalid bytes round-trip.
 _KEY_ERRORS: Final = "surrogateescape"
 
 
@@ -107,7 +107,7 @@ def encode_batch(
         base_sequence: Sequence of the first record, or -1.
 
     Raises:
-        ValueError: There is no record, or a codec comes without `compress`.
+        ValueError: There is no record, or a codec is given without `compress`.
     """
     if not records:
         raise ValueError("a batch needs at least one record")

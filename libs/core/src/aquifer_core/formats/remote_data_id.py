@@ -20,15 +20,15 @@ REMOTE_DATA_ID_BYTES: Final = _LAYOUT.size
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RemoteDataId:
-    """Where a chunk's stored bytes are; the object itself is found from the segment's metadata.
+    """Location of a chunk within the segment's log object.
 
     Attributes:
         segment_id: Id of the remote log segment.
         position: Position of the stored bytes in the object.
-        stored_length_bytes: Their number, after compression and encryption.
+        stored_length_bytes: Stored size, after compression and encryption.
         crc32c: Their CRC-32C, unsigned.
         is_compressed: Whether the chunk was compressed.
-        is_encrypted: Whether the chunk was sealed after that.
+        is_encrypted: Whether the chunk was then encrypted.
     """
 
     segment_id: KafkaUuid

@@ -39,7 +39,7 @@ class RemoteLogIndexEntry:
         first_timestamp_ms: Base timestamp of the first batch.
         last_timestamp_ms: Largest timestamp of the chunk; -1 when unknown.
         data_length_bytes: Size of the chunk in the original log.
-        data_id: Where the stored bytes are.
+        data_id: Location of the stored bytes.
     """
 
     first_offset: int
@@ -69,7 +69,7 @@ class RemoteLogIndexEntry:
 class RemoteLogIndex:
     """The chunk table of one segment; every search is a bisection.
 
-    Chunks follow each other in the original log without gaps; their offsets may have gaps.
+    Chunks are contiguous in the original log; their offsets may have gaps.
     """
 
     __slots__ = ("_ends", "_last_offsets", "_max_timestamps_ms", "entries")
@@ -193,7 +193,7 @@ def encode_remote_offset_index(
     *,
     after_offset: int | None = None,
 ) -> bytes:
-    """Build an offset index that points into a remote log index, or what continues one.
+    """Build or extend an offset index that points into a remote log index.
 
     Entries hold a chunk's first offset, so that the floor of an offset (`OffsetIndex.lookup`) is
     the entry of the chunk which holds it. Chunks that start below what is indexed are left out.

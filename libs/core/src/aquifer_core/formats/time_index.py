@@ -72,7 +72,7 @@ class TimeIndex(EntryIndex[TimestampOffset]):
         Timestamps increase strictly, offsets never decrease.
 
         Raises:
-            CorruptIndexError: Something is wrong; the message names the entry.
+            CorruptIndexError: The index is invalid; the message names the entry.
         """
         self.sanity_check()
         previous: TimestampOffset | None = None

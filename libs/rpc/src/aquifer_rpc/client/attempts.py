@@ -14,7 +14,8 @@ from aquifer_rpc.client.resolver import Resolver
 from aquifer_rpc.client.retry import RetryPolicy
 from aquifer_rpc.errors import from_cancellation, from_rpc_error
 
-# What a call of grpc.aio fails with; UsageError and InvalidStateError come when its channel is closed or its RPC over.
+# Exceptions of a grpc.aio call. UsageError and InvalidStateError mean that the channel is closed or
+# the RPC has ended.
 CALL_FAILURES: Final = (
     grpc.aio.AioRpcError,
     grpc.aio.UsageError,
@@ -28,9 +29,9 @@ class CallOptions:
     """Options of one call.
 
     Attributes:
-        deadline_s: for all attempts together; None only for streams without end.
-        retry: whether a failed attempt may be repeated.
-        affinity: calls with the same key go to the same endpoint while it answers; None: any.
+        deadline_s: covers all attempts; None only for watch streams.
+        retry: whether a failed attempt may be retried.
+        affinity: calls with the same key go to the same endpoint while it is available; None: any.
     """
 
     deadline_s: float | None
@@ -54,7 +55,7 @@ class Attempts:
         self._queue: list[Endpoint] = []
 
     async def next(self) -> tuple[Endpoint, float | None]:
-        """The endpoint to ask now, and the time left.
+        """The next endpoint to try, and the remaining time.
 
         Raises:
             DeadlineExceededError: no time is left.
@@ -72,11 +73,11 @@ class Attempts:
         return endpoint, remaining_s
 
     def succeeded(self, endpoint: Endpoint) -> None:
-        """Notes that the endpoint answered."""
+        """Marks the endpoint as available."""
         self._endpoints.mark_up(endpoint)
 
     async def failed(self, endpoint: Endpoint, error: BaseException) -> None:
-        """Waits until the next attempt, or raises what the call fails with."""
+        """Backs off before the next attempt, or raises the final error."""
         decoded = self.decode(endpoint, error)
         pause_s = self._policy.pause_s(decoded, self._attempt) if self._options.retry else None
         remaining_s = self._remaining_s()
@@ -88,7 +89,7 @@ class Attempts:
         await asyncio.sleep(pause_s)
 
     def give_up(self, endpoint: Endpoint, error: BaseException) -> NoReturn:
-        """Raises what the call fails with."""
+        """Raises the final error of the call."""
         raise self.decode(endpoint, error) from error
 
     def decode(self, endpoint: Endpoint, error: BaseException) -> AquiferError:

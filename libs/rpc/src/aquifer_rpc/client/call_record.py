@@ -29,7 +29,7 @@ _RETRIES: Final = _METER.create_counter(
 
 
 class CallRecord:
-    """One call, all its attempts together; a context manager around it.
+    """Context manager that records the telemetry of one call, across its attempts.
 
     The span is not made current: an async generator would leak it into its consumer.
     """
@@ -72,11 +72,11 @@ class CallRecord:
         self._span.end()
 
     def attempting(self, target: str) -> None:
-        """Notes the address that is asked now."""
+        """Records the address of the current attempt."""
         self._span.set_attribute(semconv.ENDPOINT.key, target)
 
     def retrying(self, error: AquiferError, attempt: int, pause_s: float) -> None:
-        """Notes that an attempt failed and another one follows."""
+        """Records a retry."""
         _RETRIES.add(
             1,
             {semconv.RPC_METHOD.key: self._method, semconv.ERROR_REASON.key: error.reason.value},

@@ -34,14 +34,14 @@ async def call_unary(
     """Calls a unary RPC.
 
     Args:
-        method: of a stub made on a `Channel`.
+        method: a stub method on a `Channel`.
         request: the message.
-        deadline_s: for all attempts together; None takes the channel's default.
-        retry: whether UNAVAILABLE and RESOURCE_EXHAUSTED are repeated.
+        deadline_s: covers all attempts; None uses the channel's default.
+        retry: whether UNAVAILABLE and RESOURCE_EXHAUSTED are retried.
         affinity: key that picks the endpoint when there are several.
 
     Raises:
-        AquiferError: what the server answered, or why it did not.
+        AquiferError: a server or transport error.
     """
     answer: Res = await _ours(method).unary(request, deadline_s, retry, affinity)
     return answer
@@ -55,17 +55,17 @@ def call_stream(
     retry: bool = True,
     affinity: bytes | None = None,
 ) -> AsyncGenerator[Res, None]:
-    """Calls a server-streaming RPC; repeated only before its first message. Closing the generator cancels the RPC.
+    """Calls a server-streaming RPC; retried only before its first message. Closing the generator cancels the RPC.
 
     Args:
-        method: of a stub made on a `Channel`.
+        method: a stub method on a `Channel`.
         request: the message.
-        deadline_s: for the whole stream; `FOREVER` for a stream without end; None takes the channel's default.
-        retry: whether UNAVAILABLE and RESOURCE_EXHAUSTED are repeated.
+        deadline_s: for the whole stream; `FOREVER` for a watch; None takes the channel's default.
+        retry: whether UNAVAILABLE and RESOURCE_EXHAUSTED are retried.
         affinity: key that picks the endpoint when there are several.
 
     Raises:
-        AquiferError: what the server answered, or why it did not; also after messages.
+        AquiferError: a server or transport error, possibly in mid-stream.
     """
     return _ours(method).stream(request, deadline_s, retry, affinity)
 
@@ -77,19 +77,20 @@ async def call_upload(
     deadline_s: float | None = None,
     affinity: bytes | None = None,
 ) -> Res:
-    """Calls a client-streaming RPC; repeated only until a server is connected, since the requests can be read once.
+    """Calls a client-streaming RPC; retried only until a server is connected, since the requests
+    can be read only once.
 
     A response before the last request ends the call, and the remaining requests are not read. A failing
     source of requests cancels the RPC.
 
     Args:
-        method: of a stub made on a `Channel`.
+        method: a stub method on a `Channel`.
         requests: messages in order; read no faster than the server takes them.
         deadline_s: None takes the channel's default.
         affinity: key that picks the endpoint when there are several.
 
     Raises:
-        AquiferError: what the server answered, or why it did not.
+        AquiferError: a server or transport error.
     """
     answer: Res = await _ours(method).upload(requests, deadline_s, affinity)
     return answer
@@ -97,7 +98,7 @@ async def call_upload(
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Method:
-    """A method of a stub on a `Channel`: grpc's own callable for each endpoint, and how to call them.
+    """A stub method on a `Channel`, wrapping one gRPC callable per endpoint.
 
     Called directly (`await stub.X(request, timeout=1)`, `async for x in stub.Y(request)`) it behaves as the functions above.
     """
@@ -112,7 +113,7 @@ class Method:
     response_streaming: bool
 
     def __call__(self, request: Any, *, timeout: float | None = None) -> Any:
-        """Calls by shape; `timeout` is the deadline in seconds."""
+        """Dispatches by RPC type; `timeout` is the deadline in seconds."""
         if self.request_streaming:
             return self.upload(request, timeout, None)
         return (self.stream if self.response_streaming else self.unary)(

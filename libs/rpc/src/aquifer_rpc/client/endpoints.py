@@ -11,7 +11,7 @@ import grpc.aio
 
 @dataclass(slots=True, weakref_slot=True, kw_only=True, eq=False)
 class Endpoint:
-    """One address; `down_until_s` is in the past while it answers."""
+    """One address; `down_until_s` is in the past while it is available."""
 
     target: str
     channel: grpc.aio.Channel = field(repr=False)
@@ -30,7 +30,7 @@ class Endpoint:
 
 
 class Endpoints:
-    """Chooses among endpoints: those that answer come first.
+    """Orders endpoints, available ones first.
 
     Calls with an affinity key see the endpoints in the order of a rendezvous hash, so that one key goes to one endpoint, and only
     the keys of an endpoint that is gone move. Calls without one go round robin.
@@ -69,7 +69,7 @@ class Endpoints:
         endpoint.down_until_s = time.monotonic() + self._down_s
 
     def mark_up(self, endpoint: Endpoint) -> None:
-        """Notes that an endpoint answered."""
+        """Marks an endpoint as available."""
         endpoint.down_until_s = 0.0
 
 

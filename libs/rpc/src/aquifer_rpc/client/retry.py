@@ -11,9 +11,9 @@ from aquifer_rpc.settings import GrpcClientSettings
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RetryPolicy:
-    """UNAVAILABLE is repeated with backoff and jitter, RESOURCE_EXHAUSTED when and as `RetryInfo` says, nothing else is.
+    """Retries UNAVAILABLE with backoff and jitter, and RESOURCE_EXHAUSTED only with `RetryInfo`.
 
-    Every RPC of ours may be repeated. ABORTED is not repeated here: the caller has to read again first.
+    ABORTED is not retried here, because the caller must reread its state first.
     """
 
     max_attempts: int
@@ -22,7 +22,7 @@ class RetryPolicy:
 
     @classmethod
     def of(cls, settings: GrpcClientSettings) -> "RetryPolicy":
-        """The policy that settings ask for."""
+        """Builds the policy from settings."""
         return cls(
             max_attempts=settings.max_attempts,
             backoff_min_s=settings.retry_backoff_min_s,
@@ -30,10 +30,10 @@ class RetryPolicy:
         )
 
     def pause_s(self, error: AquiferError, attempt: int) -> float | None:
-        """Pause before the next attempt, never below what the server asked for; None when there is none.
+        """Delay before the next attempt, at least the server's retry delay; None to stop retrying.
 
         Args:
-            error: of the attempt that failed.
+            error: the failed attempt's error.
             attempt: its number, from 1.
         """
         if attempt >= self.max_attempts:

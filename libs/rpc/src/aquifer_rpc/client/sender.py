@@ -10,27 +10,27 @@ from aquifer_rpc.errors import is_made_up
 
 
 class Sender:
-    """Sends messages until there are no more, or the call ends.
+    """Sends messages until the source is exhausted or the call ends.
 
     A message in flight when the status arrives cannot be sent. grpc.aio then ends the call again with a
     synthetic status, which hides the real one.
     """
 
     def __init__(self, call: Any) -> None:
-        """Nothing is sent yet."""
+        """Does not start sending."""
         self.connected = False
-        """Whether there is a peer; before that no message was asked for."""
+        """Whether a peer is connected; no message is read before that."""
         self._error: grpc.aio.AioRpcError | None = None
         self._sending: asyncio.Timeout | None = None
         self._call = call
 
     async def send(self, messages: AsyncIterable[Any]) -> None:
-        """Sends all, and says that these were all; ends when the call does, whatever is waited for.
+        """Sends every message and half-closes the stream; returns as soon as the call ends.
 
         The next message may be far, and a call that its channel cancels in its first moments leaves a writer waiting forever.
 
         Raises:
-            AioRpcError: there is no peer.
+            AioRpcError: the connection failed.
         """
         sending = asyncio.timeout(None)
         try:
@@ -53,7 +53,7 @@ class Sender:
         await self._written(None)
 
     async def _written(self, message: Any | None) -> bool:
-        """Sends a message, or the end of messages; False when the peer has answered already."""
+        """Sends a message or the half-close; False if the peer has already responded."""
         try:
             if message is None:
                 await self._call.done_writing()
@@ -71,7 +71,7 @@ class Sender:
         return self._error if made_up and self._error is not None else error
 
     def _ended(self, call: Any) -> None:
-        """Called inside grpc.aio as it sets a status, the only moment at which one that is written over can be read."""
+        """Captures the status when grpc.aio sets it, before it can be overwritten."""
         error = _at_once(_error_of(call))
         if error is not None and not is_made_up(error.code(), error.details() or ""):
             self._error = error
@@ -92,7 +92,7 @@ async def _error_of(call: Any) -> grpc.aio.AioRpcError:
 def _at_once(
     coroutine: Coroutine[Any, Any, grpc.aio.AioRpcError],
 ) -> grpc.aio.AioRpcError | None:
-    """The result of a coroutine that has nothing to wait for; None when it waits after all."""
+    """Returns the result of a coroutine that completes without suspending, otherwise None."""
     try:
         coroutine.send(None)
     except StopIteration as finished:

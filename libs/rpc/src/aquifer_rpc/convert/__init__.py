@@ -1,7 +1,7 @@
 """Domain values <-> protobuf messages, in symmetrical pairs `x_to_pb` and `x_from_pb`.
 
-`from_pb` refuses with `InvalidRequestError` what the domain cannot hold: a message that is absent, an enum that is
-unspecified or unknown. Kafka's enum numbers start at 0 and ours on the wire at 1, so enums shift by one.
+`from_pb` raises `InvalidRequestError` for a missing message or an unspecified or unknown enum.
+Kafka's enum numbers start at 0 and ours on the wire at 1, so enums shift by one.
 """
 
 from aquifer_rpc.convert._field import (

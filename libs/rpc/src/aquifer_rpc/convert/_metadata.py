@@ -46,7 +46,7 @@ def partition_delete_from_pb(
     """A step of a partition's deletion from its message.
 
     Raises:
-        InvalidRequestError: something is absent or malformed.
+        InvalidRequestError: a field is missing or malformed.
     """
     tip = required(message, "topic_id_partition", message.topic_id_partition)
     return RemotePartitionDeleteMetadata(
@@ -191,7 +191,7 @@ def partition_change_from_pb(message: pb.WatchPartitionResponse) -> PartitionCha
 
 
 def segment_event_to_pb(event: SegmentEvent) -> pb.SegmentEvent:
-    """A line of a segment's history to its message, which leaves out the segment id: the request has it."""
+    """Converts a history event. The message omits the segment id, which is in the request."""
     return pb.SegmentEvent(
         sequence=event.sequence,
         from_state=(
@@ -209,7 +209,7 @@ def segment_event_to_pb(event: SegmentEvent) -> pb.SegmentEvent:
 
 
 def segment_event_from_pb(message: pb.SegmentEvent, segment_id: RemoteLogSegmentId) -> SegmentEvent:
-    """A line of a segment's history from its message and the segment that was asked for.
+    """Builds a history event from its message and the requested segment id.
 
     Raises:
         InvalidRequestError: a state is unknown.

@@ -35,7 +35,7 @@ def tip_from_pb(
     """A partition from its message.
 
     Raises:
-        InvalidRequestError: no or a malformed topic id, or a negative partition.
+        InvalidRequestError: the topic id is missing or malformed, or the partition is negative.
     """
     return TopicIdPartition(
         uuid_from_pb(message.topic_id, f"{field}.topic_id"), message.topic, message.partition
@@ -61,7 +61,7 @@ def isolation_to_pb(level: IsolationLevel) -> pb.IsolationLevel.ValueType:
 
 
 def isolation_from_pb(number: int, field: str = "isolation_level") -> IsolationLevel:
-    """An isolation level from its enum; unspecified is READ_UNCOMMITTED, as the contract says.
+    """An isolation level from its enum; unspecified is READ_UNCOMMITTED.
 
     Raises:
         InvalidRequestError: unknown value.

@@ -102,7 +102,8 @@ def segment_metadata_from_pb(
     """Segment metadata from its message.
 
     Raises:
-        InvalidRequestError: something is absent, or the values break a rule of `RemoteLogSegmentMetadata`.
+        InvalidRequestError: a field is missing, or the values break a rule of
+            `RemoteLogSegmentMetadata`.
     """
     segment_id = required(message, "segment_id", message.segment_id, field)
     return RemoteLogSegmentMetadata(
@@ -140,7 +141,7 @@ def segment_update_from_pb(
     """A state change of a segment from its message.
 
     Raises:
-        InvalidRequestError: something is absent or malformed.
+        InvalidRequestError: a field is missing or malformed.
     """
     segment_id = required(message, "segment_id", message.segment_id, field)
     return RemoteLogSegmentMetadataUpdate(
@@ -173,7 +174,7 @@ def stored_segment_from_pb(message: pb.StoredSegment, field: str = "segment") ->
     """A manifest from its message.
 
     Raises:
-        InvalidRequestError: no or malformed metadata.
+        InvalidRequestError: missing or malformed metadata.
     """
     metadata = required(message, "metadata", message.metadata, field)
     return StoredSegment(

@@ -42,7 +42,7 @@ def pause_targets_from_pb(
 def pause_targets_to_pb(
     targets: Collection[PauseTarget],
 ) -> tuple[list[pb.TopicIdPartition], list[str]]:
-    """Partitions and topics of what is to be paused or resumed."""
+    """Splits pause targets into partitions and topics."""
     return (
         [tip_to_pb(target) for target in targets if isinstance(target, TopicIdPartition)],
         [target for target in targets if isinstance(target, str)],

@@ -6,12 +6,12 @@ from typing import Final
 _M_TRIM_THRESHOLD: Final = -1
 _M_MMAP_THRESHOLD: Final = -3
 _KEPT_BYTES: Final = 64 * 1024 * 1024
-# Above the largest message, so that messages come from the heap, where freed memory is found again.
+# Above the largest message, so that messages are allocated on the heap and memory is reused.
 _MMAP_BYTES: Final = 8 * 1024 * 1024
 
 
 def keep_freed_memory() -> bool:
-    """Tells glibc to keep up to 64 MiB of freed memory, and to take messages from the heap. False where there is no glibc.
+    """Makes glibc allocate messages on the heap and retain up to 64 MiB of freed memory. False without glibc.
 
     With its defaults, streams of 1 MiB messages fault their pages in again for each message: measured here,
     that costs two thirds of the CPU time and of the throughput. Idempotent; once per process, at its start.

@@ -28,7 +28,7 @@ def load_settings(
     Args:
         settings_type: a `BaseSettings` class with `env_nested_delimiter` "__".
         prefix: of the variables, for example `AQUIFER_STORAGE_`.
-        environ: None takes `os.environ`; only names are checked in another one.
+        environ: defaults to `os.environ`; another mapping is used only to check names.
 
     Raises:
         InvalidConfigurationError: a prefixed variable is unknown or has an invalid value.
@@ -96,7 +96,7 @@ def _refused(key: str, message: str) -> InvalidConfigurationError:
 
 
 def _variables(model: type[BaseModel], prefix: str) -> Iterator[tuple[str, bool]]:
-    """Names of all variables of a model, and whether nothing can be nested below them."""
+    """Every variable name of a model, and whether it is a leaf."""
     for field_name, field in model.model_fields.items():
         name = prefix + field_name.upper()
         groups = [part for part in _parts(field.annotation) if _is_model(part)]

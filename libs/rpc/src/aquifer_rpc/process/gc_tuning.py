@@ -7,9 +7,9 @@ _YOUNG_OBJECTS: Final = 20_000
 
 
 def spare_what_was_loaded() -> None:
-    """Leaves everything that exists now out of every collection to come: modules and classes are never garbage.
+    """Excludes all existing objects, mostly modules and classes, from future garbage collections.
 
-    Once per process, when its imports are done; what becomes garbage of it later is not found.
+    Call once per process, after imports. Cycles among these objects are never collected.
     """
     gc.freeze()
 

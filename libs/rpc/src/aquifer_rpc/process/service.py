@@ -43,8 +43,9 @@ def run_service(
 ) -> NoReturn:
     """Runs a service until it ends, and exits the process.
 
-    `--version` and `--help` answer and exit. Exit code 0 after a clean end, 2 with one line for a refused setting, 1 with one
-    log line for an unusable dependency, and 1 with a logged traceback for anything else.
+    `--version` and `--help` print and exit. Exit code 0 after a clean shutdown, 2 with one line for
+    an invalid setting, 1 with one log line for an unusable dependency, and 1 with a logged
+    traceback for anything else.
 
     Args:
         name: distribution name, for example `aquifer-storage`; also `service.name`.
@@ -52,7 +53,7 @@ def run_service(
         prefix: of its variables, for example `AQUIFER_STORAGE_`.
         serve: the composition root.
         argv: arguments; None takes the process's.
-        workers: how many processes the settings ask for; None: the service cannot be more than one.
+        workers: reads the worker count from the settings; None for a single-process service.
     """
     arguments = sys.argv[1:] if argv is None else argv
     if arguments:
@@ -84,14 +85,14 @@ def run_service(
 
 
 def own_stop_s(settings: ServiceSettings) -> float:
-    """How long a server may take to drain, and to send the last traces and metrics to a collector that does not respond."""
+    """Worst-case shutdown time: draining, plus the final export to an unresponsive collector."""
     grpc = settings.grpc
     return grpc.drain_delay_s + grpc.drain_grace_s + 2 * settings.telemetry.export_timeout_s
 
 
 @contextmanager
 def _process(settings: S, workers: int) -> Iterator[tuple[S, Heartbeat | None]]:
-    """The settings of this process: one of many workers, or the only one. The parent of workers exits in here."""
+    """Returns this process's settings, forking workers if configured. The parent exits here."""
     if workers == 1:
         yield settings, None
         return
@@ -121,7 +122,7 @@ def _run(main: Awaitable[None], heartbeat: Heartbeat | None) -> None:
 
 
 def _loop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
-    """uvloop's, where it is installed; None for the standard loop."""
+    """uvloop's factory if it is installed, otherwise None."""
     try:
         uvloop: Any = importlib.import_module("uvloop")
     except ImportError:

@@ -61,14 +61,14 @@ class SupervisedLoop:
         backoff_max_s: float = 30.0,
         run_deadline_s: float | None = None,
     ) -> None:
-        """Prepares the loop; nothing runs yet.
+        """Configures the loop without starting it.
 
         Args:
             name: for logs and the metric.
-            body: one run; its result does not matter.
+            body: one run; its result is ignored.
             interval_s: pause between successful runs.
-            backoff_min_s: pause after the first failure.
-            backoff_max_s: longest pause after failures.
+            backoff_min_s: initial backoff.
+            backoff_max_s: maximum backoff.
             run_deadline_s: a run that takes longer is cancelled and counts as failed; None: no limit.
         """
         self.name = name
@@ -104,7 +104,7 @@ class SupervisedLoop:
             await asyncio.wait([task])
 
     def wake(self) -> None:
-        """Makes the next run come now; during a run, right after it. Cancels a backoff as well."""
+        """Triggers a run now, or right after the current one, skipping any backoff."""
         self._wake.set()
 
     def seconds_since_success(self) -> float:
@@ -123,7 +123,7 @@ class SupervisedLoop:
                 continue
 
     async def _run_once(self) -> float:
-        """Runs the body and returns the pause that follows."""
+        """Runs the body and returns the delay before the next run."""
         deadline = asyncio.timeout(self._run_deadline_s)
         try:
             async with deadline:
@@ -143,7 +143,7 @@ class SupervisedLoop:
         return self._interval_s
 
     def _overdue(self, error: Exception) -> DeadlineExceededError:
-        # The frames of the cancelled run are those of the cause.
+        # The cause holds the cancelled run's traceback.
         where = innermost_frame(error.__cause__ or error)
         return DeadlineExceededError(f"a run took over {self._run_deadline_s:g} s while in {where}")
 
@@ -158,7 +158,7 @@ class SupervisedLoop:
             retry_in_s=round(pause_s, 3),
             since_success_s=round(self.seconds_since_success(), 3),
             error=str(error),
-            # Where an error comes from that was foreseen says nothing; one outcome is one line.
+            # Expected errors are logged as one line, without a traceback.
             exc_info=None if isinstance(error, AquiferError) else error,
         )
         return pause_s

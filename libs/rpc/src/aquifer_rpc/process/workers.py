@@ -26,7 +26,7 @@ _EXIT_CONFIGURATION: Final = 2
 
 
 class Heartbeat:
-    """A worker's line to its parent; beaten from the event loop, so that a worker that hangs is noticed."""
+    """A worker's pipe to its parent. The event loop writes to it, so a hung worker is detected."""
 
     interval_s: Final = 1.0
 
@@ -38,7 +38,7 @@ class Heartbeat:
         try:
             os.write(self._handle, b".")
         except BlockingIOError:
-            return  # the parent is slow; there is news enough in the pipe
+            return  # the pipe is full of unread heartbeats
         except BrokenPipeError:
             os.kill(os.getpid(), signal.SIGTERM)
 
@@ -64,12 +64,12 @@ class WorkerProcesses:
     """
 
     def __init__(self, count: int, *, stop_s: float, silence_s: float = 30.0) -> None:
-        """Prepare; nothing is forked yet.
+        """Configure the pool without forking.
 
         Args:
             count: number of workers.
             stop_s: how long workers may take to stop before they are killed.
-            silence_s: how long a worker may not beat while this process runs.
+            silence_s: heartbeat timeout, excluding time in which the parent was suspended.
         """
         self._slots = [_Slot(number) for number in range(count)]
         self._stop_s = stop_s
@@ -80,7 +80,7 @@ class WorkerProcesses:
         self._is_proven = False
 
     def run(self) -> Heartbeat | int:
-        """Fork and watch; call it before there are threads or event loops.
+        """Fork and supervise the workers. Call this before starting threads or event loops.
 
         Returns:
             In every worker: its heartbeat, at once. In the parent: the exit code, when all workers have ended.
@@ -136,7 +136,7 @@ class WorkerProcesses:
         return [slot for slot in self._slots if not slot.pid and slot.start_at_s <= now_s]
 
     def _fork(self, slot: _Slot) -> Heartbeat | None:
-        """Start a worker. Returns its heartbeat in it, nothing in the parent."""
+        """Start a worker. Returns its heartbeat in the child, and None in the parent."""
         try:
             beats, beat = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
         except OSError as error:
@@ -223,7 +223,8 @@ class WorkerProcesses:
             return
         for slot in self._slots:
             if away_s > self._silence_s / 2:
-                # This process was paused, and so were the workers: a frozen container, a machine that was moved.
+                # This process and its workers were suspended, as in a frozen container or a VM
+                # migration.
                 slot.last_beat_s = now_s
             silent_s = now_s - slot.last_beat_s
             if slot.pid and silent_s > self._silence_s:
@@ -235,7 +236,7 @@ class WorkerProcesses:
 
 @contextmanager
 def shared_address(listen: str) -> Iterator[str]:
-    """Take an address that several processes may listen on, and keep it taken while none does.
+    """Reserve an address that several processes can listen on, even while none is listening.
 
     Args:
         listen: host:port; port 0 takes a free one.
@@ -283,7 +284,7 @@ def _pause_after_failure(slot: _Slot) -> float:
 
 
 def _drain(handle: int) -> bool:
-    """Read what is in a pipe; false at its end."""
+    """Drain a pipe; false at EOF."""
     try:
         return bool(os.read(handle, 4096))
     except BlockingIOError:

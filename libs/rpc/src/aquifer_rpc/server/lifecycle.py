@@ -55,15 +55,16 @@ class GrpcServer:
         endless_methods: Collection[str] = (),
         decoders: Mapping[str, Decoder] | None = None,
     ) -> None:
-        """Prepares a server; nothing is bound yet.
+        """Configures the server without binding.
 
         Args:
-            settings: where and how to listen.
-            name: of the process, for the log.
+            settings: listener settings.
+            name: process name for the log.
             probes: dependency name -> raises when the dependency is not usable; without any the server is ready at once.
-            endless_methods: full names ("/aquifer.metadata.v1.RemoteLogMetadataService/WatchPartition") of streams that have
-                no end; only these run without a deadline.
-            decoders: full names of methods whose requests protobuf is not to decode -> what does.
+            endless_methods: full names
+                ("/aquifer.metadata.v1.RemoteLogMetadataService/WatchPartition") of watch streams;
+                only these run without a deadline.
+            decoders: custom request decoders, by full method name.
         """
         self.port = 0
         self._settings = settings
@@ -81,7 +82,7 @@ class GrpcServer:
     def add(
         self, add_to_server: Callable[[ServicerT, grpc.aio.Server], None], servicer: ServicerT
     ) -> None:
-        """Registers a servicer with the generated `add_XServicer_to_server`. Before the server starts."""
+        """Registers a servicer with the generated `add_XServicer_to_server`. Call before the server starts."""
         add_to_server(servicer, cast(grpc.aio.Server, self._methods))
 
     @property
@@ -124,8 +125,8 @@ class GrpcServer:
     async def stop(self, grace_s: float | None = None) -> None:
         """Drains and stops; idempotent.
 
-        Health turns NOT_SERVING, watches end, new RPCs are refused, running ones may finish within the grace, the rest is
-        cancelled.
+        Health turns NOT_SERVING, watches end, new RPCs are refused, running ones may finish within
+        the grace period, and the rest are cancelled.
         """
         server, self._server = self._server, None
         if server is None:
@@ -150,7 +151,7 @@ class GrpcServer:
         await self.stop()
 
     def _add_own(self, names: tuple[str, ...]) -> None:
-        """Health, and reflection of the services with these names."""
+        """Adds the health service, and reflection for the named services."""
         added = cast(grpc.aio.Server, self._methods)
         health_pb2_grpc.add_HealthServicer_to_server(self._readiness.servicer, added)
         if self._settings.reflection:

@@ -1,7 +1,8 @@
 """Wraps RPC handlers with deadlines, error mapping, request ids and telemetry.
 
-A streaming handler is driven here with `context.write`, not handed to gRPC as a generator: so a deadline that passes while a
-message is being written, and a failure after the first message, are answered the same way as any other.
+A streaming handler is driven here with `context.write`, not handed to gRPC as a generator: so a
+deadline that passes while a message is being written, and a failure after the first message, are
+reported the same way as any other.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ Decoder: TypeAlias = Callable[[bytes], Any]
 
 
 class ServedMethods(grpc.GenericRpcHandler):
-    """The methods of a server, each in a wrapper of its own that is made when it is called for the first time.
+    """A server's methods, each wrapped on its first call.
 
     Generated code adds servicers to it as to a server. An interceptor would cost one more coroutine per RPC.
     Endless methods are streams without a deadline; `end_watches` ends them when the server drains.
@@ -53,7 +54,7 @@ class ServedMethods(grpc.GenericRpcHandler):
         self._draining = False
 
     def add_generic_rpc_handlers(self, handlers: Iterable[grpc.ServiceRpcHandler]) -> None:
-        """Takes the methods of a service, and its full name, which generated code does not export."""
+        """Records a service's methods and its full name, which generated code does not export."""
         for handler in handlers:
             self.service_names.append(handler.service_name())
             self._added.append(handler)
@@ -61,10 +62,10 @@ class ServedMethods(grpc.GenericRpcHandler):
     def add_registered_method_handlers(
         self, service_name: str, handlers: Mapping[str, Handler]
     ) -> None:
-        """Nothing: these are the same methods again."""
+        """No-op: the same methods are added as generic handlers."""
 
     def service(self, handler_call_details: grpc.HandlerCallDetails) -> Handler | None:
-        """The wrapped handler of a method; unknown methods stay unknown."""
+        """The wrapped handler of a method, or None if it is unknown."""
         known = self._watched.get(handler_call_details.method)
         return self._wrapped(handler_call_details) if known is None else known
 
@@ -78,11 +79,11 @@ class ServedMethods(grpc.GenericRpcHandler):
         return None
 
     def end_watches(self) -> None:
-        """Ends every endless stream now with UNAVAILABLE, and refuses new ones."""
+        """Ends every watch stream with UNAVAILABLE and rejects new ones."""
         self._draining = True
         now = asyncio.get_running_loop().time()
         for timeout in self._watches:
-            if not timeout.expired():  # else it ends already, as soon as its handler has cleaned up
+            if not timeout.expired():  # otherwise it is already ending
                 timeout.reschedule(now)
 
     def _unary(self, method: str, handler: Handler) -> Handler:
@@ -119,7 +120,8 @@ class ServedMethods(grpc.GenericRpcHandler):
                     try:
                         await write(answer)
                     except grpc.aio.InternalError:
-                        # Refused since the caller has left; that it did reaches this task a moment later, as a cancellation.
+                        # The write failed because the caller disconnected; the cancellation follows
+                        # shortly.
                         await asyncio.sleep(_CANCELLATION_S)
                         raise
 
@@ -206,7 +208,7 @@ def _draining_error() -> RemoteStorageUnavailableError:
 def _deadline_error(
     method: str, budget_s: float | None, error: TimeoutError
 ) -> DeadlineExceededError:
-    """Names the innermost function of ours that was waiting when time was up."""
+    """Names the innermost Aquifer function that was waiting when the deadline expired."""
     place = innermost_frame(error.__cause__ or error)
     waited = "" if budget_s is None else f" after {budget_s * 1000:.0f} ms"
     return DeadlineExceededError(f"{method}: deadline exceeded{waited} while in {place}")

@@ -68,7 +68,7 @@ class _Names(NamedTuple):
 
 @cache
 def _names(method: str) -> _Names:
-    """Methods are as many as handlers: callers cannot make up more."""
+    """Only registered methods reach this, so the cache is bounded."""
     service, _, name = method.strip("/").partition("/")
     return _Names(
         span=f"{service}/{name}",
@@ -131,7 +131,7 @@ class RpcRecord:
         otel_context.detach(self._token)
 
     async def fail(self, error: BaseException, context: grpc.aio.ServicerContext[Any, Any]) -> None:
-        """Answers with the status of an error.
+        """Aborts the RPC with the error's status.
 
         Raises:
             grpc.aio.AbortError: always, once the status is sent.
@@ -150,11 +150,11 @@ class RpcRecord:
             raise asyncio.CancelledError(str(failure)) from error
 
     def aborted(self, context: grpc.aio.ServicerContext[Any, Any]) -> None:
-        """Notes that the handler answered with a bare status itself (health, reflection)."""
+        """Records that the handler set a bare status itself (health, reflection)."""
         self._code = _code(context.code())
 
     def cancelled(self) -> None:
-        """Notes that the caller went away or the server stopped."""
+        """Records that the caller disconnected or the server stopped."""
         self._code = StatusCode.CANCELLED
 
     def _log(self, duration_s: float) -> None:

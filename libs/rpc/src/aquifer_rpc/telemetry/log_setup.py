@@ -14,13 +14,13 @@ from aquifer_rpc.telemetry.log_stream import LogStream
 
 logger = structlog.get_logger(__name__)
 
-# These say at INFO what our own log lines say already, or what only their developers want to know.
+# At INFO these loggers duplicate our own lines or print debugging detail.
 _NOISY: Final = ("grpc", "opentelemetry", "urllib3", "sqlalchemy", "alembic", "asyncio")
 _GRPC_CORE: Final = "grpc._cython.cygrpc"
 
 
 def configure_logging(settings: LogSettings, service_name: str = "") -> None:
-    """Configures logging of the process; once, before anything is logged. Lines of libraries take the same form."""
+    """Configures logging for the process, including libraries. Call once, before anything is logged."""
     level = getattr(logging, settings.level.value.upper())
     shared: list[structlog.typing.Processor] = [
         structlog.contextvars.merge_contextvars,
@@ -73,7 +73,7 @@ def _is_news(record: logging.LogRecord) -> bool:
 
 
 def log_unhandled(loop: asyncio.AbstractEventLoop) -> None:
-    """Logs what the loop finds unhandled (tasks never awaited, broken callbacks) as events."""
+    """Logs the event loop's unhandled exceptions as structured events."""
 
     def handle(_loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
         logger.error(

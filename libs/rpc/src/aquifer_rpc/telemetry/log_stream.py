@@ -7,12 +7,12 @@ from typing import TextIO
 class LogStream:
     """A text file for structlog, which writes a whole line and then flushes, under a lock.
 
-    A full disk or a reader that has died must not fail what a line is about, nor end the loops that would make room. The first
-    line that can be written again says how many were lost.
+    A full disk or broken pipe must not fail the logged operation, or stop the loops that free
+    space. The first successful write reports how many lines were lost.
     """
 
     def __init__(self, inner: TextIO, notice: Callable[[int], str]) -> None:
-        """`notice` makes the text that says how many lines were lost."""
+        """`notice` formats the message that reports lost lines."""
         self._inner = inner
         self._notice = notice
         self._lost = 0
@@ -31,4 +31,4 @@ class LogStream:
         return len(text)
 
     def flush(self) -> None:
-        """Nothing: `write` has done it."""
+        """No-op: `write` flushes."""

@@ -16,7 +16,7 @@ from aquifer_rpc.tls.credentials import client_credentials
 from aquifer_rpc.tls.files import TlsFiles
 
 _INTERVAL_S: Final = 5.0
-# A message is refused by collectors above 4 MiB; a point of a histogram takes some 400 bytes.
+# Collectors reject messages above 4 MiB; a histogram point is about 400 bytes.
 _MAX_POINTS: Final = 4_000
 
 E = TypeVar("E", bound=SpanExporter | MetricExporter)
@@ -80,7 +80,7 @@ def _files(to: Destination) -> TlsFiles | None:
 
 
 class _Renewed(Generic[E]):
-    """The exporter for the newest files; used by one thread at a time."""
+    """An exporter that is recreated when the TLS files change. Not thread-safe."""
 
     def __init__(
         self, make: Callable[[grpc.ChannelCredentials | None], E], files: TlsFiles
@@ -91,7 +91,7 @@ class _Renewed(Generic[E]):
         self.newest: E = make(client_credentials(self._material))
 
     def looked(self) -> E:
-        """The exporter after a look at the files."""
+        """Checks the files and returns the current exporter."""
         material = self._files.current()
         if material is not self._material:
             former, self.newest = self.newest, self._make(client_credentials(material))

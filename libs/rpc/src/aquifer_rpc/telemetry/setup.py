@@ -1,7 +1,7 @@
 """Configures the OpenTelemetry SDK.
 
-Code that makes spans or metrics imports `opentelemetry.trace` and `opentelemetry.metrics` (the API), which does nothing at
-next to no cost until `telemetry` has installed providers.
+Code that creates spans or metrics imports `opentelemetry.trace` and `opentelemetry.metrics` (the
+API), which is a cheap no-op until `telemetry` has installed providers.
 """
 
 import os
@@ -45,8 +45,8 @@ _SPAN_DELAY_MS = 1000
 def telemetry(settings: TelemetrySettings, service_name: str) -> Iterator[None]:
     """Exports traces and metrics while the context is open; does nothing without an endpoint.
 
-    Providers of OpenTelemetry are global and can be set once in a process, so this is entered once, outside of everything
-    else. On the way out what is queued is sent, traces and then metrics, in at most `export_timeout_s` each.
+    OpenTelemetry providers are global and can be set only once, so enter this once, outermost. On
+    exit it flushes traces and then metrics, each within `export_timeout_s`.
 
     Raises:
         InvalidConfigurationError: the endpoint is invalid, or one of its TLS files cannot be read.
@@ -157,7 +157,7 @@ def _meter_provider(
 
 
 def _bounded(action: Callable[[], None], timeout_s: float, what: str) -> None:
-    """The SDK's own shutdown may wait for half a minute when the collector is gone."""
+    """The SDK's own shutdown may wait for half a minute when the collector is unavailable."""
     thread = threading.Thread(target=action, name=f"telemetry-{what}", daemon=True)
     thread.start()
     thread.join(timeout_s)

@@ -6,9 +6,9 @@ from aquifer_rpc.tls.files import TlsFiles, TlsMaterial
 
 
 def server_credentials(files: TlsFiles) -> grpc.ServerCredentials:
-    """Credentials of a server, which asks for the newest material at each handshake; mutual with authorities.
+    """Server credentials that use the latest files at each handshake; mutual TLS if a CA is given.
 
-    gRPC asks in threads of its own, one at a time; connections that exist keep what they were made with.
+    gRPC calls back serially from its own threads. Existing connections are unaffected.
     """
     given = files.material
 

@@ -35,11 +35,10 @@ class TlsMaterial:
 
 
 class TlsFiles:
-    """Authorities, certificates and key; what was read last and fits together stays in use until something newer does.
+    """CAs, certificates and key, reloaded on change. The last valid set stays in use.
 
-    Files are looked at by their state in the folder (links are followed), and read when that changed. A key that is not the
-    certificate's, a file that is half written, missing or unreadable: a line in the log for the first of such looks, a count for
-    each, and the material from before.
+    Changes are detected with stat, following symlinks. A mismatched key or a partial, missing or
+    unreadable file is logged once and counted on every check.
     """
 
     def __init__(
@@ -55,16 +54,17 @@ class TlsFiles:
 
         Args:
             authorities: CAs that the peer's certificate must chain to.
-            certificates: the chain of this side.
-            key: of the chain's first certificate.
-            interval_s: `current` looks at the files at most this often.
-            password: of the key; None: it has none.
+            certificates: this side's certificate chain.
+            key: private key of the chain's first certificate.
+            interval_s: `current` checks the files at most this often.
+            password: the key's password, if any.
 
         Raises:
-            InvalidConfigurationError: one cannot be read, or they do not fit together.
+            InvalidConfigurationError: a file is unreadable, or the key does not match the
+                certificate.
         """
         if (certificates is None) is not (key is None):
-            # gRPC would end the process.
+            # gRPC would abort the process.
             raise _invalid(
                 f"TLS file {certificates or key}: the certificate and its key must be set together"
             )
@@ -78,12 +78,12 @@ class TlsFiles:
         self._interval_s = interval_s
         self._next_look_s = time.monotonic() + interval_s
         self._refused = False
-        # What changes from here on is read again: the state is older than the content.
+        # Stat before reading, so that a concurrent change triggers another read.
         self._seen = self._fingerprint()
         self.material = self._read()
 
     def current(self) -> TlsMaterial:
-        """The material to use now; looks at the files unless the last look is not an interval old. Cheap."""
+        """The current material; checks the files at most once per interval."""
         if time.monotonic() >= self._next_look_s:
             self.look()
         return self.material
@@ -97,7 +97,7 @@ class TlsFiles:
                 return
             material = self._read()
             if self._fingerprint() != found:
-                return  # being written; the next look finds them whole
+                return  # being written; retry at the next check
         except InvalidConfigurationError as error:
             self._refuse(error)
             return
@@ -137,7 +137,7 @@ def server_files(settings: TlsServerSettings) -> TlsFiles:
     """Files of a server.
 
     Raises:
-        InvalidConfigurationError: one cannot be read, or they do not fit together.
+        InvalidConfigurationError: a file is unreadable, or the key does not match the certificate.
     """
     return TlsFiles(
         authorities=settings.client_ca_file,
@@ -149,12 +149,12 @@ def server_files(settings: TlsServerSettings) -> TlsFiles:
 
 @lru_cache(_KNOWN_CLIENTS)
 def client_files(settings: TlsClientSettings) -> TlsFiles:
-    """Files of a client; those of the same settings are looked at once for all channels of the process.
+    """A client's files, shared by all channels of the process with the same settings.
 
-    So a channel that is made while files are being written has the material from before, as the others.
+    A channel created while the files are being rewritten therefore gets the last valid material.
 
     Raises:
-        InvalidConfigurationError: one cannot be read, or they do not fit together.
+        InvalidConfigurationError: a file is unreadable, or the key does not match the certificate.
     """
     return TlsFiles(
         authorities=settings.ca_file,
@@ -169,7 +169,7 @@ def _state(path: Path) -> tuple[int, int, int, int, int]:
         found = path.stat()
     except OSError as error:
         raise _unreadable(path, error) from error
-    # The time of the last change of permissions as well: they may be what is put right.
+    # Include ctime, so that corrected permissions are detected.
     return found.st_dev, found.st_ino, found.st_size, found.st_mtime_ns, found.st_ctime_ns
 
 
@@ -220,7 +220,7 @@ def _check_pair(certificates: Path, key: Path, password: str) -> None:
 
 
 def _context() -> ssl.SSLContext:
-    """Takes every size of key: which ones are good enough is said by the two sides of a connection."""
+    """Accepts any key size; the handshake enforces the minimum."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.set_ciphers("ALL:@SECLEVEL=0")
     return context

@@ -43,16 +43,16 @@ class _Connection:
 class ReloadingChannel(grpc.aio.Channel):
     """Calls begin with the newest certificates; those in progress end on the connection on which they began.
 
-    Files are looked at when a call begins, not more often than the settings say. A connection that no call uses any more
-    is closed.
+    The files are checked when a call starts, at most once per interval. A replaced connection is
+    closed after its last call.
     """
 
     def __init__(self, make: Make, files: TlsFiles) -> None:
-        """Connects lazily, as every channel.
+        """Connects lazily.
 
         Args:
-            make: makes a channel with the credentials given.
-            files: of the certificates.
+            make: creates a channel with the given credentials.
+            files: the TLS files.
         """
         self._make = make
         self._files = files
@@ -97,7 +97,7 @@ class ReloadingChannel(grpc.aio.Channel):
             await channel.wait_for_state_change(last_observed_state)
 
     async def channel_ready(self) -> None:
-        """Waits until the newest connection is established; give it a deadline."""
+        """Waits until the newest connection is established; the caller must set a timeout."""
         with self._using() as channel:
             await channel.channel_ready()
 
@@ -132,7 +132,7 @@ class ReloadingChannel(grpc.aio.Channel):
     def _retire(self, former: _Connection) -> None:
         former.retired = True
         former.note_unused()
-        # Without the request id and the span of the call that happened to come first.
+        # Do not inherit the request id and span of the triggering call.
         task = asyncio.create_task(self._close_unused(former), context=contextvars.Context())
         self._retired[task] = former
         task.add_done_callback(self._retired_is_closed)
@@ -148,7 +148,7 @@ class ReloadingChannel(grpc.aio.Channel):
 
 
 class _Callable:
-    """A method on the connection that is the newest when it is called."""
+    """A method that uses the newest connection for each call."""
 
     def __init__(
         self, owner: ReloadingChannel, shape: str, args: tuple[Any, ...], kwargs: dict[str, Any]

@@ -161,7 +161,7 @@ class RemoteLogManager:
         Raises:
             RemoteResourceNotFoundError: not registered here, or without such a task (PARTITION_NOT_FOUND).
             InvalidRequestError: a dry run of something else than an expiration.
-            AquiferError: what the run failed with.
+            AquiferError: the run failed.
         """
         self._registry.require(tip)
         if dry_run and kind is not TaskType.EXPIRATION:

@@ -74,7 +74,7 @@ class SqlRemoteLogMetadataManager(PostgresRemoteLogMetadataManager):
         raise InvalidConfigurationError("not configured yet; call configure first")
 
     async def close(self) -> None:
-        """Releases everything; idempotent."""
+        """Releases all resources; idempotent."""
         await self._stack.aclose()
 
 

@@ -128,7 +128,7 @@ class PluggedRemoteStorageManager(RemoteStorageManager):
         return self.storage.list_stored_segments(prefix)
 
     async def close(self) -> None:
-        """Releases everything; idempotent."""
+        """Releases all resources; idempotent."""
         if self._configured is not None:
             await self._configured.close()
 

@@ -190,7 +190,7 @@ class RemoteStorage(RemoteStorageManager):
         Args:
             metadata: the segment.
             fetch_offset: the offset that the first batch holds.
-            max_bytes: most bytes to return.
+            max_bytes: maximum bytes to return.
             min_one_batch: return the first batch even when it is larger.
             next_segment: what a sequential reader asks for next; read-ahead crosses into it.
         """

@@ -108,7 +108,7 @@ class FetchService:
             RemoteResourceNotFoundError: the segment was deleted meanwhile (SEGMENT_NOT_FOUND).
             QuotaExceededError: the reader queue is full (READER_QUEUE_FULL) or the quota spent (FETCH_QUOTA).
             RemoteStorageUnavailableError: metadata or storage did not respond in time.
-            CorruptSegmentError: stored bytes are damaged.
+            CorruptSegmentError: stored bytes are corrupt.
         """
         deadline_s = self._begin(request, timeout_s)
         reading = FetchProgress(request)

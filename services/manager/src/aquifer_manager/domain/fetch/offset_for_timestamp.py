@@ -81,7 +81,7 @@ class OffsetForTimestamp:
             QuotaExceededError: too many remote reads are waiting (READER_QUEUE_FULL).
             RemoteStorageUnavailableError: metadata or storage did not respond in time.
             RemoteResourceNotFoundError: metadata has a segment that the store does not have.
-            CorruptDataError: stored bytes are damaged.
+            CorruptDataError: stored bytes are corrupt.
         """
         deadline_s = self._clock.monotonic_s() + timeout_s
         async with self._pool.slot():

@@ -183,6 +183,6 @@ def _fingerprint(files: tuple[Path, ...]) -> _Fingerprint:
             stat = file.stat()
         except OSError:
             continue
-        # The time of the last change of permissions as well: they may be what is put right.
+        # Include ctime, so that corrected permissions are detected.
         found.append((str(file), stat.st_mtime_ns, stat.st_ctime_ns, stat.st_size, stat.st_ino))
     return tuple(found)

@@ -86,7 +86,7 @@ _WINDOWS = f"WINDOW earlier AS ({_ORDER} ROWS BETWEEN UNBOUNDED PRECEDING AND 1 
 
 _SHARE = """CASE WHEN {start} <= start_offset AND {end} >= end_offset THEN segment_size_bytes
       ELSE div(segment_size_bytes::numeric * ({end} - {start} + 1), end_offset - start_offset + 1)::bigint END"""
-"""Bytes of a part of a segment, as if its offsets were equally large; exact for the whole."""
+"""Estimated size of part of a segment, assuming equal-sized records; exact for the whole."""
 
 _COVERED = "greatest(max(end_offset) FILTER (WHERE valid) OVER earlier, %(covered_until)s) AS covered_until"
 
