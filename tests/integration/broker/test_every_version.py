@@ -220,6 +220,7 @@ def values_of(api_key: ApiKey, topic_id: uuid.UUID) -> dict[str, Any]:
             "batch_size": 1,
             "forgotten_topics_data": [],
         },
+        ApiKey.LIST_CONFIG_RESOURCES: {},
         ApiKey.SHARE_ACKNOWLEDGE: {**share, "share_session_epoch": 0},
         ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS: {"groups": [{"group_id": "share", "topics": None}]},
         ApiKey.ALTER_SHARE_GROUP_OFFSETS: {**share, "group_id": "idle"},

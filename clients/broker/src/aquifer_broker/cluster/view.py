@@ -93,6 +93,10 @@ class ClusterView:
         """Dynamic settings as set for one broker id, or for all with an empty name."""
         return self._broker_configs.get(resource, {})
 
+    def configured_resources(self) -> list[str]:
+        """The names for which `dynamic_configs` is not empty."""
+        return [name for name, configs in self._broker_configs.items() if configs]
+
     def on_change(self, listener: Callable[[ClusterChange], None]) -> None:
         """Calls the listener after every update that changed something."""
         self._listeners.append(listener)

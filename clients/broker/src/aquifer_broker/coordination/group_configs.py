@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping
 from typing import Any
-from urllib.parse import quote
+from urllib.parse import quote, unquote
 
 from aquifer_core.errors import InvalidConfigurationError
 from aquifer_core.groups import GROUP_CONFIG_PREFIX
@@ -23,6 +23,14 @@ class GroupConfigs:
     def __init__(self, view: ClusterView, broker: Mapping[str, Any]) -> None:
         self._view = view
         self._broker = broker
+
+    def group_ids(self) -> list[str]:
+        """The groups that have configs."""
+        return [
+            unquote(name.removeprefix(GROUP_CONFIG_PREFIX))
+            for name in self._view.configured_resources()
+            if name.startswith(GROUP_CONFIG_PREFIX)
+        ]
 
     def stored(self, group_id: str) -> Mapping[str, str]:
         """The configs set on a group."""

@@ -1,6 +1,7 @@
 """All handlers by API."""
 
 from aquifer_broker.coordination.heartbeat.values import GroupType
+from aquifer_broker.handlers.config_resources import ListConfigResourcesHandler
 from aquifer_broker.handlers.configs import (
     AlterConfigsHandler,
     DescribeConfigsHandler,
@@ -118,6 +119,7 @@ def build_handlers(services: BrokerServices, creation: TopicCreation) -> dict[Ap
         ApiKey.LIST_TRANSACTIONS: ListTransactionsHandler(services),
         ApiKey.CONSUMER_GROUP_HEARTBEAT: GroupHeartbeatHandler(services, GroupType.CONSUMER),
         ApiKey.CONSUMER_GROUP_DESCRIBE: GroupDescribeHandler(services, GroupType.CONSUMER),
+        ApiKey.LIST_CONFIG_RESOURCES: ListConfigResourcesHandler(services),
         ApiKey.DESCRIBE_TOPIC_PARTITIONS: DescribeTopicPartitionsHandler(services),
         ApiKey.SHARE_GROUP_HEARTBEAT: GroupHeartbeatHandler(services, GroupType.SHARE),
         ApiKey.SHARE_GROUP_DESCRIBE: GroupDescribeHandler(services, GroupType.SHARE),
