@@ -15,6 +15,7 @@ __all__ = [
     "decode_end_txn_batch",
     "decode_end_txn_marker",
     "encode_end_txn_batch",
+    "marker_of",
 ]
 
 _KEY: Final = struct.Struct(">hh")
@@ -93,3 +94,12 @@ def decode_end_txn_batch(batch: RecordBatch) -> EndTxnMarker:
     for record in decode_records(batch):
         return decode_end_txn_marker(record)
     raise CorruptRecordError(f"control batch at offset {batch.base_offset} is empty")
+
+
+def marker_of(batch: RecordBatch) -> EndTxnMarker | None:
+    """Return a batch's marker; None for data, and for a control batch that Kafka's cleaner emptied.
+
+    Raises:
+        CorruptRecordError: The control record is not the end of a transaction.
+    """
+    return decode_end_txn_batch(batch) if batch.is_control and batch.record_count else None

@@ -2,6 +2,7 @@
 
 import asyncio
 import itertools
+import os
 import random
 import shutil
 from contextlib import suppress
@@ -11,10 +12,16 @@ import pytest
 from aquifer_broker.log.compaction.compactor import CleanerSettings
 from aquifer_broker.log.config import LogConfig
 from aquifer_broker.log.values import AppendOrigin, FetchIsolation
-from aquifer_core.formats.record_batch import CompressionCodec, iter_batches, validate_crc
+from aquifer_core.formats.record_batch import (
+    CompressionCodec,
+    iter_batches,
+    rebuild_batch,
+    validate_crc,
+)
 from aquifer_core.formats.record_decompression import open_batch
 from aquifer_core.formats.records import Record
 from fixtures.broker_logs import NOW_MS, client_batch, end_marker
+from fixtures.power_cut import PowerCut
 from fixtures.raw_batches import raw_batch
 from fixtures.sudden_end import Ended, SuddenEnd
 
@@ -241,12 +248,21 @@ async def test_small_offset_map_converges_without_changing_the_table(workshop, s
     assert await records(log) == sorted(expected.values(), key=lambda each: each.offset)
 
 
+DIRTY, COMPACTED = "a=1 b=1 a=aborted b=2", "a=1 b=2"
+
+
+async def dirty_log(workshop, name="events-0"):
+    """Segments at offsets 0, 2 and 4, and an empty one at 5."""
+    log = await workshop.open(CONFIG, name=name)
+    await write(log, "a=1 b=1")
+    await write(log, "a=aborted", roll=False, **producer(1))
+    await end(log, 1, commit=False)
+    await write(log, "b=2")
+    return log
+
+
 async def test_crash_before_any_file_operation(workshop):
-    original = await workshop.open(CONFIG)
-    await write(original, "a=1 b=1")
-    await write(original, "a=aborted", roll=False, **producer(1))
-    await end(original, 1, commit=False)
-    await write(original, "b=2")
+    original = await dirty_log(workshop)
     await original.close()
     for operation in itertools.count(1):
         name = f"crash-{operation}"
@@ -255,7 +271,7 @@ async def test_crash_before_any_file_operation(workshop):
         with SuddenEnd(workshop.root, operation) as crash, suppress(Ended):
             await log.compact(SETTINGS)
         log = await workshop.open(CONFIG, name=name, recovery_point=5 * (operation % 2))
-        assert await contents(log) in ("a=1 b=1 a=aborted b=2", "a=1 b=2")
+        assert await contents(log) in (DIRTY, COMPACTED)
         assert len(log.aborted_transactions(0, 5)) == 1
         await log.compact(SETTINGS)
         assert await contents(log) == "a=1 b=2"
@@ -263,3 +279,85 @@ async def test_crash_before_any_file_operation(workshop):
         if not crash.came:
             break
     assert operation > 20
+
+
+async def test_power_cut_before_any_sync(workshop, monkeypatch):
+    rng, images = random.Random(1), []
+    with PowerCut() as power, monkeypatch.context() as patch:
+        log = await dirty_log(workshop)
+        await log.flush()
+
+        def capture():
+            for choice in (None, rng, rng):
+                images.append(
+                    power.leave(log.directory, workshop.root / f"cut-{len(images)}", choice)
+                )
+
+        def fsync(descriptor, sync=os.fsync):
+            capture()
+            sync(descriptor)
+
+        patch.setattr(os, "fsync", fsync)
+        assert await log.compact(SETTINGS)
+        capture()
+    outcomes = set()
+    for image in images:
+        log = await workshop.open(CONFIG, name=image.name, recovery_point=5)
+        outcomes.add(await contents(log))
+        assert len(log.aborted_transactions(0, 5)) == 1
+        await log.compact(SETTINGS)
+        assert await contents(log) == COMPACTED
+    assert outcomes == {DIRTY, COMPACTED}
+
+
+@pytest.mark.parametrize(
+    ("log_suffix", "index_suffix", "deleted_below", "expected"),
+    [
+        (".cleaned", ".cleaned", 0, DIRTY),
+        (".swap", ".cleaned", 0, DIRTY),
+        (".swap", ".swap", 0, COMPACTED),
+        (".swap", ".swap", 2, COMPACTED),
+        (".swap", ".swap", 5, COMPACTED),
+        ("", ".swap", 5, COMPACTED),
+    ],
+)
+async def test_swap_interrupted_in_apache_kafka(
+    workshop, log_suffix, index_suffix, deleted_below, expected
+):
+    log, cleaned = await dirty_log(workshop), await dirty_log(workshop, "cleaned-0")
+    assert await cleaned.compact(SETTINGS)
+    await log.close()
+    for path in list(log.directory.glob("0*")):
+        if int(path.stem) < deleted_below:
+            path.rename(f"{path}.deleted")
+    for kind in ("log", "index", "timeindex", "txnindex"):
+        name, suffix = f"{0:020}.{kind}", log_suffix if kind == "log" else index_suffix
+        shutil.copy(cleaned.directory / name, log.directory / (name + suffix))
+    log = await workshop.open(CONFIG, recovery_point=5)
+    assert await contents(log) == expected
+    assert len(log.aborted_transactions(0, 5)) == 1
+    assert not list(log.directory.glob("0*.*.*"))
+
+
+async def test_corrupt_swap_file_replaces_nothing(workshop):
+    log = await dirty_log(workshop)
+    await log.close()
+    first = min(log.directory.glob("*.log"))
+    first.with_suffix(".log.swap").write_bytes(first.read_bytes()[:-1])
+    assert await contents(await workshop.open(CONFIG)) == DIRTY
+
+
+async def test_control_batch_emptied_by_apache_kafka(workshop):
+    [marker] = iter_batches(end_marker(1, 7, commit=False))
+    empty = rebuild_batch(marker, b"", record_count=0)
+    log = await workshop.open(CONFIG)
+    await log.append(empty.data, leader_epoch=0, origin=AppendOrigin.REPLICATION)
+    await write(log, "a=1 a=2")
+    for clean in (False, True):
+        await log.close()
+        for snapshot in log.directory.glob("*.snapshot"):
+            snapshot.unlink()
+        log = await workshop.open(CONFIG, clean=clean)
+        assert (log.last_stable_offset, log.producer(1).epoch) == (3, 7)
+    assert await log.compact(SETTINGS)
+    assert await contents(log) == "a=2"

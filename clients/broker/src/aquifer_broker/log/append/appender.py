@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 
 from aquifer_core.formats.checksum import Buffer
-from aquifer_core.formats.control_records import EndTxnMarker, decode_end_txn_batch
+from aquifer_core.formats.control_records import EndTxnMarker, marker_of
 from aquifer_core.formats.record_batch import RecordBatch
 
 from aquifer_broker.log.append.plan import AppendPlan, plan_leader_append, plan_replica_append
@@ -45,9 +45,7 @@ def append_records(
         stored = coordinates_of(data)
         if (earlier := find_commit(state, stored)) is not None:
             return earlier
-    markers = [
-        decode_end_txn_batch(batch) if batch.is_control else None for batch in analyzed.batches
-    ]
+    markers = [marker_of(batch) for batch in analyzed.batches]
     for batch, marker in zip(analyzed.batches, markers, strict=True):
         duplicate = state.producers.check(batch, origin, marker)
         if duplicate is not None:

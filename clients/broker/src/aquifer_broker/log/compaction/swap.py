@@ -9,9 +9,13 @@ import os
 import re
 import shutil
 from collections.abc import Sequence
+from contextlib import closing
 from pathlib import Path
 from typing import Final
 
+import structlog
+from aquifer_core.errors import CorruptRecordError
+from aquifer_core.formats.record_batch import validate_crc
 from aquifer_core.formats.segment_files import (
     LOG_SUFFIX,
     PRODUCER_SNAPSHOT_SUFFIX,
@@ -23,13 +27,24 @@ from aquifer_broker.log.append.roll import delete_segments
 from aquifer_broker.log.atomic_file import fsync_directory
 from aquifer_broker.log.disk_work import on_disk
 from aquifer_broker.log.resources import LogResources
+from aquifer_broker.log.segments.batch_scan import next_batch, read_batch
+from aquifer_broker.log.segments.log_file import LogFile
 from aquifer_broker.log.segments.open_files import needs_free_file
 from aquifer_broker.log.segments.segment import LogSegment
 from aquifer_broker.log.state import LogState
 
-__all__ = ["STAGING_NAME", "discard_staging", "recover_swaps", "swap_segments"]
+__all__ = [
+    "STAGING_NAME",
+    "discard_staging",
+    "recover_kafka_swaps",
+    "recover_swaps",
+    "swap_segments",
+]
+
+logger = structlog.get_logger(__name__)
 
 STAGING_NAME: Final = "cleaning"
+_KAFKA_SWAP_SUFFIX: Final = ".swap"
 
 
 def discard_staging(directory: Path) -> None:
@@ -84,17 +99,69 @@ def recover_swaps(directory: Path) -> None:
         base, end = map(int, match.groups())
         log_file = swap / segment_file_name(base, LOG_SUFFIX)
         if log_file.exists():
-            for path in list(directory.iterdir()):
-                offset = parse_base_offset(path.name)
-                if (
-                    offset is not None
-                    and base <= offset < end
-                    and path.suffix != PRODUCER_SNAPSHOT_SUFFIX
-                ):
-                    path.unlink()
-            fsync_directory(directory)
+            _remove_segments(directory, base, end)
             log_file.rename(directory / log_file.name)
         for path in list(swap.iterdir()):
             path.rename(directory / path.name)
         swap.rmdir()
         fsync_directory(directory)
+
+
+def recover_kafka_swaps(directory: Path) -> None:
+    """Completes or discards a swap that Apache Kafka's cleaner left, as its LogLoader does. Blocks.
+
+    Kafka renames new segments from `.cleaned` to `.swap`, highest offset first, and only then
+    deletes the old ones. Call this before `.cleaned` files are removed.
+    """
+    swaps = _files_by_offset(directory, _KAFKA_SWAP_SUFFIX)
+    if not swaps:
+        return
+    uncommitted_from = min(_files_by_offset(directory, ".cleaned"), default=max(swaps) + 1)
+    for base, files in sorted(swaps.items()):
+        log_file = directory / (segment_file_name(base, LOG_SUFFIX) + _KAFKA_SWAP_SUFFIX)
+        if base >= uncommitted_from:
+            for path in files:
+                path.unlink()
+            continue
+        if log_file in files:
+            try:
+                _remove_segments(directory, base, _verified_end(log_file, base))
+            except CorruptRecordError as error:
+                logger.error("corrupt_swap_file_ignored", path=str(log_file), error=str(error))
+                continue
+        for path in sorted(files, key=lambda each: LOG_SUFFIX not in each.suffixes):
+            path.rename(path.with_suffix(""))
+    fsync_directory(directory)
+
+
+def _files_by_offset(directory: Path, suffix: str) -> dict[int, list[Path]]:
+    files: dict[int, list[Path]] = {}
+    for path in directory.glob(f"*{suffix}"):
+        if (offset := parse_base_offset(path.name)) is not None:
+            files.setdefault(offset, []).append(path)
+    return files
+
+
+def _verified_end(path: Path, base: int) -> int:
+    """The end of the offset range that a file replaces. An empty file replaces one segment."""
+    position, end = 0, base
+    with closing(LogFile(path)) as file:
+        while position < file.size_bytes:
+            location = next_batch(file, position)
+            if location is None or location.base_offset < end:
+                raise CorruptRecordError(f"no valid batch at position {position}")
+            validate_crc(read_batch(file, location))
+            position, end = location.end_position, location.last_offset + 1
+    return max(end, base + 1)
+
+
+def _remove_segments(directory: Path, base: int, end: int) -> None:
+    for path in list(directory.iterdir()):
+        offset = parse_base_offset(path.name)
+        if (
+            offset is not None
+            and base <= offset < end
+            and path.suffix not in (PRODUCER_SNAPSHOT_SUFFIX, _KAFKA_SWAP_SUFFIX)
+        ):
+            path.unlink()
+    fsync_directory(directory)

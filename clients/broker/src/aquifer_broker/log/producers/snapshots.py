@@ -6,7 +6,7 @@ from pathlib import Path
 
 import structlog
 from aquifer_core.errors import CorruptIndexError, CorruptRecordError
-from aquifer_core.formats.control_records import decode_end_txn_batch
+from aquifer_core.formats.control_records import marker_of
 from aquifer_core.formats.segment_files import (
     DELETED_SUFFIX,
     PRODUCER_SNAPSHOT_SUFFIX,
@@ -126,5 +126,5 @@ def _replay(segment: LogSegment, producers: ProducerState, end_offset: int) -> N
 
 def _apply(segment: LogSegment, producers: ProducerState, place: BatchLocation) -> None:
     batch = read_batch(segment.log_file, place)
-    marker = decode_end_txn_batch(batch) if batch.is_control else None
+    marker = marker_of(batch)
     producers.apply(batch, AppendedBatch.of(batch), marker)

@@ -122,6 +122,9 @@ class ProducerState:
         entry.last_timestamp_ms = timestamp_ms
         if marker is not None:
             return self._end_transaction(entry, marker, last_offset)
+        if batch.is_control:
+            # Kafka's cleaner removed the marker, and kept its batch for the producer epoch.
+            return None
         entry.batches.append(
             BatchMetadata(
                 batch.base_sequence,

@@ -20,7 +20,7 @@ from aquifer_core.ids import TopicIdPartition
 from aquifer_core.leader_epoch import LeaderEpochCache, LeaderEpochEntry
 
 from aquifer_broker.log.compaction.checkpoint import CleanerCheckpoint
-from aquifer_broker.log.compaction.swap import recover_swaps
+from aquifer_broker.log.compaction.swap import recover_kafka_swaps, recover_swaps
 from aquifer_broker.log.config import LogConfig
 from aquifer_broker.log.producers.snapshots import (
     rebuild_producer_state,
@@ -38,7 +38,7 @@ from aquifer_broker.log.state import LogState
 logger = structlog.get_logger(__name__)
 
 _INDEX_SUFFIXES = (OFFSET_INDEX_SUFFIX, TIME_INDEX_SUFFIX, TRANSACTION_INDEX_SUFFIX)
-# Left behind by a crash between two renames; `.cleaned` and `.swap` by Kafka's compaction.
+# Left behind by a crash between two renames; `.cleaned` by Kafka's compaction.
 _LEFTOVER_SUFFIXES = (DELETED_SUFFIX, ".tmp", ".cleaned")
 
 
@@ -70,6 +70,7 @@ def load_log(
         OSError: The disk failed.
     """
     recover_swaps(directory)
+    recover_kafka_swaps(directory)
     _remove_leftovers(directory)
     segments = [
         LogSegment(directory, base_offset, config, now_ms=now_ms, create=False)

@@ -2,7 +2,7 @@
 
 import structlog
 from aquifer_core.errors import CorruptRecordError
-from aquifer_core.formats.control_records import EndTxnMarker, decode_end_txn_batch
+from aquifer_core.formats.control_records import EndTxnMarker, marker_of
 from aquifer_core.formats.entry_index import MAX_RELATIVE
 from aquifer_core.formats.record_batch import RecordBatch, validate_crc
 from aquifer_core.leader_epoch import LeaderEpochCache
@@ -72,4 +72,4 @@ def _checked(batch: RecordBatch, next_offset: int, bound: int) -> EndTxnMarker |
     validate_crc(batch)
     if batch.base_offset < next_offset or batch.next_offset > bound:
         raise CorruptRecordError(f"{batch!r} is outside {next_offset}..{bound - 1}")
-    return decode_end_txn_batch(batch) if batch.is_control else None
+    return marker_of(batch)
