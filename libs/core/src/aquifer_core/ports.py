@@ -109,8 +109,8 @@ class RemoteStorageManager(ABC):
         min_one_batch: bool = True,
         next_segment: RemoteLogSegmentMetadata | None = None,
     ) -> AsyncIterator[bytes | memoryview]:
-        """Wgap record batches of this segment, from the one that holds `fetch_offset` (or the next
-        one after a hole).
+        """Whole record batches of this segment, from the one that holds `fetch_offset` (or the next
+        one after a gap).
 
         At most `max_bytes`; a first batch that is larger is returned alone with `min_one_batch` and
         not at all without it. Yields nothing when no batch at or after the offset is left. A batch

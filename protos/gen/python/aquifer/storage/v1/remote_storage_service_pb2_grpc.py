@@ -155,7 +155,7 @@ class RemoteStorageServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def FetchRecords(self, request, context):
-        """Reads wgap record batches from the one that holds an offset, or the next one after a hole. An
+        """Reads whole record batches from the one that holds an offset, or the next one after a gap. An
         empty stream means that no batch is left at or after the offset, or that the first one is
         larger than `max_bytes` without `min_one_batch`.
 

@@ -68,7 +68,7 @@ class RemoteStorageServiceStub:
       position.
     """
     FetchRecords: _grpc.UnaryStreamMultiCallable[_remote_storage_service_pb2.FetchRecordsRequest, _remote_storage_service_pb2.FetchRecordsResponse]
-    """Reads wgap record batches from the one that holds an offset, or the next one after a hole. An
+    """Reads whole record batches from the one that holds an offset, or the next one after a gap. An
     empty stream means that no batch is left at or after the offset, or that the first one is
     larger than `max_bytes` without `min_one_batch`.
 
@@ -189,7 +189,7 @@ class RemoteStorageServiceAsyncStub(RemoteStorageServiceStub):
       position.
     """
     FetchRecords: _aio.UnaryStreamMultiCallable[_remote_storage_service_pb2.FetchRecordsRequest, _remote_storage_service_pb2.FetchRecordsResponse]  # type: ignore[assignment]
-    """Reads wgap record batches from the one that holds an offset, or the next one after a hole. An
+    """Reads whole record batches from the one that holds an offset, or the next one after a gap. An
     empty stream means that no batch is left at or after the offset, or that the first one is
     larger than `max_bytes` without `min_one_batch`.
 
@@ -325,7 +325,7 @@ class RemoteStorageServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _remote_storage_service_pb2.FetchRecordsRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_abc.Iterator[_remote_storage_service_pb2.FetchRecordsResponse], _abc.AsyncIterator[_remote_storage_service_pb2.FetchRecordsResponse]]:
-        """Reads wgap record batches from the one that holds an offset, or the next one after a hole. An
+        """Reads whole record batches from the one that holds an offset, or the next one after a gap. An
         empty stream means that no batch is left at or after the offset, or that the first one is
         larger than `max_bytes` without `min_one_batch`.
 
