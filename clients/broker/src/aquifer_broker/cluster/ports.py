@@ -157,7 +157,7 @@ class ClusterMetadata(OffsetStore, Protocol):
 
         Raises:
             RemoteResourceNotFoundError: no such topic.
-            InvalidConfigurationError: a key or value is refused.
+            InvalidConfigurationError: a key or value is invalid.
         """
         ...
 

@@ -65,10 +65,10 @@ def encode_end_txn_batch(
 
 
 def decode_end_txn_marker(record: Record) -> EndTxnMarker:
-    """Decode a record of a control batch; bytes of later versions behind the known are ignored.
+    """Decode a control record, ignoring trailing bytes added by later versions.
 
     Raises:
-        CorruptRecordError: It is not the end of a transaction.
+        CorruptRecordError: The record is not a transaction marker.
     """
     try:
         key_version, control_type = _KEY.unpack_from(record.key or b"")
@@ -87,7 +87,7 @@ def decode_end_txn_batch(batch: RecordBatch) -> EndTxnMarker:
     """Decode the first record of a control batch.
 
     Raises:
-        CorruptRecordError: It is not the end of a transaction.
+        CorruptRecordError: The record is not a transaction marker.
     """
     if not batch.is_control:
         raise CorruptRecordError(f"batch at offset {batch.base_offset} is not a control batch")

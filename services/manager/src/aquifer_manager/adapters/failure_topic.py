@@ -12,9 +12,9 @@ _TIMEOUT_MS: Final = 10_000
 
 
 class KafkaFailureTopic:
-    """Writes to a compacted topic, which it makes when it is missing; implements `FailureTopic`.
+    """Writes to a compacted topic, which it creates if missing; implements `FailureTopic`.
 
-    Connects with the first record, so that a manager starts without brokers.
+    Connects on the first record, so that a manager can start without brokers.
     """
 
     def __init__(self, bootstrap_servers: str, topic: str) -> None:

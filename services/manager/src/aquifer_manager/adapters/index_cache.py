@@ -1,7 +1,8 @@
 """On-disk LRU cache of remote segment indexes (Kafka's RemoteIndexCache).
 
-One file per index, `<start offset>_<segment id><suffix>`: the index's bytes and their CRC-32C in 4 bytes. Files are written aside
-and renamed, so a file that is there is complete; its checksum is verified whenever it is read, and a damaged one is fetched again.
+One file per index, `<start offset>_<segment id><suffix>`: the index's bytes and their CRC-32C in 4
+bytes. Files are written atomically by rename. The checksum is verified on every read, and a corrupt
+file is fetched again.
 """
 
 import asyncio
@@ -33,7 +34,7 @@ _SUFFIXES: Final = {
 
 
 class DiskIndexCache:
-    """Fetches whole indexes and keeps them; implements `IndexSource`.
+    """Fetches and caches whole indexes; implements `IndexSource`.
 
     Concurrent requests for an index share one fetch, which continues if they are cancelled. Failures are not
     cached. Eviction only unlinks, so open readers are unaffected.
@@ -51,9 +52,9 @@ class DiskIndexCache:
 
         Args:
             storage: where indexes are fetched from.
-            directory: the cache gets its own below it.
-            max_bytes: of all files (`remote.log.index.file.cache.total.size.bytes`).
-            max_entries: of files; None: no limit.
+            directory: parent of the cache directory.
+            max_bytes: total size limit (`remote.log.index.file.cache.total.size.bytes`).
+            max_entries: maximum number of files; None: no limit.
         """
         self._storage = storage
         self._directory = directory / _DIRECTORY_NAME
@@ -149,7 +150,7 @@ class DiskIndexCache:
         self.total_bytes -= self._sizes.pop(name, 0)
 
     def _scan(self) -> list[tuple[str, int]]:
-        """Files of an earlier process, least recently used first; what it left half written goes."""
+        """Lists existing files, least recently used first, and deletes partial ones."""
         self._directory.mkdir(parents=True, exist_ok=True)
         found = []
         for entry in os.scandir(self._directory):
@@ -161,11 +162,11 @@ class DiskIndexCache:
         return [(name, size_bytes) for _, name, size_bytes in sorted(found)]
 
     def _read(self, name: str) -> bytes | None:
-        """A file's index; None when it is gone or damaged, or cannot be read."""
+        """A file's index; None if it is missing, corrupt or unreadable."""
         path = self._directory / name
         try:
             content = path.read_bytes()
-            with suppress(OSError):  # of use to the next process only
+            with suppress(OSError):  # only the next process uses the timestamp
                 os.utime(path)
         except FileNotFoundError:
             return None
@@ -191,7 +192,7 @@ class DiskIndexCache:
             raise
 
     def _unlink(self, names: list[str]) -> None:
-        """Deletes files; one that cannot be deleted takes up room until the next start, and no more."""
+        """Deletes files, best effort. Leftovers use space until the next start."""
         for name in names:
             try:
                 (self._directory / name).unlink(missing_ok=True)
@@ -203,7 +204,7 @@ def _verify(data: bytes, index_type: IndexType, start_offset: int) -> None:
     """Refuses an index that Kafka would refuse to open.
 
     Raises:
-        CorruptIndexError: it is damaged in the store.
+        CorruptIndexError: it is corrupt in the store.
     """
     match index_type:
         case IndexType.OFFSET:

@@ -70,7 +70,7 @@ class GaugeSource(Protocol):
     """Data source of the gauges, read from the exporter's thread."""
 
     def lag_by_topic(self) -> dict[str, CopyLag]:
-        """Lag of all partitions of each topic together; the age is the oldest one's."""
+        """Total lag per topic, with the maximum age."""
         ...
 
     def task_states(self) -> list[TaskState]:
@@ -82,7 +82,7 @@ class GaugeSource(Protocol):
         ...
 
     def indexes_behind(self) -> int:
-        """Partitions whose local remote index does not reach far enough."""
+        """Partitions whose local remote index lags."""
         ...
 
 
@@ -90,7 +90,7 @@ _SOURCES: Final["weakref.WeakSet[GaugeSource]"] = weakref.WeakSet()
 
 
 def observe(source: GaugeSource) -> None:
-    """Shows a manager in the gauges as long as it exists."""
+    """Reports a manager in the gauges for its lifetime."""
     _SOURCES.add(source)
 
 

@@ -61,14 +61,14 @@ def manager_parts(
     """Build the components that register, schedule and explain.
 
     Args:
-        settings: of the service.
+        settings: the service's settings.
         storage: configured.
         metadata: configured.
         brokers: broker connections, configured here with the expected requests.
-        failures: deletions that fail.
-        facts: metadata of many partitions.
+        failures: tracks failing deletions.
+        facts: looks up partition summaries.
         indexes: local remote indexes.
-        clock: measures and waits.
+        clock: the time source.
         telemetry: spans and counters.
         require_store: raises if storage uses the wrong store.
     """
@@ -112,7 +112,7 @@ def manager_parts(
 
 
 class _Workshop:
-    """Makes the parts that share a registry, copies and deletions."""
+    """Builds the components that share the registry, copier and deleter."""
 
     def __init__(
         self,

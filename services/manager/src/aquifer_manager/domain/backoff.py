@@ -13,7 +13,7 @@ from aquifer_core.errors import (
 from aquifer_core.ports import Clock
 
 RETRIABLE: Final = (UnavailableError, DeadlineExceededError, ConcurrentUpdateError)
-"""What may succeed when tried again; after the first two the operation may have happened."""
+"""Retriable errors. After the first two, the operation may have taken effect."""
 
 
 T = TypeVar("T")
@@ -27,13 +27,13 @@ async def retry_until(
     clock: Clock,
     on_failure: Callable[[AquiferError], None] = lambda _: None,
 ) -> T:
-    """Repeats an idempotent operation while it fails with something `RETRIABLE` and the deadline leaves room for the pause.
+    """Retries an idempotent operation on `RETRIABLE` errors while the deadline allows.
 
     Args:
-        operation: awaited again from the start each time.
-        backoff: pauses between attempts.
-        deadline_s: on the clock's monotonic scale.
-        clock: measures and waits.
+        operation: called once per attempt.
+        backoff: delays between attempts.
+        deadline_s: monotonic deadline.
+        clock: the time source.
         on_failure: called for every retried failure.
 
     Raises:

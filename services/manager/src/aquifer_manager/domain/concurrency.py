@@ -14,7 +14,7 @@ async def together(aside: Coroutine[None, None, A], here: Awaitable[B]) -> tuple
     An asynchronous generator that holds context variables must be advanced by one task, so advance it in `here`.
 
     Raises:
-        Exception: what failed first.
+        Exception: the first failure.
     """
     try:
         async with asyncio.TaskGroup() as group:

@@ -78,7 +78,7 @@ class BrokerLogs(Protocol):
     """
 
     async def describe_logs(self, queries: Sequence[LogQuery]) -> list[LogDescription | None]:
-        """State of many logs, in the order asked; None for a partition that the broker does not host."""
+        """State of many logs, in request order; None for a partition that the broker does not host."""
         ...
 
     async def copy_segment(
@@ -91,7 +91,7 @@ class BrokerLogs(Protocol):
         """Uploads a rolled segment. Cancelling stops the upload and removes what was written.
 
         Args:
-            metadata: of the copy.
+            metadata: the copy's metadata.
             leader_epoch: must be the broker's current one.
             on_progress: called with the total bytes sent whenever it grows.
         """
@@ -105,7 +105,7 @@ class BrokerLogs(Protocol):
         log_start_offset: int | None = None,
         highest_remote_offset: int | None = None,
     ) -> int:
-        """Raises the broker's remote offsets; lower values change nothing. Answers its log start offset afterwards."""
+        """Raises the broker's remote offsets; lower values change nothing. Returns its new log start offset."""
         ...
 
     async def roll_segment(self, topic_id_partition: TopicIdPartition, leader_epoch: int) -> int:
@@ -121,19 +121,19 @@ class BrokerConnections(Protocol):
         ...
 
     async def forget(self, address: str) -> None:
-        """Closes what was opened to an address."""
+        """Closes the connection to an address."""
         ...
 
 
 class IndexSource(Protocol):
-    """Whole indexes of remote segments, kept for repeated use."""
+    """A cache of whole remote segment indexes."""
 
     async def index(self, metadata: RemoteLogSegmentMetadata, index_type: IndexType) -> bytes:
         """A verified index; empty for a transaction index that the segment does not have.
 
         Raises:
             RemoteResourceNotFoundError: no such segment.
-            CorruptIndexError: the index in the store is damaged.
+            CorruptIndexError: the index in the store is corrupt.
         """
         ...
 
@@ -144,7 +144,7 @@ class Telemetry(Protocol):
     def span(
         self, name: str, topic_id_partition: TopicIdPartition, attributes: Mapping[str, int | str]
     ) -> AbstractContextManager[None]:
-        """A span around the block; what is raised marks it as failed."""
+        """A span around the block; an exception marks it as failed."""
         ...
 
     def count(self, name: str, value: int, topic: str) -> None:
@@ -153,11 +153,11 @@ class Telemetry(Protocol):
 
 
 class NoTelemetry:
-    """Telemetry that goes nowhere."""
+    """No-op telemetry."""
 
     class _Nothing(AbstractContextManager[None]):
         def __exit__(self, *_: object) -> None:
-            """Nothing to end."""
+            """No-op."""
 
     def span(
         self, name: str, topic_id_partition: TopicIdPartition, attributes: Mapping[str, int | str]

@@ -16,13 +16,13 @@ class ByteQuota:
         clock: Clock,
         window_s: float = 1.0,
     ) -> None:
-        """Prepares a full bucket.
+        """Starts with a full bucket.
 
         Args:
             bytes_per_second: None: no limit.
             reason: of the rejection.
-            clock: measures and waits.
-            window_s: the bucket holds the bytes of this long.
+            clock: the time source.
+            window_s: bucket capacity, in seconds at the full rate.
         """
         self._bucket = TokenBucket(bytes_per_second, burst_s=window_s, now_s=clock.monotonic_s)
         self._reason = reason
@@ -37,7 +37,7 @@ class ByteQuota:
         """Takes bytes out of the bucket.
 
         Raises:
-            QuotaExceededError: the bucket is empty; `retry_after_ms` says until when.
+            QuotaExceededError: the bucket is empty; retry after `retry_after_ms`.
         """
         wait_s = self._bucket.delay_s()
         if wait_s > 0:
@@ -67,12 +67,12 @@ class ByteQuota:
         return Reservation(self, size_bytes)
 
     def give_back(self, size_bytes: int) -> None:
-        """Puts bytes back that were reserved and not used; a negative number takes more."""
+        """Refunds unused bytes; a negative number charges more."""
         self._bucket.take(-size_bytes)
 
 
 class Reservation:
-    """Bytes taken out of a quota; `commit` says how many it were in the end, once."""
+    """Bytes reserved from a quota. Call `commit` once with the actual amount."""
 
     __slots__ = ("_quota", "_reserved_bytes")
 

@@ -70,7 +70,7 @@ class RemoteLogManager:
         self._clock = parts.clock
 
     def register_broker(self, broker_id: int, incarnation: str, address: str) -> int:
-        """Registers a broker; idempotent for one incarnation. Answers the length of its lease in ms."""
+        """Registers a broker; idempotent for one incarnation. Returns the length of its lease in ms."""
         changed = self._registry.register(broker_id, incarnation, address)
         self._reschedule(changed)
         logger.info("broker_registered", broker_id=broker_id, address=address)
@@ -79,7 +79,8 @@ class RemoteLogManager:
     def heartbeat(
         self, broker_id: int, incarnation: str, rolled: Sequence[TopicIdPartition]
     ) -> int:
-        """Renews a lease; partitions with rolled segments are due for copying. Answers the length of the lease in ms.
+        """Renews a lease; partitions with rolled segments are due for copying. Returns the length
+        of the lease in ms.
 
         Raises:
             RemoteResourceNotFoundError: not registered here (BROKER_NOT_FOUND).
@@ -118,7 +119,7 @@ class RemoteLogManager:
         )
 
     def on_topic_config_change(self, configs: Mapping[KafkaUuid, TopicConfig]) -> None:
-        """Takes over settings of topics; their expirations are due at once. Idempotent."""
+        """Applies topic configs and triggers their expiration tasks. Idempotent."""
         for topic_id, config in configs.items():
             changed = self._registry.reconfigure(topic_id, config)
             self._reschedule(changed)
@@ -150,17 +151,17 @@ class RemoteLogManager:
     async def scrub(
         self, tip: TopicIdPartition, *, deep: bool = True, heal: bool = False
     ) -> TaskOutcome:
-        """Compares metadata, listing and content of any partition, also of a deleted one. See `ScrubTask.run`."""
+        """Compares metadata, listing and content of any partition, even a deleted one. See `ScrubTask.run`."""
         return await self._scrub.run(TaskKey(tip, TaskType.SCRUB), deep=deep, heal=heal)
 
     async def run_task(
         self, tip: TopicIdPartition, kind: TaskType, *, dry_run: bool
     ) -> TaskOutcome:
-        """Runs a task of a partition now and answers what it did, or would do.
+        """Runs a partition's task now and returns its actions.
 
         Raises:
             RemoteResourceNotFoundError: not registered here, or without such a task (PARTITION_NOT_FOUND).
-            InvalidRequestError: a dry run of something else than an expiration.
+            InvalidRequestError: a dry run of a task other than expiration.
             AquiferError: the run failed.
         """
         self._registry.require(tip)
@@ -180,7 +181,7 @@ class RemoteLogManager:
     async def pause_tasks(
         self, targets: Collection[PauseTarget], *, paused_by: str = "", reason: str = ""
     ) -> bool:
-        """Begins no copies and expirations of these; idempotent. See `PausedTasks.pause`."""
+        """Pauses copying and expiration; idempotent. See `PausedTasks.pause`."""
         return await self._pauses.pause(targets, paused_by=paused_by, reason=reason)
 
     async def resume_tasks(self, targets: Collection[PauseTarget]) -> bool:
@@ -188,7 +189,7 @@ class RemoteLogManager:
         return await self._pauses.resume(targets)
 
     async def describe_partition(self, tip: TopicIdPartition) -> PartitionView:
-        """State of a partition, with its log as it is now when the broker answers.
+        """State of a partition, with a fresh log description if the broker responds.
 
         Raises:
             RemoteResourceNotFoundError: not registered here (PARTITION_NOT_FOUND).
@@ -204,7 +205,7 @@ class RemoteLogManager:
         offset: int | None = None,
         segment_id: KafkaUuid | None = None,
     ) -> list[Explanation]:
-        """Why segments of a partition are local, not deleted or unreadable: of a segment, an offset, or what is most overdue.
+        """Explains why a segment, an offset or the most overdue data is local, not deleted or unreadable.
 
         Raises:
             RemoteResourceNotFoundError: metadata does not have the segment (SEGMENT_NOT_FOUND).
@@ -219,11 +220,11 @@ class RemoteLogManager:
         return await self._explainer.explain_partition(tip)
 
     def list_partitions(self, topic: str = "") -> Iterator[PartitionView]:
-        """State of all partitions, or those of one topic, as last observed; each is looked at when it is asked for."""
+        """Lazily yields the last observed state of all partitions, or of one topic's."""
         return map(self._view, self._registry.partitions(topic))
 
     def lag_by_topic(self) -> dict[str, CopyLag]:
-        """Lag of all led partitions of each topic together; the age is the oldest one's."""
+        """Total lag of the leader partitions per topic, with the maximum age."""
         now_ms = self._clock.now_ms()
         found: dict[str, CopyLag] = {}
         for partition in self._registry.partitions():
@@ -253,7 +254,7 @@ class RemoteLogManager:
             await self._clock.sleep(_WATCH_INTERVAL_S)
 
     async def expire_leases(self) -> None:
-        """Forgets brokers that did not renew their lease, and closes connections to where no broker is any more."""
+        """Removes brokers with expired leases and closes unused connections."""
         gone, changed = self._registry.expire()
         self._reschedule(changed)
         for broker in gone:

@@ -9,7 +9,7 @@ T = TypeVar("T")
 
 @asynccontextmanager
 async def closing(stream: AsyncIterator[T]) -> AsyncIterator[AsyncIterator[T]]:
-    """Closes a stream when the block is left, so that what it holds (a call, a connection) is given back at once."""
+    """Closes a stream on exit, releasing its call or connection promptly."""
     if hasattr(stream, "aclose"):
         async with aclosing(cast(Any, stream)):
             yield stream

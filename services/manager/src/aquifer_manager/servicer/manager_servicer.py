@@ -42,7 +42,7 @@ class RemoteLogManagerServicer(pb_grpc.RemoteLogManagerServiceServicer):
             manager: registrations and tasks.
             fetches: remote reads.
             timestamps: offsets by time.
-            incarnation: of this process.
+            incarnation: this process's incarnation id.
             default_timeout_s: for callers that gave no deadline.
         """
         self._manager = manager
@@ -54,7 +54,7 @@ class RemoteLogManagerServicer(pb_grpc.RemoteLogManagerServiceServicer):
     async def RegisterBroker(
         self, request: pb.RegisterBrokerRequest, context: Context
     ) -> pb.RegisterBrokerResponse:
-        """See the contract."""
+        """See the .proto file."""
         del context
         lease_ms = self._manager.register_broker(
             request.broker_id, request.incarnation, request.broker_log_address
@@ -64,7 +64,7 @@ class RemoteLogManagerServicer(pb_grpc.RemoteLogManagerServiceServicer):
     async def Heartbeat(
         self, request: pb.HeartbeatRequest, context: Context
     ) -> pb.HeartbeatResponse:
-        """See the contract."""
+        """See the .proto file."""
         del context
         rolled = [convert.tip_from_pb(tip) for tip in request.rolled]
         lease_ms = self._manager.heartbeat(request.broker_id, request.incarnation, rolled)
@@ -73,7 +73,7 @@ class RemoteLogManagerServicer(pb_grpc.RemoteLogManagerServiceServicer):
     async def OnLeadershipChange(
         self, request: pb.OnLeadershipChangeRequest, context: Context
     ) -> pb.OnLeadershipChangeResponse:
-        """See the contract."""
+        """See the .proto file."""
         del context
         self._manager.on_leadership_change(
             request.broker_id,
@@ -86,7 +86,7 @@ class RemoteLogManagerServicer(pb_grpc.RemoteLogManagerServiceServicer):
     async def OnTopicConfigChange(
         self, request: pb.OnTopicConfigChangeRequest, context: Context
     ) -> pb.OnTopicConfigChangeResponse:
-        """See the contract."""
+        """See the .proto file."""
         del context
         self._manager.on_topic_config_change(
             {
@@ -101,7 +101,7 @@ class RemoteLogManagerServicer(pb_grpc.RemoteLogManagerServiceServicer):
     async def StopPartitions(
         self, request: pb.StopPartitionsRequest, context: Context
     ) -> pb.StopPartitionsResponse:
-        """See the contract."""
+        """See the .proto file."""
         del context
         await self._manager.stop_partitions(
             request.broker_id,
@@ -113,7 +113,7 @@ class RemoteLogManagerServicer(pb_grpc.RemoteLogManagerServiceServicer):
     async def Fetch(
         self, request: pb.FetchRequest, context: Context
     ) -> AsyncIterator[pb.FetchResponse]:
-        """See the contract."""
+        """See the .proto file."""
         wanted = messages.fetch_request_from_pb(request)
         pieces = self._fetches.fetch(wanted, self._time_left_s(context))
         async with aclosing(pieces):
@@ -127,7 +127,7 @@ class RemoteLogManagerServicer(pb_grpc.RemoteLogManagerServiceServicer):
     async def PlanFetch(
         self, request: pb.PlanFetchRequest, context: Context
     ) -> pb.PlanFetchResponse:
-        """See the contract."""
+        """See the .proto file."""
         wanted = messages.plan_request_from_pb(request)
         plan = await self._fetches.plan(wanted, self._time_left_s(context))
         return pb.PlanFetchResponse(plan=messages.fetch_plan_to_pb(plan))
@@ -135,7 +135,7 @@ class RemoteLogManagerServicer(pb_grpc.RemoteLogManagerServiceServicer):
     async def FindOffsetForTimestamp(
         self, request: pb.FindOffsetForTimestampRequest, context: Context
     ) -> pb.FindOffsetForTimestampResponse:
-        """See the contract."""
+        """See the .proto file."""
         query = messages.timestamp_query_from_pb(request)
         found = await self._timestamps.find(query, self._time_left_s(context))
         return messages.found_offset_to_pb(found)
@@ -143,7 +143,7 @@ class RemoteLogManagerServicer(pb_grpc.RemoteLogManagerServiceServicer):
     async def DeleteRecords(
         self, request: pb.DeleteRecordsRequest, context: Context
     ) -> pb.DeleteRecordsResponse:
-        """See the contract."""
+        """See the .proto file."""
         del context
         self._manager.delete_records(messages.tip_of(request))
         return pb.DeleteRecordsResponse()
@@ -151,7 +151,7 @@ class RemoteLogManagerServicer(pb_grpc.RemoteLogManagerServiceServicer):
     async def DescribePartition(
         self, request: pb.DescribePartitionRequest, context: Context
     ) -> pb.DescribePartitionResponse:
-        """See the contract."""
+        """See the .proto file."""
         del context
         view = await self._manager.describe_partition(messages.tip_of(request))
         return pb.DescribePartitionResponse(partition=messages.view_to_pb(view))
@@ -159,7 +159,7 @@ class RemoteLogManagerServicer(pb_grpc.RemoteLogManagerServiceServicer):
     async def ListPartitions(
         self, request: pb.ListPartitionsRequest, context: Context
     ) -> AsyncIterator[pb.ListPartitionsResponse]:
-        """See the contract."""
+        """See the .proto file."""
         del context
         for page in messages.view_pages(self._manager.list_partitions(request.topic)):
             yield pb.ListPartitionsResponse(partitions=page)
@@ -167,7 +167,7 @@ class RemoteLogManagerServicer(pb_grpc.RemoteLogManagerServiceServicer):
     async def WatchPartitions(
         self, request: pb.WatchPartitionsRequest, context: Context
     ) -> AsyncIterator[pb.WatchPartitionsResponse]:
-        """See the contract."""
+        """See the .proto file."""
         del context
         changes = self._manager.watch_partitions(request.topic)
         async with aclosing(changes):
@@ -176,7 +176,7 @@ class RemoteLogManagerServicer(pb_grpc.RemoteLogManagerServiceServicer):
                     yield pb.WatchPartitionsResponse(partitions=page)
 
     async def RunTask(self, request: pb.RunTaskRequest, context: Context) -> pb.RunTaskResponse:
-        """See the contract."""
+        """See the .proto file."""
         del context
         tip, kind = messages.tip_of(request), messages.task_type_from_pb(request.type)
         if kind is TaskType.SCRUB:
@@ -190,7 +190,7 @@ class RemoteLogManagerServicer(pb_grpc.RemoteLogManagerServiceServicer):
         )
 
     async def Explain(self, request: pb.ExplainRequest, context: Context) -> pb.ExplainResponse:
-        """See the contract."""
+        """See the .proto file."""
         del context
         explanations = await self._manager.explain(
             messages.tip_of(request),
@@ -204,7 +204,7 @@ class RemoteLogManagerServicer(pb_grpc.RemoteLogManagerServiceServicer):
     async def PauseTasks(
         self, request: pb.PauseTasksRequest, context: Context
     ) -> pb.PauseTasksResponse:
-        """See the contract."""
+        """See the .proto file."""
         del context
         durable = await self._manager.pause_tasks(
             convert.pause_targets_from_pb(request.partitions, request.topics),
@@ -216,7 +216,7 @@ class RemoteLogManagerServicer(pb_grpc.RemoteLogManagerServiceServicer):
     async def ResumeTasks(
         self, request: pb.ResumeTasksRequest, context: Context
     ) -> pb.ResumeTasksResponse:
-        """See the contract."""
+        """See the .proto file."""
         del context
         durable = await self._manager.resume_tasks(
             convert.pause_targets_from_pb(request.partitions, request.topics)

@@ -26,7 +26,7 @@ _PARTITIONS_A_MESSAGE: Final = 500
 class _OfPartition(Protocol):
     @property
     def topic_id_partition(self) -> common.TopicIdPartition:
-        """The partition asked about."""
+        """The requested partition."""
         ...
 
 
@@ -169,7 +169,7 @@ def scrub_options_from_pb(request: pb.RunTaskRequest) -> tuple[bool, bool]:
 
 
 def action_to_pb(action: TaskAction) -> pb.TaskAction:
-    """Something that a run did to its message."""
+    """Converts a task action to its message."""
     return pb.TaskAction(
         segment=convert.segment_metadata_to_pb(action.segment),
         action=action.action.value,
@@ -206,7 +206,7 @@ def view_to_pb(view: PartitionView) -> pb.PartitionState:
 
 
 def view_pages(views: Iterable[PartitionView]) -> Iterator[list[pb.PartitionState]]:
-    """Views in messages of at most 500, taken as they are needed."""
+    """Lazily yields messages of at most 500 views."""
     left = map(view_to_pb, views)
     while page := list(islice(left, _PARTITIONS_A_MESSAGE)):
         yield page

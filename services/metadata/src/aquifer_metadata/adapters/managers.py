@@ -29,7 +29,7 @@ _KNOWN = frozenset({"dsn", "auto.migrate", "pooling", *_NUMBERS})
 
 
 def current_trace_id() -> str:
-    """Trace of the work at hand, as 32 hex digits; empty when it is not traced."""
+    """The current trace id, as 32 hex digits; empty when it is not traced."""
     context = trace.get_current_span().get_span_context()
     return format(context.trace_id, "032x") if context.is_valid else ""
 
@@ -46,11 +46,12 @@ class SqlRemoteLogMetadataManager(PostgresRemoteLogMetadataManager):
         self._open = False
 
     async def configure(self, configs: Mapping[str, str]) -> None:
-        """Connects, and brings the schema up to date or makes sure that it is.
+        """Connects, then migrates or checks the schema.
 
         Raises:
-            InvalidConfigurationError: a property is unknown, missing or refused, or configured already.
-            PreconditionError: the schema does not fit.
+            InvalidConfigurationError: a property is unknown, missing or invalid, or the plugin is
+                already configured.
+            PreconditionError: the schema version does not match.
             RemoteStorageUnavailableError: PostgreSQL does not respond.
         """
         if self._open:

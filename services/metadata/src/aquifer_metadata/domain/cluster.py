@@ -8,7 +8,7 @@ from aquifer_core.cluster import TopicResult
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TopicResults:
-    """Outcomes in the order asked, and the version of the cluster metadata that holds the changes."""
+    """Results in request order, and the version of the cluster metadata that holds the changes."""
 
     results: tuple[TopicResult, ...]
     version: int

@@ -10,16 +10,17 @@ from aquifer_core.errors import ConcurrentUpdateError, ErrorReason, Precondition
 
 
 def check_coordinator(said: Coordination, live_epoch: int | None, newest_epoch: int) -> None:
-    """Refuses one that another may have followed.
+    """Rejects a coordinator that may have been replaced.
 
     Args:
-        said: what it says of itself.
+        said: the identity that the coordinator sent.
         live_epoch: of the broker's registration, None when it has no lease.
-        newest_epoch: the highest of all registrations that ever were; each is the version of the cluster metadata that it made.
+        newest_epoch: the highest broker epoch ever issued; an epoch is the cluster version of its
+            registration.
 
     Raises:
-        PreconditionError: the registration is over (STALE_BROKER_EPOCH).
-        ConcurrentUpdateError: brokers have registered since it looked.
+        PreconditionError: the registration has ended (STALE_BROKER_EPOCH).
+        ConcurrentUpdateError: brokers have registered since the coordinator's cluster version.
     """
     if live_epoch != said.broker_epoch:
         raise PreconditionError(

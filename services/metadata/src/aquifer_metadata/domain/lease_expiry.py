@@ -18,7 +18,7 @@ class LeaseExpiryGuard:
         self._fair_from_s = 0.0
 
     def may_expire(self, lease_clock_s: float) -> bool:
-        """To be asked once a round, with what the clock of leases shows now."""
+        """Call once per round, with the current time of the lease clock."""
         now_s = self._clock.monotonic_s()
         ahead_s = lease_clock_s - now_s
         if self._last_round_s is None or self._is_gap(now_s - self._last_round_s, ahead_s):

@@ -32,7 +32,7 @@ class BrokerStore(Protocol):
     """Brokers and their leases."""
 
     async def register(self, broker: BrokerInfo) -> Lease:
-        """Gives an incarnation of a broker a lease, and the leadership it has a claim to; idempotent.
+        """Grants a broker incarnation a lease, and any leadership that it is eligible for; idempotent.
 
         Raises:
             PreconditionError: a newer incarnation holds a live lease (STALE_BROKER_EPOCH).
@@ -53,11 +53,12 @@ class BrokerStore(Protocol):
         ...
 
     async def lease_clock_s(self) -> float:
-        """The clock that leases run by, in seconds since the Unix epoch."""
+        """Time on the lease clock, in seconds since the Unix epoch."""
         ...
 
     async def expire_leases(self) -> Sequence[int]:
-        """Ends overdue leases and moves leadership away; returns the brokers concerned. One replica at a time does it.
+        """Expires overdue leases, elects new leaders and returns the affected brokers. Runs on one
+        replica at a time.
 
         A lease that ends much later than a new one also expires: the clock was set back, and live brokers have renewed since.
         """
@@ -68,20 +69,20 @@ class TopicStore(Protocol):
     """Topics."""
 
     async def create(self, topics: Sequence[NewTopic], *, validate_only: bool) -> TopicResults:
-        """Creates topics, each with an outcome of its own."""
+        """Creates topics, with one result each."""
         ...
 
     async def delete(self, names: Sequence[str], topic_ids: Sequence[KafkaUuid]) -> TopicResults:
-        """Deletes topics with the group offsets on them, each with an outcome of its own.
+        """Deletes topics and their group offsets, with one result each.
 
-        Their remote partitions are marked for deletion at the same moment, and take no further copies.
+        Their remote partitions are marked for deletion atomically, and accept no further copies.
         """
         ...
 
     async def add_partitions(
         self, topics: Sequence[NewPartitions], *, validate_only: bool
     ) -> TopicResults:
-        """Adds partitions, each topic with an outcome of its own."""
+        """Adds partitions, with one result per topic."""
         ...
 
 
@@ -91,16 +92,16 @@ class ConfigStore(Protocol):
     async def alter(
         self, resource: ConfigResource, changes: Sequence[ConfigChange], *, validate_only: bool
     ) -> tuple[Mapping[str, str], int]:
-        """Changes settings, all or none; returns those set afterwards and the version.
+        """Changes configs atomically; returns the resulting configs and the version.
 
         Raises:
             RemoteResourceNotFoundError: no such topic.
-            InvalidConfigurationError: a key or value is refused.
+            InvalidConfigurationError: a key or value is invalid.
         """
         ...
 
     async def describe(self, resource: ConfigResource) -> Mapping[str, str]:
-        """The settings that are set.
+        """The explicitly set configs.
 
         Raises:
             RemoteResourceNotFoundError: no such topic.
@@ -148,15 +149,15 @@ class PartitionStore(Protocol):
 class GroupStore(Protocol):
     """Offsets of consumer groups.
 
-    Writes for a coordinator raise, and change nothing:
-        PreconditionError: its registration is over (STALE_BROKER_EPOCH).
-        ConcurrentUpdateError: another broker may have coordinated the group since it looked.
+    A fenced write changes nothing. It raises PreconditionError (STALE_BROKER_EPOCH) if the
+    coordinator's registration has ended, or ConcurrentUpdateError if another broker may have taken
+    over the group.
     """
 
     async def commit(
         self, group_id: str, offsets: Sequence[GroupOffset], coordinator: Coordination | None
     ) -> None:
-        """Stores offsets, all or none; without a coordinator in any case."""
+        """Stores offsets atomically; unfenced if no coordinator is given."""
         ...
 
     async def fetch(
@@ -171,7 +172,7 @@ class GroupStore(Protocol):
         partitions: Sequence[TopicPartition],
         coordinator: Coordination | None,
     ) -> None:
-        """Deletes offsets, of the whole group when no partitions are named; without a coordinator in any case. Idempotent."""
+        """Deletes the given partitions' offsets, or the whole group; unfenced without a coordinator. Idempotent."""
         ...
 
     async def group_ids(self) -> Sequence[str]:
@@ -183,7 +184,7 @@ class TransactionStore(Protocol):
     """Producer ids and transactional ids."""
 
     async def allocate_producer_ids(self, count: int) -> int:
-        """Reserves a block of ids that is never given again; returns the first."""
+        """Reserves a block of ids that is never reissued; returns the first."""
         ...
 
     async def get(self, transactional_id: str) -> TransactionState | None:
@@ -194,7 +195,7 @@ class TransactionStore(Protocol):
         """Writes a state, compare-and-set on its version; returns the new version.
 
         Raises:
-            ConcurrentUpdateError: the version has moved on.
+            ConcurrentUpdateError: the version has changed.
         """
         ...
 
@@ -203,7 +204,7 @@ class ClusterWatch(Protocol):
     """Changes of the cluster as they happen."""
 
     def changes(self, from_version: int) -> AsyncIterator[ClusterUpdate]:
-        """A snapshot when `from_version` is 0 or too old, then every change after it, without end."""
+        """A snapshot when `from_version` is 0 or too old, then every change after it, indefinitely."""
         ...
 
 
@@ -213,7 +214,7 @@ class RemoteLogHistory(Protocol):
     def segments_at(
         self, tip: TopicIdPartition, timestamp_ms: int
     ) -> AsyncIterator[RemoteLogSegmentMetadata]:
-        """Segments that were not gone, in the states of then, by start offset.
+        """The segments and their states at a past time, by start offset.
 
         Raises:
             OffsetOutOfRangeError: the history does not reach back that far.

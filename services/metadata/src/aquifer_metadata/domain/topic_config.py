@@ -37,7 +37,7 @@ def list_items(value: str) -> list[str]:
 def apply_changes(
     current: Mapping[str, str], changes: Sequence[ConfigChange], *, lists: frozenset[str] = _LISTS
 ) -> dict[str, str]:
-    """The settings after changes; appending what is there and removing what is not changes nothing.
+    """Applies config changes. Appending a present item or removing an absent one is a no-op.
 
     Raises:
         InvalidConfigurationError: APPEND or SUBTRACT on a setting that is not a list, or a value is missing.

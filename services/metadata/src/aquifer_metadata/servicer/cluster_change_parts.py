@@ -8,12 +8,12 @@ from aquifer_core.cluster import ClusterUpdate, TopicInfo
 from aquifer_rpc.cluster_convert import broker_to_pb, topic_to_pb
 
 PART_BYTES: Final = 1024 * 1024
-"""A message ends with the topic that brings it here: gRPC takes 4 MiB by default."""
+"""A message ends with the topic that reaches this size; gRPC's default limit is 4 MiB."""
 _PIECE_PARTITIONS: Final = 10_000
 
 
 def change_to_pb(value: ClusterUpdate) -> pb.WatchClusterMetadataResponse:
-    """A change as one message, whatever its size, for callers that know no parts."""
+    """A change as one message, whatever its size, for callers that do not accept parts."""
     whole = _without_topics(value)
     if value.topics:
         _topics_of(whole).extend(topic_to_pb(topic) for topic in value.topics)
@@ -25,7 +25,7 @@ def change_parts(
     part_bytes: int = PART_BYTES,
     piece_partitions: int = _PIECE_PARTITIONS,
 ) -> Iterator[pb.WatchClusterMetadataResponse]:
-    """A change as messages that continue one another; a part is larger by one topic, or a piece of it, at most."""
+    """Splits a change into parts. A part exceeds the limit by at most one topic, or a piece of one."""
     part = _without_topics(value)
     size = 0
     for topic in value.topics:
@@ -40,7 +40,7 @@ def change_parts(
 
 
 def _pieces(topic: TopicInfo, most: int) -> Iterator[pb.Topic]:
-    """A topic, and under the same id the partitions that are too many for one message."""
+    """Splits a topic with too many partitions into pieces with the same id."""
     whole = topic_to_pb(topic)
     yield whole if len(topic.partitions) <= most else _piece(whole, 0, most)
     for first in range(most, len(topic.partitions), most):
@@ -88,7 +88,7 @@ def _without_topics(value: ClusterUpdate) -> pb.WatchClusterMetadataResponse:
 
 
 def _next_part(part: pb.WatchClusterMetadataResponse) -> pb.WatchClusterMetadataResponse:
-    """Empty, of the same change."""
+    """An empty part of the same change."""
     following = pb.WatchClusterMetadataResponse(version=part.version)
     if part.HasField("snapshot"):
         following.snapshot.SetInParent()

@@ -43,7 +43,7 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
     async def RegisterBroker(
         self, request: pb.RegisterBrokerRequest, context: Context
     ) -> pb.RegisterBrokerResponse:
-        """See the contract."""
+        """See the .proto file."""
         lease = await self._stores.brokers.register(_valid_broker(request.broker))
         return pb.RegisterBrokerResponse(
             cluster_id=lease.cluster_id, broker_epoch=lease.broker_epoch, lease_ms=lease.lease_ms
@@ -52,21 +52,21 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
     async def Heartbeat(
         self, request: pb.HeartbeatRequest, context: Context
     ) -> pb.HeartbeatResponse:
-        """See the contract."""
+        """See the .proto file."""
         lease = await self._stores.brokers.heartbeat(request.broker_id, request.broker_epoch)
         return pb.HeartbeatResponse(lease_ms=lease.lease_ms, version=lease.version)
 
     async def UnregisterBroker(
         self, request: pb.UnregisterBrokerRequest, context: Context
     ) -> pb.UnregisterBrokerResponse:
-        """See the contract."""
+        """See the .proto file."""
         await self._stores.brokers.unregister(request.broker_id, request.broker_epoch)
         return pb.UnregisterBrokerResponse()
 
     async def CreateTopics(
         self, request: pb.CreateTopicsRequest, context: Context
     ) -> pb.CreateTopicsResponse:
-        """See the contract."""
+        """See the .proto file."""
         created = await self._stores.topics.create(
             [convert.new_topic_from_pb(topic) for topic in request.topics],
             validate_only=request.validate_only,
@@ -79,7 +79,7 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
     async def DeleteTopics(
         self, request: pb.DeleteTopicsRequest, context: Context
     ) -> pb.DeleteTopicsResponse:
-        """See the contract."""
+        """See the .proto file."""
         deleted = await self._stores.topics.delete(
             request.names, [uuid_from_pb(text, "topic_ids") for text in request.topic_ids]
         )
@@ -91,7 +91,7 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
     async def CreatePartitions(
         self, request: pb.CreatePartitionsRequest, context: Context
     ) -> pb.CreatePartitionsResponse:
-        """See the contract."""
+        """See the .proto file."""
         grown = await self._stores.topics.add_partitions(
             [convert.new_partitions_from_pb(topic) for topic in request.topics],
             validate_only=request.validate_only,
@@ -104,7 +104,7 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
     async def AlterConfigs(
         self, request: pb.AlterConfigsRequest, context: Context
     ) -> pb.AlterConfigsResponse:
-        """See the contract."""
+        """See the .proto file."""
         configs, version = await self._stores.configs.alter(
             _config_resource(request.resource_type, request.resource_name),
             [convert.config_change_from_pb(change) for change in request.changes],
@@ -115,7 +115,7 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
     async def DescribeConfigs(
         self, request: pb.DescribeConfigsRequest, context: Context
     ) -> pb.DescribeConfigsResponse:
-        """See the contract."""
+        """See the .proto file."""
         configs = await self._stores.configs.describe(
             _config_resource(request.resource_type, request.resource_name)
         )
@@ -124,7 +124,7 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
     async def AlterPartition(
         self, request: pb.AlterPartitionRequest, context: Context
     ) -> pb.AlterPartitionResponse:
-        """See the contract."""
+        """See the .proto file."""
         [result] = await self._stores.partitions.change_isrs([convert.isr_change_from_pb(request)])
         if result.error is not None:
             raise result.error
@@ -133,7 +133,7 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
     async def AlterPartitions(
         self, request: pb.AlterPartitionsRequest, context: Context
     ) -> pb.AlterPartitionsResponse:
-        """See the contract."""
+        """See the .proto file."""
         results = await self._stores.partitions.change_isrs(
             [convert.isr_change_from_pb(each) for each in request.changes]
         )
@@ -142,7 +142,7 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
     async def ReportReplicas(
         self, request: pb.ReportReplicasRequest, context: Context
     ) -> pb.ReportReplicasResponse:
-        """See the contract."""
+        """See the .proto file."""
         await self._stores.partitions.report_replicas(
             request.broker_id,
             request.broker_epoch,
@@ -153,7 +153,7 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
     async def ElectLeaders(
         self, request: pb.ElectLeadersRequest, context: Context
     ) -> pb.ElectLeadersResponse:
-        """See the contract."""
+        """See the .proto file."""
         results, version = await self._stores.partitions.elect_leaders(
             convert.topic_partitions_from_pb(request.partitions),
             unclean=request.unclean,
@@ -167,7 +167,7 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
     async def ReassignPartitions(
         self, request: pb.ReassignPartitionsRequest, context: Context
     ) -> pb.ReassignPartitionsResponse:
-        """See the contract."""
+        """See the .proto file."""
         results, version = await self._stores.partitions.reassign(
             [
                 (TopicPartition(topic=each.topic, partition=each.partition), tuple(each.replicas))
@@ -183,7 +183,7 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
     async def WatchClusterMetadata(
         self, request: pb.WatchClusterMetadataRequest, context: Context
     ) -> AsyncIterator[pb.WatchClusterMetadataResponse]:
-        """See the contract."""
+        """See the .proto file."""
         async for change in self._stores.watch.changes(request.from_version):
             parts = change_parts(change) if request.accepts_parts else [change_to_pb(change)]
             for part in parts:
@@ -192,7 +192,7 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
     async def AllocateProducerIds(
         self, request: pb.AllocateProducerIdsRequest, context: Context
     ) -> pb.AllocateProducerIdsResponse:
-        """See the contract."""
+        """See the .proto file."""
         count = check_block_size(request.count)
         first = await self._stores.transactions.allocate_producer_ids(count)
         return pb.AllocateProducerIdsResponse(first_producer_id=first, count=count)
@@ -200,7 +200,7 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
     async def CommitOffsets(
         self, request: pb.CommitOffsetsRequest, context: Context
     ) -> pb.CommitOffsetsResponse:
-        """See the contract."""
+        """See the .proto file."""
         await self._stores.groups.commit(
             request.group_id,
             [convert.group_offset_from_pb(offset) for offset in request.offsets],
@@ -211,7 +211,7 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
     async def FetchOffsets(
         self, request: pb.FetchOffsetsRequest, context: Context
     ) -> pb.FetchOffsetsResponse:
-        """See the contract."""
+        """See the .proto file."""
         offsets = await self._stores.groups.fetch(
             request.group_id, convert.topic_partitions_from_pb(request.partitions)
         )
@@ -222,7 +222,7 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
     async def DeleteOffsets(
         self, request: pb.DeleteOffsetsRequest, context: Context
     ) -> pb.DeleteOffsetsResponse:
-        """See the contract."""
+        """See the .proto file."""
         await self._stores.groups.delete(
             request.group_id,
             convert.topic_partitions_from_pb(request.partitions),
@@ -233,13 +233,13 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
     async def ListGroups(
         self, request: pb.ListGroupsRequest, context: Context
     ) -> pb.ListGroupsResponse:
-        """See the contract."""
+        """See the .proto file."""
         return pb.ListGroupsResponse(group_ids=await self._stores.groups.group_ids())
 
     async def GetTransactionState(
         self, request: pb.GetTransactionStateRequest, context: Context
     ) -> pb.GetTransactionStateResponse:
-        """See the contract."""
+        """See the .proto file."""
         state = await self._stores.transactions.get(request.transactional_id)
         return pb.GetTransactionStateResponse(
             state=None if state is None else convert.transaction_state_to_pb(state)
@@ -248,7 +248,7 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
     async def PutTransactionState(
         self, request: pb.PutTransactionStateRequest, context: Context
     ) -> pb.PutTransactionStateResponse:
-        """See the contract."""
+        """See the .proto file."""
         version = await self._stores.transactions.put(
             convert.transaction_state_from_pb(request.state)
         )

@@ -20,7 +20,7 @@ def summaries_from_request(
 
 
 def summary_to_pb(summary: PartitionSummary | None, known: int | None) -> pb.PartitionSummary:
-    """A summary; None: the caller knows it."""
+    """Converts a summary; None means unchanged."""
     if summary is None:
         return pb.PartitionSummary(version=known or 0, unchanged=True)
     return pb.PartitionSummary(

@@ -24,7 +24,7 @@ class RemoteLogHistoryServicer(RemoteLogMetadataServicer):
     async def ListRemoteLogSegmentsAt(
         self, request: pb.ListRemoteLogSegmentsAtRequest, context: Context
     ) -> AsyncIterator[pb.ListRemoteLogSegmentsAtResponse]:
-        """See the contract."""
+        """See the .proto file."""
         tip = convert.tip_from_pb(request.topic_id_partition)
         page = pb.ListRemoteLogSegmentsAtResponse()
         async for segment in self._history.segments_at(tip, request.timestamp_ms):

@@ -23,7 +23,7 @@ from aquifer_metadata.servicer.task_pauses import pages_of_pauses, update_pauses
 Context: TypeAlias = "grpc.aio.ServicerContext[Any, Any]"
 
 PAGE_SIZE = 500
-"""Entries of one message of a listing, as the contract says."""
+"""Entries per listing message, as specified in the .proto file."""
 
 
 class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
@@ -35,7 +35,7 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
     async def AddRemoteLogSegmentMetadata(
         self, request: pb.AddRemoteLogSegmentMetadataRequest, context: Context
     ) -> pb.AddRemoteLogSegmentMetadataResponse:
-        """See the contract."""
+        """See the .proto file."""
         await self._manager.add_remote_log_segment_metadata(
             convert.segment_metadata_from_pb(request.metadata), leader_epoch=_leader_epoch(request)
         )
@@ -44,7 +44,7 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
     async def UpdateRemoteLogSegmentMetadata(
         self, request: pb.UpdateRemoteLogSegmentMetadataRequest, context: Context
     ) -> pb.UpdateRemoteLogSegmentMetadataResponse:
-        """See the contract."""
+        """See the .proto file."""
         await self._manager.update_remote_log_segment_metadata(
             convert.segment_update_from_pb(request.update), leader_epoch=_leader_epoch(request)
         )
@@ -53,7 +53,7 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
     async def GetRemoteLogSegmentMetadata(
         self, request: pb.GetRemoteLogSegmentMetadataRequest, context: Context
     ) -> pb.GetRemoteLogSegmentMetadataResponse:
-        """See the contract."""
+        """See the .proto file."""
         found = await self._manager.remote_log_segment_metadata(
             convert.tip_from_pb(request.topic_id_partition), request.leader_epoch, request.offset
         )
@@ -62,7 +62,7 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
     async def GetHighestOffsetForEpoch(
         self, request: pb.GetHighestOffsetForEpochRequest, context: Context
     ) -> pb.GetHighestOffsetForEpochResponse:
-        """See the contract."""
+        """See the .proto file."""
         offset = await self._manager.highest_offset_for_epoch(
             convert.tip_from_pb(request.topic_id_partition), request.leader_epoch
         )
@@ -71,7 +71,7 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
     async def PutRemotePartitionDeleteMetadata(
         self, request: pb.PutRemotePartitionDeleteMetadataRequest, context: Context
     ) -> pb.PutRemotePartitionDeleteMetadataResponse:
-        """See the contract."""
+        """See the .proto file."""
         await self._manager.put_remote_partition_delete_metadata(
             convert.partition_delete_from_pb(request)
         )
@@ -80,7 +80,7 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
     async def ListPartitionDeletions(
         self, request: pb.ListPartitionDeletionsRequest, context: Context
     ) -> AsyncIterator[pb.ListPartitionDeletionsResponse]:
-        """See the contract."""
+        """See the .proto file."""
         page = pb.ListPartitionDeletionsResponse()
         async for deletion in self._manager.list_partition_deletions():
             page.partitions.append(convert.partition_deletion_to_pb(deletion))
@@ -93,7 +93,7 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
     async def ListRemoteLogSegments(
         self, request: pb.ListRemoteLogSegmentsRequest, context: Context
     ) -> AsyncIterator[pb.ListRemoteLogSegmentsResponse]:
-        """See the contract."""
+        """See the .proto file."""
         tip, leader_epoch = convert.tip_from_pb(request.topic_id_partition), _leader_epoch(request)
         segments = (
             segments_from(self._manager, tip, request.from_start_offset)
@@ -112,7 +112,7 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
     async def GetRemoteLogSize(
         self, request: pb.GetRemoteLogSizeRequest, context: Context
     ) -> pb.GetRemoteLogSizeResponse:
-        """See the contract."""
+        """See the .proto file."""
         size_bytes = await self._manager.remote_log_size(
             convert.tip_from_pb(request.topic_id_partition), request.leader_epoch
         )
@@ -121,7 +121,7 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
     async def GetNextSegmentWithTxnIndex(
         self, request: pb.GetNextSegmentWithTxnIndexRequest, context: Context
     ) -> pb.GetNextSegmentWithTxnIndexResponse:
-        """See the contract."""
+        """See the .proto file."""
         found = await self._manager.next_segment_with_txn_index(
             convert.tip_from_pb(request.topic_id_partition), request.leader_epoch, request.offset
         )
@@ -130,7 +130,7 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
     async def GetSegmentRun(
         self, request: pb.GetSegmentRunRequest, context: Context
     ) -> pb.GetSegmentRunResponse:
-        """See the contract."""
+        """See the .proto file."""
         if not isinstance(self._manager, SegmentRuns):
             raise PreconditionError("the metadata backend does not support segment runs")
         found = await self._manager.segment_run(
@@ -147,7 +147,7 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
     async def FindSegmentForTimestamp(
         self, request: pb.FindSegmentForTimestampRequest, context: Context
     ) -> pb.FindSegmentForTimestampResponse:
-        """See the contract."""
+        """See the .proto file."""
         found = await self._manager.find_segment_for_timestamp(
             convert.tip_from_pb(request.topic_id_partition),
             convert.lineage_from_pb(request.lineage),
@@ -159,7 +159,7 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
     async def OnPartitionLeadershipChanges(
         self, request: pb.OnPartitionLeadershipChangesRequest, context: Context
     ) -> pb.OnPartitionLeadershipChangesResponse:
-        """See the contract."""
+        """See the .proto file."""
         await self._manager.on_partition_leadership_changes(
             {
                 convert.tip_from_pb(lead.topic_id_partition): lead.leader_epoch
@@ -172,28 +172,28 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
     async def OnStopPartitions(
         self, request: pb.OnStopPartitionsRequest, context: Context
     ) -> pb.OnStopPartitionsResponse:
-        """See the contract."""
+        """See the .proto file."""
         await self._manager.on_stop_partitions(
             [convert.tip_from_pb(tip) for tip in request.partitions]
         )
         return pb.OnStopPartitionsResponse()
 
     async def IsReady(self, request: pb.IsReadyRequest, context: Context) -> pb.IsReadyResponse:
-        """See the contract."""
+        """See the .proto file."""
         tip = convert.tip_from_pb(request.topic_id_partition)
         return pb.IsReadyResponse(ready=await self._manager.is_ready(tip))
 
     async def GetEarliestLogOffset(
         self, request: pb.GetEarliestLogOffsetRequest, context: Context
     ) -> pb.GetEarliestLogOffsetResponse:
-        """See the contract."""
+        """See the .proto file."""
         tip = convert.tip_from_pb(request.topic_id_partition)
         return pb.GetEarliestLogOffsetResponse(offset=await self._manager.earliest_log_offset(tip))
 
     async def UpdateEarliestLogOffset(
         self, request: pb.UpdateEarliestLogOffsetRequest, context: Context
     ) -> pb.UpdateEarliestLogOffsetResponse:
-        """See the contract."""
+        """See the .proto file."""
         await self._manager.update_earliest_log_offset(
             convert.tip_from_pb(request.topic_id_partition), request.offset, request.leader_epoch
         )
@@ -202,7 +202,7 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
     async def ListRetentionCandidates(
         self, request: pb.ListRetentionCandidatesRequest, context: Context
     ) -> pb.ListRetentionCandidatesResponse:
-        """See the contract."""
+        """See the .proto file."""
         plan = await self._manager.list_retention_candidates(
             convert.tip_from_pb(request.topic_id_partition),
             convert.lineage_from_pb(request.lineage),
@@ -214,7 +214,7 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
     async def SummarizePartitions(
         self, request: pb.SummarizePartitionsRequest, context: Context
     ) -> pb.SummarizePartitionsResponse:
-        """See the contract."""
+        """See the .proto file."""
         if not isinstance(self._manager, PartitionSummaries):
             raise PreconditionError("the metadata backend does not support partition summaries")
         asked = summaries_from_request(request)
@@ -229,21 +229,21 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
     async def UpdateTaskPauses(
         self, request: pb.UpdateTaskPausesRequest, context: Context
     ) -> pb.UpdateTaskPausesResponse:
-        """See the contract."""
+        """See the .proto file."""
         await update_pauses(self._manager, request)
         return pb.UpdateTaskPausesResponse()
 
     async def ListTaskPauses(
         self, request: pb.ListTaskPausesRequest, context: Context
     ) -> AsyncIterator[pb.ListTaskPausesResponse]:
-        """See the contract."""
+        """See the .proto file."""
         async for page in pages_of_pauses(self._manager, PAGE_SIZE):
             yield page
 
     async def WatchPartition(
         self, request: pb.WatchPartitionRequest, context: Context
     ) -> AsyncIterator[pb.WatchPartitionResponse]:
-        """See the contract."""
+        """See the .proto file."""
         tip = convert.tip_from_pb(request.topic_id_partition)
         async for change in self._manager.watch_partition(tip, request.from_version):
             yield convert.partition_change_to_pb(change)
@@ -251,7 +251,7 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
     async def GetSegmentHistory(
         self, request: pb.GetSegmentHistoryRequest, context: Context
     ) -> pb.GetSegmentHistoryResponse:
-        """See the contract."""
+        """See the .proto file."""
         events = await self._manager.segment_history(convert.segment_id_from_pb(request.segment_id))
         return pb.GetSegmentHistoryResponse(
             events=[convert.segment_event_to_pb(event) for event in events]

@@ -21,7 +21,7 @@ class RemoteStoreServicer(RemoteStoreServiceServicer):
     async def GetStoreBinding(
         self, request: pb.GetStoreBindingRequest, context: Context
     ) -> pb.GetStoreBindingResponse:
-        """See the contract."""
+        """See the .proto file."""
         binding = await self._store.binding()
         return pb.GetStoreBindingResponse(
             binding=pb.StoreBinding(**asdict(binding)) if binding else None
@@ -30,7 +30,7 @@ class RemoteStoreServicer(RemoteStoreServiceServicer):
     async def PutStoreBinding(
         self, request: pb.PutStoreBindingRequest, context: Context
     ) -> pb.PutStoreBindingResponse:
-        """See the contract."""
+        """See the .proto file."""
         expected = _binding(request.expected) if request.HasField("expected") else None
         await self._store.bind(_binding(request.binding), expected)
         return pb.PutStoreBindingResponse()
@@ -38,14 +38,14 @@ class RemoteStoreServicer(RemoteStoreServiceServicer):
     async def SampleSegments(
         self, request: pb.SampleSegmentsRequest, context: Context
     ) -> pb.SampleSegmentsResponse:
-        """See the contract."""
+        """See the .proto file."""
         segments = await self._store.sample_segments()
         return pb.SampleSegmentsResponse(segments=map(convert.segment_metadata_to_pb, segments))
 
     async def ListStalledDeletions(
         self, request: pb.ListStalledDeletionsRequest, context: Context
     ) -> AsyncIterator[pb.ListStalledDeletionsResponse]:
-        """See the contract."""
+        """See the .proto file."""
         async for page in self._store.stalled_deletions(request.min_age_ms):
             yield pb.ListStalledDeletionsResponse(
                 segments=map(convert.segment_metadata_to_pb, page)
@@ -54,7 +54,7 @@ class RemoteStoreServicer(RemoteStoreServiceServicer):
     async def ListRemotePartitions(
         self, request: pb.ListRemotePartitionsRequest, context: Context
     ) -> AsyncIterator[pb.ListRemotePartitionsResponse]:
-        """See the contract."""
+        """See the .proto file."""
         for tip, has_segments in await self._store.partitions(request.topic):
             yield pb.ListRemotePartitionsResponse(
                 partition=convert.tip_to_pb(tip), has_segments=has_segments

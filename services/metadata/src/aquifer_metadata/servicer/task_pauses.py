@@ -12,7 +12,7 @@ from aquifer_rpc import convert
 async def update_pauses(
     manager: RemoteLogMetadataManager, request: pb.UpdateTaskPausesRequest
 ) -> None:
-    """Pauses or resumes what a request names."""
+    """Applies a pause or resume request."""
     pauses = _pauses(manager)
     targets = convert.pause_targets_from_pb(request.partitions, request.topics)
     if request.resume:

@@ -9,10 +9,10 @@ _ARENAS: Final = 2
 
 
 def share_heaps() -> None:
-    """Make all threads share two heaps, where the C library is glibc; elsewhere do nothing.
+    """Limit glibc to two malloc arenas; a no-op with other C libraries.
 
-    By default glibc gives every thread a heap of its own, and megabytes that went from one thread to another stay in many of them:
-    measured, a copy of 512 MiB took 75 MiB more. Call it before threads are started.
+    With an arena per thread, buffers passed between threads are retained in many arenas: a 512 MiB
+    copy used 75 MiB more. Call this before starting threads.
     """
     if sys.platform != "linux":
         return

@@ -34,7 +34,7 @@ _STAMP_ATTRIBUTE: Final = "user.writer"
 _STAMP: Final = b"aquifer"
 _RETRY_AFTER_MS: Final = 1_000
 _ATTEMPTS: Final = 1_000
-"""To write into a directory that deletions take away each time."""
+"""Attempts to write into a directory that concurrent deletions may remove."""
 
 
 class FilesystemObjectStore:
@@ -53,33 +53,33 @@ class FilesystemObjectStore:
         self.totals = RequestTotals(self.backend)
 
     async def put(self, key: str, data: Buffer) -> Written:
-        """Write an object, replacing what was there."""
+        """Write or overwrite an object."""
         await self.request("put_object", key, lambda: self._write(key, data), len(data))
         return Written.YES
 
     async def create(self, key: str, data: Buffer, *, sha256: str | None = None) -> Written:
-        """Write an object unless there is one. Nothing is confirmed: a file's size is soon looked at."""
+        """Write an object unless it exists. No checksum is confirmed, because checking a file's size is cheap."""
         is_written = await self.request(
             "put_object", key, lambda: self._write(key, data, replace=False), len(data)
         )
         return Written.YES if is_written else Written.NOT
 
     async def replace(self, key: str, data: Buffer, *, found: bytes) -> Written:
-        """Write an object in place of the one that was found, which is looked at just before: only other processes can come between."""
+        """Replace an object if it is unchanged. Only another process can race with the check."""
         is_written = await self.request(
             "put_object", key, lambda: self._replace(key, data, found), len(data)
         )
         return Written.YES if is_written else Written.NOT
 
     async def start_upload(self, key: str, part_size_bytes: int) -> ObjectUpload:
-        """Begin an object of many parts."""
+        """Start a multipart upload."""
         target = self._path(key)
         path = self._temporary_file(key)
         await self.request("create_upload", key, lambda: _make_file(path))
         return _FileUpload(self, key, path, target, part_size_bytes)
 
     async def abort_uploads(self, key: str) -> int:
-        """Forget every unfinished upload of a key."""
+        """Abort every unfinished upload of a key."""
         found = await self.request("list_uploads", key, lambda: self._uploads(key))
         for path in found:
             await self.request("abort_upload", key, lambda: path.unlink(missing_ok=True))  # noqa: B023
@@ -109,13 +109,13 @@ class FilesystemObjectStore:
     async def read(
         self, key: str, position: int, lengths_bytes: Sequence[int]
     ) -> AsyncGenerator[bytes, None]:
-        """Read adjacent ranges, each when it is asked for."""
+        """Read adjacent ranges lazily."""
         for length_bytes in lengths_bytes:
             yield await self.get(key, position, length_bytes)
             position += length_bytes
 
     async def size_bytes(self, key: str) -> int | None:
-        """Size of an object; none when there is none."""
+        """Size of an object; None if it is missing."""
         path = self._path(key)
         try:
             return await self.request("head_object", key, lambda: path.stat().st_size)
@@ -131,7 +131,7 @@ class FilesystemObjectStore:
             return None
 
     async def delete(self, keys: Sequence[str]) -> None:
-        """Delete objects, in this order, and directories that are empty then."""
+        """Delete objects in order, and any directories left empty."""
         for key in keys:
             path = self._path(key)
             await self.request("delete_object", key, lambda: self._unlink(path))  # noqa: B023
@@ -142,11 +142,11 @@ class FilesystemObjectStore:
             yield found
 
     async def check(self) -> None:
-        """Return when the root directory can be written to; makes it when it is missing."""
+        """Check that the root directory is writable, creating it if needed."""
         await self.request("head_bucket", "", self._probe)
 
     async def store_time_ms(self) -> int:
-        """Time by the file system, which may be another machine's."""
+        """The file system's time, which may be a remote machine's."""
         return await self.request("head_bucket", "", self._probe)
 
     async def keeps_versions(self, key: str) -> bool:
@@ -154,7 +154,7 @@ class FilesystemObjectStore:
         return False
 
     async def refuses_damage(self, key: str) -> bool:
-        """True: nothing is between the process and its file but the kernel."""
+        """Always true: there is no network transfer to corrupt."""
         return True
 
     async def close(self) -> None:
@@ -164,7 +164,7 @@ class FilesystemObjectStore:
     async def request(
         self, operation: str, key: str, call: Callable[[], _T], sent_bytes: int = 0
     ) -> _T:
-        """Do something in a thread."""
+        """Run an operation in a worker thread."""
         with self.totals.record(operation, key) as record:
             try:
                 answer = await self._threads.run(call)
@@ -175,10 +175,10 @@ class FilesystemObjectStore:
             return answer
 
     def publish(self, temporary: Path, path: Path, *, replace: bool) -> bool:
-        """Sync a file and make it visible under its name; false when there is one that may not be replaced. Blocks."""
+        """Sync and rename a file; false if the target exists and may not be replaced. Blocks."""
         _sync(temporary)
         for _ in range(_ATTEMPTS):
-            with suppress(FileExistsError, FileNotFoundError):  # deletions take directories away
+            with suppress(FileExistsError, FileNotFoundError):  # deletions remove empty directories
                 path.parent.mkdir(parents=True, exist_ok=True)
             try:
                 if replace:
@@ -191,7 +191,7 @@ class FilesystemObjectStore:
             except FileNotFoundError:
                 if not temporary.exists():
                     raise
-                continue  # a deletion next to it took the directory away
+                continue  # a concurrent deletion removed the directory
             _sync_names(path, self._root)
             return True
         raise RemoteStorageUnavailableError(
@@ -281,7 +281,7 @@ class _FileUpload:
         self._part_size_bytes = part_size_bytes
 
     async def put_part(self, number: int, data: Buffer) -> None:
-        """Write a part where it belongs."""
+        """Write a part at its position."""
         position = (number - 1) * self._part_size_bytes
         with self._not_gone():
             await self._store.request(
@@ -289,7 +289,7 @@ class _FileUpload:
             )
 
     async def complete(self) -> bool:
-        """Make the file visible unless there is one."""
+        """Publish the file unless the target exists."""
         with self._not_gone():
             done = await self._store.request(
                 "complete_upload",
@@ -300,7 +300,7 @@ class _FileUpload:
         return done
 
     async def abort(self) -> None:
-        """Forget the file."""
+        """Discard the file."""
         await self._store.request("abort_upload", self._key, self._forget)
 
     def _forget(self) -> None:
@@ -387,12 +387,12 @@ def _read(path: Path, position: int, length_bytes: int | None) -> bytes:
         if not left_bytes:
             return b""
         file.seek(position)
-        # Memory is taken for what is asked, not for what is there.
+        # The read allocates the requested size, even if the file is smaller.
         return file.read(left_bytes if length_bytes is None else min(length_bytes, left_bytes))
 
 
 def _digest(key: str) -> str:
-    """Name of a key that is short enough for a file."""
+    """A digest of a key, short enough for a file name."""
     return hashlib.sha256(key.encode()).hexdigest()[:32]
 
 

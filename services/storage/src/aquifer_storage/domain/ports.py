@@ -92,7 +92,7 @@ class ObjectStore(Protocol):
     """
 
     async def put(self, key: str, data: Buffer) -> Written:
-        """Write an object, replacing what was there."""
+        """Write or overwrite an object."""
         ...
 
     async def create(self, key: str, data: Buffer, *, sha256: str | None = None) -> Written:
@@ -121,7 +121,7 @@ class ObjectStore(Protocol):
         ...
 
     async def start_upload(self, key: str, part_size_bytes: int) -> ObjectUpload:
-        """Begin an object of many parts."""
+        """Start a multipart upload."""
         ...
 
     async def abort_uploads(self, key: str) -> int:
@@ -143,7 +143,7 @@ class ObjectStore(Protocol):
         ...
 
     async def size_bytes(self, key: str) -> int | None:
-        """Size of an object; none when there is none."""
+        """Size of an object; None if it is missing."""
         ...
 
     async def is_stamped(self, key: str) -> bool | None:

@@ -159,7 +159,7 @@ class RemoteStorageServicer(RemoteStorageServiceServicer):
     async def ListKeyReferences(
         self, request: pb.ListKeyReferencesRequest, context: Context
     ) -> AsyncIterator[pb.ListKeyReferencesResponse]:
-        """See the contract."""
+        """See the .proto file."""
         async with aclosing(self._storage.key_references()) as references:
             async for each in references:
                 yield pb.ListKeyReferencesResponse(

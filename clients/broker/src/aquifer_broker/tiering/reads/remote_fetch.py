@@ -61,7 +61,7 @@ class FetchPlan:
         aborted: aborted transactions that remote segments know of.
         next_segment: what follows, near the segment's end.
         reusable: whether more reads of `segment` and `following` may go by this plan, see `PlannedRuns`.
-        following: segments behind this one, without a gap.
+        following: the contiguous segments after this one.
     """
 
     segment: RemoteLogSegmentMetadata | None

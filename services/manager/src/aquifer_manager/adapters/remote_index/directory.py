@@ -23,7 +23,7 @@ _MAX_FILE_BYTES: Final = 0x7FFFFFFF
 
 
 class IndexDirectory:
-    """Implements `RemoteIndex`. Every method blocks, and one at a time may run.
+    """Implements `RemoteIndex`. Blocking and not thread-safe.
 
     Files are rolled at `rotate_bytes`, and where the records of a segment are `rotate_ms` younger than the
     first of the file, so that files built from the store years later are the same. Nothing is flushed: what a
@@ -31,12 +31,12 @@ class IndexDirectory:
     """
 
     def __init__(self, path: Path, *, rotate_bytes: int, rotate_ms: int) -> None:
-        """Prepare an empty index; nothing is written before there is something to write.
+        """Create an empty index; files are created on the first write.
 
         Args:
             path: directory of the partition.
-            rotate_bytes: most bytes of one remote log index (`remote.log.index.rotate.bytes`).
-            rotate_ms: most time between the records of one (`remote.log.index.rotate.ms`).
+            rotate_bytes: maximum size of one remote log index (`remote.log.index.rotate.bytes`).
+            rotate_ms: maximum time span of its records (`remote.log.index.rotate.ms`).
         """
         self._path = path
         self._rotate_bytes = min(rotate_bytes, _MAX_FILE_BYTES)
@@ -49,7 +49,7 @@ class IndexDirectory:
         """Open the existing index files.
 
         Raises:
-            CorruptIndexError: it is damaged, and must be deleted.
+            CorruptIndexError: it is corrupt and must be deleted.
             OSError: it cannot be read.
         """
         index = cls(path, rotate_bytes=rotate_bytes, rotate_ms=rotate_ms)
@@ -83,7 +83,7 @@ class IndexDirectory:
         return self._files[-1].last_offset if self._files else -1
 
     def set_lineage(self, lineage: Sequence[LeaderEpochEntry]) -> None:
-        """Note the leader epochs that everything from now on belongs to, and what is kept already."""
+        """Record the lineage of the existing and future entries."""
         self._path.mkdir(parents=True, exist_ok=True)
         checkpoint = self._path / LEADER_EPOCH_CHECKPOINT_NAME
         partial = checkpoint.with_name(f"{checkpoint.name}.tmp")
@@ -101,10 +101,10 @@ class IndexDirectory:
         """Append the next segment.
 
         Args:
-            metadata: of the segment.
+            metadata: the segment's metadata.
             entries: its chunks, in order.
-            first_offset: above what is covered; the segment is the partition's from here on.
-            last_offset: up to here, inclusive.
+            first_offset: first offset that the segment serves; above the covered range.
+            last_offset: last offset that it serves, inclusive.
 
         Raises:
             OSError: it could not be written; open the directory again.
@@ -131,10 +131,10 @@ class IndexDirectory:
             file.append(metadata, chunks, last_offset=last_offset)
 
     def cut(self, offset: int) -> None:
-        """Forget segments that reach an offset, because the log has other records there.
+        """Drop the segments that end at or after an offset, where the log has diverged.
 
         Raises:
-            CorruptIndexError: what stays is damaged.
+            CorruptIndexError: the remaining data is corrupt.
             OSError: it could not be written; open the directory again.
         """
         while self._files and self._files[-1].base_offset >= offset:
@@ -144,7 +144,7 @@ class IndexDirectory:
             try:
                 self._files.append(IndexFile.recover(self._path, base_offset, below=offset))
             except CorruptIndexError:
-                # No segment of it stays.
+                # None of the file's segments remains.
                 IndexFile(self._path, base_offset).delete()
 
     def clean(self, log_start_offset: int) -> None:

@@ -36,7 +36,7 @@ def sound_records(data: bytes) -> Iterator[RecordHead]:
 
 
 def clipped(entries: Sequence[RemoteLogIndexEntry], last_offset: int) -> list[RemoteLogIndexEntry]:
-    """Chunks that end where another segment takes over: the offsets of a time index never decrease."""
+    """Clips chunks to where the next segment starts, because time index offsets must not decrease."""
     return [
         entry if entry.last_offset <= last_offset else replace(entry, last_offset=last_offset)
         for entry in entries
@@ -44,7 +44,7 @@ def clipped(entries: Sequence[RemoteLogIndexEntry], last_offset: int) -> list[Re
 
 
 def first_reaching(log: bytes, position: int, offset: int) -> int:
-    """The first of the entries just before a position that reach an offset: chunks of two segments may overlap."""
+    """Steps back from a position to the first entry that reaches an offset; segments may overlap."""
     while position > 0:
         before = position - REMOTE_LOG_INDEX_ENTRY_BYTES
         _, entry = next(decode_entries(log, before))

@@ -52,7 +52,8 @@ class IndexFile:
         size_bytes: of the remote log index.
         first_timestamp_ms: of the first chunk.
         max_timestamp_ms: of all chunks; -1 when unknown.
-        last_transactional_offset: where the last segment ends that may have aborted transactions; -1: none may.
+        last_transactional_offset: end of the last segment that may have aborted transactions; -1 if
+            none.
     """
 
     __slots__ = (
@@ -70,7 +71,7 @@ class IndexFile:
     )
 
     def __init__(self, directory: Path, base_offset: int) -> None:
-        """Look at nothing yet; see `load` and `recover`."""
+        """Does no I/O; see `load` and `recover`."""
         self._directory = directory
         self._first_offsets = array("q")
         self._index_ends = array("q")
@@ -85,10 +86,10 @@ class IndexFile:
 
     @classmethod
     def load(cls, directory: Path, base_offset: int) -> Self:
-        """A file that is no longer appended to; its content is checked when it is used.
+        """Loads a closed file; its content is verified on use.
 
         Raises:
-            CorruptIndexError: something of it is missing or damaged.
+            CorruptIndexError: a file is missing or corrupt.
         """
         file = cls(directory, base_offset)
         for head in file._all_records(file._read(file._segments)):
@@ -107,12 +108,12 @@ class IndexFile:
         """Truncate the active file after its last complete segment and rewrite its companion indexes.
 
         Args:
-            directory: of the partition.
-            base_offset: names it.
-            below: segments that reach this offset are cut off as well.
+            directory: the partition's directory.
+            base_offset: the offset in the file names.
+            below: segments that reach this offset are truncated as well.
 
         Raises:
-            CorruptIndexError: nothing of it is left.
+            CorruptIndexError: no valid segment remains.
             OSError: it cannot be read or written.
         """
         file = cls(directory, base_offset)
@@ -139,15 +140,15 @@ class IndexFile:
         *,
         last_offset: int,
     ) -> None:
-        """Appends the chunks of the next segment. What a crash leaves of it is cut off when the file is recovered.
+        """Appends the chunks of the next segment. Recovery truncates a partial append.
 
         Args:
-            metadata: of the segment.
+            metadata: the segment's metadata.
             entries: its chunks that reach the first offset that is not covered yet.
-            last_offset: up to here the segment is the partition's.
+            last_offset: last offset that the segment serves.
 
         Raises:
-            OSError: it could not be written; `recover` cuts off what was.
+            OSError: the write failed; `recover` truncates the partial data.
         """
         positioned, encoded = [], bytearray()
         for entry in entries:
@@ -185,7 +186,7 @@ class IndexFile:
         return highest - self.base_offset <= MAX_RELATIVE
 
     def delete(self) -> None:
-        """Deletes all four, the one without which the others do not count first; what is gone already does not matter."""
+        """Deletes the four files, first the one that validates the others. Idempotent."""
         for path in (self._segments, self._times, self._offsets, self._log):
             path.unlink(missing_ok=True)
 
@@ -222,7 +223,7 @@ class IndexFile:
         """Segments from the one that covers an offset on, read one by one.
 
         Raises:
-            CorruptIndexError: the file is damaged.
+            CorruptIndexError: the file is corrupt.
         """
         return self._from(bisect_right(self._first_offsets, offset) - 1)
 
@@ -272,7 +273,7 @@ class IndexFile:
             ends += clipped(entries[number:end], head.last_offset)
             number = end
         self._note_entries(entries)
-        self._segments.write_bytes(b"")  # none counts until all is there
+        self._segments.write_bytes(b"")  # the file counts as empty until it is fully loaded
         self._log.write_bytes(log[: self.size_bytes])
         self._offsets.write_bytes(encode_remote_offset_index(chunks, self.base_offset))
         self._times.write_bytes(encode_remote_time_index(ends, self.base_offset))

@@ -1,11 +1,11 @@
 """The `<first offset>.remoteSegments` file, which lists the segments that an index file covers.
 
-A remote log index names segments by their ids alone. What a reader needs besides, their metadata, stands
-here, a record for each segment, in the order of offsets: `length int32, crc int32, segment id 16 bytes, first
-offset int64, last offset int64, end int32, flags int8`, then the metadata as protobuf. `length` counts what
-follows it, `crc` is the CRC-32C of what follows it, `end` is where the segment's entries end in the remote
-log index, and flag 1 says that the segment may have aborted transactions. A record is written after the
-entries that it covers: what is behind the last record's `end` was never finished.
+A remote log index has only segment ids. This file holds their metadata, one record per segment in
+offset order: `length int32, crc int32, segment id 16 bytes, first offset int64, last offset int64,
+end int32, flags int8`, then the metadata as protobuf. `length` counts what follows it, `crc` is the
+CRC-32C of what follows it, `end` is where the segment's entries end in the remote log index, and
+flag 1 means that the segment may have aborted transactions. A record is written after the entries
+that it covers, so entries past the last record's `end` are incomplete.
 """
 
 import struct
@@ -31,8 +31,8 @@ class RecordHead(NamedTuple):
     Attributes:
         position: where the record starts.
         next_position: where it ends.
-        first_offset: from here on the segment is the partition's.
-        last_offset: up to here, inclusive; its metadata may reach further on both sides.
+        first_offset: first offset that the segment serves.
+        last_offset: last offset that it serves, inclusive. The segment's own range may be wider.
         index_end: where its entries end in the remote log index.
     """
 
@@ -56,7 +56,7 @@ def encode_record(
 
 
 def record_heads(data: Buffer, position: int = 0) -> Iterator[RecordHead]:
-    """Every record that is there as a whole; CRCs are not checked.
+    """Every complete record; CRCs are not checked.
 
     Raises:
         CorruptIndexError: a length is impossible.
@@ -78,7 +78,7 @@ def decode_record(data: Buffer, head: RecordHead) -> RemoteLogSegmentMetadata:
     """The metadata of a record.
 
     Raises:
-        CorruptIndexError: the record is damaged.
+        CorruptIndexError: the record is corrupt.
     """
     body = memoryview(data)[head.position + _FRAME.size : head.next_position]
     _, stored_crc = _FRAME.unpack_from(data, head.position)

@@ -29,7 +29,7 @@ class IndexStore:
         """Prepare.
 
         Args:
-            directory: gets a directory for all of them.
+            directory: parent of the store's directory.
             rotate_bytes: see `IndexDirectory`.
             rotate_ms: see `IndexDirectory`.
         """
@@ -58,7 +58,7 @@ class IndexStore:
             self._lock.close()
 
     def open(self, tip: TopicIdPartition) -> IndexDirectory:
-        """The index of a partition; an empty one when there is none, or a damaged one, which is deleted.
+        """Open a partition's index. A missing or corrupt one is replaced with an empty index.
 
         Raises:
             OSError: the disk cannot be read or written.
@@ -84,7 +84,7 @@ class IndexStore:
             shutil.rmtree(path)
 
     def delete_unused(self, used: Collection[TopicIdPartition], unused_for_s: float) -> int:
-        """Delete indexes of partitions that are not used and were not written to for a time; answer how many.
+        """Delete unused indexes that were not written recently; return their number.
 
         Raises:
             OSError: the disk cannot be read or written.

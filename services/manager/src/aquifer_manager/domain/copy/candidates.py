@@ -9,7 +9,7 @@ from aquifer_manager.domain.ports import LogDescription, RolledSegment
 
 
 def first_offset_to_copy(copied_offset: int, log_start_offset: int) -> int:
-    """Where the next copy begins: after what is remote, and never below the log start."""
+    """The offset after the remote data, or the log start offset if that is higher."""
     return max(copied_offset + 1, log_start_offset)
 
 
@@ -18,8 +18,8 @@ def select_candidates(
 ) -> list[RolledSegment]:
     """The rolled segments to copy, oldest first.
 
-    From the segment that holds `from_offset` (copied whole, also when an earlier copy overlaps it) as long as the next segment's
-    base offset is at or below the last stable offset.
+    From the segment that holds `from_offset` (copied whole, even if an earlier copy overlaps it) as
+    long as the next segment's base offset is at or below the last stable offset.
 
     Args:
         segments: rolled segments, ascending; the active one is not among them.

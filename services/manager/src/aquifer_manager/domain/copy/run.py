@@ -42,11 +42,11 @@ class CopyParts:
         registry: provides partition assignments.
         logs: describes leaders' logs and reports the highest remote offset to brokers.
         copies: copies single segments.
-        turns: when the quota lets a copy begin.
+        turns: applies the copy quota.
         uploads: per-broker upload slots.
         clock: wall clock.
         telemetry: spans and counters.
-        at_once: uploads of one partition at the same time.
+        at_once: concurrent uploads per partition.
     """
 
     registry: Registry
@@ -73,7 +73,7 @@ class _Flight:
         self.unknown = False
         self.error: Exception | None = None
         self.ended = asyncio.Event()
-        """Committed, given up, or left with an unknown end to the next run."""
+        """Committed, aborted, or left to the next run with an unknown outcome."""
 
     def landed(self) -> None:
         """Mark the upload as finished and free its slot."""
@@ -81,7 +81,7 @@ class _Flight:
         self.place.leave()
 
     async def wait(self) -> None:
-        """Waits until the one before has ended."""
+        """Waits for the previous copy to end."""
         if self.before is not None:
             await self.before.ended.wait()
 
@@ -99,9 +99,9 @@ class CopyRun:
         """Initialize.
 
         Args:
-            parts: what copies are made with.
+            parts: shared dependencies.
             assignment: the leader to work for.
-            log: of the leader.
+            log: the leader's log.
         """
         self._parts = parts
         self._assignment = assignment
@@ -115,7 +115,7 @@ class CopyRun:
         self._is_own_place_taken = False
 
     async def copy(self, candidates: Sequence[RolledSegment]) -> TaskOutcome:
-        """Copies what may be copied now; deferred where the quota says that a copy must wait.
+        """Copies the eligible segments; the run is deferred if the quota is exhausted.
 
         Raises:
             AquiferError: a copy failed; older ones are finished, newer ones are not.
@@ -136,7 +136,7 @@ class CopyRun:
         return TaskOutcome(actions=actions, deferred=Deferral.COPY_QUOTA, retry_in_s=wait_s)
 
     async def _place_for(self, candidate: RolledSegment) -> UploadSlot | None:
-        """Waits until the next copy may begin; None: none is to begin any more."""
+        """Waits for a slot for the next copy; None if no more copies should start."""
         while True:
             self._changed.clear()
             if self._failure or not self._parts.registry.is_current(self._assignment):
@@ -184,7 +184,7 @@ class CopyRun:
     def _has_begun(
         self, group: asyncio.TaskGroup, candidate: RolledSegment, place: UploadSlot
     ) -> bool:
-        """Begins a copy; False when the offsets contradict each other."""
+        """Starts a copy; False if it would violate the offset constraints."""
         try:
             segment = self._checked(candidate)
         except Exception as error:
@@ -194,7 +194,7 @@ class CopyRun:
         before = self._flights[-1] if self._flights else None
         flight = _Flight(segment, before, place)
         task = group.create_task(self._fly(flight), name=f"copy {segment.segment_id.id}")
-        # A task that is cancelled before it began does nothing at all.
+        # A task that is cancelled before it starts runs no code, not even cleanup.
         task.add_done_callback(lambda _: self._has_ended(flight))
         self._flights.append(flight)
         return True
@@ -273,7 +273,7 @@ class CopyRun:
         """Report the committed offset to the broker.
 
         Raises:
-            Exception: of the oldest copy that failed.
+            Exception: the error of the oldest failed copy.
         """
         failures = [each.error for each in self._flights if each.error is not None]
         failure = failures[0] if failures else self._failure

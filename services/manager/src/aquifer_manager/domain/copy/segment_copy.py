@@ -1,6 +1,6 @@
 """Copies one segment: record it, have the broker upload it, then commit or roll back.
 
-What may have happened is never assumed not to have happened:
+An operation with an unknown outcome is never assumed to have failed:
 
 * the response to COPY_SEGMENT_FINISHED was lost: the update is retried, now or in the next run, and no object
   is deleted until metadata has definitively rejected it;
@@ -40,7 +40,7 @@ logger = structlog.get_logger(__name__)
 
 
 class SegmentCopy:
-    """Copies single segments and settles copies whose end is unknown."""
+    """Copies single segments and resolves copies whose outcome is unknown."""
 
     def __init__(
         self,
@@ -58,12 +58,12 @@ class SegmentCopy:
 
         Args:
             metadata: where copies are recorded.
-            deletion: takes copies back.
+            deletion: rolls copies back.
             uploads: watches uploads.
-            indexes: take note of what is copied.
-            clock: measures and waits.
-            backoff: between attempts to record something.
-            commit_timeout_s: for how long one run tries to record something.
+            indexes: notified of finished copies.
+            clock: the time source.
+            backoff: delays between metadata retries.
+            commit_timeout_s: how long one run retries a metadata write.
             require_store: raises if storage uses the wrong store.
         """
         self._require_store = require_store
@@ -88,7 +88,7 @@ class SegmentCopy:
     async def store(
         self, assignment: Assignment, broker: BrokerLogs, segment: RemoteLogSegmentMetadata
     ) -> Uncommitted:
-        """Records a segment and has it uploaded. Its commit, or `leave`, must follow.
+        """Records and uploads a segment. Must be followed by `commit` or `leave`.
 
         Raises:
             AquiferError: the upload failed; this or a later run rolls it back.
@@ -102,7 +102,7 @@ class SegmentCopy:
             await self._add(segment, assignment)
             result = await self._upload(assignment, broker, segment)
         except BaseException:
-            # Cancellation as well: what is still open is left to the next run.
+            # Includes cancellation: the next run resolves the copy.
             if segment_id in work.in_progress:
                 work.failed[segment_id] = segment
             raise
@@ -115,7 +115,7 @@ class SegmentCopy:
         )
 
     async def commit(self, work: PartitionWork, uncommitted: Uncommitted) -> None:
-        """Finishes a stored segment in metadata; all older ones of the partition must be.
+        """Marks a stored segment as finished. All older copies must already be committed.
 
         Raises:
             AquiferError: the outcome is unknown and a later run resolves it, or the commit was rejected and
@@ -131,16 +131,16 @@ class SegmentCopy:
             raise
 
     def leave(self, work: PartitionWork, stored: Uncommitted) -> None:
-        """A stored segment is not to be committed: `settle` takes it back."""
+        """Abandons a stored segment, for `settle` to roll back."""
         segment_id = stored.metadata.segment_id.id
         work.stored.pop(segment_id, None)
         work.failed[segment_id] = stored.metadata
 
     async def give_up(self, work: PartitionWork, stored: Uncommitted, *, keep: bool) -> None:
-        """A stored segment cannot be committed now, since the one before is not.
+        """Handles a stored segment whose predecessor was not committed.
 
         Args:
-            work: of the partition.
+            work: the partition's state.
             stored: the copy.
             keep: the previous commit's outcome is unknown; `settle` resolves it and then commits this copy.
                 If false, the copy is rolled back, now or in a later run.
@@ -157,7 +157,7 @@ class SegmentCopy:
         """Finish the work of earlier runs: commit stored copies and roll back failed ones.
 
         Raises:
-            AquiferError: something is still open.
+            AquiferError: a copy is still unresolved.
         """
         for uncommitted in list(work.uncommitted.values()):
             await self._commit(work, uncommitted, repeated=True)
@@ -235,14 +235,14 @@ class SegmentCopy:
         self._indexes.copied(finished, uncommitted.remote_log_index)
 
     async def _is_finished(self, uncommitted: Uncommitted) -> bool:
-        """Whether an attempt whose answer got lost had gone through, by the segment's history."""
+        """Checks the segment's history for a commit whose response was lost."""
         history = await self._metadata.segment_history(uncommitted.metadata.segment_id)
         return any(
             event.to_state is RemoteLogSegmentState.COPY_SEGMENT_FINISHED for event in history
         )
 
     async def _refused(self, work: PartitionWork, uncommitted: Uncommitted) -> None:
-        """The segment never became readable and never will: its objects may go, and so may what was to follow it."""
+        """Handles a rejected commit: the segment was never readable, so it and the later copies can be deleted."""
         segment = uncommitted.metadata
         work.uncommitted.pop(segment.segment_id.id, None)
         for later in list(work.uncommitted.values()):
@@ -263,14 +263,15 @@ class SegmentCopy:
     async def _take_back(
         self, work: PartitionWork, segment: RemoteLogSegmentMetadata, broker_id: int, *, sure: bool
     ) -> None:
-        """Deletes a copy that was never finished. Once it is marked, expirations see to the rest, whatever fails here.
+        """Rolls back an unfinished copy. Once it is marked, expiration completes the deletion if this fails.
 
-        One that was taken for abandoned, and has been finished meanwhile, is kept: metadata refuses to mark it for this reason.
+        A copy that seemed abandoned but has since finished is kept, because metadata rejects the
+        mark.
 
         Sends no leader epoch: a fenced leader must still clean up its own copy, which no other can finish.
 
         Args:
-            work: remembers what is open.
+            work: tracks unresolved copies.
             segment: the copy.
             broker_id: the leader to work for.
             sure: the upload has ended; otherwise the entry is left to the next expiration, which deletes once more.

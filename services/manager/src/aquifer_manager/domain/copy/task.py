@@ -18,7 +18,7 @@ from aquifer_manager.domain.scheduling.tasks import Deferral, TaskKey, TaskOutco
 
 
 class CopyTask:
-    """Runs copies: a few segments a run, oldest first, several at once; the first failure ends the run.
+    """Copies a few segments per run, concurrently and oldest first. The first failure ends the run.
 
     A copy in progress completes when leadership moves; metadata's fence decides whether it counts.
     """
@@ -42,12 +42,12 @@ class CopyTask:
             registry: provides partition assignments.
             logs: describes the leader's log.
             copies: copies single segments.
-            turns: when the quota lets a copy begin.
+            turns: applies the copy quota.
             uploads: per-broker upload slots.
             clock: wall clock.
             telemetry: spans and counters.
-            segments_per_run: after these the task goes to the end of the queue, due at once.
-            segments_at_once: uploads of one partition at the same time.
+            segments_per_run: the task is requeued after this many segments.
+            segments_at_once: concurrent uploads per partition.
         """
         self._registry = registry
         self._logs = logs
@@ -101,7 +101,7 @@ class CopyTask:
             await self._copies.settle(assignment.work, assignment.broker_id)
         copied_offset = assignment.work.copied_offset
         if copied_offset is None:
-            # Leadership moved on while this run looked; the next one begins again.
+            # Leadership changed during the lookup; the next run starts over.
             return TaskOutcome(more_work=True)
         from_offset = first_offset_to_copy(copied_offset, log.log_start_offset)
         if from_offset > copied_offset + 1:

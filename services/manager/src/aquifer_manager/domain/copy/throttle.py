@@ -46,7 +46,7 @@ class CopyThrottle:
         return 0.0
 
     def _drop_unused(self, now_s: float) -> None:
-        """The first ones are the oldest."""
+        """Entries are ordered oldest first."""
         while self._turns:
             key, turn = next(iter(self._turns.items()))
             if turn.at_s > now_s - _KEPT_S:

@@ -34,7 +34,7 @@ class Upload:
             self._moved_s = self._clock.monotonic_s()
 
     def still_s(self) -> float:
-        """For how long nothing was sent."""
+        """Seconds since the last progress."""
         return self._clock.monotonic_s() - self._moved_s
 
 
@@ -58,9 +58,9 @@ class UploadSlots:
         """Initialize.
 
         Args:
-            per_broker: copy runs and further uploads of one broker at once.
+            per_broker: maximum concurrent copy runs and extra uploads per broker.
             stalled_after_s: time without progress after which an upload counts as stalled.
-            clock: measures and waits.
+            clock: the time source.
         """
         self._per_broker = per_broker
         self._stalled_after_s = stalled_after_s
@@ -86,7 +86,7 @@ class UploadSlots:
         Args:
             on_free: called with a run that may start now.
             on_lent: called when `lent` changes.
-            has_room: whether a slot of the lane is free that no task waits for.
+            has_room: whether the lane has a free slot and no waiting task.
         """
         self._on_free = on_free
         self._on_lent = on_lent
@@ -97,7 +97,7 @@ class UploadSlots:
         return self._stalled
 
     def lent(self) -> int:
-        """Slots of the lane that runs do not use for now, less those that they use besides their own."""
+        """Lane slots that runs have lent out, minus the extra slots that they have borrowed."""
         return self._stalled - self._further
 
     @contextmanager

@@ -35,7 +35,7 @@ def reason_of_error(error_reason: str, otherwise: WhyReason) -> WhyReason:
 
 
 def next_run(task: TaskState) -> str:
-    """When a task runs next, for people."""
+    """Describes when a task runs next."""
     if task.running:
         return "running"
     return f"due in {task.next_run_in_ms} ms" if task.next_run_in_ms > 0 else "due now"
@@ -55,7 +55,7 @@ def _said_of_pause(pause: TaskPause) -> str:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Unknown:
-    """Why something could not be found out."""
+    """The reason that a lookup failed."""
 
     reason: WhyReason
     text: str
@@ -68,10 +68,10 @@ class Evidence:
 
     Attributes:
         config: None when no broker announced the partition.
-        log: the leader's.
-        listing: what metadata lists, as far as it matters.
+        log: the leader's log.
+        listing: the relevant segments in metadata.
         plan: what retention would delete now; None when metadata or log are not known.
-        tasks: of the partition, by kind.
+        tasks: the partition's tasks, by type.
         failing: deletions that fail, by segment.
     """
 

@@ -43,7 +43,7 @@ _FINISHED: Final = RemoteLogSegmentState.COPY_SEGMENT_FINISHED
 
 
 class Explainer:
-    """Collects what is known of a partition now and derives answers from it."""
+    """Collects a partition's current state and derives explanations from it."""
 
     def __init__(
         self,
@@ -62,13 +62,13 @@ class Explainer:
 
         Args:
             registry: provides partition leaders.
-            scheduler: knows the tasks.
+            scheduler: provides task states.
             logs: describes the leader's log.
             metadata: lists segments.
             expiration: plans retention.
-            failures: deletions that fail.
-            reading: tries reads.
-            pauses: what operators paused.
+            failures: tracks failing deletions.
+            reading: makes test reads.
+            pauses: active pauses.
             clock: wall clock.
         """
         self._registry = registry
@@ -111,7 +111,7 @@ class Explainer:
 
         Raises:
             RemoteResourceNotFoundError: metadata does not have it (SEGMENT_NOT_FOUND).
-            AquiferError: metadata could not be asked.
+            AquiferError: the metadata request failed.
         """
         facts = await self._facts(tip, OneSegment(segment_id))
         if isinstance(facts.listing, Unknown) and facts.listing.error is not None:
@@ -215,7 +215,7 @@ class Explainer:
         try:
             return await self._expiration.plan(assignment, log)
         except AquiferError:
-            # The listing of the same metadata says why.
+            # The listing reports the same metadata failure.
             return None
 
 
@@ -226,7 +226,7 @@ def _kept_from_ms(retention: EffectiveRetention | None, now_ms: int) -> int | No
 
 
 def _oldest_local(facts: Evidence) -> list[LocalSegment]:
-    """The oldest local segment and the oldest one that is not remote; the same when nothing is."""
+    """The oldest local segment and the oldest uncopied one, which may be the same."""
     if isinstance(facts.log, Unknown):
         return []
     highest = facts.highest_remote_offset()

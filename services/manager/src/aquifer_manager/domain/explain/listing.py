@@ -31,9 +31,10 @@ class Listing:
     """The segments found, ordered by start offset.
 
     Attributes:
-        chosen: those asked about, at most 1,000.
+        chosen: the selected segments, at most 1,000.
         copying: start offset of the first copy in progress here; None: there is none.
-        staying: the first finished one of the leader's lineage that time retention does not reach; None: none, or not known.
+        staying: the first finished segment in the lineage that has not expired by time; None if
+            none or unknown.
     """
 
     chosen: list[RemoteLogSegmentMetadata] = field(default_factory=list)
@@ -92,12 +93,13 @@ async def read_listing(
 
     Args:
         metadata: lists.
-        tip: the partition; one that is gone has no segments.
-        choice: what is asked about.
-        work: knows the copies in progress.
-        log: the leader's.
-        kept_from_ms: time retention does not reach what is newer; None: it reaches nothing, or is not known.
-        to_offset: what starts above does not matter; None: all does.
+        tip: the partition; a deleted one has no segments.
+        choice: selects the segments to explain.
+        work: tracks the copies in progress.
+        log: the leader's log.
+        kept_from_ms: segments newer than this have not expired; None if retention is unlimited or
+            unknown.
+        to_offset: segments that start above it are ignored; None for no limit.
 
     Raises:
         AquiferError: metadata did not respond.
@@ -130,7 +132,7 @@ async def read_listing(
 
 
 def is_in_lineage(log: LogDescription, segment: RemoteLogSegmentMetadata) -> bool:
-    """Whether a segment belongs to what the leader's log was written as."""
+    """Whether a segment is in the leader's epoch lineage."""
     return _is_within(segment, log, build_filtered_leader_epoch_map(log.lineage()))
 
 
@@ -146,6 +148,6 @@ def _is_within(
 
 
 def age_mark_ms(segment: RemoteLogSegmentMetadata) -> int:
-    """The time that retention judges by."""
+    """The timestamp that time retention uses."""
     known = segment.max_timestamp_ms >= 0
     return segment.max_timestamp_ms if known else segment.event_timestamp_ms

@@ -24,7 +24,7 @@ class LocalSegment:
     """A segment on the leader's disk; the active one ends at the log's end and may be empty.
 
     Attributes:
-        bytes_after: bytes of the local log behind it.
+        bytes_after: bytes of the local log after it.
     """
 
     start_offset: int
@@ -58,7 +58,7 @@ def local_segments(log: LogDescription) -> Iterator[LocalSegment]:
 
 
 def explain_local(facts: Evidence, log: LogDescription, segment: LocalSegment) -> Explanation:
-    """Why a local segment is local: not remote yet, or kept on disk although it is."""
+    """Explains why a segment is still local: it is uncopied, or within local retention."""
     for answer in _ANSWERS:
         found = answer(facts, log, segment)
         if found is not None:

@@ -15,7 +15,7 @@ class WhyQuestion(IntEnum):
 
 
 class WhyReason(StrEnum):
-    """A stable answer; the contract says what each means and what to do."""
+    """A stable reason code; the .proto file documents each meaning and remedy."""
 
     @staticmethod
     def _generate_next_value_(name: str, *_: object) -> str:
@@ -72,8 +72,8 @@ class Explanation:
     """A response about offsets, both inclusive; an end below the start stands for no offsets.
 
     Attributes:
-        segment_id: of the remote segment that it is about.
-        for_ms: for how long it has been so; None: unknown.
+        segment_id: the remote segment concerned.
+        for_ms: how long the condition has lasted; None if unknown.
     """
 
     question: WhyQuestion

@@ -18,7 +18,7 @@ from aquifer_manager.domain.ports import IndexSource
 
 @dataclass(slots=True, kw_only=True)
 class _Search:
-    """A range of a segment; `upper_bound` None until an index is found for which it matters."""
+    """A range of a segment; `upper_bound` is computed only when an index needs it."""
 
     segment: RemoteLogSegmentMetadata
     lineage: LeaderEpochCache
@@ -29,7 +29,7 @@ class _Search:
 
 
 class AbortedTransactions:
-    """Collects what a READ_COMMITTED answer must carry from the transaction indexes of remote segments.
+    """Collects the aborted transactions of a READ_COMMITTED response from remote transaction indexes.
 
     A transaction's entry is in the segment with its abort marker, possibly far after the range read. The
     search visits segments that may have an index until an entry's last stable offset reaches the end of the
@@ -49,10 +49,10 @@ class AbortedTransactions:
         *,
         local_log_start_offset: int | None = None,
     ) -> tuple[AbortedTransaction, ...]:
-        """Aborted transactions of at most `max_bytes` of a segment from an offset on, without repetitions.
+        """Distinct aborted transactions in up to `max_bytes` of a segment, from an offset.
 
-        A transaction behind the range may be among them, which consumers ignore; none of the range is missing. No index is read when no
-        segment from this one on has a transaction index.
+        The result may include transactions after the range, which consumers ignore. No index is
+        read when no segment from this one on has a transaction index.
         """
         search = _Search(
             segment=segment,
@@ -76,7 +76,7 @@ class AbortedTransactions:
         return tuple(sorted(chosen, key=lambda entry: (entry.first_offset, entry.producer_id)))
 
     async def _upper_bound(self, search: _Search) -> int:
-        """An offset behind everything that the read may return."""
+        """Exclusive upper bound of the offsets that the read may return."""
         if search.upper_bound is None:
             segment = search.segment
             index = OffsetIndex(
@@ -104,7 +104,7 @@ class AbortedTransactions:
 
 
 def upper_bound_offset(index: OffsetIndex, fetch_offset: int, max_bytes: int) -> int | None:
-    """An offset behind everything that a read of `max_bytes` from an offset returns; None: the segment's end.
+    """Exclusive upper offset bound of a read of `max_bytes`; None for the segment's end.
 
     The batch that holds the offset starts at or before the first entry at or after the offset. Reckoning from
     that entry covers a first batch larger than `max_bytes` as well: positions of entries are boundaries of

@@ -36,7 +36,7 @@ _READ_AHEAD_FROM: Final = 0.75
 
 
 class FetchService:
-    """Plans and reads. Failures of metadata or storage are retried until the caller's time is nearly up."""
+    """Plans and serves remote reads, retrying metadata and storage failures until near the deadline."""
 
     def __init__(
         self,
@@ -64,15 +64,16 @@ class FetchService:
         self._backoff = backoff
 
     async def plan(self, request: FetchRequest, timeout_s: float) -> FetchPlan:
-        """The decision of a fetch without its data; the caller reads from storage itself.
+        """Plans a fetch; the caller reads the data from storage.
 
         Args:
-            request: what is asked.
-            timeout_s: time that the caller gave.
+            request: the fetch.
+            timeout_s: the caller's timeout.
 
         Raises:
             OffsetOutOfRangeError: the offset is not remote.
-            QuotaExceededError: the reader queue is full (READER_QUEUE_FULL) or the quota spent (FETCH_QUOTA).
+            QuotaExceededError: the reader queue is full (READER_QUEUE_FULL) or the quota is
+                exhausted (FETCH_QUOTA).
             RemoteStorageUnavailableError: metadata or storage did not respond in time.
         """
         deadline_s = self._begin(request, timeout_s)
@@ -95,18 +96,20 @@ class FetchService:
     async def fetch(
         self, request: FetchRequest, timeout_s: float
     ) -> AsyncGenerator[FetchPlan | Piece, None]:
-        """First the plan, then the bytes of whole record batches, as storage gives them.
+        """Yields the plan, then the record batches as they arrive from storage.
 
-        A hole at a segment's end is skipped: then the plan names the next segment. Nothing follows a plan without segment.
+        A gap at a segment's end is skipped, and the plan names the next segment. A plan without a
+        segment has no data.
 
         Args:
-            request: what is asked.
-            timeout_s: time that the caller gave.
+            request: the fetch.
+            timeout_s: the caller's timeout.
 
         Raises:
             OffsetOutOfRangeError: the offset is not remote.
             RemoteResourceNotFoundError: the segment was deleted meanwhile (SEGMENT_NOT_FOUND).
-            QuotaExceededError: the reader queue is full (READER_QUEUE_FULL) or the quota spent (FETCH_QUOTA).
+            QuotaExceededError: the reader queue is full (READER_QUEUE_FULL) or the quota is
+                exhausted (FETCH_QUOTA).
             RemoteStorageUnavailableError: metadata or storage did not respond in time.
             CorruptSegmentError: stored bytes are corrupt.
         """
@@ -149,7 +152,7 @@ class FetchService:
     async def _read(
         self, reading: FetchProgress, deadline_s: float
     ) -> AsyncGenerator[FetchPlan | Piece, None]:
-        """Reads; after a failure of storage or metadata again, skipping what was handed on."""
+        """Reads, resuming after the delivered bytes if storage or metadata fails."""
         failures = 0
         fresh = False
         while True:
@@ -178,7 +181,7 @@ class FetchService:
             found = replace(plan, next_segment=await self._find_after(request, segment))
             async with closing(self._records(request, segment, found)) as pieces:
                 if reading.plan is None:
-                    # Neither needs the other: the search is over when the store has answered, mostly.
+                    # Run both concurrently; the search usually finishes before the store responds.
                     found, first = await together(
                         self._with_aborted(request, found), anext(pieces, None)
                     )
@@ -216,7 +219,7 @@ class FetchService:
         try:
             plan = await self._plan_once(request, fresh=fresh)
         except RemoteResourceNotFoundError:
-            # An index of a segment deleted meanwhile: metadata may know another copy.
+            # The index's segment was deleted concurrently; metadata may have another copy.
             fresh = True
             plan = await self._plan_once(request, fresh=True)
         if plan is None:
@@ -224,7 +227,7 @@ class FetchService:
         return plan
 
     async def _plan_once(self, request: FetchRequest, *, fresh: bool) -> FetchPlan | None:
-        # Under a quota every read has to come by.
+        # With a quota, every read must go through the manager.
         if request.reach_bytes > 0 and not self._quota.is_limited:
             run = await self._runs.find(request)
             if run is not None:
@@ -254,7 +257,7 @@ class FetchService:
         plan = await self._located(request, leader_epoch, offset, fresh=fresh)
         if plan is None or plan.segment is None:
             return None
-        # Neither needs the other.
+        # The two are independent.
         following, found = await together(
             self._find_after(request, plan.segment), self._with_aborted(request, plan)
         )
@@ -309,7 +312,7 @@ class FetchService:
         try:
             return await self._lookup.hint(request.topic_id_partition, epoch, offset)
         except RETRIABLE:
-            return None  # a read that can do without does not fail for it
+            return None  # read-ahead is optional
 
     async def _is_hole(self, request: FetchRequest, plan: FetchPlan) -> bool:
         """Distinguish "no batch is left in the segment" from "the first batch is larger than allowed"."""

@@ -31,7 +31,7 @@ class TimestampQuery:
 
     Attributes:
         lineage: leader epoch -> start offset.
-        local_log_start_offset: segments that start at or after it are the broker's to search.
+        local_log_start_offset: the broker itself searches segments from this offset on.
     """
 
     topic_id_partition: TopicIdPartition
@@ -71,11 +71,11 @@ class OffsetForTimestamp:
         self._backoff = backoff
 
     async def find(self, query: TimestampQuery, timeout_s: float) -> FoundOffset | None:
-        """The first remote record; None when the caller should look into its local log.
+        """The first remote record; None when the caller should search its local log.
 
         Args:
-            query: what is asked.
-            timeout_s: time that the caller gave.
+            query: the search parameters.
+            timeout_s: the caller's timeout.
 
         Raises:
             QuotaExceededError: too many remote reads are waiting (READER_QUEUE_FULL).
@@ -149,7 +149,7 @@ class OffsetForTimestamp:
             offset = batch.next_offset
 
     def _first_in(self, batch: RecordBatch, query: TimestampQuery) -> FoundOffset | None:
-        """The first record of a batch that will do; batches that cannot have one are not decoded."""
+        """The first matching record of a batch; batches that cannot match are not decoded."""
         if (
             batch.max_timestamp_ms < query.timestamp_ms
             or batch.last_offset < query.log_start_offset

@@ -13,11 +13,11 @@ class FetchRequest:
     """A broker's remote fetch request.
 
     Attributes:
-        leader_epoch: that the broker's lineage has for `fetch_offset`.
+        leader_epoch: the epoch of `fetch_offset` in the broker's lineage.
         max_bytes: at least 1.
-        lineage: the leader's epochs, for holes at a segment's end and for aborted transactions.
-        reach_bytes: how far a reusable plan should reach; 0: none is wanted.
-        fresh: what an earlier plan named is gone; nothing remembered will do.
+        lineage: the leader's epochs, for gaps at a segment's end and for aborted transactions.
+        reach_bytes: bytes that a reusable plan should cover; 0 for a single-use plan.
+        fresh: bypass caches, because an earlier plan named a missing segment.
         local_log_start_offset: the broker looks up offsets from here on itself; None if not provided.
     """
 
@@ -33,7 +33,7 @@ class FetchRequest:
     local_log_start_offset: int | None = None
 
     def epochs(self) -> LeaderEpochCache:
-        """The lineage; a caller that gave none means the one epoch."""
+        """The lineage, or just the request's epoch if none was given."""
         return LeaderEpochCache(
             self.lineage or (LeaderEpochEntry(self.leader_epoch, self.fetch_offset),)
         )
@@ -45,11 +45,11 @@ class FetchPlan:
 
     Attributes:
         segment: None when no batch at or after the offset is remote.
-        fetch_offset: differs from the request's after a hole.
+        fetch_offset: differs from the request's after a gap.
         aborted: aborted transactions of remote segments in the range.
         next_segment: for read-ahead, when the offset is near the segment's end.
-        reusable: whether `segment` and `following` may be read on from without another plan, see the contract.
-        following: segments behind this one, without a gap.
+        reusable: whether `segment` and `following` may be read without another plan.
+        following: the contiguous segments after this one.
     """
 
     segment: RemoteLogSegmentMetadata | None

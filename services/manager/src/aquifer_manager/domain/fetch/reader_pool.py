@@ -22,7 +22,7 @@ class ReaderPool:
 
     @asynccontextmanager
     async def slot(self) -> AsyncIterator[None]:
-        """Holds a reader for the block, after waiting for a free one in order of arrival.
+        """Holds a reader slot for the block; waiters are served in FIFO order.
 
         Raises:
             QuotaExceededError: too many are waiting (READER_QUEUE_FULL).

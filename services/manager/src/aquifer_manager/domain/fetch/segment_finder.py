@@ -50,11 +50,11 @@ class SegmentFinder:
         """Initialize.
 
         Args:
-            metadata: is asked first.
-            indexes: answer when it does not.
+            metadata: the primary source.
+            indexes: the fallback.
             clock: measures.
-            telemetry: counts what the indexes answer.
-            patience_s: how long metadata may take where an index could answer.
+            telemetry: counts lookups served by the indexes.
+            patience_s: how long to wait for metadata when an index is available.
         """
         self._metadata = metadata
         self._indexes = indexes
@@ -76,10 +76,10 @@ class SegmentFinder:
 
         Args:
             tip: partition.
-            leader_epoch: of the offset in the caller's lineage.
-            offset: to find.
+            leader_epoch: the offset's epoch in the caller's lineage.
+            offset: the offset to find.
             local_log_start_offset: offsets from here on need not be remote.
-            only_metadata: what was known before is gone.
+            only_metadata: skip the index, because an earlier result was stale.
         """
 
         def ask() -> Awaitable[RemoteLogSegmentMetadata | None]:
@@ -152,7 +152,9 @@ class SegmentFinder:
         return await self._answer(tip, lambda: self._with_transactions(tip, lineage, offset), look)
 
     async def hint(self, tip: TopicIdPartition, ask: Callable[[], Awaitable[T]]) -> T | None:
-        """Metadata's answer to what a reader can do without, where an index could answer the rest; None when it does not respond."""
+        """A best-effort metadata lookup for read-ahead; None if metadata does not respond and an
+        index can serve the read.
+        """
 
         def look(index: RemoteIndex) -> None:
             if index.start_offset is None:
@@ -163,7 +165,7 @@ class SegmentFinder:
     async def _with_transactions(
         self, tip: TopicIdPartition, lineage: Sequence[LeaderEpochEntry], offset: int
     ) -> RemoteLogSegmentMetadata | None:
-        """Epoch by epoch, from that of the offset on."""
+        """Searches each epoch, starting with the offset's."""
         ends = [each.start_offset for each in lineage[1:]]
         for number, entry in enumerate(lineage):
             if number < len(ends) and ends[number] <= offset:
@@ -181,10 +183,10 @@ class SegmentFinder:
         ask: Callable[[], Awaitable[T]],
         look: Callable[[RemoteIndex], T],
     ) -> T:
-        """Metadata's answer; the index's when metadata does not respond and the index can.
+        """Queries metadata, falling back to the index.
 
         Raises:
-            UnavailableError, DeadlineExceededError: neither answers.
+            UnavailableError, DeadlineExceededError: neither source is available.
         """
         if not self._indexes.has(tip):
             return await ask()
@@ -215,7 +217,7 @@ class SegmentFinder:
 
 
 def _run(request: FetchRequest, index: RemoteIndex) -> SegmentRun:
-    """The run of an index that knows all that is remote of the lineage, from the offset on."""
+    """The run from an offset, if the index covers all of the lineage's remote data from there."""
     offset, local_start = request.fetch_offset, request.local_log_start_offset
     _check(index, request.lineage, offset)
     if local_start is None or index.end_offset + 1 < local_start:
@@ -235,7 +237,7 @@ def _run(request: FetchRequest, index: RemoteIndex) -> SegmentRun:
 
 
 def _check(index: RemoteIndex, lineage: Sequence[LeaderEpochEntry], offset: int) -> None:
-    """An index of another lineage, or one that begins behind an offset, does not know."""
+    """Rejects an index that has another lineage or starts after the offset."""
     start = index.start_offset
     if start is None or start > offset:
         raise _UnknownHereError

@@ -24,7 +24,7 @@ class _Found:
 class SegmentLookup:
     """Lookups by (leader epoch, offset). Found segments are remembered for a short time, absent ones never, hints apart.
 
-    A segment may be deleted while it is remembered: a reader that does not find its objects asks again with `fresh`.
+    A cached segment may have been deleted; a reader that misses its objects retries with `fresh`.
     """
 
     def __init__(
@@ -56,8 +56,8 @@ class SegmentLookup:
 
         Args:
             tip: partition.
-            leader_epoch: of the offset in the caller's lineage.
-            offset: to find.
+            leader_epoch: the offset's epoch in the caller's lineage.
+            offset: the offset to find.
             local_log_start_offset: see `SegmentFinder.at`.
             fresh: asks metadata even when the response is remembered.
         """
@@ -79,7 +79,7 @@ class SegmentLookup:
     async def hint(
         self, tip: TopicIdPartition, leader_epoch: int, offset: int
     ) -> RemoteLogSegmentMetadata | None:
-        """As `find`, but absence is remembered as well: for read-ahead, where a late answer does no harm."""
+        """Like `find`, but also caches misses, since read-ahead tolerates stale results."""
         key = (tip, leader_epoch, offset)
         if self._clock.monotonic_s() < self._absent_until_s.get(key, 0.0):
             return None

@@ -11,7 +11,7 @@ from aquifer_manager.domain.scheduling.tasks import TaskKey, TaskType
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Broker:
-    """A registered broker; `lease_until_s` is on the clock's monotonic scale."""
+    """A registered broker; `lease_until_s` is monotonic time."""
 
     broker_id: int
     incarnation: str

@@ -41,10 +41,10 @@ class _Asked:
     """Pending requests to one broker.
 
     Attributes:
-        waiting: asked and not yet sent.
+        waiting: queued requests.
         ahead: prefetched results by partition.
-        on_the_way: partitions that are being asked about ahead of time.
-        dropped_s: when answers that are too old were dropped.
+        on_the_way: partitions with a prefetch in flight.
+        dropped_s: when stale responses were last evicted.
     """
 
     waiting: list[tuple[LogQuery, asyncio.Future[LogDescription | None]]] = field(
@@ -57,7 +57,7 @@ class _Asked:
 
 
 class BatchedBrokers:
-    """Implements `BrokerConnections` over another one; calls other than single descriptions pass through."""
+    """Wraps `BrokerConnections` to batch single-log describes; other calls pass through."""
 
     def __init__(
         self,
@@ -71,9 +71,9 @@ class BatchedBrokers:
 
         Args:
             brokers: the connections.
-            clock: measures the age of answers.
+            clock: measures the age of cached responses.
             keep_s: maximum age of a prefetched result.
-            max_logs: in one call.
+            max_logs: maximum logs per call.
         """
         self._brokers = brokers
         self._clock = clock
@@ -94,7 +94,7 @@ class BatchedBrokers:
         return _BatchedLogs(self, address, self._brokers.logs_at(address))
 
     def forget_answers(self, tip: TopicIdPartition) -> None:
-        """Something changed in a partition: what was fetched ahead for it is of no use."""
+        """Invalidates a partition's prefetched descriptions."""
         for asked in self._asked.values():
             asked.on_the_way.discard(tip)
             asked.ahead.pop(tip, None)
@@ -115,7 +115,7 @@ class BatchedBrokers:
             return
         asked.sender.cancel()
         await asyncio.gather(asked.sender, return_exceptions=True)
-        # A task that is cancelled before it began does nothing at all.
+        # A task that is cancelled before it starts runs no code, not even cleanup.
         _fail(asked.waiting, _given_up(address))
 
     async def describe(self, address: str, query: LogQuery) -> LogDescription | None:
@@ -127,7 +127,7 @@ class BatchedBrokers:
         answer: asyncio.Future[LogDescription | None] = asyncio.get_running_loop().create_future()
         asked.waiting.append((query, answer))
         if asked.sender is None or asked.sender.done():
-            # In no run's context: the call serves many.
+            # Use an empty context, because the call serves many runs.
             asked.sender = asyncio.create_task(
                 self._send_all(address, asked),
                 name=f"describe logs at {address}",
@@ -203,7 +203,7 @@ class BatchedBrokers:
         return list(fresh)
 
     def _drop_old(self, asked: _Asked) -> None:
-        """Drops answers that are too old to be given away."""
+        """Evicts stale responses."""
         now_s = self._clock.monotonic_s()
         if now_s - asked.dropped_s < self._keep_s / 4:
             return

@@ -12,7 +12,7 @@ from aquifer_manager.domain.scheduling.tasks import TaskKey, TaskType
 
 _REFRESH_SHARE: Final = 0.5
 _USED_UP_SHARE: Final = 0.1
-"""When there was more than a look takes, and that is used up."""
+"""Applies when the last scan was truncated and its results are used up."""
 _MOST_TASKS: Final = 1000
 
 

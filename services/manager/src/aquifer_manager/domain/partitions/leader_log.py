@@ -40,7 +40,7 @@ class LeaderLogs:
         self._indexes = indexes
 
     def broker(self, assignment: Assignment) -> BrokerLogs:
-        """The logs of the broker that an assignment works for."""
+        """The logs of an assignment's broker."""
         return self._brokers.logs_at(assignment.address)
 
     async def describe(
@@ -64,8 +64,9 @@ class LeaderLogs:
     async def prepare(self, assignment: Assignment, *, max_segments: int = 0) -> LogDescription:
         """Describe the leader's log, after announcing its epoch to metadata and synchronizing the highest remote offset.
 
-        The first time in a leader epoch: fences older leaders, raises the log start to what metadata knows, and looks for the
-        highest remote offset. The partition's local remote index follows in its own time.
+        The first time in a leader epoch: fences older leaders, raises the log start to what
+        metadata knows, and looks for the highest remote offset. The partition's local remote index
+        is updated asynchronously.
 
         Args:
             assignment: the leader to work for.
@@ -102,7 +103,7 @@ class LeaderLogs:
     async def _catch_up(
         self, assignment: Assignment, log: LogDescription, max_segments: int
     ) -> LogDescription:
-        """The broker knows of more than was copied here: another manager may have, and local segments may be gone since."""
+        """Handles a broker whose highest remote offset is ahead, as after copies by another manager."""
         work = assignment.work
         summary = await self._facts.summary(assignment.topic_id_partition)
         highest = await find_highest_remote_offset(self._metadata, log, summary)
@@ -201,7 +202,7 @@ class LeaderLogs:
         work.recorded_log_start = log_start_offset
 
     def fence(self, assignment: Assignment, error: StaleLeaderEpochError) -> bool:
-        """Metadata knows a higher leader epoch: the partition's leader tasks end until it is announced again."""
+        """Stops a fenced leader's tasks until the partition is announced again."""
         fenced = self._registry.fence(assignment)
         if fenced:
             logger.warning(
@@ -220,7 +221,7 @@ async def find_log_start_offset(
     log: LogDescription,
     summary: PartitionSummary | None = None,
 ) -> int:
-    """Where the partition starts: what a leader recorded, else the first remote segment of the lineage, else the local log.
+    """The log start offset: the recorded one, else the lineage's first remote offset, else the local one.
 
     Never below the log start that the broker knows. Source: `RLMCopyTask.findLogStartOffset`.
     """
@@ -244,8 +245,8 @@ async def find_highest_remote_offset(
 ) -> int:
     """The highest finished offset that the leader's lineage still holds; -1 for none.
 
-    From the latest epoch downward the first one with a copy, bounded by the epoch's end: after an unclean election it may have
-    been cut. Source: `RLMCopyTask.findHighestRemoteOffset`.
+    Uses the latest epoch that has a copy, capped at the epoch's end, which an unclean election may
+    have truncated. Source: `RLMCopyTask.findHighestRemoteOffset`.
     """
     cache = LeaderEpochCache(log.leader_epochs)
     for entry in reversed(cache.entries):

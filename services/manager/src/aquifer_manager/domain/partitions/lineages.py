@@ -27,9 +27,9 @@ def first_difference(
 def valid_until(
     segment: RemoteLogSegmentMetadata, lineage: Sequence[LeaderEpochEntry], offset: int
 ) -> int | None:
-    """The last offset up to which a segment's records are the lineage's, from an offset on; None when that one is not.
+    """The last offset up to which a segment matches the lineage; None if it differs at the given offset.
 
-    Where an epoch and an offset are the same the records are.
+    Equal epoch and offset imply equal records.
     """
     if not segment.start_offset <= offset <= segment.end_offset:
         return None

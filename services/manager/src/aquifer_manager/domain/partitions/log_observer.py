@@ -21,7 +21,7 @@ _MAX_SEGMENTS: Final = 1000
 
 
 class LogObserver:
-    """Describes every led log of every registered broker, many at once."""
+    """Polls the leader logs of all registered brokers, in batches."""
 
     def __init__(self, registry: Registry, brokers: BrokerConnections, *, clock: Clock) -> None:
         self._registry = registry
@@ -29,7 +29,7 @@ class LogObserver:
         self._clock = clock
 
     async def observe(self) -> None:
-        """One look at all logs. A broker that does not respond keeps its last state, and the others are still asked.
+        """Polls all logs once. An unresponsive broker keeps its last state and does not block the others.
 
         Raises:
             AquiferError: of the last broker that did not respond.

@@ -46,7 +46,7 @@ class TierOffsets:
         return replace(self, highest_remote=max(self.highest_remote, offset))
 
     def starting_at(self, offset: int) -> Self:
-        """The offsets after the log start was raised to `offset`; local segments below it go as well."""
+        """The offsets after the log start was raised to `offset`; local segments below it are deleted too."""
         log_start = max(self.log_start, offset)
         return replace(
             self, log_start=log_start, local_log_start=max(self.local_log_start, log_start)
@@ -61,7 +61,7 @@ class TierOffsets:
             "last_stable <= log_end": self.last_stable <= self.log_end,
             "highest_remote < last_stable": self.highest_remote == -1
             or self.highest_remote < self.last_stable,
-            # Deleted records may leave the start above all that is remote; then nothing is remote only.
+            # DeleteRecords may raise the log start above all remote data.
             "log_start <= highest_remote": not remote_only or self.log_start <= self.highest_remote,
             "no gap between remote and local": not remote_only
             or self.local_log_start <= self.highest_remote + 1,
@@ -73,7 +73,7 @@ def check_offsets(offsets: TierOffsets, work: PartitionWork, moment: str) -> Non
     """Refuses an operation whose offsets break a constraint; counts and logs it.
 
     Args:
-        offsets: as they are, or as they would be.
+        offsets: the current or resulting offsets.
         work: counts violations.
         moment: for the log: `before_copy`, `after_copy`, `before_delete`, `after_delete`.
 

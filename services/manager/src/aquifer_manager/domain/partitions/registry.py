@@ -19,7 +19,7 @@ from aquifer_manager.domain.scheduling.tasks import TaskKey
 
 
 class Registry:
-    """Brokers with leases, and their partitions. Pure memory: brokers announce everything again to a new manager."""
+    """Brokers, leases and partitions, in memory only. Brokers announce them again to a new manager."""
 
     def __init__(self, *, lease_ms: int, clock: Clock) -> None:
         self.lease_ms = lease_ms
@@ -30,7 +30,7 @@ class Registry:
         self._left_addresses: set[str] = set()
 
     def register(self, broker_id: int, incarnation: str, address: str) -> set[TopicIdPartition]:
-        """Registers a broker; idempotent for one incarnation, another one begins without partitions.
+        """Registers a broker. Idempotent per incarnation; a new incarnation starts without partitions.
 
         Returns:
             Partitions that lost a role.
@@ -59,7 +59,7 @@ class Registry:
         self._brokers[broker_id] = replace(broker, lease_until_s=self._lease_end_s())
 
     def broker(self, broker_id: int, incarnation: str | None = None) -> Broker:
-        """A registered broker whose lease runs.
+        """A registered broker with a valid lease.
 
         Raises:
             RemoteResourceNotFoundError: not registered, or another incarnation is (BROKER_NOT_FOUND).
@@ -82,7 +82,7 @@ class Registry:
         return list(self._brokers.values())
 
     def expire(self) -> tuple[list[Broker], set[TopicIdPartition]]:
-        """Forgets brokers whose lease is over, with their roles."""
+        """Removes brokers with expired leases, and their partition roles."""
         now_s = self._clock.monotonic_s()
         gone = [broker for broker in self._brokers.values() if broker.lease_until_s < now_s]
         changed: set[TopicIdPartition] = set()
@@ -142,7 +142,7 @@ class Registry:
         return {tip for tip in partitions if self._drop_role(broker_id, tip)}
 
     def fence(self, assignment: Assignment) -> bool:
-        """Stops the leader's work until one is announced again; False when that has already happened."""
+        """Stops the leader's tasks until the next announcement; False if already done."""
         if not self.is_current(assignment):
             return False
         assignment.work.fenced = True
@@ -196,7 +196,7 @@ class Registry:
         return self._assignment(partition, partition.leader_broker_id)
 
     def observed_leader(self, tip: TopicIdPartition) -> Assignment | None:
-        """The leader to look at, fenced or not; None when it is not registered here."""
+        """The leader to poll, even if fenced; None if it is not registered here."""
         partition = self._partitions.get(tip)
         if partition is None or partition.leader_broker_id is None:
             return None

@@ -12,7 +12,7 @@ from aquifer_core.segment_listings import segments_from
 from aquifer_manager.domain.streams import closing
 
 _PAGE: Final = 500
-"""As many as a message of the metadata service holds."""
+"""The metadata service's page size."""
 
 
 async def listed_segments(
@@ -35,9 +35,9 @@ async def listed_segments(
 async def segment_pages(
     metadata: RemoteLogMetadataManager, tip: TopicIdPartition
 ) -> AsyncIterator[list[RemoteLogSegmentMetadata]]:
-    """Pages of at most 500 segments, by start offset; each is asked for when the one before is done with.
+    """Lazily yields pages of at most 500 segments, by start offset.
 
-    What changes meanwhile behind the page at hand is not seen any more.
+    Concurrent changes to earlier pages are not seen.
 
     Raises:
         AquiferError: metadata did not respond.

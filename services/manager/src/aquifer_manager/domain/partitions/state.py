@@ -22,18 +22,18 @@ class Uncommitted:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class IdlePlan:
-    """Retention had nothing to delete, and will not have while all of this holds.
+    """The inputs of an empty retention plan, which stays empty while they are unchanged.
 
     Attributes:
-        version: of the partition's metadata.
-        confirmed_s: when metadata had that version, on the clock's monotonic scale.
-        lineage: of the leader.
-        log_start_offset: of the leader.
-        log_end_offset: the leader's is not below; all segments end before it.
-        retention_ms: of the topic.
-        retention_bytes: of the topic.
-        remote_bytes: of the lineage.
-        until_ms: when time makes a segment expire, by the wall clock; None: never.
+        version: the partition's metadata version.
+        confirmed_s: monotonic time at which the version was confirmed.
+        lineage: the leader's lineage.
+        log_start_offset: the leader's log start offset.
+        log_end_offset: lower bound of the leader's log end offset; all segments end before it.
+        retention_ms: the topic's time limit.
+        retention_bytes: the topic's size limit.
+        remote_bytes: remote size of the lineage.
+        until_ms: wall-clock time at which the next segment expires; None for never.
     """
 
     version: int
@@ -49,18 +49,18 @@ class IdlePlan:
 
 @dataclass(slots=True, kw_only=True)
 class PartitionWork:
-    """Mutable memory of one partition; survives changes of leadership, but not of the process.
+    """In-memory state of one partition; survives leader changes but not restarts.
 
     Attributes:
-        beginning: held while a task finds out what follows for a new leader epoch.
+        beginning: lock held while a task initializes a new leader epoch.
         leader_epoch: the epoch that the following five are valid for.
         announced: metadata knows this leader epoch, so older leaders are fenced.
         copied_offset: highest remote offset of the lineage; -1: nothing; None: not looked up yet.
-        recorded_log_start: log start offset that metadata surely has.
+        recorded_log_start: log start offset that metadata is known to have.
         fenced: metadata knows a higher leader epoch; nothing is done until the partition is announced again.
-        in_progress: copies begun and not settled; retention leaves them alone.
-        begun: copies begun, also finished ones as long as the broker may not know of them.
-        stored: of these, what is uploaded and waits until all older ones are committed.
+        in_progress: unresolved copies, which retention skips.
+        begun: started copies, including finished ones that the broker may not know of yet.
+        stored: uploaded copies that wait for older ones to commit.
         uncommitted: copies to finish before anything else.
         failed: copies to roll back first.
         probing: the last copy failed, so one at a time is tried until one succeeds.
@@ -110,7 +110,7 @@ class PartitionWork:
         return heard if self.copied_offset is None else max(heard, self.copied_offset)
 
     def note_observed(self, log: LogDescription, now_ms: int) -> None:
-        """Takes note of a look at the log."""
+        """Records the latest description of the log."""
         self.observed, self.observed_at_ms = log, now_ms
         reaches = self.highest_remote_offset
         waiting = (each.base_offset for each in log.segments if each.end_offset > reaches)
@@ -121,7 +121,7 @@ class PartitionWork:
             self.lagging = (oldest, now_ms)
 
     def local_only_bytes(self, log: LogDescription) -> int:
-        """Bytes of a log that no finished segment holds, now or a moment later; rather too few than too many.
+        """Bytes of the log that are not remote or about to be; never overestimates.
 
         Metadata knows of a finished copy before the broker does, and a broker that has just started knows of none.
         """
@@ -137,12 +137,12 @@ class PartitionWork:
         return max(0, log.local_only_bytes - sum(each.segment_size_bytes for each in untold))
 
     def knows_all_copies(self, log: LogDescription, highest_end_offset: int) -> bool:
-        """Whether whatever reaches as far was copied here, or the broker knows of it."""
+        """Whether all copies up to this point were made here or are known to the broker."""
         ends = [each.end_offset for each in self.begun.values()]
         return highest_end_offset <= max([log.highest_remote_offset, *ends])
 
     def note_copied(self, metadata: RemoteLogSegmentMetadata, leader_epoch: int) -> None:
-        """A copy begun in a leader epoch is finished in metadata."""
+        """Records that a copy started in the given leader epoch has finished."""
         if metadata.segment_id.id not in self.in_progress:
             return
         self.in_progress.discard(metadata.segment_id.id)

@@ -19,7 +19,7 @@ _PER_CALL: Final = 500
 
 
 class SummaryLookup:
-    """Announces leaders and reads summaries; runs that ask at the same time share a call."""
+    """Announces leaders and reads summaries; concurrent runs share a call."""
 
     def __init__(self, metadata: RemoteLogMetadataManager) -> None:
         self._metadata = metadata
@@ -42,7 +42,7 @@ class SummaryLookup:
         return None if self._summaries is None else await self._gathered.answer(tip)
 
     async def changed(self, known: Mapping[TopicIdPartition, int]) -> set[TopicIdPartition]:
-        """Partitions that no longer have the versions that are known.
+        """Partitions whose version differs from the known one.
 
         Raises:
             AquiferError: metadata did not respond.

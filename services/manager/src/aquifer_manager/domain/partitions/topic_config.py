@@ -8,7 +8,9 @@ _MS_PER_MINUTE: Final = 60_000
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TopicConfig:
-    """Settings of a topic, resolved against the broker's defaults. Negative retention is unlimited; -2 locally is "as total"."""
+    """Settings of a topic, resolved against the broker's defaults. Negative retention is unlimited;
+    a local retention of -2 uses the total.
+    """
 
     remote_storage_enable: bool = True
     retention_ms: int = -1

@@ -17,7 +17,8 @@ class CopyLag:
     """Rolled segments that are not remote.
 
     Attributes:
-        age_ms: of the oldest one, by its newest record, and at least the time for which it is known to wait; 0 when there is none.
+        age_ms: age of the oldest one's newest record, or its observed wait if longer; 0 without
+            lag.
     """
 
     segments: int = 0
@@ -54,7 +55,7 @@ class PartitionView:
     config: TopicConfig
 
     def timeless(self) -> "PartitionView":
-        """The view without what changes by the mere passing of time."""
+        """The view without its time-dependent fields."""
         tasks = tuple(
             replace(
                 task,
@@ -77,9 +78,10 @@ def copy_lag(
 
     Args:
         segments: rolled ones, oldest first.
-        highest_remote_offset: how far remote storage reaches.
+        highest_remote_offset: the last copied offset.
         now_ms: wall clock.
-        lagging: see `PartitionWork`: timestamps are producers', and may be unknown or in the future.
+        lagging: see `PartitionWork`; needed because producer timestamps may be missing or in the
+            future.
     """
     waiting = [segment for segment in segments if segment.end_offset > highest_remote_offset]
     if not waiting:
@@ -98,7 +100,7 @@ def copy_lag(
 
 
 def lag_of(partition: RegisteredPartition, now_ms: int) -> CopyLag:
-    """The lag of a partition, from what was last heard of its log; none where nothing is to be copied (KIP-950)."""
+    """A partition's lag as last observed; none if copying is disabled (KIP-950)."""
     work, config = partition.work, partition.config
     copies = config.remote_storage_enable and not config.remote_log_copy_disable
     if work.observed is None or not copies:
@@ -113,7 +115,7 @@ def view_of(
     pauses: tuple[TaskPause, ...],
     now_ms: int,
 ) -> PartitionView:
-    """The view of a registered partition, from what was last heard of its log."""
+    """The view of a registered partition, as last observed."""
     work, log = partition.work, partition.work.observed
     return PartitionView(
         topic_id_partition=partition.topic_id_partition,

@@ -32,15 +32,15 @@ class Coverage:
 
 @dataclass(slots=True, kw_only=True)
 class IndexedPartition:
-    """An index and what is known of it.
+    """A partition's index and its update state.
 
     Attributes:
         wanted: the most recently requested coverage, or None.
-        reached: what the index is up with.
+        reached: the coverage that the index has.
         copied: by start offset, segments copied here with their remote log indexes, not appended yet.
-        nothing_until: below this offset nothing follows what is covered.
-        doubted: an offset for which a reader did not find what the index may have said.
-        is_tended: tasks say what is wanted, so readers need not.
+        nothing_until: no segment exists between the covered range and this offset.
+        doubted: an offset whose segment a reader could not find; the entry may be stale.
+        is_tended: tasks set the target coverage, so readers need not.
         told_s: monotonic time of the last update or lookup.
     """
 
@@ -67,7 +67,7 @@ class IndexedPartition:
         """Works on the index in a thread, sequentially.
 
         Raises:
-            CorruptIndexError: it is damaged, and deleted; it must be built again.
+            CorruptIndexError: the index was corrupt and has been deleted; rebuild it.
             OSError: the disk failed; the next use opens it again.
         """
         async with self._lock:
@@ -95,7 +95,7 @@ class IndexedPartition:
 
 
 def _take_lineage(index: RemoteIndex, wanted: Coverage) -> None:
-    """Cuts what belongs to another lineage off, and notes the new one."""
+    """Truncates the index where the lineage diverges, and records the new lineage."""
     if index.lineage:
         start = max(index.lineage[0].start_offset, wanted.log_start_offset)
         differs = first_difference(index.lineage, wanted.lineage, start, index.end_offset)
@@ -111,7 +111,7 @@ def _clean(index: RemoteIndex, log_start_offset: int) -> int:
 
 
 async def _in_thread(work: Callable[[], T]) -> T:
-    """Runs in a thread to its end, also when cancelled: what it does to files must not meet what others do.
+    """Runs in a thread and waits for it even if cancelled, so that file operations never overlap.
 
     On cancellation, a failure of the work is attached as the cause so that it is not lost.
     """

@@ -1,7 +1,7 @@
 """Keeps local remote indexes in sync with remote storage.
 
-Tasks say how far a partition's index should reach; a loop of its own brings it there, from what copies answered with or from the
-store, so that no task waits for it. It can be lost: it is built again from metadata and the store.
+Tasks set each index's target coverage. A background loop extends the index from copy results or the
+store, so no task waits for it. A lost index is rebuilt from metadata and the store.
 """
 
 import asyncio
@@ -32,7 +32,7 @@ _SEGMENTS_A_TURN: Final = 32
 _AT_ONCE: Final = 4
 _KEPT_COPIES: Final = 16
 _KEPT_BYTES: Final = 1 << 16
-_ALL_KEPT_BYTES: Final = 32 << 20  # a disk that fails lets none of them go; the store has them, too
+_ALL_KEPT_BYTES: Final = 32 << 20  # bounds the backlog if the disk fails; the store has them too
 _TURN_S: Final = 30.0
 _TIDY_INTERVAL_S: Final = 3600.0
 
@@ -40,7 +40,7 @@ T = TypeVar("T")
 
 
 class RemoteIndexes:
-    """The local remote indexes of the partitions that this manager works for."""
+    """The local remote indexes of this manager's partitions."""
 
     def __init__(
         self,
@@ -54,7 +54,7 @@ class RemoteIndexes:
         """Initialize.
 
         Args:
-            metadata: knows which segments there are.
+            metadata: lists the segments.
             storage: has their remote log indexes.
             store: on the local disk.
             clock: measures.
@@ -72,7 +72,7 @@ class RemoteIndexes:
 
     @property
     def behind(self) -> int:
-        """Partitions whose index does not reach as far as it should."""
+        """Partitions whose index lags."""
         return len(self._behind)
 
     def should_reach(
@@ -87,7 +87,7 @@ class RemoteIndexes:
         Args:
             tip: partition.
             lineage: leader epochs of its log.
-            log_start_offset: files wholly below it go.
+            log_start_offset: files entirely below it are deleted.
             highest_offset: highest remote offset of the lineage; -1: nothing is remote.
         """
         if highest_offset < 0 and tip not in self._partitions:
@@ -102,7 +102,7 @@ class RemoteIndexes:
         lineage: Sequence[LeaderEpochEntry],
         local_log_start_offset: int | None,
     ) -> None:
-        """A reader came; another manager may run the partition's tasks. Cheap, and idempotent."""
+        """Records a read of a partition whose tasks may run elsewhere. Cheap and idempotent."""
         if not lineage or local_log_start_offset is None:
             return
         partition = self._partition(tip)
@@ -111,7 +111,7 @@ class RemoteIndexes:
             self._want(partition, lineage, start, local_log_start_offset - 1)
 
     def copied(self, metadata: RemoteLogSegmentMetadata, index: bytes | None) -> None:
-        """A segment is copied, committed, and its remote log index is known, or must be fetched."""
+        """Records a committed copy, with its remote log index if available."""
         tip = metadata.topic_id_partition
         partition = self._partition(tip)
         if index is not None and self._has_room(partition, len(index)):
@@ -124,7 +124,7 @@ class RemoteIndexes:
             self._behind[tip] = None
 
     async def update(self) -> None:
-        """Brings indexes on; a partition that fails waits longer each time, and keeps no other from it."""
+        """Updates the indexes. A failing partition backs off without blocking the others."""
         await self._tidy()
         limit = asyncio.Semaphore(_AT_ONCE)
 
@@ -151,7 +151,7 @@ class RemoteIndexes:
         return partition is not None and partition.is_at_hand
 
     def has(self, tip: TopicIdPartition) -> bool:
-        """Whether `read` is worth a try."""
+        """Whether an index may be available to `read`."""
         return tip in self._partitions
 
     async def read(self, tip: TopicIdPartition, question: Callable[[RemoteIndex], T]) -> T | None:
@@ -230,7 +230,7 @@ class RemoteIndexes:
         return False
 
     async def _settle_doubt(self, partition: IndexedPartition, wanted: Coverage) -> None:
-        """Cuts off what metadata no longer has where it was said to be; what follows is built again."""
+        """Truncates at an entry that no longer matches metadata; the rest is rebuilt."""
         offset = partition.doubted
         epoch = None if offset is None else wanted.epoch_at(offset)
         if offset is None or epoch is None:

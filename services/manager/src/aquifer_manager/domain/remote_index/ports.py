@@ -10,7 +10,7 @@ from aquifer_core.segment import RemoteLogSegmentMetadata
 
 
 class CoveredSegment(NamedTuple):
-    """A segment, and the offsets, both inclusive, for which it is the one to read; its own may reach further on both sides."""
+    """A segment and the inclusive offset range that it serves, which may be narrower than its own."""
 
     metadata: RemoteLogSegmentMetadata
     first_offset: int
@@ -18,7 +18,7 @@ class CoveredSegment(NamedTuple):
 
     @property
     def is_whole(self) -> bool:
-        """Whether all of the segment's records are the partition's."""
+        """Whether the segment serves its entire range."""
         return (
             self.first_offset <= self.metadata.start_offset
             and self.metadata.end_offset <= self.last_offset
@@ -26,17 +26,17 @@ class CoveredSegment(NamedTuple):
 
 
 class RemoteIndex(Protocol):
-    """Which remote segments hold a partition's offsets, on the local disk. Every method blocks; one at a time may run.
+    """On-disk map from a partition's offsets to remote segments. Blocking and not thread-safe.
 
-    Whatever raises `CorruptIndexError` is damaged and must be deleted; after an `OSError` it must be opened again.
+    Delete the index after `CorruptIndexError`, and reopen it after `OSError`.
     """
 
     lineage: tuple[LeaderEpochEntry, ...]
-    """Leader epochs of what is covered."""
+    """Leader epochs of the covered range."""
 
     @property
     def start_offset(self) -> int | None:
-        """From here to the end every offset is covered; None when nothing is."""
+        """First offset of the covered range; None if the index is empty."""
         ...
 
     @property
@@ -45,7 +45,7 @@ class RemoteIndex(Protocol):
         ...
 
     def set_lineage(self, lineage: Sequence[LeaderEpochEntry]) -> None:
-        """Notes the leader epochs of everything that is kept and that follows."""
+        """Records the lineage of the existing and future entries."""
         ...
 
     def append(
@@ -55,11 +55,11 @@ class RemoteIndex(Protocol):
         first_offset: int,
         last_offset: int,
     ) -> None:
-        """Appends a segment by its chunks; it is the partition's for the offsets given, which are above what is covered."""
+        """Appends a segment's chunks. It serves the given offsets, which must be above the covered range."""
         ...
 
     def cut(self, offset: int) -> None:
-        """Forgets segments that reach an offset."""
+        """Drops the segments that end at or after an offset."""
         ...
 
     def clean(self, log_start_offset: int) -> None:
@@ -71,12 +71,12 @@ class RemoteIndex(Protocol):
         ...
 
     def segments_from(self, offset: int) -> Iterator[CoveredSegment]:
-        """Segments from the one that covers an offset on, as far as they are wanted; there may be gaps."""
+        """Lazily yields segments, from the one that covers an offset; there may be gaps."""
         ...
 
     @property
     def last_transactional_offset(self) -> int:
-        """Up to here, and not beyond, segments may have aborted transactions; -1: none may."""
+        """End of the last segment that may have aborted transactions; -1 if none."""
         ...
 
     def find_by_timestamp(self, timestamp_ms: int, min_offset: int) -> CoveredSegment | None:
@@ -92,7 +92,7 @@ class RemoteIndexStore(Protocol):
     """The local remote indexes of all partitions. Every method blocks and raises `OSError` when the disk fails."""
 
     def open(self, tip: TopicIdPartition) -> RemoteIndex:
-        """The index of a partition, empty when there is none that is sound."""
+        """Opens a partition's index; empty if it is missing or corrupt."""
         ...
 
     def delete(self, tip: TopicIdPartition) -> None:

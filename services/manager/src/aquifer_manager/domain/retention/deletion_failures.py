@@ -21,7 +21,7 @@ class FailureTopic(Protocol):
     """Where failures are published."""
 
     async def publish(self, key: str, value: bytes | None) -> None:
-        """Writes one record; None is a tombstone. Raises whatever keeps it from being written."""
+        """Writes one record; None is a tombstone. Raises if the write fails."""
         ...
 
 
@@ -56,7 +56,7 @@ class FailedDeletion:
 
 
 class DeletionFailures:
-    """Remembers failures and publishes them with `flush`; noting one never waits and never fails."""
+    """Records failures, without blocking or raising, and publishes them on `flush`."""
 
     def __init__(
         self, storage: RemoteStorageManager, topic: FailureTopic | None, *, clock: Clock
@@ -65,7 +65,7 @@ class DeletionFailures:
 
         Args:
             storage: provides a segment's object keys.
-            topic: where to publish; None: nowhere, failures are only remembered.
+            topic: where to publish; None keeps failures in memory only.
             clock: wall clock.
         """
         self._storage = storage
@@ -75,7 +75,7 @@ class DeletionFailures:
         self._unpublished: dict[str, FailedDeletion | None] = {}
 
     def failed(self, segment: RemoteLogSegmentMetadata, error: AquiferError) -> None:
-        """A deletion failed."""
+        """Records a failed deletion."""
         key, now_ms = str(segment.segment_id.id), self._clock.now_ms()
         known = self._failed.get(key) or FailedDeletion(
             segment=segment, reason="", attempts=0, first_failure_ms=now_ms, last_failure_ms=now_ms
@@ -89,14 +89,16 @@ class DeletionFailures:
         self._failed[key] = self._unpublished[key] = entry
 
     def deleted(self, segment: RemoteLogSegmentMetadata) -> None:
-        """The deletion of a segment, as it was before, succeeded; one that was begun earlier may be published."""
+        """Records a successful deletion, given the segment's prior state. An earlier attempt may
+        have published a failure.
+        """
         key = str(segment.segment_id.id)
         known = self._failed.pop(key, None)
         if known is not None or segment.state is RemoteLogSegmentState.DELETE_SEGMENT_STARTED:
             self._unpublished[key] = None
 
     def last_failure_ms(self, segment: RemoteLogSegmentMetadata) -> int:
-        """When the deletion of a segment failed last, by the wall clock; 0: it did not."""
+        """Wall-clock time of a segment's last failed deletion; 0 if none."""
         known = self._failed.get(str(segment.segment_id.id))
         return 0 if known is None else known.last_failure_ms
 
@@ -105,7 +107,7 @@ class DeletionFailures:
         return list(self._failed.values())
 
     async def flush(self) -> None:
-        """Publishes what was noted since the last flush.
+        """Publishes the changes since the last flush.
 
         Raises:
             Exception: it could not be published; the next flush tries again.
@@ -117,7 +119,7 @@ class DeletionFailures:
             entry = self._unpublished[key]
             value = None if entry is None else entry.document(await self._object_keys(entry))
             await self._topic.publish(key, value)
-            # Something newer may have been noted meanwhile.
+            # A newer entry may have replaced it during the write.
             if self._unpublished[key] is entry:
                 del self._unpublished[key]
 

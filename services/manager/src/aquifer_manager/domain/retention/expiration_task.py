@@ -62,13 +62,13 @@ class ExpirationTask:
             logs: describes the leader's log.
             metadata: decides.
             deletion: deletes single segments.
-            copies: ends copies that a copy task no longer does.
-            quiet: remembers where there is nothing to delete.
+            copies: resolves copies that no copy task owns any more.
+            quiet: tracks partitions with nothing to delete.
             clock: wall clock.
             telemetry: spans and counters.
             overrides: retention for topics that set none for remote segments.
-            copy_abandoned_after_ms: age of a copy begun and never finished after which it is garbage.
-            segments_per_run: after these the task goes to the end of the queue, due at once.
+            copy_abandoned_after_ms: age at which an unfinished copy is deleted.
+            segments_per_run: the task is requeued after this many segments.
         """
         self._registry = registry
         self._logs = logs
@@ -117,7 +117,7 @@ class ExpirationTask:
 
     async def _run(self, assignment: Assignment) -> TaskOutcome:
         if assignment.config.remote_log_copy_disable:
-            # No copy task is left to end what it began, and retention stops at copies in progress.
+            # No copy task remains to resolve its copies, and they would block retention.
             await self._copies.settle(assignment.work, assignment.broker_id)
         log = await self._logs.prepare(assignment)
         await self._logs.record_log_start(assignment, log.log_start_offset)
@@ -127,7 +127,7 @@ class ExpirationTask:
         if plan is None or not plan.candidates:
             return TaskOutcome()
         await self._raise_log_start(assignment, log, plan)
-        # Those that just failed go last: however many they are, they keep no other from being deleted.
+        # Recent failures go last, so that they cannot starve other deletions.
         ordered = sorted(
             plan.candidates, key=lambda each: self._deletion.last_failure_ms(each.metadata)
         )
@@ -184,14 +184,15 @@ class ExpirationTask:
         highest_end = await self._logs.highest_remote_end(assignment)
         if assignment.work.knows_all_copies(log, highest_end):
             return plan
-        # Another manager copies: what it has finished by now may have been counted as only local, too.
+        # Another manager is copying, so its latest segments may also have been counted as
+        # local-only.
         policy = replace(policy, local_only_bytes=0)
         return await self._metadata.list_retention_candidates(tip, log.lineage(), policy, now_ms)
 
     async def _raise_log_start(
         self, assignment: Assignment, log: LogDescription, plan: RetentionPlan
     ) -> None:
-        """Before anything is deleted: no reader is sent to a segment that is about to go."""
+        """Runs before any deletion, so that no reader is directed to an expiring segment."""
         work = assignment.work
         highest = -1 if work.copied_offset is None else work.copied_offset
         offsets = TierOffsets.of(log, highest)

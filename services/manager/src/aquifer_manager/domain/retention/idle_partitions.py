@@ -17,7 +17,7 @@ from aquifer_manager.domain.ports import LogDescription
 
 
 class IdlePartitions:
-    """Remembers empty plans with the partition's work, and confirms them."""
+    """Caches empty retention plans in the partition state, and revalidates them."""
 
     def __init__(
         self, registry: Registry, facts: SummaryLookup, *, clock: Clock, confirmed_for_s: float
@@ -25,8 +25,8 @@ class IdlePartitions:
         """Initialize.
 
         Args:
-            registry: knows the partitions.
-            facts: metadata.
+            registry: the registered partitions.
+            facts: looks up partition summaries.
             clock: measures.
             confirmed_for_s: a version that was not confirmed for this long is not trusted.
         """
@@ -54,7 +54,7 @@ class IdlePartitions:
     async def summary(
         self, work: PartitionWork, policy: RetentionPolicy
     ) -> PartitionSummary | None:
-        """The partition in numbers, to be read before a plan is asked for; None when it is of no use."""
+        """The partition's summary, which must be read before planning; None if it is not usable."""
         work.quiet = None
         if policy.in_progress:
             return None
@@ -68,7 +68,7 @@ class IdlePartitions:
         plan: RetentionPlan,
         summary: PartitionSummary,
     ) -> None:
-        """Takes note of a plan made after the summary was read."""
+        """Records a plan made after the summary was read."""
         if (
             plan.candidates
             or plan.new_log_start_offset is not None

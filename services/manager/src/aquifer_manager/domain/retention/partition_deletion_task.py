@@ -1,7 +1,7 @@
 """Deletes all remote data of a partition (KIP-405).
 
-Every step is recorded in metadata before it is taken, so the job can be begun again at any point, by any manager, and by several
-at once.
+Every step is recorded in metadata before it is taken, so any manager can resume the deletion, and
+several can run it concurrently.
 """
 
 from typing import Final
@@ -49,10 +49,10 @@ class PartitionDeletionTask:
         Args:
             metadata: where the deletion is recorded.
             deletion: deletes single segments.
-            clock: of the records, and of the age of copies.
+            clock: for event times and the age of copies.
             telemetry: traces runs.
-            copy_abandoned_after_ms: a copy begun longer ago writes no more objects.
-            segments_per_run: after these the task goes to the end of the queue, due at once.
+            copy_abandoned_after_ms: an older copy writes no more objects.
+            segments_per_run: the task is requeued after this many segments.
         """
         self._metadata = metadata
         self._deletion = deletion
@@ -62,7 +62,7 @@ class PartitionDeletionTask:
         self._segments_per_run = segments_per_run
 
     async def run(self, key: TaskKey) -> TaskOutcome:
-        """One run: at most `segments_per_run` segments. Nothing is deleted of a partition that is not marked, or not any more.
+        """Deletes up to `segments_per_run` segments, only while the partition is marked.
 
         Raises:
             AquiferError: a step failed, or some segments could not be deleted; the next run continues.
@@ -102,7 +102,7 @@ class PartitionDeletionTask:
         )
 
     async def _list(self, tip: TopicIdPartition) -> tuple[list[RemoteLogSegmentMetadata], bool]:
-        """Segments to delete, and whether these are all. Those that just failed come last, however many they are."""
+        """Segments to delete, recent failures last, and whether the list is complete."""
         segments: list[RemoteLogSegmentMetadata] = []
         failed: list[RemoteLogSegmentMetadata] = []
         most = self._segments_per_run
@@ -145,7 +145,7 @@ class PartitionDeletionTask:
         return tuple(actions), waiting
 
     async def _delete(self, segment: RemoteLogSegmentMetadata) -> bool:
-        """Deletes a segment. False: its objects are gone, and its entry stays until its upload has surely ended."""
+        """Deletes a segment. False if only its objects were deleted, because its upload may still be running."""
         broker_id = segment.broker_id
         if segment.state is not _SegmentState.DELETE_SEGMENT_STARTED:
             try:
@@ -153,7 +153,7 @@ class PartitionDeletionTask:
                     segment, reason=_REASON, broker_id=broker_id, leader_epoch=None
                 )
             except InvalidStateTransitionError:
-                # Another manager was quicker: the objects were gone before the entry.
+                # Another manager finished first; it deleted the objects before the entry.
                 return True
         await self._deletion.delete_objects(segment)
         if await self._may_be_written(segment):

@@ -1,7 +1,7 @@
 """Schedules the partition deletions recorded in metadata (KIP-405).
 
-Nothing about deletions is kept here. A manager that starts, or that lost everything, finds in metadata what is left to do; several
-managers find the same and do no harm to one another.
+Deletion state lives only in metadata, so a restarted manager resumes from there, and several
+managers can safely work on the same deletion.
 """
 
 import asyncio
@@ -24,7 +24,7 @@ _MARKS_AT_ONCE: Final = 8
 
 
 class PartitionDeletions:
-    """Marks partitions in metadata, and has a task for each partition that is marked there."""
+    """Marks partitions for deletion, and schedules a task for each marked partition."""
 
     def __init__(
         self,
@@ -37,15 +37,15 @@ class PartitionDeletions:
 
         Args:
             metadata: where deletions are recorded.
-            schedule: adds a task, due at once; one that is there stays as it is.
-            clock: of the records.
+            schedule: adds a task that is due now, unless it exists.
+            clock: for event times.
         """
         self._metadata = metadata
         self._schedule = schedule
         self._clock = clock
 
     async def begin(self, broker_id: int, partitions: Sequence[TopicIdPartition]) -> None:
-        """Marks partitions for a broker; when this returns they are deleted, whatever becomes of this process. Idempotent.
+        """Durably marks a broker's partitions for deletion. Idempotent.
 
         Metadata decides which deletions are due, since a recent one can still be undone.
 
@@ -68,7 +68,7 @@ class PartitionDeletions:
         await self.look()
 
     async def look(self) -> None:
-        """Adds the tasks of all deletions that have not finished; the body of a loop.
+        """Schedules a task for each unfinished deletion; called periodically.
 
         Raises:
             RemoteStorageUnavailableError: metadata does not respond; the next look finds the same.

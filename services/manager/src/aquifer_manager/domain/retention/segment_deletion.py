@@ -42,23 +42,23 @@ class SegmentDeletion:
         broker_id: int,
         leader_epoch: int | None,
     ) -> None:
-        """Marks the segment, deletes its objects, and unmarks it.
+        """Records the start of the deletion, deletes the objects, and records its end.
 
         Args:
             segment: in any state but DELETE_SEGMENT_FINISHED.
             reason: for the history.
             broker_id: the leader to work for.
-            leader_epoch: fences; None for deletions that no leader decides.
+            leader_epoch: for fencing; None if no leader requested the deletion.
 
         Raises:
-            AquiferError: a step failed; those before it hold.
+            AquiferError: a step failed; earlier steps are not undone.
         """
         await self.mark(segment, reason=reason, broker_id=broker_id, leader_epoch=leader_epoch)
         await self.delete_objects(segment)
         await self.finish(segment, reason=reason, broker_id=broker_id, leader_epoch=leader_epoch)
 
     def last_failure_ms(self, segment: RemoteLogSegmentMetadata) -> int:
-        """When the deletion of a segment failed last here, by the wall clock; 0: it did not. Those go last, for the others' sake."""
+        """Wall-clock time of a segment's last failed deletion here, or 0; used to retry failures last."""
         return self._failures.last_failure_ms(segment)
 
     async def mark(
@@ -69,7 +69,7 @@ class SegmentDeletion:
         broker_id: int,
         leader_epoch: int | None,
     ) -> None:
-        """Moves the segment to DELETE_SEGMENT_STARTED: from here on expirations delete it until it is gone."""
+        """Moves the segment to DELETE_SEGMENT_STARTED; expiration then retries until it is deleted."""
         state = RemoteLogSegmentState.DELETE_SEGMENT_STARTED
         await self._move(segment, state, reason, broker_id, leader_epoch)
 

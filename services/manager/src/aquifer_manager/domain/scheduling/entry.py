@@ -61,14 +61,14 @@ class TaskEntry:
         )
 
     def succeeded(self, outcome: TaskOutcome, now_s: float) -> None:
-        """Notes the end of a successful run."""
+        """Records a successful run."""
         self.last_success_s = now_s
         self.consecutive_failures = 0
         self.last_error_reason = self.last_error = ""
         self.removed = self.removed or outcome.finished
 
     def failed(self, error: BaseException) -> None:
-        """Notes the end of a failed run."""
+        """Records a failed run."""
         known = error if isinstance(error, AquiferError) else None
         self.consecutive_failures += 1
         self.last_error_reason = (known.reason if known else ErrorReason.INTERNAL).value

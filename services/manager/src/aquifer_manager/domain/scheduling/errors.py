@@ -10,7 +10,7 @@ from aquifer_manager.domain.scheduling.tasks import TaskKey
 def explained(
     lane: str, key: TaskKey, error: BaseException, limit_s: float | None
 ) -> BaseException:
-    """The error of a run; with `limit_s` the run's deadline is over, and a TimeoutError is its doing."""
+    """The error to report for a run. If `limit_s` is given, a TimeoutError means that its deadline expired."""
     if limit_s is None or not isinstance(error, TimeoutError):
         return error
     made = DeadlineExceededError(
@@ -34,7 +34,7 @@ def foreign_error(error: BaseException) -> RuntimeError:
 
 
 def no_such_task(key: TaskKey) -> RemoteResourceNotFoundError:
-    """The rejection of a task that is not there."""
+    """The error for an unknown task."""
     return RemoteResourceNotFoundError(
         f"{key.topic_id_partition} has no {key.type.name} task on this manager",
         reason=ErrorReason.PARTITION_NOT_FOUND,

@@ -33,9 +33,9 @@ class LaneSettings:
     """Settings of a task lane.
 
     Attributes:
-        size: runs at once.
-        interval_s: from the end of a successful run to the next one.
-        backoff: from the end of a failed run to the next one.
+        size: maximum concurrent runs.
+        interval_s: delay after a successful run.
+        backoff: delay after a failed run.
         run_timeout_s: a run that takes longer is cancelled and counts as failed.
     """
 
@@ -49,11 +49,11 @@ class TaskGate(Protocol):
     """Blocks the tasks of some partitions unless a run is explicitly requested."""
 
     def holds(self, tip: TopicIdPartition) -> bool:
-        """Whether it keeps a partition's tasks, as far as is known."""
+        """Whether a partition's tasks are blocked, according to cached state."""
         ...
 
     async def settle(self) -> None:
-        """Finds out what it has to know before a run; raises when it cannot."""
+        """Refreshes the cached state before a run; raises on failure."""
         ...
 
 
@@ -74,15 +74,16 @@ class TaskLane:
         gate: TaskGate | None = None,
         lent: Callable[[], int] = lambda: 0,
     ) -> None:
-        """Prepares a lane; `run` does the work.
+        """Configures the lane; `run` starts it.
 
         Args:
-            name: of the kind of task.
+            name: name of the task type.
             runner: runs one task.
             settings: size, interval, backoff, deadline.
-            clock: measures and waits.
+            clock: the time source.
             gate: blocks unrequested runs; None blocks nothing.
-            lent: runs in progress that only wait, and do not count, less slots used besides; `wake` says that it changed.
+            lent: returns the slots lent by waiting runs minus those borrowed; call `wake` when it
+                changes.
         """
         self.name = name
         self._runner = runner
@@ -110,7 +111,7 @@ class TaskLane:
         return {key for key in self._of_partition.get(tip, ()) if key in self}
 
     def add(self, key: TaskKey) -> None:
-        """Adds a task, due at once; a task that is there stays as it is."""
+        """Adds a task that is due now, unless it exists."""
         entry = self._entries.get(key)
         if entry is not None and entry.removed:
             entry.removed = False
@@ -140,11 +141,11 @@ class TaskLane:
             self._schedule(entry, 0.0)
 
     async def run_now(self, key: TaskKey) -> TaskOutcome:
-        """Runs a task as soon as a slot is free, paused or not, and answers the result of a run begun after this call.
+        """Runs a task in the next free slot, even if paused. Returns the result of a run started after this call.
 
         Raises:
             RemoteResourceNotFoundError: no such task, or it was removed before it ran.
-            Exception: what the run failed with.
+            Exception: the run failed.
         """
         entry = self._entries.get(key)
         if entry is None or entry.removed:
@@ -176,7 +177,7 @@ class TaskLane:
         return [entry.key for _, _, entry in heapq.nsmallest(most, due)]
 
     def has_room(self) -> bool:
-        """Whether a slot is free that no task waits for."""
+        """Whether a slot is free and no task is waiting."""
         while self._heap and self._heap[0][2].ticket != self._heap[0][1]:
             heapq.heappop(self._heap)
         is_due = bool(self._heap) and self._heap[0][0] <= self._clock.monotonic_s()

@@ -39,8 +39,8 @@ class PausedTasks:
         """Nothing is known yet.
 
         Args:
-            metadata: keeps the pauses, if it is able to.
-            clock: measures; of the pauses in memory.
+            metadata: stores the pauses, if it supports them.
+            clock: for cache age and in-memory pauses.
             fresh_for_s: no run begins on a response of that age.
         """
         self._metadata = metadata if isinstance(metadata, TaskPauses) else None
@@ -51,7 +51,7 @@ class PausedTasks:
         self._asked_s = float("-inf")
         self._told_unsupported = False
         self._on_resumed: Callable[[Collection[PauseTarget]], None] = lambda _: None
-        # A listing that began before a change would undo it here.
+        # A listing started before a change would overwrite it in the cache.
         self._in_turn = asyncio.Lock()
         self._looks: RequestBatcher[None, None] = RequestBatcher(
             self._look, most_at_once=1, most_together=_MOST_TOGETHER, is_of_one=lambda _: False
@@ -62,16 +62,16 @@ class PausedTasks:
         self._on_resumed = on_resumed
 
     def of(self, tip: TopicIdPartition) -> tuple[TaskPause, ...]:
-        """The pauses that hold a partition, as far as is known: its own, its topic's, or both."""
+        """The cached pauses that apply to a partition: its own, its topic's, or both."""
         found = (self._durable.get(target) or self._held.get(target) for target in (tip, tip.topic))
         return tuple(pause for pause in found if pause is not None)
 
     def holds(self, tip: TopicIdPartition) -> bool:
-        """Whether a partition is paused, as far as is known."""
+        """Whether a partition is paused, according to the cache."""
         return bool(self.of(tip))
 
     async def settle(self) -> None:
-        """Makes sure that what is known is not older than a run may trust; asks nothing while it is.
+        """Refreshes the cache if it is too stale for a run.
 
         Raises:
             AquiferError: metadata did not respond: nothing may begin.
@@ -95,7 +95,7 @@ class PausedTasks:
         """Pauses here at once, then for all managers; idempotent.
 
         Returns:
-            Whether metadata has it.
+            Whether the pause is durable.
 
         Raises:
             InvalidRequestError: see `check_new_pauses`.
@@ -131,7 +131,7 @@ class PausedTasks:
         """Ends pauses for all managers; idempotent.
 
         Returns:
-            Whether metadata has it.
+            Whether the pause is durable.
 
         Raises:
             RemoteStorageUnavailableError: metadata could not be updated; the pause remains.

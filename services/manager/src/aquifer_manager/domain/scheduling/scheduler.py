@@ -33,16 +33,16 @@ class Scheduler:
         on_asked: Callable[[TopicIdPartition], None] = lambda _: None,
         gate: TaskGate | None = None,
     ) -> None:
-        """Prepares the lanes.
+        """Creates one lane per task type.
 
         Args:
-            runners: what runs a task of each kind.
-            settings: of each kind's lane.
-            clock: measures and waits.
+            runners: the runner of each task type.
+            settings: the lane settings of each task type.
+            clock: the time source.
             stop_grace_s: runs still in progress this long after the end began are cancelled.
-            lent: by kind, how many slots are not used, or used besides (see `TaskLane`).
+            lent: lent slots by task type (see `TaskLane`).
             on_asked: called with partitions whose tasks are triggered by a change.
-            gate: keeps copies and expirations of what is paused.
+            gate: blocks copying and expiration of paused partitions.
         """
         self._on_asked = on_asked
         lent = lent or {}
@@ -84,7 +84,7 @@ class Scheduler:
             await asyncio.wait(self._runs)
 
     def set_tasks(self, tip: TopicIdPartition, keys: set[TaskKey]) -> None:
-        """Makes a partition's tasks these: new ones are due at once, others end. Partition deletions are left alone."""
+        """Replaces a partition's tasks, except its deletion task. New tasks are due now."""
         self._on_asked(tip)
         for kind, lane in self._lanes.items():
             if kind is TaskType.PARTITION_DELETION:
@@ -96,7 +96,7 @@ class Scheduler:
                 lane.add(key)
 
     def add(self, key: TaskKey) -> None:
-        """Adds one task, due at once; a task that is there stays."""
+        """Adds a task that is due now, unless it exists."""
         self._lanes[key.type].add(key)
 
     def due_now(self, keys: Iterable[TaskKey]) -> None:
@@ -106,11 +106,11 @@ class Scheduler:
             self._lanes[key.type].due_now(key)
 
     async def run_now(self, key: TaskKey) -> TaskOutcome:
-        """Runs a task now, paused or not, and answers its result.
+        """Runs a task now, paused or not, and returns its result.
 
         Raises:
             RemoteResourceNotFoundError: the partition has no such task here.
-            Exception: what the run failed with.
+            Exception: the run failed.
         """
         lane = self._lanes.get(key.type)
         if lane is None:
@@ -123,7 +123,7 @@ class Scheduler:
         return [key for lane in self._lanes.values() for key in lane.due_within(horizon_s, most)]
 
     def has_room(self, kind: TaskType) -> bool:
-        """Whether a slot of a kind is free that no task waits for."""
+        """Whether a task type has a free slot and no waiting task."""
         return self._lanes[kind].has_room()
 
     def wake(self, kind: TaskType) -> None:
@@ -131,7 +131,7 @@ class Scheduler:
         self._lanes[kind].wake()
 
     def states(self, keys: Iterable[TaskKey]) -> list[TaskState]:
-        """States of these tasks, as far as they exist."""
+        """States of those tasks that exist."""
         found = (self._lanes[key.type].state(key) for key in keys if key.type in self._lanes)
         return [state for state in found if state is not None]
 
@@ -140,7 +140,7 @@ class Scheduler:
         return [state for lane in self._lanes.values() for state in lane.states()]
 
     def resumed(self, partitions: Iterable[TopicIdPartition]) -> None:
-        """Partitions are not paused any more: what ran out meanwhile is due at once."""
+        """Triggers the tasks that became due while their partitions were paused."""
         self.due_now(TaskKey(tip, kind) for tip in partitions for kind in _PAUSABLE)
 
     async def _keep_running(self, lane: TaskLane) -> None:

@@ -19,7 +19,7 @@ class TaskType(IntEnum):
 
 @dataclass(frozen=True, slots=True, order=True)
 class TaskKey:
-    """Names a task. Only follower tasks belong to one broker; for the others `broker_id` is -1."""
+    """Identifies a task. Only follower tasks belong to one broker; for the others `broker_id` is -1."""
 
     topic_id_partition: TopicIdPartition
     type: TaskType
@@ -46,12 +46,12 @@ class ActionKind(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TaskAction:
-    """Something a run did, or a scrub found; `reason` is a stable code.
+    """An action of a run, or a scrub finding; `reason` is a stable code.
 
     Attributes:
-        remedy: what heals a finding; none when nothing can be done by itself.
-        healed: it was done.
-        detail: for people, why there is no remedy or why it failed.
+        remedy: the automatic repair for a finding, if any.
+        healed: whether the repair succeeded.
+        detail: why there is no remedy or why it failed.
     """
 
     segment: RemoteLogSegmentMetadata
@@ -75,9 +75,9 @@ class TaskOutcome:
 
     Attributes:
         more_work: the run stopped early; a task is due again immediately, and a scrub must be repeated by its caller.
-        finished: the task has nothing left to do ever.
+        finished: the task is complete and will not run again.
         deferred: the run ended because it would have had to wait. One that did nothing counts neither as success nor as failure.
-        retry_in_s: when the wait is over; None: unknown.
+        retry_in_s: how long to wait; None if unknown.
     """
 
     actions: tuple[TaskAction, ...] = ()

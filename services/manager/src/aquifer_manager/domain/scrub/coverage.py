@@ -13,14 +13,14 @@ _Range = tuple[int, int]
 
 
 class Coverage:
-    """The offsets of a segment, by leader epoch, without those that others hold in the same epoch."""
+    """The offsets of a segment, by leader epoch, that no other segment covers in the same epoch."""
 
     def __init__(self, segment: RemoteLogSegmentMetadata) -> None:
         self.segment = segment
         self._open = {epoch: [each] for epoch, each in segment.epoch_ranges().items()}
 
     def note(self, other: RemoteLogSegmentMetadata) -> None:
-        """Another segment whose objects are there; only finished ones hold anything."""
+        """Subtracts another stored segment, if it is finished."""
         if (
             other.state is not RemoteLogSegmentState.COPY_SEGMENT_FINISHED
             or other.segment_id == self.segment.segment_id
@@ -31,9 +31,10 @@ class Coverage:
                 self._open[epoch] = _without(self._open[epoch], taken)
 
     def left(self, log: LogDescription | None, log_start_offset: int) -> list[_Range]:
-        """Offsets at or above the log start that nothing holds, with what is in a local log.
+        """Offsets at or above the log start that neither another segment nor the local log covers.
 
-        Local records count only above what the broker believes to be remote: it may drop the others at any moment.
+        Local records count only above the broker's highest remote offset; it may delete the others
+        at any time.
         """
         local = {} if log is None else _local_ranges(log)
         left: list[_Range] = []
@@ -59,7 +60,7 @@ class Coverages:
         return self._of[segment_id]
 
     def note(self, other: RemoteLogSegmentMetadata) -> None:
-        """Another segment whose objects are there."""
+        """Subtracts another stored segment."""
         self.any_noted = True
         while self._later and self._later[0].segment.start_offset <= other.end_offset:
             self._reached.append(self._later.popleft())

@@ -45,7 +45,7 @@ async def is_stored(storage: RemoteStorageManager, segment: RemoteLogSegmentMeta
 
 
 class _Listed:
-    """Metadata's listing, read as far as it was asked about."""
+    """Metadata's listing, read lazily."""
 
     def __init__(self, pages: AsyncIterator[list[RemoteLogSegmentMetadata]]) -> None:
         self._pages = pages
@@ -54,7 +54,7 @@ class _Listed:
         self._ids: set[KafkaUuid] = set()
 
     async def has(self, segment: RemoteLogSegmentMetadata) -> bool:
-        """Whether a segment is listed; asked by ascending start offsets."""
+        """Whether a segment is listed. Call in ascending order of start offset."""
         start_offset = segment.start_offset
         if start_offset > self._start_offset:
             self._start_offset, self._ids = start_offset, set()
@@ -79,7 +79,8 @@ async def _stored(
                 if each.metadata.topic_id_partition == tip:
                     yield each.metadata
     except CorruptDataError as error:
-        # Said after all sound ones. What metadata knows of the others is checked one by one.
+        # Raised after all valid manifests. Corrupt segments that metadata knows are checked
+        # individually.
         logger.warning("manifests_damaged", topic=tip.topic, partition=tip.partition, error=error)
 
 

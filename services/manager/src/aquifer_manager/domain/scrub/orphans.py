@@ -24,7 +24,7 @@ class ExtraReason(StrEnum):
     NOT_IN_METADATA = "NOT_IN_METADATA"
     """Metadata never knew it, and every record of it is in another segment, waits locally to be copied, or is below the log start."""
     MAY_BE_THE_ONLY_COPY = "MAY_BE_THE_ONLY_COPY"
-    """Metadata never knew it, and holds some records that nothing else is known to hold."""
+    """Metadata never knew it, and it has records that may exist nowhere else."""
     PARTITION_UNKNOWN = "PARTITION_UNKNOWN"
     """Metadata knows nothing of the partition, neither segments nor a deletion: it may be the wrong database."""
 
@@ -40,7 +40,7 @@ class PartitionKnowledge:
 
     Attributes:
         deleted: its deletion has finished.
-        known: anything was ever recorded of it.
+        known: metadata has any record of it.
         earliest_offset: recorded log start; None: none.
     """
 
@@ -55,8 +55,8 @@ async def partition_knowledge(
     """Load a partition's metadata other than its listed segments.
 
     Args:
-        metadata: is asked.
-        tip: of the partition.
+        metadata: the metadata plugin.
+        tip: the partition.
         epochs: leader epochs that may have had copies.
 
     Raises:
@@ -89,11 +89,11 @@ async def judge_extra(
     """Classify a stored segment; None if metadata has it in any state but deleted.
 
     Args:
-        metadata: is asked for the segment's history and its partition.
-        segment: by the store's manifest.
-        coverage: of the segment by those in metadata whose objects are there.
-        log: the leader's, when it answers.
-        any_listed: metadata has segments of the partition whose objects are there.
+        metadata: provides the segment's history and its partition.
+        segment: as described by its manifest.
+        coverage: its coverage by segments that are both in metadata and in the store.
+        log: the leader's log, if available.
+        any_listed: metadata has segments of the partition whose objects exist.
 
     Raises:
         RemoteStorageUnavailableError: metadata did not respond; nothing is concluded.

@@ -51,8 +51,8 @@ class ScrubRepair:
             storage: where orphans are removed.
             metadata: where segments are looked up again.
             copies: copies single segments.
-            deletion: takes the entry of a lost copy out of metadata.
-            quota: of copied bytes per second.
+            deletion: removes a lost copy from metadata.
+            quota: the copy quota.
             clock: wall clock.
         """
         self._registry = registry
@@ -83,11 +83,11 @@ class ScrubRepair:
             return None
 
     async def advise(self, finding: TaskAction, coverage: Coverage) -> TaskAction:
-        """The finding with what can be done about it.
+        """Adds the possible remedy to a finding.
 
         Args:
             finding: missing or corrupt.
-            coverage: of its segment by those that are sound.
+            coverage: its segment's coverage by intact segments.
         """
         if finding.action is not ActionKind.MISSING:
             return finding
@@ -120,7 +120,8 @@ class ScrubRepair:
         """Copies a missing segment again under a new id, then takes the lost copy out of metadata.
 
         Raises:
-            AquiferError: a step failed; a copy that was made stays, and the next scrub finds what is left to do.
+            AquiferError: a step failed; a copy that was made stays, and the next scrub completes
+                the repair.
         """
         segment = finding.segment
         tip = segment.topic_id_partition

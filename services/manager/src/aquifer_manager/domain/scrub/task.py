@@ -39,7 +39,7 @@ class _Checked:
 
     Attributes:
         findings: missing and corrupt segments.
-        to_offset: segments that start above were not looked at any more; None: all were.
+        to_offset: segments that start above it were not checked; None if all were.
     """
 
     findings: list[TaskAction]
@@ -47,7 +47,7 @@ class _Checked:
 
 
 class ScrubTask:
-    """Reports missing, extra and corrupt segments, and heals what it can when it is asked to.
+    """Reports missing, extra and corrupt segments, and repairs them on request.
 
     Safe during copies and deletions. Both listings are streamed. An unlisted segment is then checked against
     the history, to recognize copies that started meanwhile, and must have a minimum age. A segment is missing
@@ -76,10 +76,10 @@ class ScrubTask:
         """One scrub.
 
         Args:
-            key: of the partition, which may be one that no broker announced, or one that was deleted.
+            key: the partition, which may be unregistered or deleted.
             deep: reads every byte back; otherwise only existence is checked.
-            heal: removes proven orphans and copies missing segments again; otherwise it is only said what could be done. What
-                cannot be healed now keeps its finding, with the reason.
+            heal: removes proven orphans and copies missing segments again; otherwise remedies are
+                only reported. A failed repair keeps its finding, with the reason.
 
         Raises:
             AquiferError: metadata or storage did not respond; nothing is concluded from that.
@@ -101,7 +101,7 @@ class ScrubTask:
         return TaskOutcome(actions=tuple(actions), more_work=more)
 
     async def _unlisted(self, tip: TopicIdPartition) -> tuple[list[RemoteLogSegmentMetadata], bool]:
-        """Stored segments of some age that metadata does not list, and whether these are all."""
+        """Stored segments past the grace period that metadata does not list, and whether the list is complete."""
         oldest_ms = self._clock.now_ms() - self._grace_ms
         found: list[RemoteLogSegmentMetadata] = []
         async with closing(unlisted_segments(self._storage, self._metadata, tip)) as unlisted:
@@ -178,12 +178,12 @@ class ScrubTask:
                         remedy=remedy,
                     )
                 )
-        # What was deleted since the store listed it is there no more.
+        # Skip segments deleted since the listing.
         return [each for each in found if await is_stored(self._storage, each.segment)]
 
     async def _check(self, segment: RemoteLogSegmentMetadata, *, deep: bool) -> TaskAction | None:
         try:
-            # A look at the manifest, and for the log: with no log there is nothing to verify.
+            # Check that the manifest and the log exist before verifying.
             await self._storage.describe_segment(segment)
             if not deep:
                 return None
@@ -202,7 +202,7 @@ class ScrubTask:
         return None
 
     async def _healed(self, finding: TaskAction) -> TaskAction:
-        """The finding after its remedy, or with what kept it from being healed."""
+        """Applies the remedy and returns the finding with the outcome."""
         if finding.remedy is Remedy.NONE:
             return finding
         try:
@@ -215,7 +215,7 @@ class ScrubTask:
             return replace(finding, detail=f"{error.reason.value}: {error.message}")
 
     async def _remove(self, finding: TaskAction) -> TaskAction:
-        """Removes an orphan, unless what speaks for it does not hold any more."""
+        """Removes an orphan, if the proof still holds."""
         segment = finding.segment
         tip = segment.topic_id_partition
         coverage, any_listed = Coverage(segment), False

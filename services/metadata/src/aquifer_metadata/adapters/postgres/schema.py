@@ -64,7 +64,7 @@ async def migrate(
     lock_wait_s: float = 60.0,
     index_wait_s: float = 600.0,
 ) -> None:
-    """Brings the schema to a revision, forward or back; idempotent, safe from several replicas at once.
+    """Migrates the schema to a revision, forward or back; idempotent, safe from several replicas at once.
 
     Each step is its own transaction. Statements wait at most `options.lock_timeout_ms` for a table lock, so a
     migration fails instead of blocking traffic and can be rerun. Large indexes are built concurrently; see
@@ -120,7 +120,7 @@ async def check_schema(database: Database) -> None:
     """Makes sure that the schema is exactly the one this service was written for.
 
     Raises:
-        PreconditionError: it is not (SCHEMA_MISMATCH); the text says what to do.
+        PreconditionError: the revision differs (SCHEMA_MISMATCH); the message gives the remedy.
     """
     found = await database.read(lambda connection: connection.run_sync(_current_revision))
     expected = head_revision()
@@ -257,7 +257,7 @@ def _run(connection: Connection, revision: str, index_wait_s: float) -> None:
     configuration.attributes["index_wait_s"] = index_wait_s
     current = _current_revision(connection)
     back = _is_back(revision, current)
-    # Inside a transaction the steps would not have one each.
+    # Each migration step needs its own transaction.
     connection.rollback()
     if back:
         command.downgrade(configuration, revision)

@@ -18,7 +18,7 @@ logger = structlog.get_logger(__name__)
 _Fingerprint = tuple[tuple[str, int, int, int, int], ...]
 
 _UNREAD: Final[_Fingerprint] = (("", 0, 0, 0, 0),)
-"""Of files that are to be read again at any rate."""
+"""A file state that forces a reload."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -31,13 +31,13 @@ class _Loaded:
 
 @dataclass(slots=True)
 class _Look:
-    """The files that were looked at for one reading of the ring, and their state before."""
+    """The files of one load of the ring, with their state before it."""
 
     files: tuple[Path, ...] = ()
     seen: _Fingerprint = ()
 
     def at(self, *files: Path) -> None:
-        """Look at files that are about to be read: what changes meanwhile is seen the next time."""
+        """Stat files before reading them, so that a concurrent change is seen next time."""
         self.files += files
         self.seen += _fingerprint(files)
 
@@ -46,10 +46,10 @@ class FileKeyRing:
     """A key ring described by a JSON file; implements `domain.ports.KeyRing`.
 
     The file names the active key and the file of every key, relative to its own directory:
-    `{"active": "2027", "keys": {"2026": "2026.pem", "2027": "2027.key"}}`. A key file holds a PEM RSA key (private, or public for
-    services that only write) or 32 bytes in base64 (AES). Files are looked at whenever a key is needed and read when they
-    changed; a ring that cannot be read then is logged, and the one read before stays in use until the other one can be: also the files
-    that only that one names are looked at.
+    `{"active": "2027", "keys": {"2026": "2026.pem", "2027": "2027.key"}}`. A key file holds a PEM
+    RSA key (private, or public for services that only write) or 32 bytes in base64 (AES). The files
+    are checked whenever a key is needed, and reloaded on change. An invalid ring is logged and the
+    previous one stays in use; the files of both are watched.
     """
 
     def __init__(self, path: Path) -> None:
@@ -74,7 +74,7 @@ class FileKeyRing:
         """Unwrap a data key.
 
         Raises:
-            PreconditionError: the key is not in the ring, has no private half there, or is another one.
+            PreconditionError: the key is missing, is public only, or is the wrong key.
         """
         ring = await self._ring()
         key = ring.keys.get(wrapped.key_id)
@@ -96,15 +96,15 @@ class FileKeyRing:
         return data_key
 
     async def check(self) -> None:
-        """Return when the ring can be read.
+        """Check that a ring is loaded.
 
         Raises:
-            InvalidConfigurationError: it was never read and cannot be.
+            InvalidConfigurationError: no valid ring has been read.
         """
         await self._ring()
 
     async def close(self) -> None:
-        """Nothing is held."""
+        """No-op."""
 
     async def _ring(self) -> _Loaded:
         async with self._lock:

@@ -18,7 +18,7 @@ class LimitedObjectStore:
         self._deletions = limits.of(Work.DELETE)
 
     async def put(self, key: str, data: Buffer) -> Written:
-        """Write an object, replacing what was there."""
+        """Write or overwrite an object."""
         async with self._gate.request():
             await self._gate.pay(len(data))
             return await self._objects.put(key, data)
@@ -36,13 +36,13 @@ class LimitedObjectStore:
             return await self._objects.replace(key, data, found=found)
 
     async def start_upload(self, key: str, part_size_bytes: int) -> ObjectUpload:
-        """Begin an object of many parts."""
+        """Start a multipart upload."""
         async with self._gate.request():
             upload = await self._objects.start_upload(key, part_size_bytes)
         return _LimitedUpload(upload, self._gate)
 
     async def abort_uploads(self, key: str) -> int:
-        """Forget every unfinished upload of a key."""
+        """Abort every unfinished upload of a key."""
         async with self._deletions.request():
             return await self._objects.abort_uploads(key)
 
@@ -72,7 +72,7 @@ class LimitedObjectStore:
                 yield data
 
     async def size_bytes(self, key: str) -> int | None:
-        """Size of an object; none when there is none."""
+        """Size of an object; None if it is missing."""
         async with self._gate.request():
             return await self._objects.size_bytes(key)
 

@@ -77,7 +77,7 @@ class ClusterTransaction:
 
 
 async def begin(connection: AsyncConnection) -> ClusterTransaction:
-    """Takes the cluster's row: from here on this transaction is alone with the cluster's state."""
+    """Locks the cluster row, giving this transaction exclusive access to the cluster state."""
     query = select(cluster.c.cluster_id, cluster.c.version).where(cluster.c.id == _ROW)
     row = (await connection.execute(query.with_for_update())).one_or_none()
     if row is None:

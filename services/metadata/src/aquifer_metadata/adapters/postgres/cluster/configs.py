@@ -94,7 +94,9 @@ class SqlConfigStore:
         after: Mapping[str, str],
         validate_only: bool,
     ) -> None:
-        """Marks or reopens the remote partitions; also when the setting was true already, since its data may be gone."""
+        """Marks or reopens the remote partitions, even if the setting was true already, since its
+        data may be deleted.
+        """
         is_same = before.get(REMOTE_STORAGE_ENABLE) == after.get(REMOTE_STORAGE_ENABLE)
         if all(change.key != REMOTE_STORAGE_ENABLE for change in changes) and is_same:
             return

@@ -22,8 +22,8 @@ _VALUES = ("offset", "leader_epoch", "metadata", "commit_timestamp_ms")
 class SqlGroupStore:
     """Implements `GroupStore`.
 
-    A write looks at its coordinator last, when it holds its rows. A successor has written there before, and then what made it the
-    successor is seen, or has to wait and writes after.
+    A write checks its coordinator last, while holding its row locks. Either a successor wrote
+    first, and its registration is visible, or the successor waits and writes afterwards.
     """
 
     def __init__(self, database: Database) -> None:
@@ -35,7 +35,7 @@ class SqlGroupStore:
         offsets: Sequence[GroupOffset],
         coordinator: Coordination | None = None,
     ) -> None:
-        """See `GroupStore.commit`. Rows are written in one order, so that two commits cannot lock each other out."""
+        """See `GroupStore.commit`. Rows are written in a fixed order to avoid deadlocks."""
         latest = {(value.topic, value.partition): value for value in offsets}
         if not latest:
             return

@@ -24,9 +24,9 @@ from aquifer_metadata.domain import leadership
 
 _MARKED: Final = RemotePartitionDeleteState.DELETE_PARTITION_MARKED
 _RESERVED: Final = 100
-"""Kafka keeps the first ids for itself: one whose upper half is 0 and whose lower half is below this."""
+"""Kafka reserves the ids whose upper half is 0 and whose lower half is below this."""
 
-# In the order in which deletions and leaders take these rows.
+# Same lock order as deletions and leader changes.
 _KNOWN = text("""
 SELECT p.partition, p.topic, p.delete_state, greatest(p.highest_leader_epoch, (
   SELECT max(h.leader_epoch) FROM remote_log_epoch h
@@ -48,13 +48,14 @@ SELECT topic_id, partition, version, :now_ms, :now_ms, 'topic created again', :t
 async def attached(
     connection: AsyncConnection, new: NewTopic, partitions: Sequence[PartitionInfo]
 ) -> tuple[PartitionInfo, ...]:
-    """The partitions of a new topic with leader epochs above all that their remote segments were written in.
+    """The partitions of a new topic, with leader epochs above those of their remote segments.
 
-    Takes the rows of the remote partitions until the end of the transaction.
+    Locks the rows of the remote partitions until the end of the transaction.
 
     Raises:
         AlreadyExistsError: another topic has the id.
-        InvalidRequestError: the id cannot be given, or the remote segments are of another name or of more partitions.
+        InvalidRequestError: the id is reserved, or its remote segments have another topic name or
+            more partitions.
         PreconditionError: remote data of the topic is being or was deleted.
     """
     assert new.topic_id is not None

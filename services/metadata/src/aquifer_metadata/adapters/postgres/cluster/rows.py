@@ -53,17 +53,17 @@ class StoredPartition(NamedTuple):
 
 
 def to_uuid(value: KafkaUuid) -> uuid.UUID:
-    """As PostgreSQL keeps it."""
+    """Converts a Kafka id to a PostgreSQL UUID."""
     return uuid.UUID(bytes=value.raw)
 
 
 def from_uuid(value: uuid.UUID) -> KafkaUuid:
-    """As the domain keeps it."""
+    """Converts a PostgreSQL UUID to a Kafka id."""
     return KafkaUuid(value.bytes)
 
 
 def has_id_of(column: ColumnElement[uuid.UUID], ids: Iterable[uuid.UUID]) -> ColumnElement[bool]:
-    """Whether a column holds one of any number of ids: as single parameters a statement takes 65,535 at most."""
+    """Matches a column against an array of ids, avoiding the limit of 65,535 parameters."""
     return column == any_(literal(list(ids), ARRAY(Uuid)))
 
 
@@ -72,7 +72,7 @@ def names_one_of(
     partition: ColumnElement[int],
     named: Collection[TopicPartition],
 ) -> ColumnElement[bool]:
-    """Whether columns name one of any number of partitions."""
+    """Matches columns against any number of partitions."""
     topics = literal([each.topic for each in named], ARRAY(Text))
     numbers = literal([each.partition for each in named], ARRAY(Integer))
     return tuple_(topic_name, partition).in_(select(func.unnest(topics), func.unnest(numbers)))

@@ -18,9 +18,9 @@ from aquifer_metadata.adapters.postgres.remote_log.rows import Columns
 _FINISHED: Final = int(RemotePartitionDeleteState.DELETE_PARTITION_FINISHED)
 _DELETING: Final = RemoteLogSegmentState.DELETE_SEGMENT_STARTED
 _PARTITION_DELETED: Final = "PARTITION_DELETED"
-"""Reason that the deletion of a partition gives when it deletes a segment."""
+"""The history reason for segments deleted with their partition."""
 
-# In the order in which deletions and leaders take these rows.
+# Same lock order as deletions and leader changes.
 _DELETIONS: Final = text("""
 SELECT p.partition, p.topic, p.delete_state, EXISTS (
   SELECT FROM remote_log_segment s WHERE s.topic_id = p.topic_id AND s.partition = p.partition) AS remembered
@@ -42,7 +42,7 @@ SELECT topic_id, partition, version, :now_ms, :now_ms, 'tiering enabled again', 
 
 
 async def check_deletions_finished(connection: AsyncConnection, topic_id: uuid.UUID) -> bool:
-    """Whether partitions of a topic are to be reopened; takes their rows until the end of the transaction.
+    """Whether partitions of a topic are to be reopened; locks their rows until the end of the transaction.
 
     Raises:
         PreconditionError: remote data is still being deleted (INVALID_PARTITION_TRANSITION); metadata keys `from`, `partition`.
@@ -65,7 +65,7 @@ async def reopen(
 def refuse_late_deletion(
     update: RemoteLogSegmentMetadataUpdate, before: RemoteLogSegmentState
 ) -> None:
-    """Keeps the deletion of a partition, which another has finished long ago, from what was copied since.
+    """Stops a late request of a finished partition deletion from deleting newer segments.
 
     Args:
         update: of a segment of a partition that is not being deleted.

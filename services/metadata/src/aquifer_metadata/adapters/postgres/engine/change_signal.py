@@ -48,8 +48,8 @@ class ChangeSignal:
 
         Args:
             database: whose notifications are used.
-            gather_s: for so long changes are gathered into a notification.
-            pause_s: between notifications, or each change of a busy time would have one.
+            gather_s: how long changes are batched into one notification.
+            pause_s: minimum interval between notifications.
         """
         self._database = database
         self._gather_s = gather_s
@@ -80,10 +80,10 @@ class ChangeSignal:
         self._sender.wake()
 
     def subscribe(self, key: str, *, polled: bool = False) -> "Subscription":
-        """Begins to collect changes of a key; a context manager.
+        """Context manager that subscribes to changes of a key.
 
         Args:
-            key: what changes.
+            key: the key to watch.
             polled: after missed notifications, the poll determines whether this key changed.
         """
         return Subscription(self._polled if polled else self._waiting, key)
@@ -157,7 +157,7 @@ class ChangeSignal:
 
 
 class Subscription:
-    """Remembers a change until it is waited for."""
+    """Latches a change until it is awaited."""
 
     def __init__(self, waiting: dict[str, set[asyncio.Event]], key: str) -> None:
         self._waiting = waiting

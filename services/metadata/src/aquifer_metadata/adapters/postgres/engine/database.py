@@ -38,11 +38,11 @@ T = TypeVar("T")
 Work = Callable[[AsyncConnection], Awaitable[T]]
 
 _CONFLICT = frozenset({"40001", "40P01"})
-"""serialization_failure, deadlock_detected: the whole transaction is to be repeated."""
+"""serialization_failure, deadlock_detected: retry the whole transaction."""
 _BUSY = frozenset({"55P03", "57014"})
-"""lock_not_available, query_canceled: a timeout of ours."""
+"""lock_not_available, query_canceled: a lock or statement timeout."""
 _READ_ONLY = "25006"
-"""read_only_sql_transaction: a standby answers; the primary is elsewhere."""
+"""read_only_sql_transaction: the server is a standby."""
 _UNSTORABLE = frozenset({"22021", "22P05", "54000"})
 """character_not_in_repertoire, untranslatable_character: NUL in a text or in JSON. program_limit_exceeded: a key of kilobytes."""
 _SCHEMA = frozenset({"42P01", "42703"})
@@ -68,12 +68,12 @@ class DatabaseOptions:
     Attributes:
         dsn: `postgresql://user:password@host:port/name?...`, as libpq takes it.
         pooling: `transaction` behind a transaction pooler, `session` otherwise; `auto` detects a pooler.
-        pool_size: most connections for statements.
-        pool_wait_s: longest wait for a free one.
-        connect_timeout_s: longest time to connect.
-        statement_timeout_ms: longest time of a statement.
-        lock_timeout_ms: longest wait of a statement for a lock.
-        attempts: tries of a transaction that met a conflict or a lost connection.
+        pool_size: maximum connections for statements.
+        pool_wait_s: timeout for acquiring a connection.
+        connect_timeout_s: connection timeout.
+        statement_timeout_ms: statement timeout.
+        lock_timeout_ms: lock timeout.
+        attempts: maximum attempts after a conflict or a lost connection.
         retry_after_ms: retry delay suggested to callers while PostgreSQL is unavailable.
     """
 
@@ -114,7 +114,7 @@ class Database:
             max_overflow=0,
             pool_timeout=options.pool_wait_s,
             pool_use_lifo=True,
-            # Most work is one reading statement: it should not pay for a transaction nor for switching to none.
+            # Most work is a single read, so autocommit is the default.
             isolation_level="AUTOCOMMIT",
             skip_autocommit_rollback=True,
             hide_parameters=True,
@@ -128,12 +128,12 @@ class Database:
 
     async def __aexit__(self, *exc_info: object) -> None:
         self._pool.close()
-        if self._returns:  # of callers that did not wait for it
+        if self._returns:  # releases whose callers were cancelled
             await asyncio.wait(self._returns, timeout=_RETURN_S)
         await self.engine.dispose()
 
     async def ping(self) -> None:
-        """One round trip; raises like every other use."""
+        """Makes one round trip; raises the usual errors."""
 
         async def select_one(connection: AsyncConnection) -> None:
             await connection.execute(text("SELECT 1"))
@@ -149,11 +149,11 @@ class Database:
         await self.read(send)
 
     async def read(self, work: Work[T]) -> T:
-        """Runs reading statements, each on its own snapshot, without the cost of a transaction."""
+        """Runs queries, each on its own snapshot, without the cost of a transaction."""
         return await self._repeat(work)
 
     async def snapshot(self, work: Work[T]) -> T:
-        """Runs reading statements that all see the same committed state."""
+        """Runs queries that all see the same committed state."""
         return await self._repeat(work, transaction=_SNAPSHOT)
 
     async def write(self, work: Work[T]) -> T:
@@ -161,7 +161,7 @@ class Database:
         return await self._repeat(work, transaction=_WRITE)
 
     async def write_once(self, work: Work[T]) -> T:
-        """Runs one statement that changes something and commits by itself. A lost answer is not asked for again."""
+        """Runs one autocommit write. It is not retried if the response is lost."""
         return await self._repeat(work, commits=True)
 
     async def _repeat(
@@ -212,7 +212,7 @@ class Database:
             raise self._unavailable(f"the database cannot be reached: {error}") from error
 
     async def _give_back(self, connection: AsyncConnection) -> None:
-        """Returns a connection to the pool, also when the caller is cancelled meanwhile: else it would be lost to the pool."""
+        """Returns a connection to the pool even if the caller is cancelled, so that it does not leak."""
         returned = asyncio.create_task(connection.close())
         self._returns.add(returned)
         returned.add_done_callback(self._returned)
@@ -263,12 +263,14 @@ async def _connected(engine: AsyncEngine) -> AsyncConnection:
     try:
         return await engine.connect()
     except asyncio.CancelledError as cancelled:
-        # Frames in a traceback would keep a socket that was being opened, and the server waiting, until they are collected.
+        # Traceback frames would keep a half-open socket alive, and the server waiting, until
+        # collected.
         raise cancelled.with_traceback(None) from None
 
 
 async def _set_apart(connection: AsyncConnection, transaction: Mapping[str, Any]) -> None:
-    """Makes a connection one of transactions until it is returned. Not a matter of the engine, whose callers may be cancelled before they have it.
+    """Makes a connection transactional until it is returned. Done here, not in the engine, whose
+    callers may be cancelled before they receive it.
 
     If interrupted, the connection would otherwise be reused by callers that rely on autocommit.
     """

@@ -11,9 +11,10 @@ from aquifer_metadata.adapters.postgres.engine.tracing import statement_span
 
 
 class DriverStatement:
-    """A reading statement in the driver's own form (`%(name)s`), on a connection of the pool like any other.
+    """A query in the driver's syntax (`%(name)s`), run on a pooled connection.
 
-    It is prepared on each connection from its first use on. Errors are SQLAlchemy's, so that the database treats them alike.
+    It is prepared on first use per connection. It raises SQLAlchemy's errors, so `Database` handles
+    them uniformly.
     """
 
     def __init__(self, text: str) -> None:

@@ -24,7 +24,7 @@ _Labels = tuple[tuple[str, str], ...]
 
 
 class PoolMetrics:
-    """The instruments of a meter, and the pools they look at."""
+    """The instruments of a meter, and the pools they observe."""
 
     def __init__(self, meter: Meter) -> None:
         self._pools: weakref.WeakSet[PoolRecord] = weakref.WeakSet()
@@ -42,20 +42,20 @@ class PoolMetrics:
             meter.create_observable_up_down_counter(name, [self._observer(values)], unit, doc)
 
     def record_of(self, engine: Engine) -> "PoolRecord":
-        """Begins to measure the pool of an engine; until the record is closed or forgotten."""
+        """Measures an engine's pool until the record is closed or dropped."""
         record = PoolRecord(self, engine)
         self._pools.add(record)
         return record
 
     def forget(self, record: "PoolRecord") -> None:
-        """Leaves a pool out from now on."""
+        """Stops reporting a pool."""
         self._pools.discard(record)
 
     def _observer(
         self, values: Callable[["PoolRecord"], dict[_Labels, int]]
     ) -> Callable[[CallbackOptions], Iterable[Observation]]:
         def observe(_options: CallbackOptions) -> Iterable[Observation]:
-            # Pools of one name count together.
+            # Pools with the same name are summed.
             total: Counter[_Labels] = Counter()
             for pool in list(self._pools):
                 total.update(values(pool))
@@ -65,7 +65,7 @@ class PoolMetrics:
 
 
 class PoolRecord:
-    """One pool: `wait` goes around every wait for a connection, everything else is heard from the pool."""
+    """Metrics of one pool. Wrap each checkout in `wait`; the rest comes from pool events."""
 
     def __init__(self, owner: PoolMetrics, engine: Engine) -> None:
         self._owner = owner
@@ -106,7 +106,7 @@ class PoolRecord:
         }
 
     def most(self) -> dict[_Labels, int]:
-        """Most connections that can be open."""
+        """Maximum open connections."""
         return {self._name: self._pool().size()}
 
     def waiting(self) -> dict[_Labels, int]:
@@ -155,4 +155,4 @@ def _declared(metric: Metric) -> tuple[str, str, str]:
 
 
 POOLS: Final = PoolMetrics(metrics.get_meter("aquifer_metadata"))
-"""Those of the process."""
+"""The process-wide instance."""

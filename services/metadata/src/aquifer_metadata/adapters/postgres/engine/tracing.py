@@ -1,6 +1,6 @@
 """A span for each SQL statement.
 
-Our own, because the OpenTelemetry instrumentation of SQLAlchemy refuses the releases of SQLAlchemy from 2.1 on and can
+OpenTelemetry's SQLAlchemy instrumentation does not support SQLAlchemy 2.1 or later, and can
 instrument only one engine of a process.
 """
 
@@ -19,7 +19,7 @@ _MAX_STATEMENT_CHARS: Final = 2000
 
 
 def trace_statements(engine: Engine) -> None:
-    """Makes every statement of an engine a span under whatever span is current; parameters are left out."""
+    """Traces each statement of an engine as a child of the current span, without its parameters."""
     event.listen(engine, "before_cursor_execute", _begin)
     event.listen(engine, "after_cursor_execute", _end)
     event.listen(engine, "handle_error", _fail)

@@ -17,7 +17,7 @@ from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.remote_log.rows import partition_key
 
 _BATCH: Final = 1_000
-"""Partitions asked about by one statement."""
+"""Partitions per statement."""
 
 MOVED: Final = text("""
 SELECT q.number, p.version
@@ -40,7 +40,7 @@ class _Watched:
 
 
 class WatchPoll:
-    """One statement in an interval for every thousand watched partitions; it wakes the watches of those that moved.
+    """Polls watched partitions, a thousand per statement, and wakes the watches of those that changed.
 
     Starts with the first watch and stops with the signal; runs no queries without watchers.
     """
@@ -55,7 +55,7 @@ class WatchPoll:
 
     @contextmanager
     def watching(self, tip: TopicIdPartition, version: int) -> Iterator[None]:
-        """Has a watch woken when its partition moves beyond a version; the watch has subscribed to the signal already."""
+        """Wakes a watch when its partition passes a version. The watch must already be subscribed to the signal."""
         key = partition_signal(tip)
         watched = self._watched.get(key)
         if watched is None:

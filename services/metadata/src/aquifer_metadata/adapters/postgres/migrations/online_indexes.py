@@ -63,5 +63,5 @@ def _outside_of_transactions() -> Iterator[Connection]:
         before = connection.scalar(text("SHOW lock_timeout"))
         connection.execute(_SET_LOCK_TIMEOUT, {"wait": str(wait_ms)})
         yield connection
-        # After a failure the connection is used no more.
+        # The connection is not reused after a failure.
         connection.execute(_SET_LOCK_TIMEOUT, {"wait": before})

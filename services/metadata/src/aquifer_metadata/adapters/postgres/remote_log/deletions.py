@@ -36,7 +36,7 @@ WHERE (delete_state = {_MARKED} OR delete_state = {_STARTED})
 ORDER BY topic_id, partition LIMIT :page_size
 """)
 
-# Rows are taken in the order that `see_leaders` takes them. A row that another transaction adds meanwhile is met as well.
+# Same lock order as `see_leaders`. Rows inserted concurrently are covered too.
 _MARK_TOPIC = text(f"""
 WITH known AS (
   SELECT partition FROM remote_log_partition WHERE topic_id = :topic_id
@@ -70,7 +70,7 @@ class RemoteLogDeletions:
         self._undelete_grace_ms = undelete_grace_ms
 
     async def unfinished(self) -> AsyncIterator[RemotePartitionDeleteMetadata]:
-        """See `RemoteLogMetadataManager.list_partition_deletions`; page by page, in memory one at a time.
+        """See `RemoteLogMetadataManager.list_partition_deletions`; reads one page at a time.
 
         Recently marked partitions are omitted while their deletion can still be undone.
         """
@@ -105,10 +105,11 @@ async def mark_topic(
     trace_id: str,
     reason: str = "topic deleted",
 ) -> int:
-    """Marks the partitions of a topic whose remote data is to go; from the commit on no copy can be added to them.
+    """Marks a topic's remote partitions for deletion; after the commit they accept no new copies.
 
     Args:
-        connection: of the transaction that deletes the topic, before its partitions go, or ends its tiering.
+        connection: the transaction that disables tiering or deletes the topic, before it removes
+            the partitions.
         topic_id: the topic.
         topic: its name.
         tiered: also mark partitions without known segments, since a first copy may be in flight.

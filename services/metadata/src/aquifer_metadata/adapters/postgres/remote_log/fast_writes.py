@@ -67,7 +67,7 @@ RETURNING version
 """)
 """Adds a segment whose id is new to a partition that is known."""
 
-# Ranges of a segment in an epoch that answer lookups and begin inside of it, or before it and reach into it.
+# Referenced ranges of the epoch that overlap the segment.
 _MEETS_ANOTHER: Final = """SELECT FROM mine m CROSS JOIN LATERAL (
       SELECT o.end_offset FROM remote_log_segment_epoch o
       WHERE o.topic_id = %(topic_id)s AND o.partition = %(partition)s AND o.leader_epoch = m.leader_epoch
@@ -110,7 +110,7 @@ SELECT %(topic_id)s, %(partition)s, version, %(now_ms)s, %(segment_id)s, {_START
 FROM taken
 RETURNING version
 """)
-"""Moves a segment from COPY_SEGMENT_STARTED to COPY_SEGMENT_FINISHED, to answer lookups from now on."""
+"""Moves a segment from COPY_SEGMENT_STARTED to COPY_SEGMENT_FINISHED, making it visible to lookups."""
 
 
 async def has_effect(
@@ -125,7 +125,7 @@ async def has_effect(
 
 
 def origin_values(leader_epoch: int | None, trace_id: str, now_ms: int) -> dict[str, Any]:
-    """Parameters of both statements: on whose behalf, in which trace, when."""
+    """Parameters shared by both statements: writer, trace id and time."""
     return {
         "leader_epoch": None if leader_epoch is None else Int4(leader_epoch),
         "trace_id": trace_id,
@@ -153,7 +153,7 @@ def add_values(metadata: RemoteLogSegmentMetadata) -> dict[str, Any]:
 
 
 def is_plain_finish(update: RemoteLogSegmentMetadataUpdate) -> bool:
-    """Whether an update may be one for `FINISH`."""
+    """Whether an update is eligible for `FINISH`."""
     custom_metadata = update.custom_metadata or b""
     return (
         update.state is RemoteLogSegmentState.COPY_SEGMENT_FINISHED
@@ -177,6 +177,6 @@ def _ids(segment_id: RemoteLogSegmentId) -> dict[str, Any]:
     return {
         "segment_id": segment_uuid(segment_id),
         "topic_id": key.topic_id,
-        # One size of integers, or each would make a prepared statement of its own.
+        # Use one integer type, because each type would get its own prepared statement.
         "partition": Int4(key.partition),
     }

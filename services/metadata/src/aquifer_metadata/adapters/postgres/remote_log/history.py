@@ -42,7 +42,7 @@ SELECT * FROM known WHERE segment IS NOT NULL ORDER BY (segment ->> 'start_offse
 
 
 class RemoteLogHistoryReader:
-    """Reads the history; for people, not for the paths of data."""
+    """Reads the history for inspection; not on the data path."""
 
     def __init__(self, database: Database) -> None:
         self._database = database
@@ -50,7 +50,7 @@ class RemoteLogHistoryReader:
     async def segments_at(
         self, tip: TopicIdPartition, timestamp_ms: int
     ) -> AsyncIterator[RemoteLogSegmentMetadata]:
-        """Segments that were not gone, in the states of then, by start offset.
+        """The segments and their states at a past time, by start offset.
 
         Raises:
             OffsetOutOfRangeError: the history does not reach back that far.

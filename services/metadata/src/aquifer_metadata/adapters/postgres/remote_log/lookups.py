@@ -61,7 +61,7 @@ class LookupRequest(NamedTuple):
 
 
 class RemoteLogLookups:
-    """Finds segments by offset, several callers with one statement when they ask at the same time."""
+    """Finds segments by offset, batching concurrent lookups into one statement."""
 
     def __init__(self, database: Database) -> None:
         self._database = database
@@ -69,7 +69,8 @@ class RemoteLogLookups:
             self._ask,
             most_at_once=_MOST_AT_ONCE,
             most_together=_MOST_TOGETHER,
-            # A value that the driver refuses. What the database says of itself is true for all.
+            # A value that the driver rejects affects one request; a database failure affects the
+            # whole batch.
             is_of_one=lambda error: not isinstance(error, AquiferError),
         )
 

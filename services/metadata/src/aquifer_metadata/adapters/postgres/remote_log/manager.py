@@ -43,7 +43,7 @@ _DAY_MS = 24 * 3600 * 1000
 class PostgresRemoteLogMetadataManager(RemoteLogMetadataManager):
     """Segment metadata in PostgreSQL; the process keeps no state.
 
-    Any number of processes may stand on one database. The database and the signal are the caller's to close.
+    Any number of processes may share a database. The caller closes the database and the signal.
     """
 
     def __init__(
@@ -60,18 +60,18 @@ class PostgresRemoteLogMetadataManager(RemoteLogMetadataManager):
         prune_batch: int = 1000,
         undelete_grace_ms: int = 0,
     ) -> None:
-        """Prepares the manager.
+        """Does no I/O.
 
         Args:
             database: with the schema of this service.
             signal: wakes watches, here and in other processes.
-            clock: of the history.
-            trace_id: trace of the work at hand, for the history; empty for none.
+            clock: for history timestamps.
+            trace_id: returns the current trace id, for the history; empty for none.
             page_size: segments read at once.
             watch_poll_s: interval at which watches poll for missed notifications.
-            forget_batch: segments forgotten in one transaction.
-            history_ms: age at which changes may leave the history.
-            prune_batch: changes looked at in one transaction for that.
+            forget_batch: segments purged per transaction.
+            history_ms: retention of the history.
+            prune_batch: history entries examined per pruning transaction.
             undelete_grace_ms: how long a partition stays marked before its deletion is due.
         """
         self._database = database
@@ -220,7 +220,7 @@ class PostgresRemoteLogMetadataManager(RemoteLogMetadataManager):
         """Do nothing: the metadata is kept."""
 
     async def is_ready(self, topic_id_partition: TopicIdPartition) -> bool:
-        """Whether PostgreSQL answers: one round trip, whatever the number of segments."""
+        """Whether PostgreSQL responds: one round trip, whatever the number of segments."""
         try:
             await self._database.ping()
         except UnavailableError:
@@ -238,4 +238,4 @@ class PostgresRemoteLogMetadataManager(RemoteLogMetadataManager):
         return await self._reads.history(segment_id)
 
     async def close(self) -> None:
-        """Nothing of its own to release."""
+        """No-op: the caller owns the resources."""

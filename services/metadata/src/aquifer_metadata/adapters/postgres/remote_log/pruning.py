@@ -14,8 +14,9 @@ logger = structlog.get_logger(__name__)
 
 _GONE: Final = int(RemoteLogSegmentState.DELETE_SEGMENT_FINISHED)
 
-# A line stays as long as it says how things stood at any time within the period: the newest of a segment that is not gone, and the one
-# that was the newest when the period began. So listings of past times stay whole, and so does what a watch begins with.
+# An entry is kept while it describes the state at any time within the retention period: the newest
+# entry of an existing segment, and the one that was newest at the start of the period.
+# Point-in-time listings and a watch's initial state therefore stay complete.
 PRUNE: Final = text(f"""
 WITH batch AS (
   SELECT sequence, topic_id, partition, version, timestamp_ms, segment_id, to_state, delete_state, earliest_log_offset
@@ -55,9 +56,9 @@ class RemoteLogPruning:
 
         Args:
             database: with the schema of this service.
-            clock: that the history was written by.
-            kept_ms: age at which a change may be forgotten.
-            batch_size: lines of history looked at in one transaction.
+            clock: the clock of the history timestamps.
+            kept_ms: age at which a change may be pruned.
+            batch_size: entries examined per transaction.
         """
         self._database = database
         self._clock = clock
@@ -65,9 +66,9 @@ class RemoteLogPruning:
         self._batch_size = batch_size
 
     async def prune(self) -> int:
-        """Goes through the history once, from its beginning up to what is young; returns how many lines went.
+        """Scans the history up to the retention period and returns the number of entries deleted.
 
-        Any replica may do it at any time: another's batches are simply found done. One that is cut off leaves whole batches.
+        Safe to run on several replicas concurrently. Each batch is atomic.
         """
         before_ms = self._clock.now_ms() - self._kept_ms
         after, total = 0, 0

@@ -109,7 +109,7 @@ _MATCHES_PER_READ = 32
 
 
 class RemoteLogReads:
-    """The reading half of the metadata of remote segments."""
+    """Reads remote segment metadata."""
 
     def __init__(self, database: Database, *, page_size: int) -> None:
         self._database = database
@@ -123,9 +123,9 @@ class RemoteLogReads:
     async def segments(
         self, tip: TopicIdPartition, leader_epoch: int | None = None, *, from_offset: int = 0
     ) -> AsyncIterator[RemoteLogSegmentMetadata]:
-        """See `RemoteLogMetadataManager.list_remote_log_segments`; page by page, in memory one at a time.
+        """See `RemoteLogMetadataManager.list_remote_log_segments`; reads one page at a time.
 
-        Without leader epoch from an offset on, see `SegmentListings`.
+        A listing without a leader epoch can start at an offset; see `SegmentListings`.
         """
         pages = (
             self._pages(tip, from_offset)
@@ -178,7 +178,7 @@ class RemoteLogReads:
                     return found
             if len(rows) < _MATCHES_PER_READ:
                 return None
-            # Not a number of rows: those before may be deleted meanwhile.
+            # Keyset pagination, because earlier rows may be deleted concurrently.
             after = {
                 "after_start": found.start_offset,
                 "after_end": found.end_offset,

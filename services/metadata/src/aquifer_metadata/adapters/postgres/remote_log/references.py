@@ -1,8 +1,9 @@
 """Tracks the segments that serve lookups: finished ones not covered by another in the epoch (Kafka's RemoteLogMetadataCache).
 
-Kafka keeps the copy that was finished last unless an older one reaches further, and forgets what it displaced. We keep flags
-on everything: a copy covers another when it holds all its offsets and more, or the same and was finished later. When a
-covering copy is deleted, what it covered answers again.
+Kafka keeps the copy that was finished last unless an older one reaches further, and forgets what it
+displaced. We keep flags on everything: a copy covers another when it holds all its offsets and
+more, or the same and was finished later. When a covering copy is deleted, the copies that it
+covered become visible again.
 """
 
 from collections.abc import Iterable, Mapping
@@ -75,7 +76,7 @@ WHERE topic_id = :topic_id AND partition = :partition AND leader_epoch = :leader
 
 
 async def reference(connection: AsyncConnection, values: Mapping[str, Any]) -> None:
-    """Makes a finished segment answer lookups, and raises the highest offsets of its epochs.
+    """Makes a finished segment visible to lookups, and raises the highest offsets of its epochs.
 
     Args:
         values: of `segment_values`, with `version`, the partition's version of this change.
@@ -85,7 +86,7 @@ async def reference(connection: AsyncConnection, values: Mapping[str, Any]) -> N
 
 
 async def unreference(connection: AsyncConnection, values: Mapping[str, Any]) -> None:
-    """Makes a segment answer no more; finished ones that it covered answer again."""
+    """Hides a segment from lookups, and restores the finished segments that it covered."""
     await connection.execute(_UNREFERENCE, values)
     rows = (await connection.execute(_UNCOVERED, values)).mappings().all()
     again = [

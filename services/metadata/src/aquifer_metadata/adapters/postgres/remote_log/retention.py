@@ -1,8 +1,8 @@
 """Plans remote retention in SQL, following Kafka's RLMExpirationTask.
 
-They say what `aquifer_core.retention.plan_retention` says, and a property test holds the two together. Segments stay in the
-database: only those that are chosen travel. Of a partition with very many segments all are weighed, page by page; then those
-that expire are found from the oldest upwards.
+The result equals `aquifer_core.retention.plan_retention`, as a property test checks. Only the
+selected segments leave the database. For a large partition, one paged pass sums the sizes, and a
+second finds the expired segments, oldest first.
 """
 
 import uuid
@@ -35,7 +35,7 @@ from aquifer_metadata.adapters.postgres.remote_log.rows import (
 )
 
 _EXPIRY_GROWTH: Final = 8
-"""Segments behind the first that stays need not be looked at, so that the walk to it begins with small steps."""
+"""The scan stops at the first retained segment, so it starts with small pages and grows them."""
 
 _NO_OFFSET: Final = -1
 
@@ -47,10 +47,11 @@ class RetentionSizes:
     """Batch sizes of retention queries.
 
     Attributes:
-        whole: partitions of fewer segments, nearly all, are decided with one statement.
-        page: segments that a statement looks at, so that it ends well within its time limit.
-        first_step: segments that are looked at first for what has expired: most often little has since the last time.
-        candidates: the oldest of a large backlog, as many as a message holds; the rest is chosen again when these are gone.
+        whole: partitions with fewer segments are planned in one statement.
+        page: segments per statement, to stay well within the statement timeout.
+        first_step: size of the first expiry page; usually few segments have expired since the last
+            run.
+        candidates: maximum candidates per plan, to fit in a message; later runs select the rest.
     """
 
     whole: int = 20_000
@@ -70,7 +71,7 @@ class _Survey:
     chosen: "_Chosen"
 
     def go_on(self, rows: _Rows, size: int) -> None:
-        """Takes a page in, of at least `size` segments unless it is the last."""
+        """Consumes a page of at least `size` segments unless it is the last."""
         share, segments, last_start, covered = rows[0][:4]
         self.remote_bytes += share
         self.after = _later(self.after, last_start)
@@ -89,7 +90,7 @@ class _Survey:
 
 @dataclass(slots=True, kw_only=True)
 class _Expiry:
-    """The walk from the oldest segment upwards, to the first that stays."""
+    """State of the scan from the oldest segment to the first retained one."""
 
     total_bytes: int
     after: int = _NO_OFFSET
@@ -101,7 +102,7 @@ class _Expiry:
     chosen: "_Chosen"
 
     def go_on(self, rows: _Rows, size: int) -> None:
-        """Takes a page in, of at least `size` segments unless it is the last."""
+        """Consumes a page of at least `size` segments unless it is the last."""
         moved_to, segments, last_start, covered, chosen, freed, stopped = rows[0][:7]
         self.moved_to = _later(self.moved_to, moved_to)
         self.after = _later(self.after, last_start)
@@ -125,7 +126,7 @@ class _Expiry:
 
 @dataclass(slots=True)
 class _Chosen:
-    """The first candidates: by class, within a class by offset, of unfinished deletions by the time of their last attempt."""
+    """The first candidates, ordered by class and then offset; unfinished deletions by last attempt."""
 
     tip: TopicIdPartition
     most: int
@@ -149,14 +150,14 @@ class _Chosen:
 
     @property
     def last_class(self) -> int:
-        """The last class that later pages are still asked for."""
+        """The last class still needed from later pages."""
         if len(self.found) < self.most or self.found[-1][0] == UNFINISHED:
             return UNFINISHED
         return self.found[-1][0] - 1
 
 
 class RemoteLogRetention:
-    """Decides, and changes nothing. No statement looks at more than a page, whatever the number of segments."""
+    """Plans retention, read-only. No statement reads more than a page of segments."""
 
     def __init__(self, database: Database, sizes: RetentionSizes | None = None) -> None:
         self._database = database
@@ -189,7 +190,7 @@ class RemoteLogRetention:
     async def _pages(
         self, connection: AsyncConnection, tip: TopicIdPartition, values: Mapping[str, Any]
     ) -> tuple[_Chosen, int, int]:
-        """Candidates, bytes and the new log start; all pages as of one moment, since sizes of different ones do not belong together."""
+        """Candidates, total size and new log start, from one snapshot so that the sizes are consistent."""
         await connection.begin()
         chosen = _Chosen(tip, self._sizes.candidates)
         survey = _Survey(chosen=chosen)
@@ -197,7 +198,7 @@ class RemoteLogRetention:
         while not survey.ended:
             rows = await SURVEY.rows(connection, {**page, **survey.parameters()})
             survey.go_on(rows, self._sizes.page)
-        # Only now the size of all of it is known.
+        # The total size is known only now.
         expiry = _Expiry(total_bytes=survey.remote_bytes, chosen=chosen)
         step = self._sizes.first_step
         while not expiry.ended:

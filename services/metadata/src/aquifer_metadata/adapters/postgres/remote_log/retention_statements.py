@@ -113,7 +113,9 @@ survey AS MATERIALIZED (
     array_agg(class) FILTER (WHERE class <= %(last_class)s) AS classes,
     array_agg(CASE class WHEN {UNFINISHED} THEN event_timestamp_ms ELSE 0 END) FILTER (WHERE class <= %(last_class)s) AS tried
   FROM survey_classed)"""
-"""Sizes, and what goes whatever the size. A segment from before the lineage is in no epoch of it, so that it does not expire as well."""
+"""Sizes, and the deletions that do not depend on size. A segment older than the lineage is in none
+of its epochs, so it is not selected twice.
+"""
 
 _EXPIRY = f"""expiry_pieces AS NOT MATERIALIZED (
   {_PIECES}
@@ -168,7 +170,7 @@ _EXPIRED = f"""SELECT segment_id, {_EXPIRED_CLASS} AS class, 0::bigint AS tried_
 
 
 def _statement(parts: tuple[str, ...], results: str, source: str, chosen: str) -> DriverStatement:
-    """`results` of the one row of `source`, beside each chosen segment in the order of classes, and of offsets or last attempts."""
+    """Joins `results` from the single row of `source` to each selected segment, in candidate order."""
     return DriverStatement(f"""
 WITH {", ".join((_QUESTION, *parts))},
 chosen AS MATERIALIZED ({chosen} ORDER BY class, tried_ms, number LIMIT %(max_candidates)s)
@@ -184,7 +186,7 @@ SURVEY: Final = _statement(
     "survey t",
     _OTHERS,
 )
-"""A page of segments: what they weigh, and which go whatever the size of the log."""
+"""The size of a page of segments, and its deletions that do not depend on the log's size."""
 
 EXPIRY: Final = _statement(
     (
@@ -196,7 +198,7 @@ EXPIRY: Final = _statement(
     "expiry t",
     _EXPIRED,
 )
-"""A page of segments: which of them are too old, too much or below the log start, when all of the log weighs `total_bytes`."""
+"""The segments of a page that expire by time, size or log start, given the log's `total_bytes`."""
 
 PLAN: Final = _statement(
     (
@@ -209,4 +211,4 @@ PLAN: Final = _statement(
     "survey t, expiry x",
     f"{_OTHERS} UNION ALL {_EXPIRED}",
 )
-"""Both at once, of a partition whose segments fit into one page."""
+"""Both in one statement, for a partition that fits in one page."""

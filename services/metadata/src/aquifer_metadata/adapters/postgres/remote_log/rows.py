@@ -12,7 +12,7 @@ from sqlalchemy import RowMapping
 
 FACT_COLUMNS = """s.segment_id, s.start_offset, s.end_offset, s.broker_id, s.max_timestamp_ms, s.event_timestamp_ms,
  s.segment_size_bytes, s.state, s.leader_epochs, s.leader_epoch_offsets, s.custom_metadata, s.txn_index_empty"""
-"""What `segment_from_row` needs of a segment table called `s`."""
+"""The columns that `segment_from_row` needs, from a segment table aliased `s`."""
 
 FACT_COLUMN_NAMES = tuple(name.strip().removeprefix("s.") for name in FACT_COLUMNS.split(","))
 """The same as keys of a row."""
@@ -97,5 +97,5 @@ def segment_from_row(tip: TopicIdPartition, row: Columns) -> RemoteLogSegmentMet
 
 
 def gone_segment_row(gone: Mapping[str, Any], changing: Mapping[str, Any]) -> dict[str, Any]:
-    """The row of a segment that history kept as JSON, with the changing part as it was after one of its events."""
+    """Rebuilds a deleted segment's row from its JSON in the history, as of one event."""
     return {**gone, "segment_id": uuid.UUID(gone["segment_id"]), **changing}

@@ -69,7 +69,7 @@ _NO_SEGMENT: Final = SegmentRun(segments=(), may_have_transactions=False)
 
 
 class RunRequest(NamedTuple):
-    """A partition, a leader epoch, an offset and how far to look."""
+    """A partition, a leader epoch, an offset and a size limit."""
 
     tip: TopicIdPartition
     leader_epoch: int
@@ -78,7 +78,7 @@ class RunRequest(NamedTuple):
 
 
 class RemoteLogRuns:
-    """Finds runs, several callers with one statement when they ask at the same time."""
+    """Finds segment runs, batching concurrent requests into one statement."""
 
     def __init__(self, database: Database) -> None:
         self._database = database
@@ -86,7 +86,8 @@ class RemoteLogRuns:
             self._ask,
             most_at_once=_MOST_AT_ONCE,
             most_together=_MOST_TOGETHER,
-            # A value that the driver refuses. What the database says of itself is true for all.
+            # A value that the driver rejects affects one request; a database failure affects the
+            # whole batch.
             is_of_one=lambda error: not isinstance(error, AquiferError),
         )
 

@@ -17,8 +17,8 @@ _FINISHED = int(RemoteLogSegmentState.COPY_SEGMENT_FINISHED)
 _FORGOTTEN = int(RemotePartitionDeleteState.DELETE_PARTITION_FINISHED)
 _NO_VERSION: Final = -1
 
-# Segments are only counted where the caller does not know the version: one look into the primary key is all that an unchanged
-# partition costs.
+# Segments are counted only if the version has changed, so an unchanged partition costs one primary
+# key lookup.
 SUMMARIES: Final = DriverStatement(f"""
 SELECT coalesce(p.version, 0), CASE WHEN p.delete_state IS DISTINCT FROM {_FORGOTTEN} THEN p.earliest_log_offset END, s.segments, s.unfinished, s.oldest_ms, s.highest_end,
   e.epochs, e.highest
@@ -45,7 +45,7 @@ ORDER BY q.number
 
 
 class RemoteLogSummaries:
-    """Counts, and changes nothing."""
+    """Computes partition summaries, read-only."""
 
     def __init__(self, database: Database) -> None:
         self._database = database

@@ -19,7 +19,7 @@ _NO_ID: Final = uuid.UUID(bytes=KafkaUuid.ZERO.raw)
 _TARGETS: Final = """unnest(CAST(:topics AS text[]), CAST(:topic_ids AS uuid[]), CAST(:partitions AS int[]))
  AS q (topic, topic_id, partition)"""
 
-# In an order that is the same for all, so that two operators never wait for each other.
+# A fixed order avoids deadlocks.
 _PAUSE: Final = text(f"""
 INSERT INTO task_pause (topic, topic_id, partition, since_ms, paused_by, reason)
 SELECT q.topic, q.topic_id, q.partition, :since_ms, :paused_by, :reason FROM {_TARGETS}

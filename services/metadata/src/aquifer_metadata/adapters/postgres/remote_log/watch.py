@@ -159,7 +159,7 @@ class RemoteLogWatch:
 
 
 def _change(tip: TopicIdPartition, row: Columns) -> PartitionChange | None:
-    """A line of the history as a change; None for a segment that was forgotten together with its partition."""
+    """Converts a history entry to a change; None if the segment was purged with its partition."""
     if row["segment_id"] is None:
         return _partition_change(row)
     if row["segment"] is None:

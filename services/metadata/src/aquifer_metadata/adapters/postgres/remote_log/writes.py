@@ -38,7 +38,7 @@ _NO_EPOCH = -1
 
 
 class RemoteLogWrites:
-    """The writing half of the metadata of remote segments."""
+    """Writes remote segment metadata."""
 
     def __init__(
         self, database: Database, signal: ChangeSignal, clock: Clock, trace_id: Callable[[], str]
@@ -89,7 +89,7 @@ class RemoteLogWrites:
             before = None if forgotten else await _find(connection, segment_id)
             if before is None:
                 last = await _last_state(connection, segment_id, tip)
-                # Its row may be there for a moment longer.
+                # Its row may not be purged yet.
                 gone = forgotten and last is not None
                 lifecycle.check_update_of_unknown(
                     update, _State.DELETE_SEGMENT_FINISHED if gone else last
@@ -156,7 +156,7 @@ class RemoteLogWrites:
         await self._write(tip, work)
 
     async def see_leaders(self, leaders: Mapping[TopicIdPartition, int]) -> None:
-        """Fences older leaders; in one order, so that two callers cannot lock each other out."""
+        """Fences older leaders, locking rows in a fixed order to avoid deadlocks."""
         rows = [
             {**partition_key(tip).values, "topic": tip.topic, "leader_epoch": leaders[tip]}
             for tip in sorted(leaders)
@@ -175,7 +175,7 @@ class RemoteLogWrites:
         tip: TopicIdPartition,
         leader_epoch: int | None,
     ) -> bool:
-        """Makes a plain change; False: it is not one, and nothing has changed."""
+        """Tries the single-statement path; False if it did not apply and changed nothing."""
         values |= plain.origin_values(leader_epoch, self._trace_id(), self._clock.now_ms())
         key = partition_key(tip)
         turn = self._turns.get(key) or self._turns.setdefault(key, asyncio.Lock())
@@ -204,7 +204,7 @@ class RemoteLogWrites:
 async def _take(
     connection: AsyncConnection, tip: TopicIdPartition, leader_epoch: int | None
 ) -> Columns:
-    """Takes the partition's row, fences older leaders, and returns the row with the version of this change."""
+    """Locks the partition's row, fences older leaders, and returns the row with the version of this change."""
     values = partition_key(tip).values | {
         "topic": tip.topic,
         "leader_epoch": _NO_EPOCH if leader_epoch is None else leader_epoch,
@@ -235,7 +235,7 @@ async def _apply(
 async def _deletion_before(
     connection: AsyncConnection, partition: Columns, values: Mapping[str, Any]
 ) -> RemotePartitionDeleteState | None:
-    """The state of a deletion. One that finished before tiering was enabled again answers late calls as it did."""
+    """The state of a deletion. Late calls still see one that finished before tiering was re-enabled."""
     state = _delete_state(partition)
     if state is None and await connection.scalar(statements.DELETED_BEFORE, values):
         return _FORGOTTEN
@@ -245,7 +245,7 @@ async def _deletion_before(
 async def _find(
     connection: AsyncConnection, segment_id: RemoteLogSegmentId
 ) -> RemoteLogSegmentMetadata | None:
-    """The segment, None also when another partition has its id."""
+    """The segment; None if it is missing or belongs to another partition."""
     values = {"segment_id": segment_uuid(segment_id)}
     row = (await connection.execute(statements.FIND, values)).mappings().one_or_none()
     if row is None or _tip(row, segment_id.topic_id_partition) is None:
@@ -254,7 +254,7 @@ async def _find(
 
 
 async def _check_known(connection: AsyncConnection, added: RemoteLogSegmentMetadata) -> None:
-    """Accepts a repeat, refuses an id that is or was in use."""
+    """Accepts a retry; rejects any other reuse of an id."""
     values = {"segment_id": segment_uuid(added.segment_id)}
     row = (await connection.execute(statements.FIND, values)).mappings().one_or_none()
     if row is not None:
@@ -278,7 +278,7 @@ async def _last_state(
 
 
 def _tip(row: Columns, tip: TopicIdPartition) -> TopicIdPartition | None:
-    """The partition, if the row is of it."""
+    """The partition, if the row belongs to it."""
     key = partition_key(tip)
     return tip if (row["topic_id"], row["partition"]) == (key.topic_id, key.partition) else None
 
