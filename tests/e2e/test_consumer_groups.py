@@ -4,12 +4,18 @@ import asyncio
 import time
 
 import pytest
-from confluent_kafka import Consumer, KafkaException
+from confluent_kafka import Consumer, KafkaError, KafkaException
 from fixtures.kafka_traffic import Record, produce, records_of
 from fixtures.suite import E2E_GROUP, RunningSuite
 from fixtures.tiered_topic import MakeTopic
 
 pytestmark = pytest.mark.xdist_group(E2E_GROUP)
+
+REBALANCING = (
+    KafkaError._NO_OFFSET,
+    KafkaError.REBALANCE_IN_PROGRESS,
+    KafkaError.ILLEGAL_GENERATION,
+)
 
 Seen = list[tuple[int, int]]
 
@@ -25,7 +31,6 @@ class Member:
                 "group.id": group,
                 "auto.offset.reset": "earliest",
                 "enable.auto.commit": False,
-                "session.timeout.ms": 6000,
                 "heartbeat.interval.ms": 500,
                 "log_level": 0,
             }
@@ -51,7 +56,7 @@ class Member:
                 assert partition is not None
                 assert offset is not None
                 self.seen.append((partition, offset))
-        if messages:
+        if any(message.error() is None for message in messages):
             self._commit()
 
     def close(self) -> None:
@@ -62,7 +67,7 @@ class Member:
         try:
             self._consumer.commit(asynchronous=False)
         except KafkaException as error:
-            if not error.args[0].retriable():
+            if not error.args[0].retriable() and error.args[0].code() not in REBALANCING:
                 raise
 
 
