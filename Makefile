@@ -65,7 +65,7 @@ check: lint types imports protos-check docs-check ## All checks
 
 ##@ Test
 test: setup ## All but the soak and image tests, against real PostgreSQL, a real S3 server and real Kafka clients
-	$(RUN) $(BIN)/pytest -n $(JOBS) --dist loadgroup --reruns $(RERUNS) -rfERs $(ARGS)
+	$(RUN) $(BIN)/pytest -n $(JOBS) --dist loadgroup --no-loadscope-reorder --reruns $(RERUNS) -rfERs $(ARGS)
 test-unit: setup ## Tests without servers
 	$(RUN) $(BIN)/pytest tests/unit tests/property $(ARGS)
 test-e2e: setup ## End-to-end tests with real processes and Kafka clients

@@ -6,10 +6,11 @@ import pytest
 from aquifer_standalone.kafka.cluster import KafkaSettings
 from aquifer_standalone.stack import StackSettings
 from fixtures.differential import Probe, assert_same
+from fixtures.scheduling import group_fixture
 from fixtures.suite import running_suite
 
 
-@pytest.fixture(scope="session")
+@group_fixture
 def both_brokers(kafka_installation, tmp_path_factory):
     shared = {
         "auto.create.topics.enable": "false",
