@@ -24,9 +24,10 @@ _LIMITS: Final = TypeAdapter(dict[Work, _Limit])
 
 
 class LimitsFile:
-    """Keeps limits as a JSON file has them: `{"copy": {"bytes_per_s": 104857600, "concurrency": 8}, "verify": {"concurrency": 1}}`.
+    """Applies the limits in a JSON file: `{"copy": {"bytes_per_s": 104857600, "concurrency": 8},
+    "verify": {"concurrency": 1}}`.
 
-    Kinds of work are copy, fetch, verify and delete. What is not given is not limited.
+    Kinds of work are copy, fetch, verify and delete. Omitted kinds are unlimited.
     """
 
     def __init__(self, path: Path, limits: WorkLimits) -> None:
@@ -35,10 +36,10 @@ class LimitsFile:
         self._applied: bytes | None = None
 
     async def reload(self) -> None:
-        """Apply the file if it is another one than before. Idempotent.
+        """Apply the file if it has changed.
 
         Raises:
-            InvalidConfigurationError: it cannot be read or is refused; the limits stay as they are.
+            InvalidConfigurationError: the file is unreadable or invalid; the limits are unchanged.
         """
         try:
             data = self._path.read_bytes()

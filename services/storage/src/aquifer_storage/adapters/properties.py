@@ -20,7 +20,7 @@ class Properties:
         self._read: set[str] = set(_PASSED_ALONG)
 
     def text(self, key: str, default: str | None = None) -> str:
-        """A text; without a default it must be given and not be empty."""
+        """A string; required and non-empty unless there is a default."""
         self._read.add(key)
         value = self._values.get(key, default)
         if value is None or (not value and default is None):
@@ -42,7 +42,7 @@ class Properties:
         return text == "true"
 
     def refuse_the_rest(self) -> None:
-        """Refuse properties that were given and not read."""
+        """Reject any properties that were not read."""
         for key in self._values:
             if key not in self._read:
                 raise refused(key, f"unknown property {key}; remove it")

@@ -11,7 +11,7 @@ _T = TypeVar("_T")
 
 
 class WorkerThreads:
-    """A pool of threads for calls that block; each call must have a deadline of its own."""
+    """A thread pool for blocking calls; each call needs its own timeout."""
 
     def __init__(self, count: int, name: str) -> None:
         self.count = count
@@ -20,7 +20,8 @@ class WorkerThreads:
     async def run(self, call: Callable[_P, _T], *args: _P.args, **kwargs: _P.kwargs) -> _T:
         """Run a call in a thread and return what it returns.
 
-        A call that has begun cannot be stopped: cancellation waits for its end, so that nothing the call uses is taken from it.
+        A running call cannot be interrupted. Cancellation waits for it, so that its resources stay
+        valid.
         """
         context = contextvars.copy_context()
         work = self._pool.submit(lambda: context.run(call, *args, **kwargs))

@@ -13,22 +13,22 @@ from aquifer_storage.domain.transform.envelope import WrappedKey
 
 
 class HeldChunks(Protocol):
-    """Stored bytes of chunks, held nearer than the store. Never raises: what fails is not there."""
+    """A local cache of stored chunk bytes. Never raises: a failure is a miss."""
 
     async def get(self, key: ChunkKey) -> bytes | None:
-        """The bytes; they may be damaged."""
+        """The cached bytes, which may be corrupt."""
         ...
 
     def put(self, key: ChunkKey, data: bytes) -> None:
-        """Hold bytes that were verified, sooner or later or not at all."""
+        """Cache verified bytes, asynchronously and best effort."""
         ...
 
     async def drop(self, key: ChunkKey) -> None:
-        """Hold a chunk no longer."""
+        """Evict a chunk."""
         ...
 
     async def forget(self, segment_id: KafkaUuid) -> None:
-        """Hold nothing of a segment any longer."""
+        """Evict all chunks of a segment."""
         ...
 
     async def close(self) -> None:
@@ -41,7 +41,8 @@ class ObjectInfo:
     """A listed object.
 
     Attributes:
-        modified_ms: when it was written, by the store's clock. For an upload in parts that may be when it began.
+        modified_ms: when it was written, by the store's clock. For a multipart upload that may be
+            when it began.
     """
 
     key: str
@@ -55,7 +56,7 @@ class Written(IntEnum):
     NOT = 0
     YES = 1
     CONFIRMED = 2
-    """The store has said of this very body, by a checksum, that it has just that."""
+    """The store confirmed the checksum of this body."""
 
 
 class ObjectUpload(Protocol):
@@ -67,28 +68,28 @@ class ObjectUpload(Protocol):
     async def put_part(self, number: int, data: Buffer) -> None:
         """Write part `number`, from 1. Idempotent.
 
-        The data is not touched any more when this returns or raises, also on cancellation.
+        The data is not accessed after this returns, raises or is cancelled.
         """
         ...
 
     async def complete(self) -> bool:
-        """Make the object visible, its parts in the order of their numbers, unless there is one; false when there is.
+        """Assemble the parts in order and publish the object; false if it already exists.
 
         After a response was lost, false may also mean that this very call has made it.
         """
         ...
 
     async def abort(self) -> None:
-        """Forget every part. Idempotent."""
+        """Discard all parts. Idempotent."""
         ...
 
 
 class ObjectStore(Protocol):
     """Objects under keys.
 
-    Every method raises `RemoteStorageUnavailableError` when the store does not respond in time or refuses
-    load, after retries, and `RemoteResourceNotFoundError` only when the store said that the object is not
-    there.
+    Every method raises `RemoteStorageUnavailableError` when the store does not respond in time or
+    is throttling, after retries, and `RemoteResourceNotFoundError` only when the store reports that
+    the object does not exist.
     """
 
     async def put(self, key: str, data: Buffer) -> Written:
@@ -96,7 +97,7 @@ class ObjectStore(Protocol):
         ...
 
     async def create(self, key: str, data: Buffer, *, sha256: str | None = None) -> Written:
-        """Write an object unless there is one; `Written.NOT` when there is one.
+        """Write a new object; `Written.NOT` if it already exists.
 
         After a response was lost, that may also mean that this very call has written it.
 
@@ -108,15 +109,15 @@ class ObjectStore(Protocol):
         ...
 
     async def replace(self, key: str, data: Buffer, *, found: bytes) -> Written:
-        """Write an object in place of the one that was found; `Written.NOT` when another or none is there by now.
+        """Replace an object; `Written.NOT` if it has changed or is missing.
 
-        After a response was lost, that may also mean that this very call has written it. A store without
-        conditional writes is looked at just before.
+        After a lost response, `Written.NOT` may also mean that this call wrote it. Without
+        conditional writes, the object is checked just before.
 
         Args:
             key: the object.
             data: its bytes.
-            found: the bytes to replace, few.
+            found: the expected current content; must be small.
         """
         ...
 
@@ -129,7 +130,7 @@ class ObjectStore(Protocol):
         ...
 
     async def get(self, key: str, position: int = 0, length_bytes: int | None = None) -> bytes:
-        """Read a range of an object; fewer bytes when it ends before."""
+        """Read a range, truncated at the object's end."""
         ...
 
     def read(
@@ -137,7 +138,7 @@ class ObjectStore(Protocol):
     ) -> AsyncGenerator[bytes, None]:
         """Read adjacent ranges with one request, sequentially, as they are asked for.
 
-        A range that reaches past the object's end comes short. Closing the iterator ends the
+        A range that reaches past the object's end is truncated. Closing the iterator ends the
         transfer.
         """
         ...
@@ -151,7 +152,7 @@ class ObjectStore(Protocol):
         ...
 
     async def delete(self, keys: Sequence[str]) -> None:
-        """Delete objects, in this order. Idempotent: what is not there is deleted."""
+        """Delete objects in order. Missing objects are ignored."""
         ...
 
     def list_objects(self, prefix: str) -> AsyncIterator[ObjectInfo]:
@@ -159,7 +160,7 @@ class ObjectStore(Protocol):
         ...
 
     async def check(self) -> None:
-        """Return when the store can be used, raise when it cannot."""
+        """Raise if the store is unusable."""
         ...
 
     async def close(self) -> None:
@@ -187,13 +188,13 @@ class TestedStore(StoreClock, Protocol):
         ...
 
     async def refuses_damage(self, key: str) -> bool:
-        """Whether an object that came other than it was sent is refused; writes one if not."""
+        """Whether the store rejects a corrupt upload; if not, the object is written."""
         ...
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StoredChunk:
-    """The stored form of a chunk: its bytes in pieces, and what was done to them."""
+    """The stored form of a chunk: its bytes in pieces, and the transforms applied."""
 
     pieces: list[Buffer]
     is_compressed: bool = False
@@ -203,7 +204,8 @@ class StoredChunk:
 class KeyRing(Protocol):
     """Key-encryption keys; what a KMS provider implements.
 
-    Wrapped keys name the key that wrapped them. Calls may be made concurrently; each has a deadline of its own.
+    Wrapped keys name the key that wrapped them. Calls may be made concurrently; each has its own
+    deadline.
     """
 
     async def active_key_id(self) -> str:
@@ -223,13 +225,13 @@ class KeyRing(Protocol):
         """Unwrap a data key.
 
         Raises:
-            PreconditionError: the key is missing or another one (ENCRYPTION_KEY_UNAVAILABLE).
+            PreconditionError: the key is missing or wrong (ENCRYPTION_KEY_UNAVAILABLE).
             UnavailableError: the provider does not respond.
         """
         ...
 
     async def check(self) -> None:
-        """Return when new data keys can be wrapped, raise when they cannot."""
+        """Raise if new data keys cannot be wrapped."""
         ...
 
     async def close(self) -> None:

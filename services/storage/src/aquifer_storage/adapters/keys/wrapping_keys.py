@@ -32,7 +32,7 @@ class WrappingKey(ABC):
 
     @abstractmethod
     def unwrap(self, wrapped: bytes) -> bytes | None:
-        """Unwrap a data key; none when another key wrapped it, or when this is only the half that wraps."""
+        """Unwrap a data key; None if another key wrapped it, or this is only a public key."""
 
 
 class RsaWrappingKey(WrappingKey):
@@ -82,7 +82,7 @@ def parse_wrapping_key(content: bytes, where: str) -> WrappingKey:
     """Parse a key: PEM of an RSA private or public key, or 32 bytes in base64 for AES.
 
     Raises:
-        InvalidConfigurationError: it is neither; the text never has the content.
+        InvalidConfigurationError: it is neither; the message never includes the key.
     """
     with suppress(ValueError):  # Binary content is rejected below.
         content = "\n".join(map(str.strip, decode_edited_text(content).split("\n"))).encode()

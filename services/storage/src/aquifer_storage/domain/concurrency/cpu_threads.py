@@ -19,10 +19,10 @@ class CpuThreads:
         self._pool = ThreadPoolExecutor(self.count, thread_name_prefix="cpu")
 
     async def run(self, call: Callable[_P, _T], *args: _P.args, **kwargs: _P.kwargs) -> _T:
-        """Run a call in a thread. When cancelled, a call that has begun ends by itself; its response is dropped."""
+        """Run a call in a thread. If cancelled, a running call completes and its result is discarded."""
         loop = asyncio.get_running_loop()
         return await loop.run_in_executor(self._pool, partial(call, *args, **kwargs))
 
     def close(self) -> None:
-        """Take no more calls. Idempotent."""
+        """Stop accepting calls. Idempotent."""
         self._pool.shutdown(wait=False, cancel_futures=True)

@@ -12,7 +12,7 @@ R = TypeVar("R")
 async def in_order(
     things: AsyncIterator[T], work: Callable[[T], Coroutine[None, None, R]], at_once: int
 ) -> AsyncGenerator[R, None]:
-    """Yield the result of the work on each thing; up to `at_once` are worked on, and no further thing is taken meanwhile.
+    """Process up to `at_once` items concurrently and yield the results in order.
 
     Close the generator: that ends what is in progress. So does the first work that raises.
     """

@@ -10,7 +10,9 @@ from aquifer_storage.domain.ports import ObjectInfo, ObjectStore, ObjectUpload, 
 
 
 class LimitedObjectStore:
-    """Another store behind limits; implements `domain.ports.ObjectStore`. Deletions count as such, whatever they are made for."""
+    """Applies limits to another store; implements `domain.ports.ObjectStore`. Deletions always use
+    the delete limit.
+    """
 
     def __init__(self, objects: ObjectStore, limits: WorkLimits, work: Work) -> None:
         self._objects = objects
@@ -24,13 +26,13 @@ class LimitedObjectStore:
             return await self._objects.put(key, data)
 
     async def create(self, key: str, data: Buffer, *, sha256: str | None = None) -> Written:
-        """Write an object unless there is one."""
+        """Write an object unless it exists."""
         async with self._gate.request():
             await self._gate.pay(len(data))
             return await self._objects.create(key, data, sha256=sha256)
 
     async def replace(self, key: str, data: Buffer, *, found: bytes) -> Written:
-        """Write an object in place of the one that was found."""
+        """Replace an object if it is unchanged."""
         async with self._gate.request():
             await self._gate.pay(len(data))
             return await self._objects.replace(key, data, found=found)
@@ -92,7 +94,7 @@ class LimitedObjectStore:
             yield found
 
     async def check(self) -> None:
-        """Return when the store can be used; never waits for other work."""
+        """Check that the store is usable, bypassing the limits."""
         await self._objects.check()
 
     async def close(self) -> None:
@@ -101,7 +103,7 @@ class LimitedObjectStore:
 
 
 class _LimitedUpload:
-    """An upload behind limits; implements `domain.ports.ObjectUpload`."""
+    """Applies limits to an upload; implements `domain.ports.ObjectUpload`."""
 
     def __init__(self, upload: ObjectUpload, gate: WorkGate) -> None:
         self._upload = upload
@@ -114,10 +116,10 @@ class _LimitedUpload:
             await self._upload.put_part(number, data)
 
     async def complete(self) -> bool:
-        """Make the object visible unless there is one."""
+        """Complete the upload unless the object exists."""
         async with self._gate.request():
             return await self._upload.complete()
 
     async def abort(self) -> None:
-        """Forget every part; never waits, since it makes room."""
+        """Abort the upload, bypassing the limits because it frees resources."""
         await self._upload.abort()

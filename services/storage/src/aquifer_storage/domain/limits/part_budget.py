@@ -22,7 +22,7 @@ class PartBuffer:
 
     @property
     def size_bytes(self) -> int:
-        """Room, filled or not."""
+        """The buffer's capacity."""
         return len(self._buffer)
 
     @property
@@ -36,12 +36,12 @@ class PartBuffer:
         return memoryview(self._buffer)[: self.filled_bytes]
 
     def take_memory(self) -> bytearray:
-        """Return what it was made of, which is another buffer's from now on."""
+        """Detach and return the memory, for reuse by another buffer."""
         memory, self._buffer = self._buffer, bytearray()
         return memory
 
     def fill(self, data: memoryview) -> int:
-        """Copy as much as there is room for; returns how much that was."""
+        """Copy as much as fits; returns the number of bytes."""
         taken = min(len(data), len(self._buffer) - self.filled_bytes)
         end = self.filled_bytes + taken
         self._buffer[self.filled_bytes : end] = data[:taken]
@@ -96,14 +96,14 @@ class PartBudget:
             raise
 
     def release(self, buffer: PartBuffer) -> None:
-        """Give a buffer back; it must not be used any more."""
+        """Release a buffer, which must not be used afterwards."""
         self._total.release(buffer.size_bytes)
         self._spare.append(buffer.take_memory())
         self._note_idle()
 
     @property
     def spare_bytes(self) -> int:
-        """Memory that is kept for buffers to come."""
+        """Memory retained for reuse."""
         return sum(map(len, self._spare))
 
     @asynccontextmanager
@@ -133,7 +133,7 @@ class PartBudget:
         return True
 
     def give_back(self, size_bytes: int) -> None:
-        """End what `try_reserve` began."""
+        """Release a reservation made by `try_reserve`."""
         self._reservable_bytes += size_bytes
         self._total.release(size_bytes)
 
@@ -148,7 +148,7 @@ class PartBudget:
                 del self._spare[number]
                 self._fit_spare()
                 return spare
-        self._spare.clear()  # of other sizes than what is wanted now
+        self._spare.clear()  # spare buffers of other sizes
         return bytearray(size_bytes)
 
     def _fit_spare(self) -> None:

@@ -25,7 +25,8 @@ class WorkLimit:
     """Limit of one kind of work in one process.
 
     Attributes:
-        bytes_per_s: bytes of objects sent and received; none: no limit. Up to one second's worth may come at once.
+        bytes_per_s: bytes of objects sent and received; none: no limit. Allows a burst of one
+            second.
         concurrency: requests to the store in progress at once; none: no limit.
     """
 
@@ -47,7 +48,7 @@ class WorkLimits:
         return self._gates[work]
 
     def apply(self, limits: Mapping[Work, WorkLimit]) -> None:
-        """Change the limits now, also for what waits already; kinds that are not given have none."""
+        """Apply new limits, including to waiting requests; omitted kinds are unlimited."""
         for work, gate in self._gates.items():
             gate.change(limits.get(work, UNLIMITED))
 

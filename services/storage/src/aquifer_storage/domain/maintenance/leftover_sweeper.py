@@ -47,10 +47,10 @@ class _Group:
 
 
 class LeftoverSweeper:
-    """Sweeps by age, which is by the store's clock alone.
+    """Deletes leftover objects by age, using only the store's clock.
 
-    A segment with a manifest is never touched, whatever else of it is missing or damaged; nor are keys that name no segment's
-    object. Any number of processes may sweep one store.
+    A segment with a manifest is never touched, even if incomplete or corrupt, and neither are
+    non-segment keys. Any number of processes may sweep one store.
     """
 
     def __init__(
@@ -67,8 +67,8 @@ class LeftoverSweeper:
         Args:
             objects: the store.
             store_clock: its clock.
-            keys: of segments.
-            older_than_s: what is older may go; at least twice as long as a copy may take.
+            keys: the key layout.
+            older_than_s: minimum age for deletion; at least twice the copy timeout.
             metadata: protects live segments whose manifest was lost.
         """
         self._metadata = metadata
@@ -112,7 +112,7 @@ class LeftoverSweeper:
         return True
 
     async def _groups(self) -> AsyncIterator[_Group]:
-        """Objects by segment; those of one segment follow each other in the order of keys."""
+        """Groups objects by segment; a segment's keys are adjacent in the listing."""
         group: _Group | None = None
         async for listed in self._objects.list_objects(self._keys.prefix):
             base = self._keys.base_of(listed.key)

@@ -57,8 +57,8 @@ class Rewrapper:
 
         Raises:
             RemoteResourceNotFoundError: the segment is not in the store.
-            CorruptSegmentError: its manifest is damaged.
-            PreconditionError: a key is not there.
+            CorruptSegmentError: its manifest is corrupt.
+            PreconditionError: a key is missing.
             ConcurrentUpdateError: others rewrap it repeatedly.
         """
         for _ in range(_ATTEMPTS):
@@ -70,7 +70,7 @@ class Rewrapper:
         )
 
     async def _attempt(self, metadata: RemoteLogSegmentMetadata) -> Rewrapped | None:
-        """Rewrap the manifest as it is now; none when it was replaced or deleted meanwhile."""
+        """Rewrap the current manifest; None if it was replaced or deleted concurrently."""
         try:
             data, stored = await self._manifests.read_encoded(self._keys.of(metadata))
         except RemoteResourceNotFoundError as error:
@@ -100,8 +100,8 @@ class Rewrapper:
     async def _withdraw_if_deleted(self, metadata: RemoteLogSegmentMetadata) -> None:
         """Delete the manifest again when another process deleted the segment meanwhile, in a store without conditional writes.
 
-        A deletion takes manifest, indexes, log and then the manifest once more. So either it takes this one as well, or the log is
-        gone by now.
+        A deletion removes the manifest, indexes, log, and then the manifest again. So either it
+        removes this manifest too, or the log is already deleted.
         """
         keys = self._keys.of(metadata)
         if await self._objects.size_bytes(keys.log) is None:

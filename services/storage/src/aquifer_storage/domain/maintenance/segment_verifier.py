@@ -25,9 +25,9 @@ MANIFEST_PART = "manifest"
 
 
 class SegmentVerifier:
-    """Verifies one segment; damage becomes findings. Reads past every cache.
+    """Verifies one segment, bypassing all caches, and reports corruption as findings.
 
-    Only the store itself not answering is raised, the segment not being there, and its key not being there.
+    Raises only if the store is unavailable, or the segment or its key is missing.
     """
 
     def __init__(
@@ -48,7 +48,7 @@ class SegmentVerifier:
         self._threads = threads
 
     async def verify(self, metadata: RemoteLogSegmentMetadata) -> AsyncIterator[VerifyProgress]:
-        """Yield progress with what was found; see `RemoteStorageManager.verify_segment`."""
+        """Yield progress and findings; see `RemoteStorageManager.verify_segment`."""
         keys = self._keys.of(metadata)
         try:
             stored = await self._manifests.read(keys)
@@ -111,7 +111,7 @@ class SegmentVerifier:
     async def _verify_log(
         self, segment: ReadableSegment, manifest: Manifest
     ) -> AsyncGenerator[tuple[int, tuple[VerifyFinding, ...]], None]:
-        """Read the log in requests of several chunks; yield bytes read and what was found."""
+        """Read the log in requests of several chunks; yield bytes read and findings."""
         key = self._keys.of(segment.metadata).log
         found_bytes = await self._objects.size_bytes(key)
         if found_bytes is None:
@@ -187,7 +187,7 @@ def _manifest_findings(
 def _readable(
     manifest: Manifest, bundle: bytes, transform: SegmentTransform
 ) -> ReadableSegment | None:
-    """Return the segment with its chunk table; none when that is damaged, which is a finding already."""
+    """Return the segment with its chunk table; None if the table is corrupt, which is already reported."""
     location = manifest.parts[BundlePart.REMOTE_LOG_INDEX]
     data = bundle[location.position : location.position + location.size_bytes]
     try:

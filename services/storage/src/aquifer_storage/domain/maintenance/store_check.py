@@ -26,13 +26,13 @@ class Outcome(StrEnum):
 
     OK = "ok"
     DEGRADED = "degraded"
-    """The service works without it, at a price that the text names."""
+    """The service works without the feature; the message describes the cost."""
     FAILED = "failed"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CheckResult:
-    """One check. `number` counts from 1 up to `total`; with a store that cannot be reached the others are left out."""
+    """Result of check `number` (from 1) of `total`. An unreachable store skips the remaining checks."""
 
     name: str
     outcome: Outcome
@@ -43,7 +43,7 @@ class CheckResult:
 
 
 class CheckFailedError(Exception):
-    """The store does not do what is needed; the text says what it does instead."""
+    """The store failed a check; the message describes its behaviour."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,10 +52,10 @@ class CheckContext:
 
     Attributes:
         objects: the store.
-        tested: the same store, as only a check asks it.
+        tested: the same store's diagnostic interface.
         clock: ours.
-        all_checks: begin of the keys of all checks, those of others and of before included.
-        folder: begin of the keys that this check may use.
+        all_checks: key prefix shared by all runs.
+        folder: key prefix of this run.
     """
 
     objects: ObjectStore
@@ -76,12 +76,12 @@ class CheckContext:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Check:
-    """One thing that is asked of a store.
+    """A check of one store feature.
 
     Attributes:
-        name: for people and programs.
+        name: stable identifier.
         run: returns what was found, or raises `CheckFailedError`.
-        without: what it means to be without; none: the store cannot be used.
+        without: the consequence of lacking the feature; None if it is required.
     """
 
     name: str
@@ -137,7 +137,7 @@ class StoreCheck:
         except TimeoutError:
             message = f"timed out after {self._deadline_s:.0f} s"
             outcome = Outcome.FAILED
-        except Exception as error:  # whatever a store does is a result
+        except Exception as error:  # any store failure is reported as a result
             message = _text(error)
             outcome = Outcome.FAILED if check.without is None else Outcome.DEGRADED
         if outcome is Outcome.DEGRADED:

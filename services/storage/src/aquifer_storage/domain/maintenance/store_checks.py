@@ -69,7 +69,7 @@ async def _ranged_reads(bench: CheckContext) -> str:
 
 
 async def _checksums(bench: CheckContext) -> str:
-    """Bodies of several sizes come back with the digest they went in with."""
+    """Bodies of several sizes round-trip with the same digest."""
     for size in (0, 1, 4095, 65_537, 3 * _MIB + 1):
         key, data = bench.key(f"o{size}"), os.urandom(size)
         await bench.objects.put(key, data)
@@ -82,7 +82,7 @@ async def _checksums(bench: CheckContext) -> str:
 
 
 async def _damaged_bodies(bench: CheckContext) -> str:
-    """Whether the store looks at checksums of what it gets: a segment leaves its broker's disk once the store has it."""
+    """Whether the store verifies upload checksums; brokers delete a segment once it is stored."""
     await bench.objects.put(bench.key("o"), b"sound")
     _expect(
         await bench.tested.refuses_damage(bench.key("damaged")),

@@ -16,7 +16,7 @@ from aquifer_storage.domain.manifest.model import BundlePart, Manifest, PartLoca
 from aquifer_storage.domain.transform.envelope import Envelope, WrappedKey
 
 FORMAT_VERSION: Final = 2
-"""The newest that is read. What needs no newer one is written as version 1, which earlier services read as well."""
+"""The newest readable version. Version 1 is written where possible, for older services."""
 LARGEST_MARK_BYTES: Final = 512
 """Size threshold: failed-copy markers are smaller, manifests larger."""
 _WITHOUT_BUNDLE: Final = 1
@@ -61,7 +61,7 @@ def encode_manifest(manifest: Manifest) -> bytes:
 
 
 def with_envelope(data: bytes, envelope: Envelope) -> bytes:
-    """Replace the envelope of an encoded manifest and nothing else: what this version does not know of stays."""
+    """Replace only the envelope of an encoded manifest, preserving unknown fields."""
     document = json.loads(data)
     document.pop(_CHECKSUM, None)
     document[_ENCRYPTION] = _encryption_document(envelope)
@@ -71,13 +71,14 @@ def with_envelope(data: bytes, envelope: Envelope) -> bytes:
 def encode_abandoned(reason: str) -> bytes:
     """Encode the marker that a failed copy writes at the manifest's key before cleaning up.
 
-    It makes another copy of the same segment id fail, which might else write its manifest between the check and the deletion.
+    It fails any other copy of the segment id, which could otherwise write its manifest between the
+    check and the deletion.
     """
     return _dumped({"format_version": _WITHOUT_BUNDLE, _ABANDONED: reason})
 
 
 def decode_manifest(data: bytes, key: str) -> Manifest | None:
-    """Decode a manifest; none for one that says its copy was abandoned.
+    """Decode a manifest; None for a tombstone.
 
     Raises:
         CorruptSegmentError: the document is malformed or contradicts itself.
@@ -231,7 +232,7 @@ def _dumped(document: Mapping[str, object]) -> bytes:
 
 
 def _checksummed(document: Mapping[str, object]) -> bytes:
-    """Encode a document with its checksum, the SHA-256 of what it is without, as its last field."""
+    """Encode a document and append its SHA-256 as the last field."""
     plain = _dumped(document)
     return plain.removesuffix(_END) + _end_with(hashlib.sha256(plain).hexdigest())
 

@@ -1,6 +1,7 @@
 """Custom segment metadata: the chunk table or its location.
 
-It saves the read of the manifest before the first read of a segment, and of a segment with few chunks the read of the table too.
+It saves a manifest request on a segment's first read, and for a small segment the chunk table
+request too.
 """
 
 import struct
@@ -49,7 +50,7 @@ def decode_location(custom_metadata: bytes | None) -> RemoteLogIndexLocation | N
 
 
 def encode_chunks(metadata: RemoteLogSegmentMetadata, table: RemoteLogIndex) -> bytes | None:
-    """Encode a table of few chunks that are not sealed; none for others.
+    """Encode a small table of unencrypted chunks; None for any other.
 
     After version int8 and crc int32, the CRC-32C of the segment id and what follows: of each chunk first and last offset from the
     segment's start int32, length in the log int32, stored length int32, CRC-32C of the stored bytes int32, flags int8.
@@ -75,8 +76,8 @@ def encode_chunks(metadata: RemoteLogSegmentMetadata, table: RemoteLogIndex) -> 
 def decode_chunks(metadata: RemoteLogSegmentMetadata) -> RemoteLogIndex | None:
     """Decode an inline chunk table; None if it must be found through the manifest.
 
-    Timestamps are not in it. The checksum holds the segment id, so that what was made for another segment, by something else or
-    damaged is not taken for its table.
+    Timestamps are omitted. The checksum covers the segment id, so foreign or corrupt data is never
+    mistaken for this segment's table.
     """
     custom = metadata.custom_metadata
     if custom is None or len(custom) <= _CHUNKS_HEAD.size:

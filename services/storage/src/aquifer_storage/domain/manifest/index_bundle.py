@@ -66,7 +66,7 @@ def check_indexes(metadata: RemoteLogSegmentMetadata, data: LogSegmentData) -> N
 
 
 def index_bytes(data: LogSegmentData) -> int:
-    """Return how much a broker's indexes of a segment take."""
+    """Return the total size of a segment's indexes."""
     parts = (
         data.offset_index,
         data.time_index,
@@ -83,7 +83,9 @@ def build_bundle(
     chunks: RemoteLogIndex,
     transform: SegmentTransform,
 ) -> IndexBundle:
-    """Build the bundle of a copy, each part sealed on its own. A transaction index without entries is left out, as if it were absent."""
+    """Build the bundle of a copy, each part encrypted separately. A transaction index without
+    entries is left out, as if it were absent.
+    """
     contents: dict[BundlePart, bytes | None] = {
         BundlePart.OFFSET_INDEX: data.offset_index,
         BundlePart.TIME_INDEX: data.time_index,
@@ -114,7 +116,7 @@ def opened_part(
     """Return the original bytes of a part, checked against the manifest.
 
     Raises:
-        CorruptSegmentError: they are damaged.
+        CorruptSegmentError: they are corrupt.
     """
     data = transform.open_part(part, stored)
     if hashlib.sha256(data).hexdigest() == location.sha256:

@@ -63,7 +63,7 @@ class JsonFields:
         return value
 
     def boolean(self, name: str) -> bool:
-        """A truth value."""
+        """A boolean field."""
         value = self._field(name)
         if not isinstance(value, bool):
             raise self._refused(name, "true or false")

@@ -65,8 +65,8 @@ class Manifest:
         metadata: as it was when copied.
         log: the `.log` object.
         parts: the index bundle.
-        encryption: how chunks and indexes are sealed; none when they are not.
-        writer_version: what wrote the segment.
+        encryption: the encryption envelope; None if unencrypted.
+        writer_version: version of the writer.
         bundle: the stored index bundle if it is inline; None if it is a separate object.
     """
 

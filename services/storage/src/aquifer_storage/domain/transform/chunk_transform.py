@@ -30,14 +30,14 @@ _PART_NUMBERS = {part: number for number, part in enumerate(BundlePart)}
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SegmentTransform:
-    """Compresses and seals for one segment, and back. Its methods take time and are called in threads.
+    """Compresses, encrypts and decodes one segment's data. CPU-bound: call its methods in threads.
 
     Attributes:
         segment_id: the segment.
-        cipher: seals; none when the segment is not encrypted.
-        envelope: what the manifest says of the cipher; of a new copy, what it would have said at its begin.
-        codec: compression of new chunks. What is read says itself whether it is compressed.
-        level: of the compression.
+        cipher: None if the segment is not encrypted.
+        envelope: the manifest's envelope; for a new copy, the one created at its start.
+        codec: compression of new chunks. Stored chunks carry their own flag.
+        level: compression level.
     """
 
     segment_id: KafkaUuid
@@ -53,11 +53,11 @@ class SegmentTransform:
 
     @property
     def overhead_bytes(self) -> int:
-        """Most bytes by which the stored form of a chunk or part is longer than the original."""
+        """Maximum growth of a chunk or part when it is stored."""
         return 0 if self.cipher is None else TAG_BYTES
 
     def encode(self, number: int, chunk: Chunk) -> StoredChunk:
-        """Make the stored form of a chunk. Call it once for each number.
+        """Encode a chunk for storage. Call it only once per number.
 
         A chunk of which most was compressed by its producer is not compressed again.
         """
@@ -73,7 +73,7 @@ class SegmentTransform:
         return StoredChunk(pieces=[sealed], is_compressed=is_compressed, is_encrypted=True)
 
     def decode(self, number: int, entry: RemoteLogIndexEntry, data: bytes) -> bytes:
-        """Make the original bytes of a chunk.
+        """Decode a stored chunk.
 
         Raises:
             CorruptSegmentError: the bytes are not this chunk of this segment.
@@ -94,11 +94,11 @@ class SegmentTransform:
         return opened
 
     def seal_part(self, part: BundlePart, data: bytes) -> Buffer:
-        """Make the stored form of an index part. Call it once for each part."""
+        """Encode an index part for storage. Call it only once per part."""
         return data if self.cipher is None else self.cipher.seal(_place_of(part), [data])
 
     def open_part(self, part: BundlePart, data: bytes) -> bytes:
-        """Make the original bytes of an index part.
+        """Decode a stored index part.
 
         Raises:
             CorruptSegmentError: the bytes are not this part of this segment.

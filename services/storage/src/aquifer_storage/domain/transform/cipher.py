@@ -51,7 +51,7 @@ class ContentPosition:
 
 
 class SegmentCipher:
-    """Seals and opens with the data key of one segment. May be used by many threads at once."""
+    """Encrypts and decrypts with one segment's data key. Thread-safe."""
 
     def __init__(self, data_key: bytes, segment_id: KafkaUuid) -> None:
         self.data_key = data_key

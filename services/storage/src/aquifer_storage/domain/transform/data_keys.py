@@ -21,7 +21,7 @@ from aquifer_storage.domain.transform.zstd_codec import NO_CODEC
 
 
 class SegmentTransforms:
-    """Makes the transform of a segment; unwrapped data keys used last are kept in memory."""
+    """Creates segment transforms, with an LRU cache of unwrapped data keys."""
 
     def __init__(self, key_ring: KeyRing | None, options: StorageOptions) -> None:
         self.key_ring = key_ring
@@ -40,7 +40,7 @@ class SegmentTransforms:
         return self.key_ring is None and self._options.of_topic(topic).codec == NO_CODEC
 
     async def begin(self, metadata: RemoteLogSegmentMetadata) -> SegmentTransform:
-        """Return the transform of a new copy, with a data key of its own.
+        """Return the transform of a new copy, with a new data key.
 
         Raises:
             PreconditionError: the active key cannot be used.
@@ -63,7 +63,8 @@ class SegmentTransforms:
     async def envelope_of(self, transform: SegmentTransform) -> Envelope | None:
         """Return the envelope for the manifest of a copy, with the data key wrapped by the key that is active now.
 
-        A copy may take hours. By its end the key that was active at its begin may have been retired: no manifest named it.
+        A copy may take hours, and the key that was active at its start may have been retired
+        because no manifest named it.
 
         Raises:
             PreconditionError: the active key cannot be used.
@@ -79,7 +80,7 @@ class SegmentTransforms:
         """Return the transform that reads a segment.
 
         Raises:
-            PreconditionError: the key that wrapped the segment's data key is not there.
+            PreconditionError: the key that wrapped the segment's data key is missing.
         """
         if envelope is None:
             return SegmentTransform(segment_id=segment_id)
@@ -92,7 +93,7 @@ class SegmentTransforms:
         """Return a segment's data key.
 
         Raises:
-            PreconditionError: the key that wrapped it is not there, or the cipher is not known.
+            PreconditionError: the key that wrapped it is missing, or the cipher is not known.
         """
         if envelope.cipher != CIPHER:
             raise PreconditionError(
@@ -106,7 +107,7 @@ class SegmentTransforms:
         """Return the key ring.
 
         Raises:
-            PreconditionError: there is none.
+            PreconditionError: no key ring is configured.
         """
         if self.key_ring is None:
             raise key_unavailable(

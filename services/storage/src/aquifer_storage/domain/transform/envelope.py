@@ -15,7 +15,7 @@ class WrappedKey:
 
     Attributes:
         key_id: the key-encryption key.
-        algorithm: how it wraps, as its provider names it.
+        algorithm: the provider's name for the wrapping algorithm.
         data: the wrapped data key.
     """
 
@@ -29,8 +29,8 @@ class Envelope:
     """Encryption parameters of a segment.
 
     Attributes:
-        cipher: how its chunks and indexes are sealed.
-        key: the data key that seals them.
+        cipher: the cipher of its chunks and indexes.
+        key: the wrapped data key.
     """
 
     key: WrappedKey

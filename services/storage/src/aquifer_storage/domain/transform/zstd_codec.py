@@ -19,7 +19,8 @@ _SAMPLE_BYTES: Final = 16 * 1024
 def compress(pieces: Sequence[Buffer], level: int) -> list[bytes] | None:
     """Compress pieces as one; none when that saves less than one part in 32 (3 %).
 
-    Large pieces are judged by a sample first, so that what does not shrink costs little. Releases the interpreter lock.
+    Large inputs are sampled first, so incompressible data costs little. Releases the interpreter
+    lock.
     """
     size_bytes = sum(len(piece) for piece in pieces)
     if (
@@ -58,7 +59,7 @@ def _sample(pieces: Sequence[Buffer], size_bytes: int) -> bytes:
 def decompress(data: Buffer, size_bytes: int) -> bytes | None:
     """Decompress a frame of a known size; none when it is not such a frame.
 
-    The size in the frame is compared before memory is spent on it. Releases the interpreter lock.
+    The size in the frame is checked before memory is allocated. Releases the interpreter lock.
     """
     try:
         if zstandard.frame_content_size(data) != size_bytes:

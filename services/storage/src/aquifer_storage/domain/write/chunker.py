@@ -28,7 +28,7 @@ class Chunk:
     Attributes:
         position: where the chunk starts in the log.
         compressed_bytes: how much of it is in batches that their producer compressed.
-        pieces: its bytes, not joined; they stay as they are.
+        pieces: its bytes, as immutable pieces.
     """
 
     position: int
@@ -47,7 +47,7 @@ class Chunk:
 
 
 class Chunker:
-    """Takes a log in pieces of any size and gives chunks.
+    """Splits a log, fed in pieces of any size, into chunks.
 
     A chunk ends at the first batch boundary at or after the chunk size. Read-only pieces are kept, not
     copied; others are copied, as their owner may write to them again. Only a batch that is in several pieces
@@ -94,7 +94,7 @@ class Chunker:
         return chunk
 
     def _extend_cut_batch(self, view: memoryview) -> int:
-        """Add what the cut batch lacks; returns how many bytes were taken."""
+        """Extend the partial batch; returns the number of bytes consumed."""
         start = 0
         while start < len(view) and (missing := self._missing_bytes()):
             taken = view[start : start + missing]
@@ -104,7 +104,7 @@ class Chunker:
         return start
 
     def _missing_bytes(self) -> int:
-        """Bytes that the cut batch lacks, or that its header lacks while it is cut too."""
+        """Bytes needed to complete the partial batch, or first its header."""
         have = len(self._cut_batch)
         if have < BATCH_HEADER_BYTES:
             return BATCH_HEADER_BYTES - have
@@ -115,7 +115,7 @@ class Chunker:
         return LOG_OVERHEAD_BYTES + int(length)
 
     def _check_claimed_size(self) -> None:
-        """Refuse a batch longer than the log before memory is spent on it."""
+        """Reject a batch longer than the log before allocating memory for it."""
         if len(self._cut_batch) < BATCH_HEADER_BYTES:
             return
         claimed = self._claimed_size_bytes()
@@ -141,7 +141,7 @@ class Chunker:
         self._check_claimed_size()
 
     def _headers(self, view: memoryview) -> Iterator[tuple[BatchHeader, int, int]]:
-        """Batches by their fields, checked: objects of batches would cost as much again in logs of small ones."""
+        """Validated batch headers. Creating batch objects would double the cost for small batches."""
         try:
             for header, start, end in iter_headers(view):
                 check_crc(view[start:end], header)

@@ -11,11 +11,11 @@ from aquifer_core.errors import DeadlineExceededError
 async def copy_deadline(timeout_s: float) -> AsyncIterator[None]:
     """Bounds a copy; no copy that took longer succeeds.
 
-    The time is looked at once more at the end: a process that was stopped in the meantime may find its last answer and the end of
-    its time together.
+    The deadline is checked again at the end, because a suspended process may see its last response
+    and its timeout together.
 
     Raises:
-        DeadlineExceededError: the time is over.
+        DeadlineExceededError: the deadline expired.
     """
     loop = asyncio.get_running_loop()
     end_s = loop.time() + timeout_s

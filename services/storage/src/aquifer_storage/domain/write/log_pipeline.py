@@ -68,7 +68,8 @@ class LogPipeline:
         """Copy the log and make its object visible.
 
         Raises:
-            CorruptRecordError: it is not a sequence of whole, sound record batches whose offsets rise.
+            CorruptRecordError: the log is not a sequence of complete, valid batches with increasing
+                offsets.
             InvalidRequestError: its size is not the announced one.
         """
         try:

@@ -12,7 +12,7 @@ _COMPARED_BYTES: Final = 1 << 20
 
 
 async def is_stored(objects: ObjectStore, key: str, data: Buffer) -> bool:
-    """Whether an object begins with some bytes, read piece by piece; false also when it is not there."""
+    """Whether an object starts with the given bytes; false if it does not exist."""
     view = memoryview(data)
     pieces = [view[at : at + _COMPARED_BYTES] for at in range(0, len(view), _COMPARED_BYTES)]
     stored = objects.read(key, 0, [len(piece) for piece in pieces])
