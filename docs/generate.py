@@ -54,7 +54,7 @@ def _tests_by_requirement() -> dict[str, list[str]]:
 
 
 def errors_page() -> str:
-    """Every error reason with its documentation from the contract."""
+    """Every error reason with its documentation from the .proto file."""
     text = (ROOT / "protos/aquifer/errors/v1/error_reason.proto").read_text()
     entries = re.findall(r"((?:  //.*\n)+)  ERROR_REASON_([A-Z_]+) = (\d+);", text)
     lines = [
@@ -67,7 +67,7 @@ def errors_page() -> str:
 
 
 def why_page() -> str:
-    """Every answer of `aquifer why` with its documentation from the contract."""
+    """Every reason of `aquifer why` with its documentation from the .proto file."""
     text = (ROOT / "protos/aquifer/manager/v1/remote_log_manager_service.proto").read_text()
     entries = re.findall(r"((?:  //.*\n)+)  WHY_REASON_([A-Z_]+) = (\d+);", text)
     lines = [

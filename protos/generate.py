@@ -1,4 +1,4 @@
-"""Generates the typed Python of the contracts; the only caller of protoc.
+"""Generates typed Python from the .proto files; the only caller of protoc.
 
 python protos/generate.py            writes gen/python
 python protos/generate.py --check    fails when gen/python is not what the contracts say

@@ -1,4 +1,4 @@
-"""Prints what members need from outside the project, for an image layer that changes only with their pyproject.toml.
+"""Prints the packages' third-party requirements, for an image layer that changes only with their pyproject.toml.
 
 python deploy/docker/third_party.py protos libs/core libs/rpc services/storage
 """

@@ -32,7 +32,9 @@ _EXIT_CONFIGURATION: Final = 2
 
 
 def main(argv: Sequence[str] | None = None) -> NoReturn:
-    """Runs a broker node; exit code 0 after a clean stop, 2 with one line for a refused configuration, 1 otherwise."""
+    """Runs a broker node; exit code 0 after a clean stop, 2 with one line for an invalid
+    configuration, 1 otherwise.
+    """
     arguments = _parser().parse_args(argv)
     keep_freed_memory()
     try:

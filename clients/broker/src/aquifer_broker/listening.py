@@ -29,7 +29,7 @@ def inter_broker_listener(config: BrokerConfig) -> tuple[str, str]:
 async def listen(
     starting: AsyncExitStack, dispatch: Dispatch, config: BrokerConfig, tls: ListenerTls | None
 ) -> dict[str, KafkaServer]:
-    """Opens every listener, by name; `starting` closes them. `tls` is there when one of them is of SSL."""
+    """Opens every listener, by name; `starting` closes them. `tls` is set if any uses SSL."""
     if tls is not None:
         await starting.enter_async_context(
             SupervisedLoop("TLS files of listeners", tls.look, interval_s=tls.interval_s)

@@ -3,9 +3,10 @@
 Executed as a file by a bare interpreter (`-S -E -s`), hence only the standard library and nothing of this package. A
 hook between fork and exec would be simpler and is not safe in a process with threads; this program is single-threaded.
 
-PARENT is the supervisor's process id. UID and GID are -1 to stay who we are. With KEEP = 1 the command keeps,
-as an unprivileged user, root's right to pass folders (capabilities(7), CAP_DAC_OVERRIDE), because the data
-folder or the interpreter's environment may be under one that only root may enter.
+PARENT is the supervisor's process id. UID and GID are -1 to keep the current user. With KEEP = 1
+the command keeps, as an unprivileged user, root's right to traverse folders (capabilities(7),
+CAP_DAC_OVERRIDE), because the data folder or the interpreter's environment may be under one that
+only root may enter.
 """
 
 import ctypes
@@ -45,7 +46,8 @@ def _check(result: int, what: str) -> None:
 def _become(libc: ctypes.CDLL, uid: int, gid: int, *, keep_file_access: bool) -> None:
     if keep_file_access:
         _check(libc.prctl(_PR_SET_KEEPCAPS, 1, 0, 0, 0), "keep capabilities")
-        # Or access(2), by which PostgreSQL looks for its own programs, would leave the capability out of account.
+        # Otherwise access(2), which PostgreSQL uses to find its programs, would ignore the
+        # capability.
         bits = libc.prctl(_PR_SET_SECUREBITS, _SECBIT_NO_SETUID_FIXUP, 0, 0, 0)
         _check(bits, "keep capabilities in access(2)")
     os.setgroups([])
@@ -68,7 +70,7 @@ def _die_with_parent(libc: ctypes.CDLL, parent: int) -> None:
 
 
 def main(arguments: list[str]) -> None:
-    """Change user if asked, tie the process to its parent, become the command."""
+    """Change user if asked, tie the process to its parent, and exec the command."""
     parent, uid, gid, keep, separator, *command = arguments
     if separator != "--" or not command:
         raise SystemExit("usage: _launch.py PARENT UID GID KEEP -- COMMAND...")

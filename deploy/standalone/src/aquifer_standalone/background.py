@@ -49,10 +49,10 @@ def up(data_dir: Path, brokers: int, otlp_endpoint: str | None, backends: Backen
 
 
 def down(data_dir: Path) -> int:
-    """Stops what runs on the folder; nothing running is success.
+    """Stops the folder's cluster; succeeds if none is running.
 
     Raises:
-        UnavailableError: it does not end.
+        UnavailableError: it did not stop in time.
     """
     pid = supervisor_pid(data_dir)
     if pid is None:
@@ -69,7 +69,7 @@ def down(data_dir: Path) -> int:
 
 
 def status(data_dir: Path) -> int:
-    """Prints what runs on the folder; exit code 1 when nothing does."""
+    """Prints the folder's running processes; exit code 1 if there are none."""
     state = _running(data_dir)
     if state is None:
         starting = supervisor_pid(data_dir) is not None
@@ -99,7 +99,7 @@ def _running(data_dir: Path) -> dict[str, Any] | None:
         state: dict[str, Any] = json.loads((data_dir / STATE_FILE).read_text())
     except (FileNotFoundError, json.JSONDecodeError):
         return None
-    # Another process may have got the id since: the file stays when the machine loses power.
+    # The pid may have been reused, because the file survives a power failure.
     return state if supervisor_pid(data_dir) == state["pid"] else None
 
 

@@ -8,7 +8,7 @@ from pathlib import Path
 def kept_text(file: Path, make: Callable[[], str]) -> str:
     """Read an owner-only file, creating it if it is missing.
 
-    The file appears with all of its content, so a crash leaves none that is empty.
+    The file is created atomically, so a crash cannot leave it empty.
     """
     if not file.exists():
         fresh = file.with_name(f"{file.name}.new")

@@ -43,7 +43,7 @@ class ProcessRun:
 
     @classmethod
     async def spawn(cls, spec: ProcessSpec, log_file: Path) -> "ProcessRun":
-        """Start the process in a session of its own, so that a terminal's Ctrl-C reaches the supervisor only."""
+        """Start the process in a new session, so that a terminal's Ctrl-C reaches the supervisor only."""
         log_file.parent.mkdir(parents=True, exist_ok=True)
         release_all(spec.ports)
         with log_file.open("ab") as log:
@@ -74,7 +74,7 @@ class ProcessRun:
         return await self._process.wait()
 
     async def until_ready(self) -> float:
-        """Ask until the process is ready and return how many seconds that took.
+        """Poll until the process is ready and return how many seconds that took.
 
         Raises:
             ProcessFailedError: the process ended first, or the deadline passed.

@@ -24,7 +24,7 @@ class LoopbackPort:
         self.number: int = holder.getsockname()[1]
 
     def release(self) -> None:
-        """Let go of the port so that its process can bind it; idempotent."""
+        """Release the port so that its process can bind it; idempotent."""
         if self._holder is not None:
             self._holder.close()
             self._holder = None

@@ -111,7 +111,7 @@ class EmbeddedPostgres:
         )
 
     async def _initialise(self) -> None:
-        """Make the database cluster, in a folder that gets its final name only when it is whole."""
+        """Create the database cluster in a temporary folder, then rename it into place."""
         if (self._data_dir / "PG_VERSION").exists():
             return
         fresh = self.root / "postgres.initialising"

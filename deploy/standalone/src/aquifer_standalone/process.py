@@ -31,7 +31,7 @@ class ProcessState(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ProcessStatus:
-    """A moment's view of one child process."""
+    """A snapshot of one child process's state."""
 
     name: str
     state: ProcessState

@@ -15,8 +15,9 @@ class Ended:
 
     Attributes:
         exit_code: 0 is success; negative: the signal that ended it.
-        output: standard output, with standard error in between when that was not apart; empty when it went to a file.
-        errors: standard error, when it was apart.
+        output: standard output, including standard error unless separated; empty if redirected to a
+            file.
+        errors: standard error, if separated.
     """
 
     exit_code: int
@@ -25,7 +26,7 @@ class Ended:
 
     @property
     def tail(self) -> str:
-        """The last of what it wrote, errors first; to say why it failed."""
+        """The end of the output, errors first, for failure messages."""
         return (self.errors or self.output).decode(errors="replace")[-_TAIL_BYTES:]
 
 
@@ -41,9 +42,9 @@ async def run_program(
 
     Args:
         argv: the program and its arguments.
-        timeout_s: the longest it may take.
+        timeout_s: maximum run time.
         cwd: its directory; None: this process's.
-        output: where its standard output goes; None: into the response.
+        output: where its standard output goes; None: captured.
         errors_apart: keeps standard error out of the output.
 
     Raises:

@@ -101,7 +101,8 @@ async def postgres_ready(dsn: str) -> bool:
 async def s3_writable(target: S3Target, bucket: str) -> bool:
     """Return whether `target` stores, returns and deletes an object in `bucket`, which is created when absent.
 
-    An open port says nothing here: a store restarted on old data accepts connections seconds before it takes writes.
+    An open port is not enough: a store restarted on old data accepts connections seconds before it
+    takes writes.
     """
     try:
         async with asyncio.timeout(3 * _PROBE_S):

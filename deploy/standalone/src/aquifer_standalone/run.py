@@ -41,7 +41,7 @@ async def serve_until_signal(
     state_file: Path,
     on_ready: Callable[[], dict[str, Any]],
 ) -> int:
-    """Opens the suite until SIGTERM or SIGINT; one that comes while it starts ends the start.
+    """Runs the suite until SIGTERM or SIGINT; a signal during start-up aborts it.
 
     The state file exists exactly while everything is ready.
     """

@@ -10,7 +10,7 @@ from aquifer_standalone.ports import LoopbackPort
 from aquifer_standalone.unprivileged import UnprivilegedUser
 
 Readiness: TypeAlias = Callable[[], Awaitable[bool]]
-"""Asks once, with its own short deadline; False or an exception means not yet."""
+"""Probes once, with a short timeout; False or an exception means not ready."""
 
 Preparation: TypeAlias = Callable[[], Awaitable[None]]
 """Runs before each start, crash restarts included; idempotent."""

@@ -42,7 +42,7 @@ class StackSettings:
     """Settings of a stack.
 
     Attributes:
-        data_dir: everything that is kept, logs included.
+        data_dir: directory for all data and logs.
         brokers: number of broker nodes; their ids count from 1. With none the manager, which serves them, is left out.
         kafka: an Apache Kafka cluster that uses the storage and the metadata service through the plugin.
         backends: the object store and the database. Existing ones are not started: the environment, `storage` or `metadata` names them.

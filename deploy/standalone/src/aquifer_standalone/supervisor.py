@@ -24,8 +24,8 @@ _LOCK_FILE = "supervisor.lock"
 class Supervisor:
     """Owns a set of child processes; an async context manager that leaves nothing running.
 
-    A process starts when all it depends on is ready; what is independent starts and stops at the same time. One data
-    folder has one supervisor at a time. Logs go to `data_dir`/logs.
+    A process starts when its dependencies are ready; independent processes start and stop
+    concurrently. One data folder has one supervisor at a time. Logs go to `data_dir`/logs.
     """
 
     def __init__(self, specs: Iterable[ProcessSpec], *, data_dir: Path) -> None:
@@ -39,7 +39,7 @@ class Supervisor:
         self._lock_handle: int | None = None
 
     def child(self, name: str) -> ChildProcess:
-        """Give the process of that name."""
+        """Return the process of that name."""
         return self._children[name]
 
     def status(self) -> list[ProcessStatus]:
@@ -111,7 +111,7 @@ class Supervisor:
 
 
 def supervisor_pid(data_dir: Path) -> int | None:
-    """The process of the supervisor that runs on the folder, be it ready or not; None: there is none."""
+    """The pid of the folder's supervisor, ready or not; None if there is none."""
     try:
         handle = os.open(data_dir / _LOCK_FILE, os.O_RDONLY)
     except FileNotFoundError:

@@ -167,7 +167,7 @@ class TraceCollector(rpc.TraceServiceServicer):
         """The newest trace that `wanted` accepts, waiting for late spans.
 
         Raises:
-            TimeoutError: none came in time.
+            TimeoutError: none arrived in time.
         """
         async with asyncio.timeout(timeout_s):
             while True:

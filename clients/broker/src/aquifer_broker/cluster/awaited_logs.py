@@ -52,17 +52,17 @@ class AwaitedLogs:
             listener()
 
     def discard(self, topic_id_partition: TopicIdPartition) -> None:
-        """Holds a log back no longer. Idempotent."""
+        """Stops holding a log back. Idempotent."""
         self._logs.pop(topic_id_partition, None)
         self.asked(topic_id_partition)
 
     def asked(self, topic_id_partition: TopicIdPartition) -> None:
-        """Remote storage was asked about a log, and answered or not. Idempotent."""
+        """Records that remote storage was queried for a log, successfully or not. Idempotent."""
         self._unasked.discard(topic_id_partition)
         self._moved.set()
 
     async def wait_asked(self) -> bool:
-        """Waits until remote storage was asked about every log; False: it was already."""
+        """Waits until remote storage has been queried for every log; False if there was nothing to wait for."""
         waited = False
         while self._unasked:
             waited = True

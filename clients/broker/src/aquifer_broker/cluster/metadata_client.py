@@ -111,7 +111,7 @@ class GrpcClusterMetadata:
     async def create_topics(
         self, topics: Sequence[NewTopic], *, validate_only: bool = False
     ) -> list[TopicResult]:
-        """Outcomes in the order given. Not repeated by itself: a second try would meet the topic of the first."""
+        """Results in request order. Not retried, because it is not idempotent."""
         await self._channel.until_connected()
         answer = await call_unary(
             self._stub.CreateTopics,
@@ -159,7 +159,7 @@ class GrpcClusterMetadata:
         *,
         validate_only: bool = False,
     ) -> None:
-        """Changes settings, all or none."""
+        """Changes configs atomically."""
         await call_unary(
             self._stub.AlterConfigs,
             pb.AlterConfigsRequest(
@@ -236,7 +236,7 @@ class GrpcClusterMetadata:
     async def commit_offsets(
         self, group_id: str, offsets: Sequence[GroupOffset], coordination: Coordination
     ) -> None:
-        """Stores all or none."""
+        """Stores offsets atomically."""
         await call_unary(
             self._stub.CommitOffsets,
             pb.CommitOffsetsRequest(
@@ -264,7 +264,7 @@ class GrpcClusterMetadata:
         partitions: Sequence[tuple[str, int]] | None,
         coordination: Coordination,
     ) -> None:
-        """Deletes some; None: the whole group. Idempotent."""
+        """Deletes the given offsets, or the whole group for None. Idempotent."""
         await call_unary(
             self._stub.DeleteOffsets,
             pb.DeleteOffsetsRequest(

@@ -30,7 +30,7 @@ _UNREGISTER_S: Final = 2.0
 
 
 class ClusterWatch:
-    """Feeds a `ClusterView`; an async context manager that is entered once the first snapshot has come."""
+    """Updates a `ClusterView`. Entering the context waits for the first snapshot."""
 
     def __init__(
         self, metadata: ClusterMetadata, view: ClusterView, *, on_replaced: Callable[[], None]
@@ -39,7 +39,7 @@ class ClusterWatch:
         self._on_replaced = on_replaced
         self._metadata = metadata
         self._view = view
-        # The pause after a failure stays short: what is not seen here is not led here.
+        # Keep the backoff short: this broker cannot lead a partition until it sees the election.
         self.loop = SupervisedLoop("cluster watch", self._follow, interval_s=0.0, backoff_max_s=1.0)
         self._running = AsyncExitStack()
 
@@ -57,8 +57,8 @@ class ClusterWatch:
         await self._running.aclose()
 
     async def _follow(self) -> None:
-        """Follows one stream for a while. A round that ends well counts as a success, and the next resumes there; after a
-        failure the first message ends it, so that the recovery shows.
+        """Follows one stream for a while; the next run resumes from there. After a failure, the
+        first message ends the run, so that the loop reports its recovery promptly.
         """
         loop = asyncio.get_running_loop()
         ends_s = loop.time() + _ROUND_S
@@ -104,7 +104,7 @@ class BrokerLease:
         return self._broker.broker_epoch
 
     async def __aenter__(self) -> Self:
-        """Registers, however long the metadata service takes to answer."""
+        """Registers, retrying until the metadata service responds."""
         backoff, failures = Backoff.between(0.1, 2.0), 0
         while self._lease is None:
             try:

@@ -49,7 +49,7 @@ class ConfigResource(Enum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ProducerIdBlock:
-    """Producer ids that are never given again."""
+    """Producer ids that are never reissued."""
 
     first_id: int
     count: int
@@ -58,15 +58,15 @@ class ProducerIdBlock:
 class OffsetStore(Protocol):
     """Stores group offsets. Every method raises `UnavailableError` if it is unreachable.
 
-    Writes also raise, and change nothing:
-        PreconditionError: (STALE_BROKER_EPOCH) the registration of the coordinator is over.
-        ConcurrentUpdateError: brokers have registered since; `clusterVersion` of its metadata is the version to be seen.
+    A fenced write changes nothing. It raises PreconditionError (STALE_BROKER_EPOCH) if the
+    coordinator's registration has ended, or ConcurrentUpdateError if brokers have registered since;
+    that error's `clusterVersion` is the version to wait for.
     """
 
     async def commit_offsets(
         self, group_id: str, offsets: Sequence[GroupOffset], coordination: Coordination
     ) -> None:
-        """Stores all or none."""
+        """Stores offsets atomically."""
         ...
 
     async def fetch_offsets(
@@ -81,7 +81,7 @@ class OffsetStore(Protocol):
         partitions: Sequence[tuple[str, int]] | None,
         coordination: Coordination,
     ) -> None:
-        """Deletes some; None: the whole group. Idempotent."""
+        """Deletes the given offsets, or the whole group for None. Idempotent."""
         ...
 
     async def list_groups(self) -> list[str]:
@@ -114,7 +114,7 @@ class ClusterMetadata(OffsetStore, Protocol):
         """Renews the lease; its length in ms.
 
         Raises:
-            RemoteResourceNotFoundError: the lease is over; register again.
+            RemoteResourceNotFoundError: the lease has expired; register again.
             PreconditionError: another incarnation has registered.
         """
         ...
@@ -124,7 +124,7 @@ class ClusterMetadata(OffsetStore, Protocol):
         ...
 
     def watch(self, from_version: int) -> AsyncIterator[ClusterUpdate]:
-        """Snapshot first when `from_version` is 0 or too old, then every change; endless, raises when it breaks."""
+        """Snapshot first when `from_version` is 0 or too old, then every change; runs until the stream fails."""
         ...
 
     async def create_topics(
@@ -153,7 +153,7 @@ class ClusterMetadata(OffsetStore, Protocol):
         *,
         validate_only: bool = False,
     ) -> None:
-        """Changes settings, all or none.
+        """Changes configs atomically.
 
         Raises:
             RemoteResourceNotFoundError: no such topic.

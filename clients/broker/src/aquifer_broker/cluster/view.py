@@ -29,7 +29,7 @@ class ClusterChange:
 class ClusterView:
     """The newest known state; lives in the event loop's thread.
 
-    Stale is allowed: while the metadata service is down the broker serves what it knew last.
+    It may be stale: during a metadata outage the broker serves from its last known state.
 
     Attributes:
         broker_epoch: Of this process's registration. It is -1 until the view contains it, and
@@ -83,7 +83,7 @@ class ClusterView:
         return self._topics_by_id.get(topic_id)
 
     def broker_configs(self, broker_id: int) -> dict[str, str]:
-        """Dynamic settings of a broker, over those of all brokers."""
+        """Dynamic settings of a broker, overriding the cluster-wide ones."""
         return {
             **self._broker_configs.get("", {}),
             **self._broker_configs.get(str(broker_id), {}),
@@ -102,7 +102,7 @@ class ClusterView:
         self._listeners.append(listener)
 
     async def wait_until(self, condition: Callable[[], bool], timeout_s: float) -> bool:
-        """Waits until an update made the condition true; False: the time was over."""
+        """Waits until an update makes the condition true; False on timeout."""
         try:
             async with asyncio.timeout(timeout_s):
                 while not condition():
@@ -121,7 +121,7 @@ class ClusterView:
                 self._waiters.remove(waiter)
 
     def apply(self, update: ClusterUpdate) -> ClusterChange:
-        """Takes an update over. An older or equal version of a delta changes nothing."""
+        """Applies an update. A delta that is not newer is ignored."""
         self.wal_epoch = max(self.wal_epoch, update.wal_epoch)
         self.wal_floor = max(self.wal_floor, update.wal_floor)
         if not update.is_snapshot and update.version <= self.version:
@@ -152,7 +152,7 @@ class ClusterView:
         gone_ids = set(update.deleted_topic_ids)
         if update.is_snapshot:
             gone_ids |= self._topics_by_id.keys() - {topic.topic_id for topic in update.topics}
-        # A topic made again under its name has a new id; the old one is gone.
+        # A recreated topic has a new id, so the old one was deleted.
         for topic in update.topics:
             known = self._topics.get(topic.name)
             if known is not None and known.topic_id != topic.topic_id:

@@ -22,9 +22,9 @@ _LOOK_S: Final = 5.0
 class CoordinatedOffsets:
     """Writes that the metadata service refuses once another broker may have coordinated the group.
 
-    Raises from all:
-        GroupRefusedError: this broker's lease is over; nothing was written.
-        UnavailableError, TimeoutError: the outcome is not known, or the brokers that have registered meanwhile were not seen in time.
+    Every method raises GroupRefusedError if this broker's lease has expired; nothing was written.
+    UnavailableError or TimeoutError means that the outcome is unknown, or that the view did not
+    catch up with new registrations in time.
     """
 
     def __init__(self, *, offsets: OffsetStore, view: ClusterView) -> None:
@@ -34,7 +34,7 @@ class CoordinatedOffsets:
     async def commit(
         self, group_id: str, offsets: Sequence[GroupOffset], coordination: Coordination
     ) -> bool:
-        """Stores all or none. False: brokers have registered since it was decided; it is to be decided again."""
+        """Stores offsets atomically. False if brokers have registered since; the caller must validate again."""
         return await self._written(self._offsets.commit_offsets(group_id, offsets, coordination))
 
     async def delete(
@@ -43,7 +43,7 @@ class CoordinatedOffsets:
         partitions: Sequence[tuple[str, int]] | None,
         coordination: Coordination,
     ) -> None:
-        """Deletes some; None: the whole group. UnavailableError also when it is to be decided again."""
+        """Deletes the given offsets, or the group for None. Raises UnavailableError if it must be validated again."""
         if not await self._written(
             self._offsets.delete_offsets(group_id, partitions, coordination)
         ):

@@ -1,7 +1,7 @@
 """The state machine of a consumer group (Kafka's classic group protocol), without I/O and clock.
 
-Time is an argument in milliseconds of a monotonic clock; returns that have to wait are given through the
-`reply` of the request. `next_deadline_ms` says when `tick` has to be called.
+Time is passed in as monotonic milliseconds. Delayed responses go through the request's `reply`.
+Call `tick` at `next_deadline_ms`.
 """
 
 import secrets
@@ -45,7 +45,7 @@ class Group:
         self._sync_deadline_ms: int | None = None
 
     def join(self, request: JoinRequest, now_ms: int, reply: JoinReply) -> None:
-        """A member wants to be in the next generation."""
+        """Handles JoinGroup."""
         error = self._refuse_join(request)
         if error is not ErrorCode.none:
             reply(JoinResult(error=error, member_id=request.identity.member_id))
@@ -85,7 +85,7 @@ class Group:
         if static_id is not None:
             self._replace_static(self.members[static_id], member_id, request, now_ms, reply)
         elif instance_id is None and request.requires_known_member_id:
-            # A client that never comes back with its id must not hold up a rebalance (KIP-394).
+            # A client that never rejoins with its id must not block a rebalance (KIP-394).
             self.members.pending[member_id] = now_ms + request.session_timeout_ms
             reply(JoinResult(error=ErrorCode.member_id_required, member_id=member_id))
         else:
@@ -248,7 +248,7 @@ class Group:
         return ErrorCode.none
 
     def leave(self, identity: MemberIdentity, now_ms: int) -> ErrorCode:
-        """A member goes; a static one may be named by its instance id alone (KIP-345)."""
+        """Removes a member; a static one may be named by its instance id alone (KIP-345)."""
         if self.state is GroupState.DEAD:
             return ErrorCode.coordinator_not_available
         if identity.member_id in self.members.pending:
@@ -267,7 +267,7 @@ class Group:
         return error
 
     def check_commit(self, identity: MemberIdentity, generation_id: int, now_ms: int) -> ErrorCode:
-        """Whether offsets may be committed; members keep their session by it."""
+        """Whether offsets may be committed; also renews the member's session."""
         is_member = bool(identity.member_id) or identity.group_instance_id is not None
         if generation_id < 0 and not is_member and self.state is GroupState.EMPTY:
             # A consumer that assigns partitions itself.
@@ -281,7 +281,7 @@ class Group:
         return ErrorCode.none
 
     def next_deadline_ms(self) -> int | None:
-        """When `tick` has something to do; None: nothing is waited for."""
+        """When `tick` must next be called; None if no timer is pending."""
         deadlines = [member.session_deadline_ms for member in self.members if member.may_expire]
         deadlines += self.members.pending.values()
         deadlines += [
@@ -394,7 +394,7 @@ class Group:
             self._prepare_rebalance(now_ms)
 
     def tick(self, now_ms: int) -> None:
-        """Does what is due."""
+        """Handles expired deadlines."""
         for member_id, deadline_ms in tuple(self.members.pending.items()):
             if deadline_ms <= now_ms:
                 del self.members.pending[member_id]
@@ -409,7 +409,7 @@ class Group:
             self._sync_time_is_over(now_ms)
 
     def _sync_time_is_over(self, now_ms: int) -> None:
-        """Members that did not ask for their assignment in time are out, and the rest starts over (KAFKA-13419)."""
+        """Removes members that missed the SyncGroup deadline, and rebalances (KAFKA-13419)."""
         self._sync_deadline_ms = None
         late = [member for member in self.members if member.must_sync]
         for member in late:
@@ -418,7 +418,7 @@ class Group:
             self._prepare_rebalance(now_ms)
 
     def kill(self, error: ErrorCode) -> None:
-        """The group ends here, because it was deleted or another broker coordinates it now."""
+        """Marks the group dead, because it was deleted or moved to another coordinator."""
         self.state = GroupState.DEAD
         for member in self.members:
             member.answer_join(
@@ -431,7 +431,7 @@ class Group:
         self.state = GroupState.DEAD
 
     def _touch(self, member: Member, now_ms: int) -> None:
-        """A member lives. A new one waits for its first generation and has the deadline that it came with."""
+        """Renews a member's session. A new member keeps its join deadline until its first generation."""
         if not member.is_new:
             member.session_deadline_ms = now_ms + member.session_timeout_ms
 

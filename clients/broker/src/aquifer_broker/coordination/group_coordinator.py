@@ -33,7 +33,7 @@ Result = TypeVar("Result")
 class GroupCoordinator:
     """Consumer groups by rendezvous hash; offsets are kept in the cluster's metadata, members only here.
 
-    A group whose coordinator changes starts over at the new one: members are unknown there and join again.
+    After a coordinator change, the members are unknown to the new coordinator and rejoin.
     """
 
     def __init__(
@@ -61,7 +61,7 @@ class GroupCoordinator:
         return self._placement.coordinator(group_id)
 
     def refusal(self, group_id: str) -> ErrorCode:
-        """Why this broker cannot serve a group; NONE: it can."""
+        """The error code if this broker cannot serve a group, otherwise NONE."""
         return self._placement.refusal(group_id)
 
     def coordination(self, group_id: str) -> Coordination:
@@ -73,11 +73,11 @@ class GroupCoordinator:
         return self._placement.coordination(group_id)
 
     def get(self, group_id: str) -> Group | None:
-        """A group with members or a past here."""
+        """A group that has, or had, members on this coordinator."""
         return self._groups.get(group_id)
 
     def groups(self) -> list[Group]:
-        """Groups with members or a past here."""
+        """Groups that have, or had, members on this coordinator."""
         return list(self._groups.values())
 
     async def join(self, group_id: str, request: JoinRequest) -> JoinResult:
@@ -97,7 +97,7 @@ class GroupCoordinator:
         return await answer
 
     async def sync(self, group_id: str, request: SyncRequest) -> SyncResult:
-        """Waits until the leader has brought the assignments."""
+        """Waits until the leader has sent the assignments."""
         refusal = self.refusal(group_id)
         if refusal is not ErrorCode.none:
             return SyncResult(error=refusal)
@@ -110,7 +110,7 @@ class GroupCoordinator:
         return await answer
 
     def heartbeat(self, group_id: str, identity: MemberIdentity, generation_id: int) -> ErrorCode:
-        """A member lives."""
+        """Renews a member's session."""
         refusal = self.refusal(group_id)
         group = self._groups.get(group_id)
         if refusal is not ErrorCode.none or group is None:
@@ -120,7 +120,7 @@ class GroupCoordinator:
     def leave(
         self, group_id: str, members: Sequence[MemberIdentity]
     ) -> ErrorCode | list[ErrorCode]:
-        """Members go; one code each, or one for all when this broker does not serve the group."""
+        """Removes members; returns one code each, or one for all when this broker does not serve the group."""
         refusal = self.refusal(group_id)
         if refusal is not ErrorCode.none:
             return refusal
@@ -138,10 +138,10 @@ class GroupCoordinator:
         generation_id: int,
         offsets: Sequence[GroupOffset],
     ) -> ErrorCode:
-        """Stores offsets if the member may.
+        """Validates the member and stores its offsets.
 
         Raises:
-            UnavailableError, TimeoutError: they could not be stored, or not yet because of others before them.
+            UnavailableError, TimeoutError: the write failed, or timed out behind earlier writes.
         """
         refusal = self.refusal(group_id)
         if refusal is not ErrorCode.none:
@@ -210,7 +210,7 @@ class GroupCoordinator:
         partitions: Sequence[tuple[str, int]] | None,
         coordination: Coordination,
     ) -> None:
-        """Deletes offsets, None: all of the group; inside `writing`, with the coordination of before it was decided.
+        """Deletes offsets (None: all). Call inside `writing`, with the coordination captured before the decision.
 
         Raises:
             UnavailableError, TimeoutError: they could not be deleted, or brokers have registered meanwhile.
@@ -221,10 +221,10 @@ class GroupCoordinator:
     def writing(
         self, group_id: str, partitions: Collection[tuple[str, int]] | None = None
     ) -> AbstractAsyncContextManager[None]:
-        """`async with` around what decides on offsets of a group, of some or all partitions, and writes them; in order.
+        """Locks some or all of a group's offsets, in FIFO order, for validation and writing.
 
         Raises:
-            TimeoutError: those before took too long.
+            TimeoutError: earlier writers took too long.
         """
         return self._turns.of(group_id, partitions)
 
@@ -259,7 +259,7 @@ class GroupCoordinator:
             timer.cancel()
 
     def _arm(self, group: Group) -> None:
-        """Sets the timer to the next deadline. Heartbeats only move deadlines away, so they need not come here."""
+        """Sets the timer to the next deadline. Heartbeats only extend deadlines, so they need not reset it."""
         if group.state is GroupState.DEAD:
             return
         timer = self._timers.pop(group.group_id, None)

@@ -18,7 +18,7 @@ class GroupMembers:
         """Member ids given out that have not joined yet, with their deadline in ms."""
         self.leader_id: str | None = None
         self.added = 0
-        """Members that ever came."""
+        """Total number of members that have ever joined."""
 
     def __len__(self) -> int:
         return len(self._members)
@@ -97,7 +97,7 @@ class GroupMembers:
         return True
 
     def supports(self, protocol_type: str, names: Iterable[str], but: str | None = None) -> bool:
-        """Whether a member with these protocols fits to the others, leaving one of them out."""
+        """Whether these protocols are compatible with all members, excluding one."""
         names = set(names)
         if not protocol_type or not names:
             return False
@@ -107,7 +107,7 @@ class GroupMembers:
         return others[0].protocol_type == protocol_type and bool(names & _common(others))
 
     def select_protocol(self) -> str | None:
-        """The protocol that most members prefer among those all of them speak."""
+        """The protocol that most members prefer among those that all support."""
         common = _common(self)
         votes: Counter[str] = Counter()
         for member in self:

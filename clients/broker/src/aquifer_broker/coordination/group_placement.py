@@ -24,8 +24,9 @@ class GroupRefusedError(Exception):
 class GroupPlacement:
     """Groups by rendezvous hash over the live brokers that this one knows.
 
-    The view may skip what came and went: a broker that coordinated for a moment, or that this one had lost its own lease. Both have a
-    registration that is newer than those known before, and what is kept here of their groups is worth nothing then.
+    The view may skip short-lived states: another broker coordinating briefly, or this one losing
+    its lease. Both leave a newer registration, which invalidates the local state of the affected
+    groups.
     """
 
     def __init__(self, *, node_id: int, view: ClusterView) -> None:
@@ -52,7 +53,7 @@ class GroupPlacement:
         return alive[broker_id] if broker_id is not None else None
 
     def refusal(self, group_id: str) -> ErrorCode:
-        """Why this broker cannot serve a group; NONE: it can."""
+        """The error code if this broker cannot serve a group, otherwise NONE."""
         if group_id == "":
             return ErrorCode.invalid_group_id
         broker = self.coordinator(group_id)

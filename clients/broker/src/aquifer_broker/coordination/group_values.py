@@ -64,7 +64,7 @@ class JoinedMember:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class JoinResult:
-    """Answer of a JoinGroup; `members` is only filled for the leader."""
+    """Result of a JoinGroup; `members` is only filled for the leader."""
 
     error: ErrorCode
     member_id: str
@@ -89,7 +89,7 @@ class SyncRequest:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SyncResult:
-    """Answer of a SyncGroup."""
+    """Result of a SyncGroup."""
 
     error: ErrorCode
     protocol_type: str | None = None
@@ -123,7 +123,7 @@ class Member:
     sync_reply: Callable[[SyncResult], None] | None = None
 
     def metadata(self, protocol_name: str | None) -> bytes:
-        """Its metadata for a protocol; empty when it does not speak it."""
+        """Its metadata for a protocol; empty when it does not support it."""
         return next((data for name, data in self.protocols if name == protocol_name), b"")
 
     def answer_join(self, result: JoinResult) -> None:

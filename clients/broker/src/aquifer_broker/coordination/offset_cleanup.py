@@ -17,7 +17,7 @@ logger = structlog.get_logger(__name__)
 
 
 class _Empty(NamedTuple):
-    """A group without members: how many had ever come, and since when it was seen so."""
+    """An empty group: its total join count, and when it was first seen empty."""
 
     visits: int
     since_s: float
@@ -49,7 +49,7 @@ class OffsetCleanup:
         groups.on_moved(self._note_moved)
 
     def on_deleted_topics(self, wake: Callable[[], None]) -> None:
-        """Calls `wake` when topics were deleted, so that their offsets go at once."""
+        """Calls `wake` when topics were deleted, so that their offsets are deleted promptly."""
         self._view.on_change(lambda change: wake() if change.deleted_topics else None)
 
     async def run(self) -> None:
@@ -69,7 +69,7 @@ class OffsetCleanup:
                 del self._deleted_topics[topic]
 
     def _look_for_empty(self, stored: Sequence[str]) -> None:
-        """Notes since when groups are empty, and forgets those that have no offsets either."""
+        """Records when groups became empty, and drops those without offsets."""
         now_s = self._clock.monotonic_s()
         with_offsets = {each for each in stored if not self._groups.refusal(each)}
         before, self._empty = self._empty, {}
@@ -112,7 +112,7 @@ class OffsetCleanup:
             return False
         if group is not None and (group.members.added != empty.visits):
             return False
-        # By a clock that is never set, so that all groups do not expire when the other one is.
+        # Use the monotonic clock, so that a wall clock change cannot expire every group.
         if (self._clock.monotonic_s() - empty.since_s) * 1000 <= self._retention_ms:
             return False
         newest_ms = max(each.commit_timestamp_ms for each in offsets)

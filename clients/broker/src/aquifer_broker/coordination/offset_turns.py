@@ -21,9 +21,9 @@ class _Turn:
 
 
 class OffsetWriteLocks:
-    """One writer of an offset at a time, in order of asking.
+    """Serialises writes of the same offset in FIFO order.
 
-    A write that hangs, or is repeated below, would otherwise land on one that was admitted after it, and take a group back.
+    Otherwise a stalled or retried write could overwrite a later one and rewind the group.
     """
 
     def __init__(self) -> None:
@@ -33,7 +33,7 @@ class OffsetWriteLocks:
     async def of(
         self, group_id: str, partitions: Collection[tuple[str, int]] | None
     ) -> AsyncIterator[None]:
-        """Waits for those before that write the same partitions; None: all of the group.
+        """Waits for earlier writers of the same partitions; None: all of the group.
 
         Raises:
             TimeoutError: they took longer than a call may take.

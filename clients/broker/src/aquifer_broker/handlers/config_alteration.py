@@ -45,7 +45,7 @@ class ConfigAlteration:
     async def alter(
         self, resource: Any, changes: Sequence[ConfigChange], *, validate_only: bool
     ) -> None:
-        """Checks the outcome, then writes; waits a little until this broker has seen it."""
+        """Validates the resulting configs, writes them, and waits briefly for this broker to see them."""
         name = resource.resource_name
         before = self.current(resource)
         after = self._after(before, changes)
@@ -92,7 +92,7 @@ class ConfigAlteration:
         )
 
     def _check_broker(self, name: str, after: Mapping[str, str]) -> None:
-        """Checks the whole outcome, as a broker will when it takes it over."""
+        """Validates the resulting configuration as a broker would."""
         view = self._services.view
         if name and not (name.isdecimal() and int(name) in view.brokers):
             raise InvalidRequestError(

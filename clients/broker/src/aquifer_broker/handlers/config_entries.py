@@ -43,7 +43,7 @@ _Layer = tuple[_Source, str, str | None]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Dynamic:
-    """Settings of a broker that were altered while it ran: its own, and those of all brokers."""
+    """Dynamic broker settings: per-broker and cluster-wide."""
 
     own: Mapping[str, str]
     cluster_wide: Mapping[str, str]

@@ -15,7 +15,7 @@ _CLIENT_METRICS: Final = 16
 
 
 class ResourceType(IntEnum):
-    """Kafka's `ConfigResource.Type`, as far as there are settings here."""
+    """The supported values of Kafka's `ConfigResource.Type`."""
 
     TOPIC = 2
     BROKER = 4
@@ -56,7 +56,7 @@ def resource_type(resource: Any) -> ResourceType:
     """The type of a resource of a request.
 
     Raises:
-        InvalidRequestError: there are no settings of it.
+        InvalidRequestError: the type is unsupported.
     """
     if resource.resource_type == ResourceType.GROUP and not resource.resource_name:
         raise InvalidRequestError("the group id must not be empty")
@@ -78,7 +78,7 @@ def dynamic_of(services: BrokerServices) -> Dynamic:
 
 
 def no_topic(name: str) -> RemoteResourceNotFoundError:
-    """The rejection of a topic that is not there."""
+    """The error for an unknown topic."""
     return RemoteResourceNotFoundError(
         f"topic {name!r} does not exist", reason=ErrorReason.TOPIC_NOT_FOUND
     )

@@ -124,7 +124,7 @@ class IncrementalAlterConfigsHandler:
         self._alteration = ConfigAlteration(services)
 
     async def __call__(self, call: Call) -> Answer:
-        """Alters every resource, each all or none."""
+        """Alters each resource atomically."""
         validate_only = call.body.validate_only
 
         def work(resource: Any) -> _Work:
@@ -145,7 +145,7 @@ class AlterConfigsHandler:
         self._alteration = ConfigAlteration(services)
 
     async def __call__(self, call: Call) -> Answer:
-        """Replaces the settings of every resource, each all or none."""
+        """Replaces each resource's configs atomically."""
         validate_only = call.body.validate_only
 
         def work(resource: Any) -> _Work:

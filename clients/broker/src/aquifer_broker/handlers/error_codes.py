@@ -25,7 +25,7 @@ _BY_REASON: Final[Mapping[ErrorReason, ErrorCode]] = {
     ErrorReason.INVALID_REPLICATION_FACTOR: ErrorCode.invalid_replication_factor,
     ErrorReason.TOPIC_ALREADY_EXISTS: ErrorCode.topic_already_exists,
     ErrorReason.OFFSET_OUT_OF_RANGE: ErrorCode.offset_out_of_range,
-    # Of clients only a change of settings meets it: tiering enabled again while its remote data is being deleted.
+    # Clients see this only when re-enabling tiering while the remote data is being deleted.
     ErrorReason.INVALID_PARTITION_TRANSITION: ErrorCode.invalid_config,
     ErrorReason.STALE_LEADER_EPOCH: ErrorCode.fenced_leader_epoch,
     ErrorReason.STALE_BROKER_EPOCH: ErrorCode.stale_broker_epoch,
@@ -61,5 +61,5 @@ def error_code_of(
 
 
 def error_code_of_reason(reason: ErrorReason) -> ErrorCode:
-    """The code for a reason that came with a result of its own."""
+    """The error code for the reason in a per-item result."""
     return _BY_REASON.get(reason, ErrorCode.unknown_server_error)

@@ -92,7 +92,7 @@ class FetchHandler:
     async def _enough(
         self, call: Call, targets: Sequence[FetchTarget]
     ) -> AsyncIterator[Sequence[PartitionRead]]:
-        """Reads until it is enough, or time is up; holds nothing while it waits for more, which is read again."""
+        """Reads until `min_bytes` or the timeout. Records are released while waiting, and read again."""
         loop = asyncio.get_running_loop()
         body, client = call.body, call.client
         deadline_s = loop.time() + millis(body.max_wait) / 1000
@@ -137,7 +137,7 @@ class FetchHandler:
 
 
 def _identity(topic: TopicInfo | None, partition: int) -> TopicIdPartition | None:
-    """None: nothing can have that identity."""
+    """None if the identity is invalid."""
     return topic.id_of(partition) if topic is not None and partition >= 0 else None
 
 

@@ -27,7 +27,7 @@ logger = structlog.get_logger(__name__)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FetchTarget:
-    """A partition of a fetch request; `topic` None: the request's id or name is of no known topic, or its partition of none at all."""
+    """A partition of a fetch request; `topic` is None for an unknown topic or an invalid partition."""
 
     key: tuple[Any, int]
     topic: TopicIdPartition | None
@@ -71,7 +71,7 @@ class PartitionRead:
 class FetchPass:
     """Reads targets in order within one byte budget; the first batch of the response always fits (KIP-74).
 
-    A context manager: what was read locally counts in the response budget, and is kept, until it is left.
+    A context manager: local records count toward the response budget until it exits.
 
     Attributes:
         cut_short: records were left out because the response budget is used up.
@@ -114,7 +114,7 @@ class FetchPass:
         self._held_bytes = 0
 
     async def read(self, target: FetchTarget) -> PartitionRead:
-        """Reads one target; never raises for what has an error code."""
+        """Reads one target; protocol errors are returned, not raised."""
         read = PartitionRead(target=target)
         self._reads.append(read)
         hosted = self._locate(target)

@@ -23,7 +23,7 @@ _DEFAULT_THROTTLE_MS: Final = 100
 
 
 async def read_remote(services: BrokerServices, reads: Sequence[PartitionRead]) -> int:
-    """Fills in what is remote; returns the time in ms that the client is to be throttled.
+    """Adds the remote records; returns the throttle time in ms.
 
     A read that exceeds `remote.fetch.max.wait.ms` leaves its partition empty without an error. If reads have
     stalled, the partition gets KAFKA_STORAGE_ERROR instead.
@@ -53,7 +53,7 @@ async def read_remote(services: BrokerServices, reads: Sequence[PartitionRead]) 
 def _throttle_ms(
     reads: Sequence[PartitionRead], refusals: Sequence[QuotaExceededError | None]
 ) -> int:
-    """A client that got records is not slowed down for partitions that found no free reader: it asks for those next."""
+    """A client that received records is not throttled because other partitions found the reader queue full."""
     got_records = any(read.size_bytes for read in reads)
     return max(
         (
@@ -92,7 +92,7 @@ async def _read_one(services: BrokerServices, read: PartitionRead) -> QuotaExcee
 
 
 def _gone(read: PartitionRead, error: Exception) -> ErrorCode:
-    """Deleted meanwhile: outside the log if the log start has passed it, else worth another try."""
+    """A segment was deleted concurrently: out of range if below the log start, otherwise retriable."""
     assert read.remote is not None
     if read.remote.fetch_offset < read.remote.log.log_start_offset:
         return ErrorCode.offset_out_of_range

@@ -60,7 +60,7 @@ class ListGroupsHandler:
         self._services = services
 
     async def __call__(self, call: Call) -> Answer:
-        """Groups that this broker coordinates, those with nothing but offsets too."""
+        """Groups that this broker coordinates, including those with only offsets."""
         groups = self._services.groups
         here = {group.group_id: group for group in groups.groups()}
         try:

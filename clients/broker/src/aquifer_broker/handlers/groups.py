@@ -115,7 +115,7 @@ class SyncGroupHandler:
     async def __call__(self, call: Call) -> Answer:
         """Waits for the leader's assignment."""
         body = call.body
-        # From v5 on the client says what it believes the protocol to be (KIP-559).
+        # From v5 the client sends the protocol that it expects (KIP-559).
         if call.version >= 5 and (body.protocol_type is None or body.protocol_name is None):
             return {"error_code": ErrorCode.inconsistent_group_protocol, "assignment": b""}
         result = await self._services.groups.sync(
@@ -143,7 +143,7 @@ class HeartbeatHandler:
         self._services = services
 
     async def __call__(self, call: Call) -> Answer:
-        """Keeps a member's session."""
+        """Renews a member's session."""
         body = call.body
         return {
             "error_code": await self._services.groups.load(body.group_id)

@@ -10,9 +10,10 @@ _CATCHING_UP_S: Final = 10.0
 
 
 class HotTraffic:
-    """Clients that count on milliseconds: producers, and readers of local records that have not read remote ones just before.
+    """Latency-sensitive clients: producers, and local readers without a recent remote read.
 
-    A consumer of many partitions that catches up reads now of these, now of those; it must not give way to itself.
+    A consumer catching up on many partitions alternates between local and remote reads, and must
+    not throttle itself.
     """
 
     def __init__(self, now_s: Callable[[], float] = time.monotonic) -> None:

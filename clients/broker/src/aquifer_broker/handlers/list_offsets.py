@@ -80,7 +80,7 @@ class ListOffsetsHandler:
         self._services = services
 
     async def __call__(self, call: Call) -> Answer:
-        """Looks up all partitions at once; one that takes too long is timed out alone."""
+        """Looks up all partitions concurrently, each with its own timeout."""
         body = call.body
         timeout_ms = millis(body.timeout) if hasattr(body, "timeout") else 0
         if timeout_ms <= 0:
@@ -165,7 +165,8 @@ class ListOffsetsHandler:
             or log.log_start_offset < log.local_log_start_offset
         )
         if log.lacks_leader_epochs:
-            # Without the lineage nothing remote would be found, and a record behind it would be answered.
+            # Without the lineage the remote search would find nothing, and a later record would be
+            # returned.
             raise RemoteStorageUnavailableError(
                 f"the leader epochs of {log.topic_id_partition} were lost and are not restored yet",
                 reason=ErrorReason.NOT_READY,

@@ -25,7 +25,7 @@ class OffsetCommitHandler:
         self._services = services
 
     async def __call__(self, call: Call) -> Answer:
-        """Commits what is valid; all of it shares one outcome."""
+        """Commits the valid offsets, with one shared result."""
         body = call.body
         offsets: list[GroupOffset] = []
         codes = {
@@ -98,7 +98,7 @@ class OffsetFetchHandler:
             return {"groups": [await self._group(each, stable=stable) for each in body.groups]}
         answer = await self._group(body, stable=stable)
         error = answer["error_code"]
-        # v1 has no error of the whole answer.
+        # v1 has no top-level error code.
         if call.version == 1 and error is not ErrorCode.none:
             for topic in answer["topics"]:
                 for partition in topic["partitions"]:

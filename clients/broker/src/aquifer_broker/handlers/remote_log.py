@@ -43,13 +43,14 @@ class RemoteLog(Protocol):
 
         Raises:
             QuotaExceededError: queue full or quota spent; `retry_after_ms` is the throttle time.
-            UnavailableError: manager, metadata or store do not answer.
-            OffsetOutOfRangeError, RemoteResourceNotFoundError: not there, or deleted meanwhile.
+            UnavailableError: manager, metadata or store is unavailable.
+            OffsetOutOfRangeError, RemoteResourceNotFoundError: the records do not exist or were
+                deleted.
         """
         ...
 
     def is_stalled(self, request: RemoteReadRequest) -> bool:
-        """Whether a read that is not done in time is to be answered with an error: nothing has answered reads for long."""
+        """Whether reads have stalled for so long that a timed-out read should return an error."""
         ...
 
     async def offset_for_timestamp(

@@ -49,7 +49,7 @@ class TopicCreation:
     async def create(
         self, topics: Sequence[NewTopic], *, validate_only: bool, timeout_s: float
     ) -> list[TopicResult]:
-        """Outcomes in the order given; waits a little until this broker has opened what it leads of them.
+        """Results in request order. Waits briefly for this broker to open the partitions that it leads.
 
         Raises:
             UnavailableError: the metadata service does not respond.
@@ -68,7 +68,7 @@ class TopicCreation:
         return [no if no is not None else next(results) for no in refused]
 
     async def create_automatically(self, names: Sequence[str]) -> dict[str, ErrorCode]:
-        """Creates topics with the broker's defaults; what to answer for those that are not there yet.
+        """Creates topics with the broker's defaults; returns error codes for those not yet available.
 
         Waits only briefly, because the connection's other requests queue behind this one; creation continues
         in the background.
@@ -79,7 +79,7 @@ class TopicCreation:
             self._automatic.update(dict.fromkeys(new, task))
             task.add_done_callback(lambda _: [self._automatic.pop(name) for name in new])
         tasks = {name: self._automatic[name] for name in names}
-        # What was begun before has been waited for once.
+        # Do not wait again for a creation that is already in progress.
         await asyncio.wait(set(tasks.values()), timeout=_AUTOMATIC_WAIT_S if new else 0)
         return {
             name: task.result()[name] if task.done() else ErrorCode.leader_not_available

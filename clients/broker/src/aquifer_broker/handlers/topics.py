@@ -22,7 +22,7 @@ from aquifer_broker.protocol.entities import millis
 logger = structlog.get_logger(__name__)
 
 _Named = tuple[str | None, KafkaUuid | None]
-"""A topic as a request to delete it names it."""
+"""A topic's name or id in a DeleteTopics request."""
 
 _CREATED_CONFIG: Final = ("name", "value", "read_only", "config_source", "is_sensitive")
 
@@ -35,7 +35,7 @@ class CreateTopicsHandler:
         self._creation = creation
 
     async def __call__(self, call: Call) -> Answer:
-        """Creates what is well-formed; every topic gets an outcome of its own."""
+        """Creates the valid topics, with one result per topic."""
         body = call.body
         counts = Counter(topic.name for topic in body.topics)
         wanted = self._creation.with_defaults(
@@ -219,7 +219,7 @@ def _asked(body: Any) -> list[_Named]:
 
 
 def _timeout_s(services: BrokerServices, body: Any) -> float:
-    """The client's time, at least enough for one call and never longer than ours."""
+    """The client's timeout, clamped between the time for one call and our own timeout."""
     ours_ms = services.config.request_timeout_ms
     asked_ms = millis(body.timeout)
     return (min(asked_ms, ours_ms) if asked_ms > 0 else ours_ms) / 1000

@@ -12,7 +12,8 @@ def write_atomically(path: Path, data: Buffer) -> None:
     """Replaces a file: temporary file, fsync, rename, fsync of the directory. Blocks.
 
     Raises:
-        TooManyOpenFilesError: There is no file to write to, or no way to make the new one durable; it may be in place.
+        TooManyOpenFilesError: No descriptor was free for the write or the fsync; the file may
+            already be replaced.
         OSError: The disk failed.
     """
     temporary = path.with_name(path.name + ".tmp")
@@ -40,7 +41,7 @@ def fsync_directory(path: Path) -> None:
 
 
 def fsync_path(path: Path) -> None:
-    """Makes a file's content durable; a file that is gone needs nothing. Blocks."""
+    """Makes a file's content durable; a missing file is ignored. Blocks."""
     try:
         with needs_free_file(path):
             descriptor = os.open(path, os.O_RDONLY)

@@ -13,7 +13,7 @@ from aquifer_core.formats.record_batch import TimestampType
 class LogConfig:
     """Effective configuration of one log; names are Kafka's topic keys in snake case.
 
-    -1 in a retention means unlimited, -2 in a local retention means "as the total".
+    -1 in a retention means unlimited, -2 in a local retention uses the total retention.
     """
 
     segment_bytes: int = 1 << 30

@@ -9,12 +9,12 @@ _T = TypeVar("_T")
 
 
 async def on_disk(work: Callable[..., _T], *args: object) -> _T:
-    """Runs work in a thread and returns only when it is over, also when the caller is cancelled meanwhile.
+    """Runs work in a thread and waits for it to finish, even if the caller is cancelled.
 
-    A thread cannot be stopped: going on while it still writes a file or reads from a descriptor would let two writers meet.
+    A thread cannot be interrupted, and returning early would allow concurrent access to its files.
 
     Raises:
-        OSError: What the work raised.
+        OSError: The work failed.
         CancelledError: The caller was cancelled. A failure of the work is attached as the cause for guards to
             inspect, because a disk reports a failed write only once.
     """

@@ -76,7 +76,7 @@ class LogStorageError(UnavailableError):
 
 
 class TooManyOpenFilesError(UnavailableError):
-    """The process may open no more files now (KAFKA_STORAGE_ERROR); nothing was changed, and the disk is not to blame."""
+    """File descriptors are exhausted (KAFKA_STORAGE_ERROR). Nothing was changed, and the disk is healthy."""
 
     kafka_error_code: ClassVar[int] = 56
     default_reason = ErrorReason.NOT_READY

@@ -25,7 +25,7 @@ _CLEAN_INTERVAL_S: Final = 1.0
 # duplicate detection of a producer that replays old records.
 _PRODUCER_EXPIRATION_INTERVAL_S: Final = 600.0
 _FLUSHED_AT_ONCE: Final = 4
-# Flushing is woken by rolls; now and then it looks by itself.
+# Rolls trigger a flush; this interval is the fallback.
 _FLUSH_INTERVAL_S: Final = 10.0
 _NO_FLUSH_INTERVAL_MS: Final = 2**63 - 1
 
@@ -49,7 +49,7 @@ class LogManagerSettings:
 
 
 class LogMaintenance:
-    """Supervised loops over all open logs while the context is open. One bad log does not hold up the others."""
+    """Supervised loops over all open logs while the context is open. A failing log does not block the others."""
 
     def __init__(
         self,
@@ -139,7 +139,7 @@ class LogMaintenance:
                 group.create_task(flush(log))
 
     async def flush_due(self) -> None:
-        """Makes logs durable whose `flush.ms` is over."""
+        """Flushes logs whose `flush.ms` has elapsed."""
         for log in self._logs():
             await self._attempt(log, log.flush_if_due)
 

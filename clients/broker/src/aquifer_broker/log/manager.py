@@ -35,9 +35,9 @@ _Key = tuple[str, int]
 class LogManager:
     """Owner of every `PartitionLog`.
 
-    An async context manager: entering locks and reads the log dirs, leaving flushes and closes every log. A log is loaded (and
-    recovered if it has to be) by `open_log`, when its topic's configuration is known: whether it is tiered decides what its
-    start is.
+    An async context manager: entering locks and reads the log dirs, leaving flushes and closes
+    every log. A log is loaded (and recovered if it has to be) by `open_log`, when its topic's
+    configuration is known: its start offset depends on whether it is tiered.
     """
 
     def __init__(
@@ -57,8 +57,8 @@ class LogManager:
             log_dirs: `log.dirs`.
             broker_id: This broker.
             cluster_id: Its cluster.
-            default_config: Of logs opened without one.
-            settings: Of the periodic work.
+            default_config: For logs opened without a config.
+            settings: Settings of the periodic work.
             clock: The time.
             lost_log_dirs: Ids of permanently lost dirs; their partitions may be recreated.
         """
@@ -155,7 +155,7 @@ class LogManager:
             topic_id_partition: The partition.
             config: The topic's configuration; None: the defaults.
             replicated: False: the high watermark is the end offset.
-            log_dir: Where to make a new log; None: the dir with the fewest.
+            log_dir: Where to create a new log; None: the dir with the fewest logs.
             is_new: The partition has certainly never been on this broker, so that a log dir that is missing cannot have it.
 
         Raises:
@@ -172,7 +172,8 @@ class LogManager:
                 log = await self._load(topic_id_partition, config or self._default_config, home)
                 self._logs[key] = log
                 if log.recovery_point < log.active_base_offset:
-                    # What a crash has left in the page cache waits for the disk like what is rolled now.
+                    # Segments that a crash left in the page cache need a flush, like newly rolled
+                    # ones.
                     self._maintenance.rolled(topic_id_partition)
             else:
                 self._dirs.check_online(key)
@@ -187,7 +188,7 @@ class LogManager:
             await self._remove((topic, partition), DELETE_SUFFIX)
 
     async def delete_strays(self, known: Iterable[TopicIdPartition]) -> list[TopicIdPartition]:
-        """Puts aside, under a name ending in `-stray`, what the cluster does not assign to this broker. Nothing is removed.
+        """Renames logs that are not assigned to this broker to `*-stray`. Nothing is deleted.
 
         A directory without a readable topic id counts as known when its name is.
         """
@@ -211,7 +212,7 @@ class LogManager:
 
         Raises:
             RemoteResourceNotFoundError: (PARTITION_NOT_FOUND) the log is not open here.
-            InvalidConfigurationError: the dir is none of `log.dirs`.
+            InvalidConfigurationError: the dir is not in `log.dirs`.
             LogStorageError: the log's dir or the new one is offline.
         """
         async with self._opening[topic, partition]:
@@ -237,7 +238,7 @@ class LogManager:
         await self._moves.wait((topic, partition))
 
     def update_topic_config(self, topic: str, config: LogConfig) -> None:
-        """Hands a changed configuration to the topic's open logs."""
+        """Applies a changed configuration to the topic's open logs."""
         for key, log in self._logs.items():
             if key[0] == topic:
                 log.update_config(config)
@@ -329,7 +330,8 @@ class LogManager:
         try:
             path = await on_disk(self._dirs.put_aside, key, suffix)
         except (LogStorageError, TooManyOpenFilesError):
-            # If the dir is gone and comes back, the log in it is a stray; a renamed one goes at the next start.
+            # If a missing dir returns, its log is a stray; a renamed log is deleted at the next
+            # start.
             return
         if path is not None and suffix == DELETE_SUFFIX:
             delay_ms = (log.config if log else self._default_config).file_delete_delay_ms

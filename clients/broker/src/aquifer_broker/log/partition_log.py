@@ -69,7 +69,7 @@ def _always() -> None:
 
 
 class PartitionLog:
-    """The local log of one partition. Made by `LogManager`; lives in the event loop's thread.
+    """The local log of one partition. Created by `LogManager`; lives in the event loop's thread.
 
     An append is one vectored write to the page cache in the event loop; whatever may wait for the disk runs in a thread.
     Every method that touches the disk raises `LogStorageError` when the log dir is offline.
@@ -80,7 +80,7 @@ class PartitionLog:
     """
 
     def __init__(self, state: LogState, resources: LogResources) -> None:
-        """Takes over a loaded log; use `open`."""
+        """Wraps a loaded log; use `open`."""
         self._state = state
         self._guard = LogGuard(resources.guard, str(state.topic_id_partition))
         self.diskless = DisklessLog(state, self._guard)
@@ -103,7 +103,7 @@ class PartitionLog:
         resources: LogResources,
         checkpoints: LogCheckpoints | None = None,
     ) -> "PartitionLog":
-        """Loads the log in a directory, recovers it unless `checkpoints` say that it was closed cleanly, or makes a new one.
+        """Loads or creates the log in a directory, recovering it unless it was closed cleanly.
 
         It counts as replicated until `set_replicated` says otherwise.
 
@@ -134,7 +134,7 @@ class PartitionLog:
 
     @property
     def config(self) -> LogConfig:
-        """The configuration in force."""
+        """The effective configuration."""
         return self._state.config
 
     @property
@@ -169,7 +169,7 @@ class PartitionLog:
 
     @property
     def recovery_point(self) -> int:
-        """Everything below is on the disk."""
+        """All records below this offset are flushed."""
         return self._state.recovery_point
 
     @property
@@ -236,7 +236,7 @@ class PartitionLog:
 
     @property
     def leader_epochs(self) -> LeaderEpochCache:
-        """The leader epochs; only to be read, `assign_epoch_start` changes them."""
+        """The leader epochs; read-only, use `assign_epoch_start` to change them."""
         return self._state.leader_epochs
 
     @property
@@ -265,7 +265,7 @@ class PartitionLog:
             return size_between(self._state, start_offset, end_offset)
 
     def end_offset_for_epoch(self, epoch: int) -> tuple[int, int]:
-        """(epoch, end offset) as OffsetForLeaderEpoch answers; (-1, -1) when unknown."""
+        """(epoch, end offset) for OffsetForLeaderEpoch; (-1, -1) when unknown."""
         return self._state.leader_epochs.end_offset_for(epoch, self._state.log_end_offset)
 
     def producer(self, producer_id: int) -> ProducerEntry | None:
@@ -323,7 +323,9 @@ class PartitionLog:
             )
 
     def subscribe(self, callback: Callable[[], None]) -> Callable[[], None]:
-        """Calls back in the loop after every move of end offset, high watermark or last stable offset; returns the undo."""
+        """Calls back in the loop after every move of end offset, high watermark or last stable
+        offset; returns an unsubscribe function.
+        """
         return self._waiters.subscribe(callback)
 
     async def wait_for_data(
@@ -333,7 +335,7 @@ class PartitionLog:
         await self._waiters.wait_until(lambda: self._state.upper_bound(isolation) > offset)
 
     async def offset_for_timestamp(self, timestamp_ms: int) -> TimestampAndOffset | None:
-        """First record of the LOCAL log at or after a time; None: none."""
+        """First record of the local log at or after a timestamp, if any."""
         with self._guard:
             return await find_by_timestamp(self._state, self.diskless, timestamp_ms)
 
@@ -352,7 +354,7 @@ class PartitionLog:
     def copyable_segments(
         self, from_offset: int = 0, limit: int | None = None
     ) -> Sequence[RolledSegment]:
-        """As `rolled_segments`, without those that are not on the disk yet.
+        """Like `rolled_segments`, but only flushed ones.
 
         Unflushed data must not be copied: after a power cut the log would reuse its offsets for other records.
         """
@@ -366,7 +368,7 @@ class PartitionLog:
         """Aborted transactions that local segments know of, for a read of [fetch_offset, upper_bound) of older segments (Kafka's RemoteLogManager).
 
         Raises:
-            CorruptIndexError: A transaction index is damaged.
+            CorruptIndexError: A transaction index is corrupt.
         """
         with self._guard:
             return local_aborted_transactions(self._state, fetch_offset, upper_bound)
@@ -397,7 +399,8 @@ class PartitionLog:
             StaleLeaderEpochError: `leader_epoch` is below the log's.
             RecordTooLargeError, RecordListTooLargeError, InvalidRecordError, InvalidTimestampError,
             OutOfOrderSequenceError, InvalidProducerEpochError, InvalidTxnStateError,
-            TransactionCoordinatorFencedError, OffsetsOutOfOrderError: see `log_errors`; each has `kafka_error_code`.
+            TransactionCoordinatorFencedError, OffsetsOutOfOrderError: see `log.errors`; each has
+                `kafka_error_code`.
         """
         self._guard.check()
         if self._restructuring.locked():
@@ -418,7 +421,7 @@ class PartitionLog:
                 pass
 
     def set_replicated(self, replicated: bool) -> None:
-        """Says whether the high watermark is moved by replication, or is the end offset."""
+        """Sets whether replication advances the high watermark, or it follows the end offset."""
         self._replicated = replicated
         if not replicated:
             self._moved()
@@ -434,7 +437,7 @@ class PartitionLog:
         return kept
 
     def update_highest_offset_in_remote_storage(self, offset: int) -> None:
-        """Records what was copied; never decreases."""
+        """Records the highest copied offset; never decreases."""
         state = self._state
         state.highest_offset_in_remote_storage = max(state.highest_offset_in_remote_storage, offset)
 
@@ -447,7 +450,7 @@ class PartitionLog:
     async def increase_log_start_offset(self, offset: int, *, reason: str = "") -> bool:
         """Raises the log start (DeleteRecords, retention); a lower value does nothing. Idempotent.
 
-        Local segments wholly below it go with the next retention pass.
+        Local segments wholly below it are deleted by the next retention pass.
 
         Raises:
             OffsetOutOfRangeError: above the high watermark.
@@ -517,7 +520,7 @@ class PartitionLog:
         """As `truncate_fully_and_start_at`, with leader epochs and producer state from remote storage (Kafka's TierStateMachine).
 
         Raises:
-            CorruptIndexError: The snapshot is damaged; nothing was changed.
+            CorruptIndexError: The snapshot is corrupt; nothing was changed.
         """
         async with self._restructuring:
             admit()
@@ -526,7 +529,7 @@ class PartitionLog:
         self._waiters.wake()
 
     async def confirm_records(self) -> None:
-        """The log was compared with remote storage, or restored from it; it may be used. Idempotent."""
+        """Marks the log as checked against, or restored from, remote storage. Idempotent."""
         async with self._restructuring:
             with self._guard:
                 await on_disk(remove_check, self._state.directory)
@@ -645,10 +648,10 @@ class PartitionLog:
         """Finish a copy while appends wait, then switch to it. References to this log stay valid.
 
         Args:
-            final: What the copy's directory is to be called.
+            final: Final path of the copy.
             home: The containing log dir, which gets the log's checkpoints.
             copy: Made by `start_copy`.
-            resources: Of the new log dir.
+            resources: Resources of the target log dir.
 
         Raises:
             LogStorageError: The log could not be read; it stays where it is.
@@ -675,7 +678,7 @@ class PartitionLog:
                 segment.release()
 
     async def retire(self) -> None:
-        """Ends the log because its directory goes away: waits for work on its files, then refuses everything. Saves nothing."""
+        """Closes a log that is being deleted, without flushing: waits for file operations, then rejects all calls."""
         self._guard.retired = True
         async with self._restructuring, self._state.flushing:
             self._release()

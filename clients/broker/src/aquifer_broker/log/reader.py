@@ -22,7 +22,7 @@ async def read_log(
 ) -> LogRead:
     """Reads file bytes from the batch that holds an offset, of one segment.
 
-    The bytes may end with a partial batch only when the size cuts them, never because of the bound.
+    Only the size limit can truncate the last batch, never the offset bound.
 
     Raises:
         OffsetOutOfRangeError: The offset is outside the local log.
@@ -98,7 +98,7 @@ def check_in_local_log(state: LogState, offset: int) -> None:
 
 
 def _locate(state: LogState, offset: int) -> tuple[LogSegment, int, int] | None:
-    """Segment, position and end position of the first batch at or after an offset; holes are skipped."""
+    """Segment, position and end position of the first batch at or after an offset; gaps are skipped."""
     for segment in state.segments.from_offset(offset):
         place = segment.find(offset)
         if place is not None:
@@ -130,7 +130,7 @@ def _aborted(
 def local_aborted_transactions(
     state: LogState, fetch_offset: int, upper_bound: int
 ) -> Sequence[AbortedTransaction]:
-    """Aborted transactions of a range, as far as local segments know of them."""
+    """Aborted transactions of a range, from local segments only."""
     return _collect(state, state.segments.first.base_offset, fetch_offset, upper_bound)
 
 

@@ -19,7 +19,7 @@ class LogResources:
     """Shared by the logs of one log dir.
 
     Attributes:
-        guard: of the log dir.
+        guard: the log dir's guard.
         cleaner: removes files of deleted segments.
         on_rolled: called in the event loop on every roll; must not block.
         log_dir_id: directory id of the log dir.

@@ -23,14 +23,15 @@ class LogState:
     Attributes:
         log_start_offset: Assigned only by `PartitionLog`, like `first_local_offset`.
         first_local_offset: Where the local part starts; counts only when the topic is tiered.
-        recovery_point: Everything below is on the disk with its indexes, but for what `finished` says.
-        finished: Segments that were ended, so that their indexes got their last entries, and were not flushed since.
+        recovery_point: Records and indexes below it are flushed, except for the segments in
+            `finished`.
+        finished: Closed segments whose final index entries are not flushed yet.
         cleaned: Progress of compaction.
         closed: No more segments will be ended.
         highest_offset_in_remote_storage: -1: none known.
         wal_floor: Placeholders of this WAL epoch and earlier ones are refused.
         wal_released_offset: Placeholders below it no longer need their WAL files.
-        epochs_saved: Whether the checkpoint file has the leader epochs as they are.
+        epochs_saved: Whether the leader epoch checkpoint is up to date.
         may_lack_records: Local files were lost that remote storage may have; set until the two were compared.
         epochs_completed: Remote storage was asked for leader epochs older than the local log.
         flushing: Held while the log's files are made durable.
@@ -67,7 +68,7 @@ class LogState:
 
     @property
     def last_stable_offset(self) -> int:
-        """Up to where every transaction is decided; at most the high watermark."""
+        """The offset below which every transaction is decided; at most the high watermark."""
         unstable = self.producers.first_unstable_offset
         if unstable is None:
             return self.high_watermark
@@ -88,7 +89,8 @@ class LogState:
     def segments_in_step(self, offset: int = 0) -> Iterator[LogSegment]:
         """Iterate from the segment that may hold an offset, tolerating changes while the caller awaits.
 
-        What retention deletes meanwhile is left out, and after a move the files are those in the new directory.
+        Segments deleted concurrently are skipped, and after a move the files are those in the new
+        directory.
         """
         segment: LogSegment | None = self.segments.floor(offset) or self.segments.first
         while segment is not None:
@@ -96,7 +98,7 @@ class LogState:
             segment = self.segments.following(segment)
 
     def go_on_in(self, copy: "LogState") -> None:
-        """The log's files are those of a copy from now on; what is known of the log beyond them stays."""
+        """Switches the log to the files of a copy, keeping its in-memory state."""
         self.directory, self.segments, self.finished = copy.directory, copy.segments, []
         self.segments.active.update_config(self.config)
         self.recovery_point = copy.recovery_point

@@ -13,7 +13,7 @@ class LogWaiters:
         self._callbacks: dict[int, Callable[[], None]] = {}
 
     def subscribe(self, callback: Callable[[], None]) -> Callable[[], None]:
-        """Adds a callback; the result removes it again and may be called more than once."""
+        """Adds a callback and returns an idempotent unsubscribe function."""
         key = id(entry := [callback])
         self._callbacks[key] = callback
 
@@ -30,7 +30,7 @@ class LogWaiters:
                 callback()
 
     async def wait_until(self, reached: Callable[[], bool]) -> None:
-        """Returns once a condition on the log holds; it is looked at after every move."""
+        """Returns once a condition on the log holds; checked whenever an offset changes."""
         if reached():
             return
         event = asyncio.Event()

@@ -24,5 +24,5 @@ class ResponseBudget:
         self.used_bytes += size_bytes
 
     def release(self, size_bytes: int) -> None:
-        """Counts bytes that left."""
+        """Releases bytes that were sent."""
         self.used_bytes -= size_bytes

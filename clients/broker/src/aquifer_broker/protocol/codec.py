@@ -25,7 +25,7 @@ _REFERENCE_FROM_BYTES: Final = 4096
 
 
 class MalformedRequestError(InvalidRequestError):
-    """Bytes that are no request of an API and version that this broker speaks."""
+    """The bytes are not a valid request of a supported API and version."""
 
 
 class UnsupportedVersionError(MalformedRequestError):
@@ -110,7 +110,7 @@ def _response_writers(
 
 
 def decode(frame: memoryview) -> Request:
-    """Reads a frame (without its size). Record bytes are copied out, so the frame may go afterwards.
+    """Reads a frame (without its size). Record bytes are copied out, so the frame may be released afterwards.
 
     Raises:
         UnsupportedVersionError: answered for ApiVersions, otherwise the connection is closed as Kafka does.
@@ -144,7 +144,7 @@ def _decode(frame: memoryview) -> Request:
     try:
         header, body = _read(api_key, version, frame)
     except KeyError:
-        # The reader's word for a tagged field that it does not know, which is to be ignored (KIP-482).
+        # The reader raises this for an unknown tagged field, which must be ignored (KIP-482).
         schema = load_request_schema(api_key, version)
         header, body = _read(api_key, version, without_unknown_tags(frame, schema))
     return Request(

@@ -15,10 +15,9 @@ _MAX_QUEUED_BYTES: Final = 4 * 1024 * 1024
 class ConnectionState:
     """Frames received and not answered yet, in order.
 
-    The requests of a connection start one at a time, which keeps appends in order; the
-    next ones wait here, few enough to be bounded, many enough that the socket is read while a request is
-    processed. Every frame is accounted in the shared `WeightedSemaphore` from the moment its size is known until it was
-    answered or deferred.
+    The requests of a connection start one at a time, which keeps appends in order; a short queue
+    lets the socket be read while a request is processed. Every frame is accounted in the shared
+    `WeightedSemaphore` from the moment its size is known until it was answered or deferred.
     """
 
     __slots__ = (
@@ -54,7 +53,7 @@ class ConnectionState:
 
     @property
     def holds_up_others(self) -> bool:
-        """Whether others wait for the budget while a part of it is kept for a request of which the rest has not come."""
+        """Whether an incomplete request holds budget that other connections are waiting for."""
         waits_for_rest = not self._waiting and self._decoder.partial_frame_bytes > 0
         return waits_for_rest and self._budget.waiting > 0
 
@@ -63,7 +62,7 @@ class ConnectionState:
         return self._decoder.buffer()
 
     def received(self, size_bytes: int) -> bool:
-        """Takes note of bytes in `buffer()`; True when a request became complete.
+        """Consumes bytes written to `buffer()`; True when a request became complete.
 
         Raises:
             FrameTooLargeError: the connection must be closed.
@@ -91,15 +90,15 @@ class ConnectionState:
         return frame
 
     def done(self, frame_bytes: int) -> None:
-        """The request was answered; its bytes are given back."""
+        """Releases the budget of a completed request."""
         self._taken_bytes -= frame_bytes
         self._budget.release(frame_bytes)
         if self.wants_bytes:
             self._resume()
 
     def close(self) -> None:
-        """Gives everything back, memory too; idempotent."""
-        # What is left of a connection refers to itself and may wait long for the collector.
+        """Releases all budget and buffers; idempotent."""
+        # A closed connection is in a reference cycle and may not be collected soon.
         self._decoder.discard()
         self._budget.cancel(self._granted)
         self._budget.release(self._taken_bytes)

@@ -23,7 +23,7 @@ Answer = dict[str, Any]
 
 @dataclass(frozen=True, slots=True)
 class Call:
-    """A request with what is known of its sender."""
+    """A request and its client."""
 
     request: Request
     client: Client

@@ -41,7 +41,7 @@ def to_uuid(topic_id: KafkaUuid | uuid.UUID | None) -> uuid.UUID | None:
 
 
 def build(entity_type: type[Entity], values: Mapping[str, Any]) -> Entity:
-    """Makes an entity; nested entities are mappings, times integers of milliseconds, ids `KafkaUuid`.
+    """Builds an entity; nested entities are mappings, times integers of milliseconds, ids `KafkaUuid`.
 
     Raises:
         KeyError: a name that no version of this entity has.

@@ -1,4 +1,4 @@
-"""Cuts a byte stream into Kafka frames: int32 size, then that many bytes."""
+"""Splits a byte stream into Kafka frames: int32 size, then that many bytes."""
 
 from typing import Final
 
@@ -10,7 +10,7 @@ _CHUNK_BYTES: Final = 64 * 1024
 
 
 class FrameTooLargeError(InvalidRequestError):
-    """A frame's size is negative or above `socket.request.max.bytes`; the stream cannot be read on."""
+    """A frame's size is negative or above `socket.request.max.bytes`; the stream is unusable."""
 
 
 class FrameDecoder:
@@ -52,10 +52,10 @@ class FrameDecoder:
         return memoryview(frame)[self._frame_filled :]
 
     def advance(self, received_bytes: int) -> list[memoryview]:
-        """Takes note of bytes written into `buffer()` and returns the frames they complete, read-only.
+        """Consumes bytes written into `buffer()` and returns the frames they complete, read-only.
 
         Raises:
-            FrameTooLargeError: a frame announces a size that is not acceptable.
+            FrameTooLargeError: a frame has an invalid size.
         """
         if self._frame is None:
             self._filled += received_bytes

@@ -15,9 +15,9 @@ from typing import Any, Final, NamedTuple
 from aquifer_core.errors import InvalidRequestError
 
 Skip = Callable[[memoryview, int], int]
-"""From the position of a field to the one behind it."""
+"""Maps a field's position to the position after it."""
 _Tags = Callable[[frozenset[int]], Skip]
-"""What to do at tagged fields, by the tags that are known there."""
+"""Handles a section of tagged fields, given its known tags."""
 _Section = tuple[int, int, frozenset[int]]
 """Start and end of tagged fields, and the tags that are known there."""
 
@@ -63,11 +63,11 @@ def without_unknown_tags(frame: memoryview, schema: Any) -> memoryview:
     """The same request without the tagged fields that its version here does not know.
 
     Raises:
-        IndexError, struct.error: the bytes end too early.
+        IndexError, struct.error: the request is truncated.
     """
     find, sections = _section_finder(schema)
     sections.clear()
-    # The header's client id is of the older kind, and no tag of a header is known.
+    # The header's client id is a non-compact string, and headers have no known tags.
     start = _skip_string(frame, 8)
     end = _skip_tags(frame, start)
     find(frame, end)
@@ -106,7 +106,7 @@ def _known_tags(
         position += size
         if tag in known:
             kept.append(buffer[start:position])
-    # Nothing here has as many as would need a second byte.
+    # The count always fits in one varint byte.
     return [bytes([len(kept)]), *kept]
 
 
@@ -182,7 +182,7 @@ def _array(element: _Shape, flexible: bool) -> _Shape:
 
 
 def _sequence(shapes: Sequence[_Shape]) -> _Shape:
-    """Fields sequentially; neighbours of fixed size are passed over in one step."""
+    """Skips fields in order, merging adjacent fixed-size ones into one step."""
     steps: list[tuple[int, Skip | None]] = []
     run_bytes = 0
     for shape in shapes:
@@ -233,7 +233,7 @@ def _skip_tags(buffer: memoryview, position: int) -> int:
 
 
 def _unsigned(buffer: memoryview, position: int) -> tuple[int, int]:
-    """An unsigned varint of at most five bytes, and the position behind it."""
+    """An unsigned varint of at most five bytes, and the position after it."""
     byte = buffer[position]
     if byte < 0x80:
         return byte, position + 1

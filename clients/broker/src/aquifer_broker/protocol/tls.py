@@ -24,11 +24,11 @@ _MODES: Final = {
 class ListenerTls:
     """The current key, certificates and CAs for new connections of SSL listeners.
 
-    Connections that exist keep what they were made with. Files that do not fit together, or cannot be read, are
-    refused, and the former ones stay in use (`TlsFiles`).
+    Existing connections are unaffected. Mismatched or unreadable files are ignored, and the
+    previous ones stay in use (`TlsFiles`).
 
     Attributes:
-        interval_s: how long after one look the next one is due.
+        interval_s: minimum interval between checks of the files.
         context: for `create_server`.
     """
 
@@ -75,7 +75,7 @@ class ListenerTls:
         try:
             self._newest, self._newest_client = self._made(), self._make_client_context()
         except (OSError, ValueError) as error:
-            # Replaced again since they were read, or too weak for this side; the next look tries once more.
+            # The files changed again, or the key is too weak; retry at the next check.
             if not self._refused:
                 logger.warning("tls_files_refused", files=[str(self._keystore)], error=str(error))
             self._refused = True
@@ -100,9 +100,9 @@ class ListenerTls:
 
 
 class _ReloadingContext(ssl.SSLContext):
-    """Begins every connection with the newest context: event loops keep the one that a server was made with.
+    """Delegates each new connection to the latest context, because a server's context cannot be replaced.
 
-    Asyncio and uvloop ask the context of a server for nothing but this.
+    This is the only method that asyncio and uvloop call on a server's context.
     """
 
     def __new__(cls, newest: Callable[[], ssl.SSLContext]) -> "_ReloadingContext":

@@ -33,17 +33,17 @@ _API_ATTRIBUTES: Final = {api_key: {semconv.KAFKA_API.key: api_key.name} for api
 
 
 def request_served(api_key: ApiKey, seconds: float) -> None:
-    """A request was answered."""
+    """Records a completed request."""
     _DURATION.record(seconds, _API_ATTRIBUTES[api_key])
 
 
 def produced(topic: str, size_bytes: int) -> None:
-    """Records of a producer were appended."""
+    """Records produced bytes."""
     _PRODUCED.add(size_bytes, {semconv.TOPIC.key: topic})
 
 
 def fetched(topic: str, size_bytes: int) -> None:
-    """Records go to a client."""
+    """Records fetched bytes."""
     _FETCHED.add(size_bytes, {semconv.TOPIC.key: topic})
 
 

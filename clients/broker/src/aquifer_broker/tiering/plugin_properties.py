@@ -17,6 +17,6 @@ _OWN: Final = frozenset(
 
 
 def plugin_properties(configs: Mapping[str, str], prefix: str) -> dict[str, str]:
-    """Takes the prefix off, as Kafka does; values stay as given, keys without the prefix (`broker.id`) as well."""
+    """Strips the prefix, as Kafka does. Values and unprefixed keys (`broker.id`) are unchanged."""
     stripped = {key.removeprefix(prefix): value for key, value in configs.items()}
     return {key: value for key, value in stripped.items() if key not in _OWN}

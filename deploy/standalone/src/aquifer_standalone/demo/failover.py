@@ -17,7 +17,8 @@ _POLL_S: Final = 0.2
 
 
 async def kill_leader(suite: Stack, topic: str, tiers: TierWatch) -> str:
-    """Kill the leader of partition 0 for good, wait for the failover, and return the surviving brokers' addresses.
+    """Kill the leader of partition 0 permanently, wait for the failover, and return the surviving
+    brokers' addresses.
 
     Raises:
         TimeoutError: the replicas were not in sync, or none took over.

@@ -20,7 +20,7 @@ async def consume_with_java(
 
     Args:
         until: partition -> log end offset.
-        scratch: a file for what it prints.
+        scratch: a file for its output.
 
     Raises:
         UnavailableError: the consumer failed.

@@ -1,4 +1,4 @@
-"""`aquifer-standalone demo-kafka`: a real Apache Kafka broker tiers a log out through the plugin and reads it back."""
+"""`aquifer-standalone demo-kafka`: a real Apache Kafka broker tiers a log through the plugin and reads it back."""
 
 import asyncio
 import sys
@@ -53,11 +53,11 @@ async def run_kafka_demo(data_dir: Path | None, megabytes: int, version: str) ->
 
     Args:
         data_dir: where to keep the data afterwards; None for a temporary folder.
-        megabytes: least amount to tier, in MiB.
+        megabytes: minimum amount to tier, in MiB.
         version: release of Apache Kafka.
 
     Returns:
-        0 when every record came back through both clients as it was produced, else 1.
+        0 if both clients read every record back unchanged, otherwise 1.
 
     Raises:
         KafkaUnavailableError: there is no Java 17 or no Maven here.
@@ -149,6 +149,6 @@ async def _aquifer(*arguments: str, quiet: bool = False) -> bool:
 def _topic_id(bootstrap: str) -> KafkaUuid:
     admin = AdminClient({"bootstrap.servers": bootstrap, "log_level": 3})
     [future] = admin.describe_topics(TopicCollection([TOPIC]), request_timeout=CLIENT_S).values()
-    # The library's alphabet is not Kafka's.
+    # librdkafka uses a different base64 alphabet from Kafka.
     text = str(future.result(CLIENT_S).topic_id).translate(str.maketrans("+/", "-_"))
     return KafkaUuid.parse(text)

@@ -190,7 +190,7 @@ async def show_local_retention(bootstrap: str, topic: str, tiers: TierWatch) -> 
 
 
 def compare(produced: Outcome, consumed: Outcome) -> bool:
-    """Prints whether what came back is what was produced; True when all of it is."""
+    """Prints and returns whether the consumed records equal the produced ones."""
     same = True
     for number, digest in produced.digests.items():
         other = consumed.digests[number]

@@ -45,7 +45,7 @@ async def run_demo(
         store: the object store to start.
 
     Returns:
-        0 when every record came back as it was produced, else 1.
+        0 if every record was read back unchanged, otherwise 1.
     """
     lines = await asyncio.to_thread(load_lines, source)
     wanted_bytes = default_bytes(lines) if megabytes is None else megabytes * MIB

@@ -24,7 +24,7 @@ _MIB = 1024 * 1024
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PartitionTiers:
-    """One partition: its offsets, and its bytes on both sides."""
+    """One partition: its offsets, and its bytes in each tier."""
 
     partition: int
     leader: int
@@ -39,7 +39,7 @@ class PartitionTiers:
 
 
 class TierWatch(ABC):
-    """Watches a topic of a suite: its partitions, and what the bucket has of them."""
+    """Monitors a topic's partitions and their objects in the bucket."""
 
     def __init__(self, suite: Stack, topic: str, partitions: int) -> None:
         self._suite = suite
@@ -129,7 +129,7 @@ class ManagerTierWatch(TierWatch):
 
 
 def _first_local_offset(folder: Path, reported: int) -> int:
-    """By the files; what the manager last heard may be some seconds old."""
+    """Read from the files, because the manager's view may be seconds old."""
     return max(reported, min((int(file.stem) for file in folder.glob("*.log")), default=0))
 
 

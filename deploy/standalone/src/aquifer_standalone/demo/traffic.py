@@ -17,7 +17,7 @@ from aquifer_standalone.demo.dataset import Line, timestamp_ms
 from aquifer_standalone.demo.digest import PartitionDigest
 
 _ERRORS = 3
-"""Level of librdkafka's own log: what passes by itself is not shown."""
+"""librdkafka's log level, which hides transient problems."""
 _REPORT_EVERY = 20_000
 _FLUSH_S = 120.0
 _IDLE_S = 60.0
@@ -25,7 +25,7 @@ _PROBES = 100
 _PROBE_INTERVAL_S = 0.03
 
 Progress = Callable[[int], None]
-"""Called now and then with the bytes moved so far."""
+"""Called periodically with the bytes moved so far."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -167,7 +167,7 @@ def consume(
 
     Raises:
         KafkaException: the consumer failed.
-        TimeoutError: nothing came for a minute.
+        TimeoutError: no record arrived for a minute.
     """
     consumer = Consumer(
         {
@@ -220,7 +220,7 @@ class _Reader:
             self._progress(self._moved)
 
     def _take(self, message: Message) -> bool:
-        """Adds a record; False for a passing error, which librdkafka retries by itself."""
+        """Adds a record; False for a transient error, which librdkafka retries by itself."""
         error = message.error()
         if error is not None:
             if error.retriable() or error.code() == KafkaError.KAFKA_STORAGE_ERROR:

@@ -42,7 +42,7 @@ class KafkaSettings:
         storage, metadata: `host:port` of the services that the plugin uses.
         otlp_endpoint: where the plugin's traces and metrics go, as http://host:port; None: nowhere.
         log_dirs: directories of each broker.
-        properties: further properties of every broker; None takes one of the template away.
+        properties: further properties of every broker; None removes one from the template.
         jvm: options of every broker's JVM.
     """
 
@@ -160,7 +160,7 @@ class KafkaCluster:
         )
 
     async def _format(self, broker_id: int, properties: Path) -> None:
-        """Give empty directories their identity, once."""
+        """Format empty log directories, once."""
         folders = self.log_dirs(broker_id)
         if all((folder / "meta.properties").exists() for folder in folders):
             return

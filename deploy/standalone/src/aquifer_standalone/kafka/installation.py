@@ -21,7 +21,7 @@ logger = structlog.get_logger(__name__)
 
 NEWEST: Final = "4.4.0"
 VERSIONS: Final = (NEWEST, "4.0.2", "3.9.2")
-"""What the project is tried with: the newest release, the first line of Kafka 4, the last line of Kafka 3."""
+"""The tested releases: the newest release, the first line of Kafka 4, the last line of Kafka 3."""
 
 CHECKOUT: Final = (Path(__file__).parent / "../../../../..").resolve()
 FILES: Final = CHECKOUT / "deploy" / "kafka"
@@ -69,7 +69,7 @@ class KafkaInstallation:
 async def install(version: str = NEWEST) -> KafkaInstallation:
     """Find a release below build/kafka, fetching its jars with Maven the first time.
 
-    Idempotent, and safe when several processes ask at once.
+    Idempotent, and safe to call from concurrent processes.
 
     Raises:
         KafkaUnavailableError: Java 17, Maven or the jars are unavailable.
@@ -123,7 +123,7 @@ async def _fetch(version: str, jars: Path) -> None:
 
 
 async def maven(pom: Path, *arguments: str) -> None:
-    """Run Maven; again when it fails, since what it fetches may fail to come.
+    """Run Maven, with retries because downloads can fail.
 
     Raises:
         KafkaUnavailableError: there is no Maven, or it failed each time; the text has the end of its output.

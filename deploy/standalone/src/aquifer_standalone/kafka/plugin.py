@@ -24,7 +24,7 @@ _CLASSES: Final = {
 
 
 async def plugin_jar() -> Path:
-    """The jar, made with Maven where needed; safe when several processes ask at once, or Maven is run by hand.
+    """The jar, built with Maven if needed; safe with concurrent callers and manual builds.
 
     Raises:
         KafkaUnavailableError: there is no Maven, or it failed.

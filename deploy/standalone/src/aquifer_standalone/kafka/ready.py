@@ -11,7 +11,7 @@ _ASK_S: Final = 5.0
 
 
 async def broker_serving(address: str, broker_id: int) -> bool:
-    """Return whether the broker at `host:port` answers and counts itself among the brokers of the cluster."""
+    """Return whether the broker at `host:port` responds and lists itself in Metadata."""
     host, _, port = address.rpartition(":")
     if not await kafka_serving(host, int(port)):
         return False

@@ -1,4 +1,4 @@
-"""The command line tools of Apache Kafka, each run in a JVM of its own."""
+"""The command line tools of Apache Kafka, each run in its own JVM."""
 
 from collections.abc import Sequence
 from typing import IO, Final

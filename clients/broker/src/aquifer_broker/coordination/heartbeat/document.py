@@ -27,7 +27,7 @@ def encode_group(group: HeartbeatGroup) -> str:
 
 
 def decode_group(document: str, now_ms: int) -> HeartbeatGroup:
-    """Restores a group; its members' sessions start anew."""
+    """Restores a group; its members' sessions restart."""
     values = json.loads(document)
     group = HeartbeatGroup(GroupType(values["type"]), now_ms)
     group.epoch, group.assignor, group.inputs = (

@@ -26,7 +26,7 @@ def append_records(
     leader_epoch: int,
     origin: AppendOrigin,
 ) -> AppendInfo:
-    """Appends batches in one write to the page cache; the documentation of errors is at `PartitionLog.append`."""
+    """Appends batches in one write to the page cache; see `PartitionLog.append` for errors."""
     now_ms = resources.clock.now_ms()
     analyzed = analyze_records(records, origin, state.config, now_ms)
     if not analyzed.batches:

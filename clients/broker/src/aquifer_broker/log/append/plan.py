@@ -28,7 +28,7 @@ class AppendPlan:
     """An append that is ready to be written.
 
     Attributes:
-        pieces: What to write, in order; together `size_bytes`.
+        pieces: Buffers to write, in order, totalling `size_bytes`.
         batches: Final metadata of each batch.
         epochs: Leader epochs that begin with this append.
         log_append_time_ms: -1 when producers set the timestamps.
@@ -65,7 +65,7 @@ def plan_leader_append(
     timestamp_type: TimestampType,
     now_ms: int,
 ) -> AppendPlan:
-    """Gives out offsets from `next_offset` on. The record bytes are not copied unless the log sets the timestamps.
+    """Assigns offsets from `next_offset`. The record bytes are not copied unless the log sets the timestamps.
 
     Raises:
         StaleLeaderEpochError: The log has records of a higher leader epoch.
@@ -99,7 +99,7 @@ def plan_leader_append(
 def plan_replica_append(
     analyzed: AnalyzedRecords, *, next_offset: int, leader_epochs: LeaderEpochCache
 ) -> AppendPlan:
-    """Takes a leader's bytes as they are.
+    """Plans a follower's append, leaving the leader's bytes unchanged.
 
     Raises:
         OffsetsOutOfOrderError: An offset is below the end of the log or of the batch before.

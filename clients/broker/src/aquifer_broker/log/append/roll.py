@@ -51,7 +51,8 @@ def roll_log(state: LogState, resources: LogResources, base_offset: int) -> LogS
 def delete_segments(
     state: LogState, resources: LogResources, segments: Sequence[LogSegment], reason: str
 ) -> None:
-    """Takes segments out of the log at once; their files go after `file.delete.delay.ms`, so that readers can finish.
+    """Removes segments from the log at once; their files are deleted after `file.delete.delay.ms`,
+    so that readers can finish.
 
     Raises:
         OSError: The disk failed.

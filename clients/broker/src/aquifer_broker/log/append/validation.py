@@ -16,11 +16,11 @@ from aquifer_broker.log.values import AppendOrigin
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AnalyzedRecords:
-    """Record batches found fit to append.
+    """Validated record batches.
 
     Attributes:
-        batches: In order, with the offsets they came with.
-        size_bytes: Bytes of the complete batches; a partial one behind them is dropped.
+        batches: In order, with their original offsets.
+        size_bytes: Bytes of the complete batches; a trailing partial one is dropped.
     """
 
     batches: list[RecordBatch]

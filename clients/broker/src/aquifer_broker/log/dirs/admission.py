@@ -21,12 +21,12 @@ LOST_DIRS_KEY = "aquifer.lost.log.dirs"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AdmittedDirs:
-    """The log dirs at the start.
+    """The state of the log dirs at start-up.
 
     Attributes:
         dirs: Those that were opened; one that is refused is offline.
-        missing: What cannot be looked into and was not given up, in words.
-        given_up: Directory ids of dirs that are not waited for.
+        missing: Descriptions of the unreadable dirs that were not declared lost.
+        given_up: Directory ids that were declared lost.
     """
 
     dirs: Sequence[LogDir]
@@ -37,12 +37,12 @@ class AdmittedDirs:
 def admit_log_dirs(
     paths: Sequence[Path], open_dir: Callable[[Path], LogDir], lost: Collection[KafkaUuid]
 ) -> AdmittedDirs:
-    """Opens each dir, compares them with what they remember of one another, and lets them remember what is there now. Blocks.
+    """Opens each dir, checks it against the dirs' records of each other, and updates those records. Blocks.
 
     Args:
         paths: `log.dirs`.
         open_dir: Opens one, locked.
-        lost: Directory ids of dirs that never come back, as the operator says.
+        lost: Directory ids that the operator declared lost.
 
     Raises:
         InvalidConfigurationError: A dir belongs to another broker, two share an id, or one declared lost is present.

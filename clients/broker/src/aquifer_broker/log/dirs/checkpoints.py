@@ -55,23 +55,24 @@ _OFFSETS: Final[Mapping[str, Callable[[CheckpointedLog], int]]] = {
 
 
 class DirCheckpoints:
-    """Offsets of the logs of a dir: in memory, where `take` and `forget` change them, and in the files, which `save` replaces.
+    """The checkpointed offsets of a dir's logs. `take` and `forget` update memory; `save` writes the files.
 
-    The files name partitions, not topic ids. So what they say of a log that is gone must be out of them before a log of the same
-    name is made, or a crash gives the new one the start of the old: `save_forgotten` sees to that.
+    The files have no topic ids. A deleted log's entry must be removed (`save_forgotten`) before a
+    log of the same name is created, or after a crash the new log would get the old one's start
+    offset.
     """
 
     def __init__(self, path: Path) -> None:
-        """Prepares for the files in a log dir."""
+        """Does no I/O; see `read`."""
         self._path = path
         self._offsets: dict[str, dict[_Key, int]] = {name: {} for name in _OFFSETS}
-        # What the files may still name.
+        # Partitions that the files may still list.
         self._forgotten: set[_Key] = set()
         # Two writers would share a temporary file, and the older content could come last.
         self._saving = threading.Lock()
 
     def read(self) -> bool:
-        """Takes over what the files say; returns whether all of them could be read. Blocks.
+        """Loads the files; returns whether all of them could be read. Blocks.
 
         Raises:
             OSError: The disk failed.
@@ -101,7 +102,7 @@ class DirCheckpoints:
         self._forgotten.add(key)
 
     def take(self, logs: Iterable[CheckpointedLog]) -> None:
-        """Takes over the offsets of open logs as they are now."""
+        """Records the current offsets of open logs."""
         for log in logs:
             key = (log.topic_id_partition.topic, log.topic_id_partition.partition)
             for name, offset in _OFFSETS.items():

@@ -26,7 +26,7 @@ class ConflictingLogs:
 
     @property
     def partitions(self) -> Collection[_Key]:
-        """Partitions that are not settled."""
+        """Partitions with unresolved conflicts."""
         return self._found.keys()
 
     def in_dir(self, log_dir: LogDir) -> Iterable[_Key]:
@@ -36,7 +36,7 @@ class ConflictingLogs:
                 yield key
 
     def sort_out(self, key: _Key, found: Iterable[FoundLog]) -> FoundLog | None:
-        """Puts aside what a move has left behind; the log, where that leaves one for certain. Blocks."""
+        """Sets aside the leftovers of a move; returns the log if it is then unambiguous. Blocks."""
         rivals = list(found)
         while (copies := copies_of_one_move(rivals)) is not None:
             kept, other = copies
@@ -51,10 +51,10 @@ class ConflictingLogs:
         return None
 
     def settle(self, topic_id_partition: TopicIdPartition) -> FoundLog | None:
-        """The log of a partition, whose directories of other topics are put aside; None: there is none. Idempotent. Blocks.
+        """Sets aside directories of other topic ids and returns the partition's log, if any. Idempotent. Blocks.
 
         Raises:
-            LogStorageError: Which directory is the log is for people to say.
+            LogStorageError: An operator must choose between the directories.
         """
         key = (topic_id_partition.topic, topic_id_partition.partition)
         rivals = self._found.get(key, [])

@@ -14,7 +14,7 @@ from aquifer_broker.log.errors import LogStorageError
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FoundLog:
-    """A directory of a partition of which it is not clear whether it is the log.
+    """A candidate directory for a partition's log.
 
     Attributes:
         topic_id: None: it cannot be read.
@@ -51,7 +51,7 @@ class FoundLog:
 
 
 def copies_of_one_move(found: Iterable[FoundLog]) -> tuple[FoundLog, FoundLog] | None:
-    """The copy to keep and the one to put aside of two that a crash at the end of a move has left; None: there are none.
+    """Of two copies left by a crash during a move, the one to keep and the one to set aside; otherwise None.
 
     The log continues in the new directory only after a complete copy, and in the old one only after a failed
     move, so the longer copy is authoritative.

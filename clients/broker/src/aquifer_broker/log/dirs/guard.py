@@ -35,16 +35,16 @@ class StorageGuard:
         return self.error is None
 
     def check(self) -> None:
-        """Refuses when the dir is offline.
+        """Raises if the dir is offline.
 
         Raises:
-            LogStorageError: It is.
+            LogStorageError: The dir is offline.
         """
         if self.error is not None:
             raise self._refusal()
 
     def fail(self, error: OSError) -> None:
-        """Takes the dir offline; the first error counts."""
+        """Takes the dir offline; only the first error is kept."""
         if self.error is not None:
             return
         self.error = error
@@ -75,7 +75,7 @@ class StorageGuard:
 
 
 def _disk_failure(error: BaseException | None) -> OSError | None:
-    """The disk's error in what was raised: itself, or what was found when a caller no longer waited for it."""
+    """The disk error in an exception: itself, or one that occurred after the caller was cancelled."""
     cancelled = isinstance(error, asyncio.CancelledError)
     failure = error.__cause__ if error is not None and cancelled else error
     if not isinstance(failure, OSError) or isinstance(failure, TimeoutError):
@@ -103,7 +103,7 @@ class LogGuard:
         return not self.retired and self._dir_guard.online
 
     def check(self) -> None:
-        """Refuses when the log is gone or its dir is offline.
+        """Raises if the log is deleted or its dir is offline.
 
         Raises:
             NotLeaderError: The log was deleted.

@@ -18,7 +18,7 @@ class KnownDirs:
     """Log dirs by directory id.
 
     Attributes:
-        paths: Where each dir was used last, those given up too.
+        paths: Last known path of each dir, including lost ones.
         given_up: Dirs declared lost; their partitions may be recreated.
     """
 
@@ -65,5 +65,5 @@ class KnownDirs:
         return cls(paths=paths, given_up=frozenset(given_up))
 
     def with_present(self, present: Mapping[KafkaUuid, str]) -> "KnownDirs":
-        """The same, with dirs where they are now."""
+        """A copy with the dirs' current paths."""
         return KnownDirs(paths={**self.paths, **present}, given_up=self.given_up)

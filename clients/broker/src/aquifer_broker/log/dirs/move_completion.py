@@ -21,15 +21,15 @@ async def install_copy(
     home: LogDir,
     resources: LogResources,
 ) -> LogState:
-    """Gives a finished copy its name and loads it; a failure takes the name away again.
+    """Renames a finished copy into place and loads it; a failure undoes the rename.
 
     Args:
-        log: The log where it was until now; nothing may change in it meanwhile.
-        copy: Of the log, finished.
-        guard: Of the log dir where it was.
-        final: What the copy's directory is to be called.
+        log: The source log, which must not change during the call.
+        copy: The finished copy.
+        guard: Guard of the source log dir.
+        final: Final path of the copy.
         home: The containing log dir, which gets the log's checkpoints.
-        resources: Of that new log dir.
+        resources: Resources of the target log dir.
 
     Raises:
         LogStorageError: The old log dir failed.

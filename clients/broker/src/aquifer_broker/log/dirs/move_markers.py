@@ -11,7 +11,7 @@ from aquifer_broker.log.atomic_file import fsync_directory, write_atomically
 
 logger = structlog.get_logger(__name__)
 
-# Of our own; Kafka ignores them. Each holds a directory id.
+# Specific to Aquifer; Kafka ignores them. Each holds a directory id.
 MOVED_FROM_NAME: Final = "moved-from"
 """Marks the new directory as a copy of the old one. Kept, since the old dir may be offline."""
 MOVING_TO_NAME: Final = "moving-to"
@@ -19,7 +19,7 @@ MOVING_TO_NAME: Final = "moving-to"
 
 
 def leave_note(directory: Path, name: str, log_dir_id: KafkaUuid) -> None:
-    """Leaves a note, durably. Blocks.
+    """Writes a marker durably. Blocks.
 
     Raises:
         OSError: The disk failed.
@@ -28,12 +28,12 @@ def leave_note(directory: Path, name: str, log_dir_id: KafkaUuid) -> None:
 
 
 def has_note(directory: Path, name: str) -> bool:
-    """Whether there is a note. Blocks."""
+    """Whether a marker exists. Blocks."""
     return (directory / name).exists()
 
 
 def remove_note(directory: Path, name: str) -> None:
-    """Takes a note away, durably. Idempotent. Blocks.
+    """Removes a marker durably. Idempotent. Blocks.
 
     Raises:
         OSError: The disk failed.
@@ -43,7 +43,7 @@ def remove_note(directory: Path, name: str) -> None:
 
 
 def read_note(directory: Path, name: str) -> KafkaUuid | None:
-    """The directory id in a note; zero: it cannot be read; None: there is none. Blocks.
+    """The directory id in a marker; zero if unreadable, None if missing. Blocks.
 
     Raises:
         OSError: The disk failed.

@@ -54,7 +54,7 @@ class LogMoves:
         """Initialize.
 
         Args:
-            resources_of: What a log in a dir gets.
+            resources_of: Returns the shared resources of a log dir.
             moved: Called after a move, with the old directory.
         """
         self._resources_of = resources_of
@@ -70,7 +70,7 @@ class LogMoves:
         ]
 
     async def start(self, log: PartitionLog, target: LogDir) -> None:
-        """Begins a move; one to another dir is given up. Idempotent.
+        """Starts a move, cancelling any move to another dir. Idempotent.
 
         Raises:
             LogStorageError: The target is offline.
@@ -89,7 +89,7 @@ class LogMoves:
         self._moves[key] = _Move(log, target, copy, task)
 
     async def cancel(self, key: tuple[str, int]) -> None:
-        """Gives a move up, whatever it has done so far; idempotent."""
+        """Cancels a move at any stage; idempotent."""
         move = self._moves.pop(key, None)
         if move is not None:
             move.task.cancel()
@@ -102,7 +102,7 @@ class LogMoves:
             await asyncio.wait([move.task])
 
     async def close(self) -> None:
-        """Gives every move up."""
+        """Cancels all moves."""
         for key in list(self._moves):
             await self.cancel(key)
 

@@ -49,7 +49,7 @@ class ProducerEntry:
         return self.batches[-1].last_offset if self.batches else -1
 
     def move_to_epoch(self, epoch: int) -> None:
-        """Starts a new producer epoch, which forgets the batches of the one before."""
+        """Starts a new producer epoch, which clears the cached batches."""
         if epoch != self.epoch:
             self.epoch = epoch
             self.batches.clear()

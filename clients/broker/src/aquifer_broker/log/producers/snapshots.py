@@ -34,7 +34,7 @@ def snapshot_offsets(directory: Path) -> list[int]:
 
 
 def write_snapshot(directory: Path, producers: ProducerState) -> Path:
-    """Writes the snapshot at the state's offset, whole or not at all, without fsync."""
+    """Writes the snapshot at the state's offset, atomically, without fsync."""
     path = snapshot_path(directory, producers.map_end_offset)
     temporary = path.with_name(path.name + ".tmp")
     temporary.write_bytes(producers.to_snapshot())
@@ -42,7 +42,7 @@ def write_snapshot(directory: Path, producers: ProducerState) -> Path:
 
 
 def write_missing_snapshot(directory: Path, producers: ProducerState) -> None:
-    """Writes the snapshot at the state's offset unless there is one; at offset 0 there is none, as with Kafka."""
+    """Writes the snapshot at the state's offset unless it exists. As in Kafka, offset 0 has none."""
     offset = producers.map_end_offset
     if offset > 0 and not snapshot_path(directory, offset).exists():
         write_snapshot(directory, producers)
@@ -58,7 +58,7 @@ def mark_snapshot_deleted(directory: Path, offset: int) -> list[Path]:
 
 
 def remove_snapshots_above(directory: Path, offset: int, *, but: int | None = None) -> None:
-    """Removes snapshots of records that the log no longer has, but one that may be given."""
+    """Removes snapshots of records that the log no longer has, optionally keeping one."""
     for found in snapshot_offsets(directory):
         if found > offset and found != but:
             snapshot_path(directory, found).unlink(missing_ok=True)

@@ -55,7 +55,7 @@ class ProducerState:
         """State before `offset` as a snapshot file holds it.
 
         Raises:
-            CorruptIndexError: The snapshot is damaged.
+            CorruptIndexError: The snapshot is corrupt.
         """
         return cls(offset, decode_snapshot(data))
 
@@ -77,10 +77,10 @@ class ProducerState:
     def check(
         self, batch: RecordBatch, origin: AppendOrigin, marker: EndTxnMarker | None = None
     ) -> BatchMetadata | None:
-        """Judges a batch before it is appended; changes nothing.
+        """Validates a batch before it is appended; changes nothing.
 
         Returns:
-            The batch as it was appended before when a client repeats itself, else None.
+            The original batch if this one is a duplicate, otherwise None.
 
         Raises:
             OutOfOrderSequenceError, InvalidProducerEpochError, InvalidTxnStateError, TransactionCoordinatorFencedError.
@@ -108,7 +108,7 @@ class ProducerState:
         appended: AppendedBatch,
         marker: EndTxnMarker | None = None,
     ) -> CompletedTransaction | None:
-        """Takes a batch into account that was appended; returns the transaction that it ends."""
+        """Applies an appended batch; returns the transaction that it completes, if any."""
         first_offset, last_offset, _, timestamp_ms = appended
         self.map_end_offset = last_offset + 1
         producer_id = batch.producer_id

@@ -10,7 +10,7 @@ from aquifer_broker.log.segments.segment import LogSegment
 
 
 def scan_leader_epochs(segments: Iterable[LogSegment]) -> LeaderEpochCache:
-    """The epochs that the batches of sound segments name, by their headers alone. Blocks.
+    """Reads the leader epochs from the batch headers of intact segments. Blocks.
 
     Raises:
         OSError: The disk failed.
@@ -26,9 +26,9 @@ def scan_leader_epochs(segments: Iterable[LogSegment]) -> LeaderEpochCache:
                     epochs.assign(latest, place.base_offset)
                 position = place.end_position
         except CorruptRecordError:
-            # Damage between two index entries of a segment that was closed well; a read will meet it.
+            # Corruption inside a cleanly closed segment; a read will report it.
             pass
-        # Of thousands of segments few are read; those open their files again.
+        # Few segments are read later, and those reopen their files.
         segment.log_file.close()
     return epochs
 

@@ -125,7 +125,7 @@ def _load(
     loaded = LogSegments(segments)
     for segment in segments[:-1]:
         loaded.summarize(segment)
-        # Of thousands of segments few are read; those open their files again.
+        # Few segments are read later, and those reopen their files.
         segment.release()
     loaded.summarize(loaded.active)
     high_watermark = max(start, first_base, min(checkpoints.high_watermark, end_offset))
@@ -167,7 +167,8 @@ def _base_offsets(directory: Path) -> list[int]:
 
 
 def _may_lack_records(directory: Path, config: LogConfig, *, lost: bool) -> bool:
-    """Whether remote storage may have what is not here: all segments are missing, or some were dropped.
+    """Whether remote storage may have records that are missing locally: all segments are missing,
+    or some were dropped.
 
     The marker is written before a segment is created, so a recreated log is still recognized after a crash.
     """
@@ -198,8 +199,8 @@ def _with_local_epochs(
 ) -> LeaderEpochCache:
     """The epochs, completed where the local log has older ones: every batch names its epoch.
 
-    The checkpoint may be lost, or have been cut at a log start that no other file knows of after a crash. What is remote only, the
-    tiered part has to find out.
+    The checkpoint may be lost, or truncated at a log start that a crash left unrecorded. Tiering
+    restores the remote-only epochs.
     """
     earliest = epochs.earliest if known else None
     if earliest is not None and earliest.start_offset <= max(start, segments[0].base_offset):
@@ -225,8 +226,8 @@ def _recover(
 ) -> bool:
     """Recovers what has to be; returns whether anything was.
 
-    Segments behind damage that a crash may have done are dropped, as what follows may be older than what is lost. They stay
-    behind damage in what was flushed.
+    After corruption in unflushed data, later segments are dropped, because they may predate the
+    lost writes. After corruption in flushed data they are kept.
     """
     recovered = False
     for index, segment in enumerate(list(segments)):
@@ -259,10 +260,10 @@ def _is_sound(segment: LogSegment, *, is_last: bool) -> bool:
         segment.load_state()
         if is_last:
             segment.start_growing()
-            # What is appended behind anything else would be lost with it.
+            # Records appended after an invalid tail would be lost with it.
             segment.next_offset()
         else:
-            # Of thousands of segments few are read; those open their files again.
+            # Few segments are read later, and those reopen their files.
             segment.release()
     except (CorruptIndexError, CorruptRecordError) as error:
         logger.warning("segment_unsound", path=str(segment.log_file.path), error=str(error))

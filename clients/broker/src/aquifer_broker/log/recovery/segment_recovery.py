@@ -21,19 +21,20 @@ def recover_segment(
     leader_epochs: LeaderEpochCache,
     following_offset: int | None = None,
 ) -> int:
-    """Cuts the segment behind its last valid batch and rebuilds indexes, producer state and leader epochs. Blocks.
+    """Truncates the segment after its last valid batch and rebuilds indexes, producer state and
+    leader epochs. Blocks.
 
     Args:
-        segment: Is left growing.
+        segment: Left open for appends.
         producers: State before the segment's base offset.
-        leader_epochs: Gets the epochs of batches that it does not know.
+        leader_epochs: Updated with the batches' epochs.
         following_offset: Where the next segment begins; None: this is the last.
 
     Returns:
-        The bytes cut off.
+        The number of bytes truncated.
 
     Raises:
-        OSError: The file could not be read or cut.
+        OSError: The file could not be read or truncated.
     """
     segment.reset_indexes()
     # The checksum does not cover offsets.

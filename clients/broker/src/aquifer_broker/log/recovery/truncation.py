@@ -103,11 +103,11 @@ async def restart_log(
 ) -> None:
     """Empty the log and restart it at an offset, with the given leader epochs and producer state.
 
-    What belongs to the new log is on the disk before its first segment is made: a crash leaves the old segments, none, or a log
-    that lacks nothing.
+    The new log's state is flushed before its first segment is created, so a crash leaves the old
+    segments, no segments, or a complete log.
 
     Raises:
-        CorruptIndexError: The snapshot is damaged; nothing was changed.
+        CorruptIndexError: The snapshot is corrupt; nothing was changed.
         OSError: The disk failed.
     """
     producers = ProducerState(offset)

@@ -42,7 +42,7 @@ def delete_expired_segments(
     expired = islice(state.segments.oldest_first(), decision.segments)
     doomed = list(takewhile(partial(_may_delete, state), expired))
     if decision.roll or len(doomed) == len(state.segments):
-        # There is always an active segment; one that goes is replaced first.
+        # Roll before deleting the active segment, so that there always is one.
         roll_log(state, resources, state.log_end_offset)
     if not doomed:
         return 0
@@ -63,7 +63,7 @@ def preview_retention(state: LogState, now_ms: int) -> RetentionPreview:
 
 
 def _facts(state: LogState) -> Iterator[SegmentSummary]:
-    """Made as they are looked at: nearly always the oldest segment stays, and a log may have ten thousand."""
+    """Lazy, because the scan usually stops at the first of up to thousands of segments."""
     for segment, following in pairwise(chain(state.segments.oldest_first(), [None])):
         assert segment is not None
         timestamp_ms = segment.largest_timestamp_ms

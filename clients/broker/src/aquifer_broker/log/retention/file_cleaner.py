@@ -25,7 +25,7 @@ class _Job:
 class FileCleaner:
     """A queue of files and directories to remove.
 
-    `remove_due` is called now and then by the owner; `remove_all` when it closes.
+    The owner calls `remove_due` periodically, and `remove_all` on close.
     """
 
     def __init__(self, clock: Clock) -> None:
@@ -42,7 +42,7 @@ class FileCleaner:
         """Removes files after a delay.
 
         Args:
-            paths: Files or directories; those that do not exist are no matter.
+            paths: Files or directories; missing ones are ignored.
             delay_ms: From now.
             release: Called in the event loop before the removal, to close descriptors.
         """

@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 
 class RetentionReason(StrEnum):
-    """Why local segments go."""
+    """Why local segments are deleted."""
 
     LOG_START_OFFSET = "log start offset"
     SIZE = "retention size"
@@ -29,8 +29,9 @@ class LocalRetentionPolicy:
 
     Attributes:
         retention_ms, retention_bytes: the local ones when segments are copied, the total ones otherwise.
-        delete: whether time and size count at all (`cleanup.policy`).
-        copied_to_remote: segments may go only once they are in remote storage or below the log start.
+        delete: whether time and size retention apply (`cleanup.policy`).
+        copied_to_remote: segments may be deleted only once they are in remote storage or below the
+            log start.
         start_offset: local log start when segments are copied, else log start.
         size_bytes: of all local segments together.
     """
@@ -52,8 +53,8 @@ class RetentionDecision:
     """Result of one rule.
 
     Attributes:
-        segments: how many of the oldest segments go.
-        roll: the active segment breaches the limit; rolled now, it can be copied and then go.
+        segments: how many of the oldest segments to delete.
+        roll: the active segment breaches the limit; roll it so that it can be copied and deleted.
     """
 
     reason: RetentionReason
@@ -69,7 +70,7 @@ def decide_local_retention(
 ) -> RetentionDecision:
     """Applies one of the three rules; Kafka applies log start, then size, then time, each to what the one before left.
 
-    Segments are looked at from the oldest up to the first that stays, however many follow.
+    The scan starts at the oldest segment and stops at the first retained one.
 
     Source: `UnifiedLog.deleteOldSegments`, `deletableSegments`, `isSegmentEligibleForDeletion`.
     """

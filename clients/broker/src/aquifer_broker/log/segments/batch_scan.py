@@ -59,7 +59,7 @@ def read_batch(file: LogFile, place: BatchLocation) -> RecordBatch:
     """Read the whole batch at a location.
 
     Raises:
-        CorruptRecordError: It is not one.
+        CorruptRecordError: The bytes are not a valid batch.
     """
     return RecordBatch(file.read_now(place.position, place.end_position - place.position))
 

@@ -92,7 +92,7 @@ class LogSegments:
         self.size_bytes += segment.size_bytes
 
     def remove(self, segment: LogSegment) -> None:
-        """Takes a segment out; one that is not there is no matter."""
+        """Removes a segment, if present."""
         index = bisect_left(self._bases, segment.base_offset)
         if index < len(self._segments) and self._segments[index] is segment:
             del self._segments[index], self._bases[index]

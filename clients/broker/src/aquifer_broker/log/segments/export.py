@@ -77,7 +77,7 @@ def describe_rolled_segments(
 async def export_segment(
     state: LogState, base_offset: int, guard: LogGuard, diskless: DisklessLog
 ) -> AsyncIterator[LogSegmentData]:
-    """The parts of a rolled segment. Its `.log` file stays readable inside, also when retention deletes it.
+    """The parts of a rolled segment. Its `.log` file stays readable inside, even if retention deletes it.
 
     Raises:
         RemoteResourceNotFoundError: There is no such segment, or it is the active one.

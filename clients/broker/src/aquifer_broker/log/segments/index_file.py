@@ -16,8 +16,9 @@ _FLUSH_BYTES = 4096
 class IndexFile:
     """Entries of one fixed size in a file.
 
-    A growing index is a bytearray whose new entries reach the file in blocks; a finished one is mapped on first use, so that the
-    page cache holds it and not the process. Entries not yet in the file are lost in a crash, which recovery makes up for.
+    A growing index is a bytearray whose new entries reach the file in blocks; a finished one is
+    mapped on first use, so that the page cache holds it and not the process. Entries not yet in the
+    file are lost in a crash, and rebuilt by recovery.
     """
 
     __slots__ = ("_entry_bytes", "_grown", "_map", "_saved_bytes", "_view", "path")
@@ -56,7 +57,7 @@ class IndexFile:
         return self.size_bytes // self._entry_bytes
 
     def start_growing(self) -> None:
-        """Loads a finished index so that it takes entries again."""
+        """Reopens a finished index for appends."""
         if self._grown is None:
             content = bytearray(self.path.read_bytes())
             self.release()
@@ -68,7 +69,7 @@ class IndexFile:
         assert self._grown is not None, f"{self.path} is finished"
         self._grown += entry
         if len(self._grown) - self._saved_bytes >= _FLUSH_BYTES:
-            # What is not saved now is with the next entry.
+            # A failed write is retried with the next entry.
             with suppress(TooManyOpenFilesError):
                 self.save()
 
@@ -93,12 +94,12 @@ class IndexFile:
         return True
 
     def finish(self) -> None:
-        """Writes everything and lets go of the memory; the index is read-only until `start_growing`."""
+        """Writes everything and frees the memory; the index is read-only until `start_growing`."""
         self.save()
         self._grown = None
 
     def truncate(self, size_bytes: int) -> None:
-        """Drops entries behind a size."""
+        """Truncates the index to a size."""
         self.start_growing()
         assert self._grown is not None
         if size_bytes >= len(self._grown):
@@ -109,7 +110,7 @@ class IndexFile:
             self._saved_bytes = size_bytes
 
     def close(self) -> None:
-        """Saves and releases; the data may be asked for again."""
+        """Saves the index and frees its memory; it is reloaded on demand."""
         self.finish()
         self.release()
 

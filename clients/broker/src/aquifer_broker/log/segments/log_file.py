@@ -19,8 +19,8 @@ _NOWAIT_REFUSED = frozenset({errno.EOPNOTSUPP, errno.EINVAL, errno.ENOSYS})
 class LogFile:
     """An append-only file, opened when first needed.
 
-    Lives in the event loop's thread. Work in other threads holds a pin, so that the descriptor stays valid until it is done,
-    also when the segment is deleted meanwhile.
+    Lives in the event loop's thread. Work in other threads holds a pin, so that the descriptor
+    stays valid until it is done, even if the segment is deleted meanwhile.
     """
 
     __slots__ = ("_descriptor", "_doomed", "_pins", "path", "size_bytes", "truncations")
@@ -90,7 +90,7 @@ class LogFile:
         return os.pread(self.descriptor, size, position)
 
     async def read(self, position: int, size: int) -> Buffer:
-        """Reads at most `size` bytes: at once what the page cache has, the rest in a thread."""
+        """Reads at most `size` bytes: cached pages immediately, the rest in a thread."""
         if not LogFile._nowait_supported:
             return os.pread(self.descriptor, size, position)
         buffer = bytearray(size)
@@ -105,13 +105,13 @@ class LogFile:
         return buffer if got == size else memoryview(buffer)[:got]
 
     def truncate(self, size_bytes: int) -> None:
-        """Cuts the file."""
+        """Truncates the file."""
         self.truncations += 1
         os.ftruncate(self.descriptor, size_bytes)
         self.size_bytes = size_bytes
 
     def close(self) -> None:
-        """Closes now, or when the last pin goes."""
+        """Closes now, or when the last pin is released."""
         if self._pins:
             self._doomed = True
         else:
@@ -125,7 +125,7 @@ class LogFile:
             return 0
 
     def _read_cached(self, buffer: bytearray, position: int) -> int | None:
-        """Bytes the page cache had; none when the file system cannot tell."""
+        """Reads from the page cache only; nothing if the file system does not support that."""
         try:
             return self._read_into(self.descriptor, buffer, position)
         except OSError as error:
@@ -145,7 +145,7 @@ class LogFile:
         try:
             os.ftruncate(self.descriptor, size_bytes)
         except OSError:
-            # The log dir goes offline with the error that led here; recovery cuts the torn batch.
+            # The original error takes the log dir offline; recovery truncates the torn batch.
             return
 
     def _close_now(self) -> None:

@@ -14,13 +14,13 @@ from aquifer_broker.log.errors import TooManyOpenFilesError
 logger = structlog.get_logger(__name__)
 
 NO_FREE_FILE: Final = frozenset({errno.EMFILE, errno.ENFILE})
-"""Errors of the process, or the system, that say nothing of a disk."""
+"""Descriptor exhaustion in the process or the system, which is not a disk failure."""
 
 
 def raise_open_files_limit() -> None:
-    """Takes as many as the system allows, as Java does for Kafka; what shells begin with is often 1,024. Idempotent.
+    """Raises the soft limit (often 1,024) to the hard limit, as the JVM does. Idempotent.
 
-    Without a free descriptor nothing is read but what is open, and nothing rolled.
+    Without a free descriptor, only open files can be read and no segment can roll.
     """
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if soft == hard:

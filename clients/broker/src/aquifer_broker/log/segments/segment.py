@@ -74,7 +74,7 @@ class LogSegment:
         if create:
             path(TRANSACTION_INDEX_SUFFIX).unlink(missing_ok=True)
         self.base_offset = base_offset
-        # First what keeps no file open, so that a failure leaves none.
+        # Start with the steps that keep no file open, so that a failure leaks no descriptor.
         self.offset_index_file = IndexFile(
             path(OFFSET_INDEX_SUFFIX), OFFSET_INDEX_ENTRY_BYTES, create=create
         )
@@ -119,7 +119,7 @@ class LogSegment:
         return TimeIndex(self.time_index_file.data, self.base_offset)
 
     def update_config(self, config: LogConfig) -> None:
-        """Takes over index settings."""
+        """Applies the index settings."""
         self._index_interval_bytes = config.index_interval_bytes
         self._max_index_bytes = config.segment_index_bytes
 
@@ -173,7 +173,7 @@ class LogSegment:
         self._bytes_since_index_entry += batch.size_bytes
 
     def prepare_end(self) -> bool:
-        """Completes the index files, as if nothing else came; returns whether that changed one. It may grow on anyway."""
+        """Writes the final index entries and returns whether any index changed. Appends remain possible."""
         self._append_time_entry()
         changed = self.offset_index_file.save()
         return self.time_index_file.save() or changed
@@ -198,7 +198,7 @@ class LogSegment:
         self.time_index_file.start_growing()
 
     def find(self, offset: int) -> BatchLocation | None:
-        """The first batch whose last offset is at or after an offset; None: behind the last batch."""
+        """The first batch whose last offset is at or after an offset; None past the last batch."""
         return find_batch(self.log_file, self.offset_index.lookup(offset).position, offset)
 
     def read_upper_bound(self, position: int, size: int, segment_end_offset: int) -> int:
@@ -207,10 +207,10 @@ class LogSegment:
         return segment_end_offset if found is None else found
 
     def load_state(self) -> None:
-        """Fills in what is not stored, from the indexes.
+        """Derives the in-memory state from the indexes.
 
         Raises:
-            CorruptIndexError: An index is missing or not what Kafka would accept; recovery rebuilds it.
+            CorruptIndexError: An index is missing or invalid; recovery rebuilds it.
         """
         if not (self.offset_index_file.path.exists() and self.time_index_file.path.exists()):
             raise CorruptIndexError(f"an index of segment {self.base_offset} is missing")
@@ -302,7 +302,7 @@ class LogSegment:
         return moved
 
     def close(self) -> None:
-        """Saves the indexes and releases descriptors; all of it may be used again."""
+        """Saves the indexes and releases descriptors; they are reopened on demand."""
         self.offset_index_file.close()
         self.time_index_file.close()
         self.log_file.close()

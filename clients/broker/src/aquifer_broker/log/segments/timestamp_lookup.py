@@ -113,7 +113,7 @@ def _search_batch(
 
 
 def _in_batch(batch: RecordBatch, start_offset: int, timestamp_ms: int) -> tuple[int, int] | None:
-    """(timestamp, offset) of the first fitting record."""
+    """(timestamp, offset) of the first matching record."""
     if batch.timestamp_type is TimestampType.LOG_APPEND_TIME:
         return batch.max_timestamp_ms, max(batch.base_offset, start_offset)
     try:

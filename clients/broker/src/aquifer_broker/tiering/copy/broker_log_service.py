@@ -120,7 +120,7 @@ class BrokerLogs:
         log_start_offset: int | None,
         highest_remote_offset: int | None,
     ) -> int:
-        """Takes over how far remote storage reaches, and lets local retention act on it; returns the log start.
+        """Applies the remote offsets and triggers local retention; returns the log start offset.
 
         Lower values are ignored. Also applies to followers.
 
@@ -137,7 +137,8 @@ class BrokerLogs:
                 log_start_offset = min(log_start_offset, log.high_watermark)
             await log.increase_log_start_offset(log_start_offset, reason="remote retention")
         if highest_remote_offset is not None and log.tiering_enabled:
-            # What is remote is below the last stable offset; a higher claim is of another lineage.
+            # Remote data is below the last stable offset, so a higher value belongs to another
+            # lineage.
             bounded = min(highest_remote_offset, log.last_stable_offset - 1)
             log.update_highest_offset_in_remote_storage(bounded)
         await log.apply_local_retention()

@@ -17,7 +17,7 @@ _PROGRESS_INTERVAL_S: Final = 1.0
 
 
 class _CountingSource:
-    """A source that knows how much was taken from it."""
+    """A source that counts the bytes read from it."""
 
     def __init__(self, source: LogSource) -> None:
         self._source = source
@@ -36,7 +36,7 @@ async def upload_segment(
     """Yields the bytes sent about once a second, and last the result. Closing the iterator cancels the upload.
 
     Raises:
-        AquiferError: What the RemoteStorageManager or the local disk raised.
+        AquiferError: The RemoteStorageManager or the local disk failed.
     """
     source = _CountingSource(data.log_segment)
     upload = asyncio.create_task(

@@ -15,7 +15,7 @@ class Announcement:
     Attributes:
         roles: New partitions, and those with another role or leader epoch.
         configs: Topics whose settings changed.
-        configured: Partitions of these of which nothing else changed.
+        configured: Partitions whose only change is their topic's config.
         stopped: Partitions that are no longer hosted, or no longer tiered.
     """
 
@@ -28,7 +28,7 @@ class Announcement:
 def difference(
     hosted: Iterable[PartitionRole], announced: Mapping[TopicIdPartition, PartitionRole]
 ) -> Announcement:
-    """Compares what is hosted with what was announced."""
+    """Compares the hosted partitions with the announced ones."""
     roles: list[PartitionRole] = []
     configured: list[PartitionRole] = []
     seen: set[TopicIdPartition] = set()

@@ -17,18 +17,18 @@ logger = structlog.get_logger(__name__)
 _INTERVAL_S: Final = 1.0
 _BACKOFF_MAX_S: Final = 5.0
 _ROLES_A_CALL: Final = 500
-# The manager answers a deletion when metadata knows of it, partition by partition.
+# The manager responds only after recording each partition's deletion in metadata.
 _DELETIONS_A_CALL: Final = 50
-# Changes are announced when they happen; now and then everything is compared, in case one was missed.
+# Changes are announced immediately; a periodic full comparison catches missed ones.
 _COMPARE_INTERVAL_S: Final = 30.0
 _TRIES: Final = 3
 
 
 class Announcer:
-    """Keeps the manager's view of this broker equal to what is hosted.
+    """Keeps the manager's view of this broker's partitions up to date.
 
-    Every run compares the two and sends the difference, so that whatever was lost (a message, the manager's memory) is made up
-    for. Enter `loop` to run it.
+    Every run compares the two and sends the difference, which recovers from lost messages and
+    manager restarts. Enter `loop` to run it.
     """
 
     def __init__(
@@ -45,8 +45,8 @@ class Announcer:
             manager: Where to announce.
             broker_log_address: `host:port` of this broker's BrokerLogService, asked for when registering.
             hosted: The tiered partitions of this broker at the moment.
-            delete_when_stopped: Whether the remote data of an announced partition goes with it, because its tiering ended
-                (`remote.log.delete.on.disable`).
+            delete_when_stopped: Whether the remote data of an announced partition is deleted,
+                because its tiering ended (`remote.log.delete.on.disable`).
         """
         self._manager = manager
         self._broker_log_address = broker_log_address
@@ -77,16 +77,16 @@ class Announcer:
         self.loop.wake()
 
     def rolled(self, topic_id_partition: TopicIdPartition) -> None:
-        """A segment was rolled: its partition becomes due with the next heartbeat, which comes now.
+        """Reports a rolled segment with an immediate heartbeat.
 
-        What is not announced yet is due as soon as it is.
+        An unannounced partition becomes due when it is announced.
         """
         if topic_id_partition in self._announced:
             self._rolled.add(topic_id_partition)
             self.loop.wake()
 
     def delete_remote(self, topic_id_partition: TopicIdPartition) -> None:
-        """The topic was deleted: its remote data is to go."""
+        """Requests the deletion of a deleted topic's remote data."""
         self._deletions.add(topic_id_partition)
         self.changed()
 
@@ -98,7 +98,7 @@ class Announcer:
         self.loop.wake()
 
     async def run_once(self) -> None:
-        """Registers if need be and sends everything that the manager does not know.
+        """Registers if needed and sends all pending changes.
 
         Raises:
             AquiferError: The manager did not respond or refused; what was not sent is sent by the next run.

@@ -32,7 +32,7 @@ _SERVICE: Final = pb.DESCRIPTOR.services_by_name["RemoteLogManagerService"].full
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TieringConfig:
-    """Settings of a topic that the manager works by."""
+    """The topic settings that the manager needs."""
 
     remote_storage_enable: bool
     retention_ms: int
@@ -64,9 +64,9 @@ class Registration:
 
 
 class ManagerClient:
-    """Calls of one broker. Every method raises what the manager answers, `UnavailableError` when it does not.
+    """A broker's client of the manager. Methods raise the manager's errors, or `UnavailableError`.
 
-    Announcements of one broker go to the same replica while it answers; reads of one partition as well, for the sake of its
+    A broker's announcements stick to one available replica. So do a partition's reads, to use its
     index cache.
     """
 
@@ -102,7 +102,7 @@ class ManagerClient:
         )
 
     async def heartbeat(self, rolled: Collection[TopicIdPartition]) -> int:
-        """Keeps the registration; the lease in ms.
+        """Renews the registration and returns the lease in ms.
 
         Raises:
             RemoteResourceNotFoundError: (BROKER_NOT_FOUND) not registered; register and announce everything again.
@@ -200,7 +200,7 @@ class ManagerClient:
     async def fetch(
         self, request: RemoteFetch, deadline_s: float
     ) -> AsyncGenerator[FetchPlan | bytes | memoryview, None]:
-        """The plan first, then record bytes; together whole batches. Closing the iterator stops the read.
+        """Yields the plan, then pieces of record batches. Closing the iterator stops the read.
 
         Raises:
             OffsetOutOfRangeError, RemoteResourceNotFoundError, QuotaExceededError, UnavailableError, CorruptDataError.
@@ -237,10 +237,10 @@ class ManagerClient:
         """The plan alone.
 
         Args:
-            request: what is to be read.
+            request: the fetch.
             deadline_s: for the response.
-            reach_bytes: how far a reusable plan should reach; 0: a plan for one read will do.
-            fresh: what an earlier plan named is gone.
+            reach_bytes: bytes that a reusable plan should cover; 0 for a single-use plan.
+            fresh: bypass caches, because an earlier plan named a missing segment.
 
         Raises:
             OffsetOutOfRangeError, RemoteResourceNotFoundError, QuotaExceededError, UnavailableError.

@@ -11,13 +11,15 @@ from aquifer_broker.tiering.manager.client import PartitionRole, TieringConfig
 
 
 class HostedRoles:
-    """View of `HostedPartitions` through the eyes of tiering."""
+    """The tiered subset of `HostedPartitions`."""
 
     def __init__(self, partitions: HostedPartitions) -> None:
         self._partitions = partitions
 
     def roles(self) -> Iterator[PartitionRole]:
-        """Every tiered partition, led or followed, whose lineage is known: without it remote segments look like another's."""
+        """Every tiered partition, led or followed, whose lineage is known: without it remote
+        segments would appear to be outside it.
+        """
         for hosted in self._partitions.hosted():
             if hosted.log.tiering_enabled and not hosted.log.lacks_leader_epochs:
                 yield self.role_of(hosted)

@@ -37,20 +37,20 @@ _HOT_FOR_S: Final = 1.0
 
 async def _loop_delay_s() -> float:
     """Sleep for 5 ms and return the event loop lag."""
-    # The loop's own clock is that of the beginning of a pass.
+    # The loop's clock is cached at the start of each iteration.
     due_s = time.perf_counter() + _PAUSE_S
     await asyncio.sleep(_PAUSE_S)
     return max(0.0, time.perf_counter() - due_s)
 
 
 class ReadBackpressure:
-    """Watches the event loop while remote reads are in progress, and says how many of them there may be.
+    """Limits concurrent remote reads according to the event loop's delay.
 
     Lag is measured only while there are both local traffic and remote reads.
 
     Attributes:
-        places: For the reads.
-        loop: The watch, to be entered.
+        places: The read permits.
+        loop: The monitor, which the owner must enter.
     """
 
     def __init__(
@@ -65,11 +65,11 @@ class ReadBackpressure:
         """Initialize.
 
         Args:
-            target_s: How late nine of ten wake-ups may be.
-            most_reads: Reads at once when nothing is late.
-            hot: What reads give way to.
+            target_s: Target for the 90th percentile of the loop delay.
+            most_reads: Maximum concurrent reads.
+            hot: The traffic that has priority.
             delay_s: Measures the event loop lag.
-            cheap_bytes_per_s: Reads that bring less do not give way.
+            cheap_bytes_per_s: Cold throughput below which reads are not throttled.
         """
         self._hot = hot
         self._delay_s = delay_s
@@ -94,7 +94,7 @@ class ReadBackpressure:
         self.loop.wake()
 
     async def _watch(self) -> None:
-        """One window; the next one follows it as long as there are reads."""
+        """Samples one window; repeated while there are reads."""
         if not self.places.most_used:
             self._limit.quiet(_IDLE_S)
             self._say()
@@ -128,7 +128,7 @@ class ReadBackpressure:
         return late_s
 
     def _say(self) -> None:
-        """The limit now, and a line when reads begin to give way or do not any more."""
+        """Publishes the limit, and logs when throttling starts or ends."""
         _LIMIT.set(self._limit.value)
         if self._limit.lowered != self._said_lowered:
             self._said_lowered = self._limit.lowered

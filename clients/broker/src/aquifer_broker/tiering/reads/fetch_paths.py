@@ -30,7 +30,7 @@ _BY_EARLIER_PLAN: Final = metrics.get_meter("aquifer_broker").create_counter(
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FetchedRecords:
-    """A plan and the bytes that it led to, whole batches together."""
+    """A plan and the whole batches read with it."""
 
     plan: FetchPlan
     pieces: Sequence[bytes | memoryview]
@@ -83,7 +83,7 @@ class DirectFetchPath:
         self._runs = PlannedRuns()
 
     async def fetch(self, request: RemoteFetch, deadline_s: float) -> FetchedRecords:
-        """See `FetchPath`. A hole at a segment's end is skipped: then the plan is the next segment's."""
+        """See `FetchPath`. A gap at a segment's end is skipped: then the plan is the next segment's."""
         wanted = request
         while True:
             plan, pieces = await self._read(wanted, deadline_s)
@@ -121,7 +121,7 @@ class DirectFetchPath:
     async def _read_by(
         self, plan: FetchPlan, segment: RemoteLogSegmentMetadata, request: RemoteFetch
     ) -> tuple[FetchPlan, list[bytes | memoryview]]:
-        """A segment with little more than asked for is read to its end: the next read would cost as much as this one.
+        """Reads to the segment's end if little would remain, which saves a request.
 
         Not for single-use plans: their aborted transactions and quota cover only the planned bytes.
         """

@@ -8,7 +8,7 @@ _PERCENT: Final = 90
 _CALM_WINDOWS: Final = 5
 _FORGET_AFTER_S: Final = 60.0
 CHEAP_BYTES_PER_S: Final = 16 << 20
-"""Reads that bring less cost next to no CPU time."""
+"""Cold throughput below this costs negligible CPU time."""
 
 _SMOOTHING: Final = 0.2
 
@@ -18,10 +18,10 @@ class Window:
     """Measurements of one sampling window.
 
     Attributes:
-        seconds: How long it was.
-        late_s: How late the event loop woke up, each time.
+        seconds: Length of the window.
+        late_s: Samples of the event loop's delay.
         most_reads: Peak number of read permits in use.
-        brought_bytes: What remote reads brought.
+        brought_bytes: Bytes returned by remote reads.
     """
 
     seconds: float
@@ -53,8 +53,8 @@ class ReadLimit:
         """Initialize.
 
         Args:
-            most: Reads at once when nothing is late, at least 1.
-            target_s: How late nine of ten wake-ups may be.
+            most: Maximum concurrent reads, at least 1.
+            target_s: Target for the 90th percentile of the loop delay.
             cheap_bytes_per_s: See `CHEAP_BYTES_PER_S`.
         """
         self._cheap_bytes_per_s = cheap_bytes_per_s
@@ -67,7 +67,7 @@ class ReadLimit:
 
     @property
     def lowered(self) -> bool:
-        """Whether there could be more reads at once if nothing had been late."""
+        """Whether loop delay has reduced the limit."""
         return self.value < self._most
 
     def seen(self, window: Window) -> None:

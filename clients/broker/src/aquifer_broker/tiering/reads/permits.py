@@ -67,7 +67,7 @@ class ReadPermits(WeightedSemaphore):
 
     Attributes:
         used: Permits held.
-        most_used: The most that were held since `reset_most_used`.
+        most_used: Peak number of permits held since `reset_most_used`.
     """
 
     def __init__(

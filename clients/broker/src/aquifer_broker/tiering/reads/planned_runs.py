@@ -53,7 +53,7 @@ class _Run:
             return None
         segment, is_last = spans[number].segment, number + 1 == len(spans)
         if is_last and self.goes_on and bytes_left(segment, offset) < 2 * request.max_bytes:
-            return None  # what follows is worth reading ahead of
+            return None  # the next segment is worth prefetching
         return replace(
             self.plan,
             segment=segment,
@@ -85,7 +85,7 @@ class PlannedRuns:
         return max(_MIN_REACH_BYTES, min(_REACH_READS * request.max_bytes, _MAX_REACH_BYTES))
 
     def plan(self, request: RemoteFetch) -> FetchPlan | None:
-        """The plan of a read, if one that is known covers it."""
+        """The plan of a read, if a cached run covers it."""
         now_s = self._now_s()
         for run in self._runs.get(request.topic_id_partition, ()):
             if now_s < run.until_s and run.serves(request):
@@ -124,7 +124,7 @@ class PlannedRuns:
         self._runs[tip] = [run, *others][:_RUNS_PER_PARTITION]
 
     def forget(self, topic_id_partition: TopicIdPartition) -> None:
-        """Something that a plan named is gone."""
+        """Drops cached plans after one named a missing segment."""
         self._runs.pop(topic_id_partition, None)
 
 

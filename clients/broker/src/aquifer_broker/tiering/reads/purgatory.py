@@ -50,7 +50,7 @@ class _Read:
     waiting: int = field(default=0)
 
     def serves(self, request: RemoteFetch) -> bool:
-        """Whether what this brings, or has brought, begins with what is asked for."""
+        """Whether this read's result covers the start of the request."""
         mine = self.request
         return (
             mine.topic_id_partition == request.topic_id_partition
@@ -101,17 +101,17 @@ class RemoteReads:
         self._deadline_s = deadline_s
         self._read_ahead_bytes = read_ahead_bytes
         self._pace = ReadSizer(read_ahead_bytes)
-        # In the order of being begun or done; a partition has few.
+        # Ordered by start or completion; a partition has few.
         self._reads: OrderedDict[_Read, None] = OrderedDict()
         self._closed = False
 
     @property
     def running(self) -> int:
-        """Reads not done yet."""
+        """Number of reads in flight."""
         return sum(not read.task.done() for read in self._reads)
 
     async def read(self, request: RemoteFetch, reader: object | None = None) -> ReadRecords:
-        """Reads for a reader, or joins a read that serves as well. Cancelling the caller does not cancel the read.
+        """Starts a read, or joins an equivalent one. Cancelling the caller does not cancel the read.
 
         Raises:
             QuotaExceededError: (READER_QUEUE_FULL) too many reads or bytes; also what the read raises.
@@ -182,7 +182,7 @@ class RemoteReads:
         return replace(request, rest_bytes=rest_bytes)
 
     def _give_way_to(self, wanted: _Read) -> None:
-        """A reader waits for this one: it does not come for what it was brought already before it has this, too."""
+        """A reader that waits for this read will not collect its completed reads until this one is done."""
         for read in self._reads:
             if read.reader is wanted.reader and read.task.done():
                 read.place.give_back()
@@ -217,7 +217,7 @@ class RemoteReads:
     def _go_on(
         self, request: RemoteFetch, reader: object | None, part: RunPart, brought: _Brought
     ) -> None:
-        """Notes where a reader will ask next, and reads ahead when it has taken half of what there is."""
+        """Records a reader's next offset, and reads ahead once it has consumed half of the buffer."""
         place = _place(request, part.end_offset)
         before = _place(request, request.fetch_offset)
         self._pace.went_on(before, place, part.size_bytes, brought.took_s)
@@ -253,7 +253,7 @@ class RemoteReads:
         self._reads.move_to_end(read)
 
     def _make_room(self, reader: object | None, wanted_bytes: int) -> None:
-        """Drops kept results until a read of this size fits: the oldest of the reader first, then the oldest.
+        """Evicts results until a read of this size fits, oldest first, starting with this reader's.
 
         Raises:
             QuotaExceededError: reads in progress leave no room, or none for this reader.

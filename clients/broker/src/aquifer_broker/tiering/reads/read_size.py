@@ -21,7 +21,7 @@ class ReaderPosition(NamedTuple):
 
 
 class ReadSizer:
-    """Knows readers by the offset that they will ask for next.
+    """Sizes reads, identifying readers by their next offset.
 
     Each fast sequential read makes the next four times larger. Slow reads stay at the size the consumer
     requested, so that they finish within their deadline.
@@ -51,5 +51,5 @@ class ReadSizer:
         self._windows[place] = window
 
     def failed(self, place: ReaderPosition) -> None:
-        """A read there failed: the next one is as small as it can be."""
+        """Resets the read size to the minimum after a failure."""
         self._windows[place] = 0

@@ -10,13 +10,13 @@ from aquifer_core.formats.batch_layout import BATCH_HEADER_BYTES, LOG_OVERHEAD_B
 
 Piece = bytes | memoryview
 
-# Base offset, length, and behind them the delta of the last offset. Storage has checked the rest.
+# Base offset, length and last offset delta. Storage has validated the other fields.
 _HEADER: Final = struct.Struct(">qi11xi")
 _BORDER_INTERVAL_BYTES: Final = 64 * 1024
 
 
 class RunPart(NamedTuple):
-    """Whole batches; `end_offset` is the one behind the last."""
+    """Whole batches; `end_offset` is exclusive."""
 
     pieces: Sequence[Piece]
     size_bytes: int
@@ -25,12 +25,12 @@ class RunPart(NamedTuple):
 
 class _Border(NamedTuple):
     end_offset: int
-    """Offset behind the batch that ends here."""
+    """Offset after the batch that ends here."""
     position: int
 
 
 class RecordRun:
-    """Whole record batches in pieces that may cut them anywhere. Never joined: that would cost a copy of every byte."""
+    """Whole record batches, split into arbitrary pieces that are never joined, to avoid copying."""
 
     def __init__(self, fetch_offset: int, pieces: Sequence[Piece]) -> None:
         """Walks the batches once.
@@ -75,7 +75,7 @@ class RecordRun:
         return self._between(start, end, end_offset)
 
     def _position_of(self, fetch_offset: int) -> int:
-        """Position of the first batch that ends behind an offset."""
+        """Position of the first batch that ends after an offset."""
         known = bisect_right(self._borders, fetch_offset, key=lambda border: border.end_offset) - 1
         position = self._borders[max(known, 0)].position
         for end_offset, end in self._walk(position):

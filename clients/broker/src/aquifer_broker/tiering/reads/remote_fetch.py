@@ -13,9 +13,10 @@ class RemoteFetch:
     """A read of the cold part. `leader_epoch` is the lineage's for the offset, `lineage` the leader's epochs.
 
     Attributes:
-        local_log_start_offset: what is remote ends before it. What a read begun with another one lacks of aborted transactions may
-            no longer be local.
-        rest_bytes: of a segment that has no more left than this, and it may be more than `max_bytes`, all is read.
+        local_log_start_offset: start of the local log. A read made with another value may lack
+            aborted transactions that are no longer local.
+        rest_bytes: a segment with at most this much left is read to its end, even beyond
+            `max_bytes`.
     """
 
     topic_id_partition: TopicIdPartition
@@ -30,7 +31,7 @@ class RemoteFetch:
 
     @property
     def most_bytes(self) -> int:
-        """The most that a read may bring, a first batch that is larger by itself apart."""
+        """Maximum size of the result, except for an oversized first batch."""
         return max(self.max_bytes, self.rest_bytes)
 
 
@@ -57,10 +58,11 @@ class FetchPlan:
 
     Attributes:
         segment: None when no batch at or after the offset is remote.
-        fetch_offset: Where to read the segment; differs from the request's after a hole.
-        aborted: aborted transactions that remote segments know of.
-        next_segment: what follows, near the segment's end.
-        reusable: whether more reads of `segment` and `following` may go by this plan, see `PlannedRuns`.
+        fetch_offset: Where to read the segment; differs from the request's after a gap.
+        aborted: aborted transactions in remote segments.
+        next_segment: the following segment, near the segment's end.
+        reusable: whether more reads of `segment` and `following` may use this plan, see
+            `PlannedRuns`.
         following: the contiguous segments after this one.
     """
 

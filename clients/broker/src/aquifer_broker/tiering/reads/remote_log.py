@@ -39,8 +39,9 @@ class TieredRemoteLog:
 
         Raises:
             QuotaExceededError: queue full or quota spent; `retry_after_ms` is the throttle time.
-            UnavailableError: manager, metadata or store do not answer.
-            OffsetOutOfRangeError, RemoteResourceNotFoundError: not there, or deleted meanwhile.
+            UnavailableError: manager, metadata or store is unavailable.
+            OffsetOutOfRangeError, RemoteResourceNotFoundError: the records do not exist or were
+                deleted.
         """
         committed = request.isolation is FetchIsolation.TXN_COMMITTED
         read = await self._read_settled(request)
@@ -52,15 +53,15 @@ class TieredRemoteLog:
         )
 
     def is_stalled(self, request: RemoteReadRequest) -> bool:
-        """Whether a read that is not done in time is to be answered with an error: nothing has answered reads for long."""
+        """Whether reads have stalled for so long that a timed-out read should return an error."""
         return self._silence.is_stalled(request.log.topic_id_partition)
 
     async def _read_settled(self, request: RemoteReadRequest) -> ReadRecords:
         """Reads so that what the local log adds to the response is all that the response lacks.
 
-        What is below the local log was remote before the read, and the read finds it: aborted transactions, and the record behind a
-        hole. What is in the local log is looked up after the read. That leaves no gap only if the local log still begins where it
-        did: else the read is repeated.
+        The remote read finds the aborted transactions, and the record after a gap, below the local
+        log. The local log is searched afterwards. If its start has moved in between, something
+        could be missed, so the read is repeated.
         """
         committed = request.isolation is FetchIsolation.TXN_COMMITTED
         while True:

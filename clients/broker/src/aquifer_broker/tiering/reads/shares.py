@@ -22,7 +22,7 @@ class ReadShares:
         self.reserved_bytes = 0
 
     def take(self, reader: Hashable, size_bytes: int) -> None:
-        """A reader has one more read."""
+        """Counts a reader's new read."""
         held = self._held.setdefault(reader, [0, 0])
         held[0] += 1
         self.reads += 1
@@ -34,7 +34,7 @@ class ReadShares:
         self.reserved_bytes += grown_bytes
 
     def give_back(self, reader: Hashable, size_bytes: int) -> None:
-        """A reader has one read less."""
+        """Releases one of a reader's reads."""
         held = self._held[reader]
         held[0] -= 1
         self.reads -= 1
@@ -49,7 +49,7 @@ class ReadShares:
         )
 
     def has_its_share(self, reader: Hashable) -> bool:
-        """Whether a reader must leave what is free to others."""
+        """Whether a reader has reached its share of the pool."""
         reads, held_bytes = self._held.get(reader, (0, 0))
         return reads > 0 and (
             reads >= _ALPHA * (self._max_reads - self.reads)

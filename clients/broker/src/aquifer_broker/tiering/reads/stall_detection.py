@@ -27,7 +27,7 @@ _Key = TopicIdPartition | None
 
 
 class StallDetector:
-    """Since when reads have brought nothing: those of each partition, and all together (key None).
+    """Tracks how long reads have made no progress, per partition and overall (key None).
 
     The timer starts with a read and is reset only by a response, even an empty one. A timeout does not reset
     it, so later reads of a stalled store fail fast. A partition is tracked until it gets a response.
@@ -42,13 +42,13 @@ class StallDetector:
         self._running: Counter[_Key] = Counter()
 
     def begun(self, topic_id_partition: TopicIdPartition) -> None:
-        """A read was begun."""
+        """Records the start of a read."""
         for key in (None, topic_id_partition):
             self._running[key] += 1
             self._since_s.setdefault(key, self._now_s())
 
     def ended(self, topic_id_partition: TopicIdPartition, error: BaseException | None) -> None:
-        """A read has ended, with records or an error."""
+        """Records the end of a read, successful or not."""
         answered = not isinstance(error, _NO_ANSWER)
         if answered and self.is_stalled(topic_id_partition):
             logger.info("remote_reads_answered_again", partition=str(topic_id_partition))

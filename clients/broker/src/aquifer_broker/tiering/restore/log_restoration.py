@@ -41,10 +41,10 @@ class LogRestoration:
         Raises:
             RemoteStorageUnavailableError: Remote storage does not respond, or this broker has yet to get a
                 leader epoch above all that are remote; nothing was changed.
-            AquiferError: What remote storage answered; the log may be empty by then, and is not to be used.
+            AquiferError: Remote storage failed; the log may be empty and must not be used.
         """
         tip, log = awaited.topic_id_partition, awaited.log
-        # Nothing of an older leader can be finished from here on, so that what is listed next is all there will be.
+        # Older leaders are now fenced, so the following listing is final.
         await self._metadata.on_partition_leadership_changes({tip: awaited.leader_epoch}, [])
         remote = await find_remote_part(self._metadata, tip)
         if remote.newest_epoch >= awaited.leader_epoch:
@@ -140,7 +140,8 @@ class LogRestoration:
         try:
             await restart(producer_snapshot=snapshot)
         except CorruptIndexError as error:
-            # Without it a producer's batch that was sent twice may be appended twice; without the log nothing is served.
+            # Without the snapshot a retried batch may be duplicated, but without the log nothing is
+            # served.
             logger.error(
                 "remote_producer_snapshot_corrupt",
                 partition=str(log.topic_id_partition),
@@ -156,7 +157,7 @@ def _reaches_further(remote: RemotePart, log: PartitionLog) -> bool:
     if remote.end_offset <= log.log_end_offset:
         return False
     has_records = log.size_bytes > 0
-    # A local tail of a newer epoch has replaced what reaches further remotely.
+    # A local tail in a newer epoch supersedes a longer remote one.
     return not (
         has_records and log.latest_epoch is not None and log.latest_epoch > remote.newest_epoch
     )

@@ -27,7 +27,7 @@ _BACKOFF_MAX_S: Final = 5.0
 
 
 class LostLogs:
-    """Works off `HostedPartitions.awaited`, and hosted logs that lack leader epochs, for as long as it takes.
+    """Restores `HostedPartitions.awaited` and logs that lack leader epochs, retrying indefinitely.
 
     An async context manager. A newly created log needs only one metadata lookup; restoration has its own
     loop, so that new partitions do not wait for it.
@@ -44,9 +44,9 @@ class LostLogs:
         """Initialize.
 
         Args:
-            partitions: What is hosted here, and what is not yet.
-            metadata: Where remote segments are known.
-            storage: Where their leader epochs and producer snapshots are.
+            partitions: The hosted and awaited partitions.
+            metadata: Lists the remote segments.
+            storage: Provides their leader epochs and producer snapshots.
             completed: Called when a hosted log has all its leader epochs; must not block.
         """
         self._partitions = partitions
@@ -91,7 +91,7 @@ class LostLogs:
             self._restoring.wake()
 
     async def _compare(self) -> None:
-        """Has logs hosted of which nothing is remote; the others are lost until they are restored."""
+        """Confirms the logs that have no remote data; the others must be restored."""
         awaited = self._partitions.awaited.logs()
         errors = await self._for_each(
             [each for each in awaited if each.topic_id_partition not in self._lost],
@@ -158,7 +158,7 @@ class LostLogs:
     async def _for_each(
         self, items: Iterable[T], work: Callable[[T], Awaitable[None]]
     ) -> list[Exception]:
-        """Works on some at once, and on all in any case; returns what went wrong."""
+        """Processes every item with bounded concurrency, and returns the errors."""
         slots = asyncio.Semaphore(_AT_ONCE)
         errors: list[Exception] = []
 

@@ -51,7 +51,7 @@ class RemotePart:
 
     @property
     def end_offset(self) -> int:
-        """Offset behind everything that is remote or was deleted; 0: nothing."""
+        """The offset after all remote or deleted records; 0 if there are none."""
         copied = self.last.end_offset + 1 if self.last is not None else 0
         return max(copied, self.recorded_start or 0)
 
@@ -94,11 +94,11 @@ async def fetch_leader_epochs(
     last: RemoteLogSegmentMetadata,
     finished: Iterable[RemoteLogSegmentMetadata],
 ) -> Sequence[LeaderEpochEntry]:
-    """The lineage up to the end of a segment: what was stored with it, and before that what metadata says of older segments.
+    """The lineage up to the end of a segment: its stored checkpoint, extended with the epochs of older segments.
 
     Raises:
         RemoteStorageUnavailableError: There was no response in time.
-        RemoteResourceNotFoundError: The segment is not there.
+        RemoteResourceNotFoundError: The segment does not exist.
     """
     stored = await _fetch(storage, last, IndexType.LEADER_EPOCH)
     checkpoint: Sequence[LeaderEpochEntry] = ()
@@ -127,7 +127,7 @@ async def fetch_producer_snapshot(
 
     Raises:
         RemoteStorageUnavailableError: There was no response in time.
-        RemoteResourceNotFoundError: The segment is not there.
+        RemoteResourceNotFoundError: The segment does not exist.
     """
     return await _fetch(storage, last, IndexType.PRODUCER_SNAPSHOT)
 
