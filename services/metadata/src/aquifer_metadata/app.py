@@ -5,6 +5,9 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 
 import structlog
+from aquifer.metadata.v1.access_control_service_pb2_grpc import (
+    add_AccessControlServiceServicer_to_server,
+)
 from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import (
     add_ClusterMetadataServiceServicer_to_server,
 )
@@ -30,6 +33,7 @@ from aquifer_rpc.process.supervised import SupervisedLoop
 from aquifer_rpc.server.lifecycle import GrpcServer
 
 from aquifer_metadata.adapters.managers import current_trace_id
+from aquifer_metadata.adapters.postgres.cluster.access import SqlAccessStore
 from aquifer_metadata.adapters.postgres.cluster.brokers import SqlBrokerStore
 from aquifer_metadata.adapters.postgres.cluster.change_log import initialize_cluster
 from aquifer_metadata.adapters.postgres.cluster.configs import SqlConfigStore
@@ -55,6 +59,7 @@ from aquifer_metadata.adapters.postgres.wal import epochs
 from aquifer_metadata.adapters.postgres.wal.catalog import SqlWalCatalog
 from aquifer_metadata.domain.lease_expiry import LeaseExpiryGuard
 from aquifer_metadata.domain.ports import BrokerStore
+from aquifer_metadata.servicer.access_control_servicer import AccessControlServicer
 from aquifer_metadata.servicer.cluster_metadata_servicer import (
     ClusterMetadataServicer,
     ClusterStores,
@@ -119,6 +124,10 @@ async def running_server(settings: MetadataSettings) -> AsyncIterator[GrpcServer
         server.add(
             add_GroupStateServiceServicer_to_server,
             GroupStateServicer(SqlGroupStateStore(database)),
+        )
+        server.add(
+            add_AccessControlServiceServicer_to_server,
+            AccessControlServicer(SqlAccessStore(database, signal)),
         )
         recovery = SqlRecoveryStore(
             database, signal, max_partitions=settings.cluster.max_partitions_per_topic

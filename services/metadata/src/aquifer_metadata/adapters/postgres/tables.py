@@ -167,6 +167,8 @@ cluster = Table(
     Column("wal_epoch", BigInteger, nullable=False, server_default="0"),
     Column("wal_floor", BigInteger, nullable=False, server_default="-1"),
     Column("wal_epoch_ms", BigInteger, nullable=False, server_default="30000"),
+    Column("access_version", BigInteger, nullable=False, server_default="0"),
+    Column("access_suspended", Boolean, nullable=False, server_default="false"),
 )
 
 cluster_change = Table(
@@ -370,4 +372,27 @@ wal_pin = Table(
     Column("epoch", BigInteger, nullable=False),
     Column("topic", Text, nullable=False),
     Index("wal_pin_by_file", "name"),
+)
+
+acl = Table(
+    "acl",
+    metadata,
+    Column("resource_type", SmallInteger, primary_key=True),
+    Column("resource_name", Text, primary_key=True),
+    Column("pattern_type", SmallInteger, primary_key=True),
+    Column("principal", Text, primary_key=True),
+    Column("host", Text, primary_key=True),
+    Column("operation", SmallInteger, primary_key=True),
+    Column("permission_type", SmallInteger, primary_key=True),
+)
+
+scram_credential = Table(
+    "scram_credential",
+    metadata,
+    Column("name", Text, primary_key=True),
+    Column("mechanism", Text, primary_key=True),
+    Column("iterations", Integer, nullable=False),
+    Column("salt", LargeBinary, nullable=False),
+    Column("stored_key", LargeBinary, nullable=False),
+    Column("server_key", LargeBinary, nullable=False),
 )

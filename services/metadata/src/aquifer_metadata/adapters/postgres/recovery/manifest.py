@@ -81,8 +81,20 @@ class _TaskPause(BaseModel):
     reason: str
 
 
+class _Acl(BaseModel):
+    resource_type: int
+    resource_name: str
+    pattern_type: int
+    principal: str
+    host: str
+    operation: int
+    permission_type: int
+
+
 class ClusterManifest(_Header):
     """The cluster metadata that segments cannot supply. Leaders and ISRs are omitted: a stale copy of them is unsafe.
+
+    SCRAM credentials are omitted because the manifest is not encrypted.
 
     Attributes:
         brokers: Brokers that are alive or have a replica.
@@ -100,6 +112,7 @@ class ClusterManifest(_Header):
     group_states: list[_GroupState] = []
     share_states: list[_ShareState] = []
     task_pauses: list[_TaskPause] = []
+    acls: list[_Acl] = []
 
 
 COPIED_TABLES: Final[Mapping[str, Table]] = {
@@ -108,6 +121,7 @@ COPIED_TABLES: Final[Mapping[str, Table]] = {
     "group_states": tables.group_state,
     "share_states": tables.share_state,
     "task_pauses": tables.task_pause,
+    "acls": tables.acl,
 }
 """Manifest fields that hold the rows of a table. A restore replaces the table's contents."""
 

@@ -11,6 +11,7 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres import tables
 from aquifer_metadata.adapters.postgres.cluster import change_log
+from aquifer_metadata.adapters.postgres.cluster.access import advance_access
 from aquifer_metadata.adapters.postgres.cluster.rows import from_uuid, partition_values, to_uuid
 from aquifer_metadata.adapters.postgres.recovery.manifest import (
     COPIED_TABLES,
@@ -89,6 +90,7 @@ async def restore(
     if newest is not current:
         await _copy_tables(connection, newest)
     await _restore_topics(connection, newest)
+    await advance_access(connection, suspended=True)  # the lost changes may have revoked access
     await connection.execute(
         _RAISE_COUNTERS,
         {

@@ -16,6 +16,7 @@ from sqlalchemy.dialects.postgresql import insert
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.cluster import change_log
+from aquifer_metadata.adapters.postgres.cluster.access import advance_access
 from aquifer_metadata.adapters.postgres.cluster.change_log import ClusterTransaction
 from aquifer_metadata.adapters.postgres.cluster.rows import from_uuid
 from aquifer_metadata.adapters.postgres.engine.change_signal import CLUSTER, ChangeSignal
@@ -88,6 +89,7 @@ class SqlRecoveryStore:
                 return state
             if stored_sequence > state.manifest_sequence:
                 state.outdated = True
+                await advance_access(connection, suspended=True)
                 await _pause_expiration(changes)
             else:
                 state.manifest_sequence += 1
@@ -167,7 +169,7 @@ class SqlRecoveryStore:
 async def _pause_expiration(changes: ClusterTransaction) -> None:
     paused = update(topic).values(configs=topic.c.configs.concat({EXPIRATION_PAUSED: "true"}))
     changes.topic_ids.update(await changes.connection.scalars(paused.returning(topic.c.topic_id)))
-    await changes.finish()
+    await changes.finish(force=True)
 
 
 def _check_cluster_id(changes: ClusterTransaction, report: LogReport) -> None:

@@ -1,0 +1,167 @@
+"""ACLs and SCRAM credentials of the Kafka listeners. Enum values are those of the Kafka protocol."""
+
+import hashlib
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from enum import IntEnum
+from typing import Final, NamedTuple, Protocol
+
+from aquifer_core.errors import InvalidRequestError
+
+__all__ = [
+    "CLUSTER_NAME",
+    "MIN_SCRAM_ITERATIONS",
+    "SCRAM_HASHES",
+    "WILDCARD",
+    "AccessChange",
+    "AccessState",
+    "AccessStore",
+    "Acl",
+    "Operation",
+    "PatternType",
+    "Permission",
+    "ResourceType",
+    "ScramCredential",
+]
+
+CLUSTER_NAME: Final = "kafka-cluster"
+WILDCARD: Final = "*"
+SCRAM_HASHES: Final = {"SCRAM-SHA-256": "sha256", "SCRAM-SHA-512": "sha512"}
+MIN_SCRAM_ITERATIONS: Final = 4096
+_MAX_SCRAM_ITERATIONS: Final = 16_384
+_MAX_NAME_BYTES: Final = 1024
+
+
+class ResourceType(IntEnum):
+    """What an ACL protects."""
+
+    TOPIC = 2
+    GROUP = 3
+    CLUSTER = 4
+    TRANSACTIONAL_ID = 5
+    DELEGATION_TOKEN = 6
+    USER = 7
+
+
+class PatternType(IntEnum):
+    """How an ACL's resource name is matched."""
+
+    LITERAL = 3
+    PREFIXED = 4
+
+
+class Operation(IntEnum):
+    """What an ACL allows or denies."""
+
+    ALL = 2
+    READ = 3
+    WRITE = 4
+    CREATE = 5
+    DELETE = 6
+    ALTER = 7
+    DESCRIBE = 8
+    CLUSTER_ACTION = 9
+    DESCRIBE_CONFIGS = 10
+    ALTER_CONFIGS = 11
+    IDEMPOTENT_WRITE = 12
+    CREATE_TOKENS = 13
+    DESCRIBE_TOKENS = 14
+    TWO_PHASE_COMMIT = 15
+
+
+class Permission(IntEnum):
+    """The effect of an ACL."""
+
+    DENY = 2
+    ALLOW = 3
+
+
+class Acl(NamedTuple):
+    """An access control entry with its resource pattern (Kafka's `AclBinding`)."""
+
+    resource_type: int
+    resource_name: str
+    pattern_type: int
+    principal: str
+    host: str
+    operation: int
+    permission_type: int
+
+    def validate(self) -> None:
+        """Raises `InvalidRequestError` unless the entry can be stored."""
+        try:
+            ResourceType(self.resource_type)
+            PatternType(self.pattern_type)
+            Operation(self.operation)
+            Permission(self.permission_type)
+        except ValueError as error:
+            raise InvalidRequestError(f"{error} for an ACL") from None
+        _check_text("resource name", self.resource_name)
+        _check_text("principal", self.principal)
+        _check_text("host", self.host, 255)
+        if ":" not in self.principal:
+            raise InvalidRequestError("the principal must have the form User:name")
+        if self.resource_type == ResourceType.CLUSTER and self.resource_name != CLUSTER_NAME:
+            raise InvalidRequestError(f"the name of the cluster resource must be {CLUSTER_NAME}")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ScramCredential:
+    """A user's verifier for one mechanism (RFC 5802)."""
+
+    name: str
+    mechanism: str
+    iterations: int
+    salt: bytes = field(repr=False)
+    stored_key: bytes = field(repr=False)
+    server_key: bytes = field(repr=False)
+
+    def validate(self) -> None:
+        """Raises `InvalidRequestError` unless a client could authenticate with the credential."""
+        _check_text("user name", self.name)
+        if self.mechanism not in SCRAM_HASHES:
+            raise InvalidRequestError(f"the mechanism must be one of {', '.join(SCRAM_HASHES)}")
+        if not MIN_SCRAM_ITERATIONS <= self.iterations <= _MAX_SCRAM_ITERATIONS:
+            raise InvalidRequestError(
+                f"iterations must be between {MIN_SCRAM_ITERATIONS} and {_MAX_SCRAM_ITERATIONS}"
+            )
+        if not 12 <= len(self.salt) <= 1024:
+            raise InvalidRequestError("the salt must have 12 to 1024 bytes")
+        size = hashlib.new(SCRAM_HASHES[self.mechanism]).digest_size
+        if not len(self.stored_key) == len(self.server_key) == size:
+            raise InvalidRequestError(f"the keys of {self.mechanism} must have {size} bytes")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AccessState:
+    """All stored ACLs and credentials. While `suspended`, they may be stale and grant nothing."""
+
+    version: int
+    suspended: bool
+    acls: Sequence[Acl] = ()
+    credentials: Sequence[ScramCredential] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AccessChange:
+    """An atomic change. Credentials are removed by name and mechanism."""
+
+    added_acls: Sequence[Acl] = ()
+    removed_acls: Sequence[Acl] = ()
+    added_credentials: Sequence[ScramCredential] = ()
+    removed_credentials: Sequence[tuple[str, str]] = ()
+
+
+class AccessStore(Protocol):
+    """The brokers' operations of AccessControlService, whose contract lists the errors."""
+
+    async def sync(self, seen_version: int, *, cached: bool) -> AccessState | None:
+        """The state; None if the cached one is current. A version from the future suspends it."""
+
+    async def alter(self, change: AccessChange) -> None:
+        """Applies a change. Idempotent."""
+
+
+def _check_text(what: str, text: str, max_bytes: int = _MAX_NAME_BYTES) -> None:
+    if not 0 < len(text.encode()) <= max_bytes or "\0" in text:
+        raise InvalidRequestError(f"the {what} must have 1 to {max_bytes} bytes and no NUL")

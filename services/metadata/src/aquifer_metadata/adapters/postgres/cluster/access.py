@@ -1,0 +1,152 @@
+"""ACLs and SCRAM credentials. A change also raises the cluster's version, which prompts brokers to sync."""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import asdict
+from typing import Any
+
+from aquifer_core.access import AccessChange, AccessState, Acl, ScramCredential
+from aquifer_core.errors import ErrorReason, InvalidRequestError, PreconditionError
+from sqlalchemy import BigInteger, Table, bindparam, cast, delete, func, select, update
+from sqlalchemy.dialects.postgresql import insert
+from sqlalchemy.ext.asyncio import AsyncConnection
+
+from aquifer_metadata.adapters.postgres.cluster import change_log
+from aquifer_metadata.adapters.postgres.engine.change_signal import CLUSTER, ChangeSignal
+from aquifer_metadata.adapters.postgres.engine.database import Database
+from aquifer_metadata.adapters.postgres.tables import (
+    acl,
+    cluster,
+    cluster_recovery,
+    scram_credential,
+)
+from aquifer_metadata.domain.access import MAX_ENTRIES, AccessSummary
+
+
+class SqlAccessStore:
+    """Implements `ManagedAccessStore`."""
+
+    def __init__(self, database: Database, signal: ChangeSignal) -> None:
+        self._database = database
+        self._signal = signal
+
+    async def sync(self, seen_version: int, *, cached: bool) -> AccessState | None:
+        """See `AccessStore.sync`."""
+
+        async def suspend(connection: AsyncConnection) -> None:
+            changes = await change_log.begin(connection)
+            await advance_access(connection, suspended=True, above=seen_version)
+            await changes.finish(force=True)
+
+        version = await self._database.read(_version)
+        if version < seen_version:
+            await self._database.write(suspend)
+            self._signal.changed(CLUSTER)
+        elif cached and version == seen_version:
+            return None
+        return await self._database.snapshot(_state)
+
+    async def alter(self, change: AccessChange) -> None:
+        """See `AccessStore.alter`."""
+        for entry in (*change.added_acls, *change.removed_acls):
+            entry.validate()
+        for credential in change.added_credentials:
+            credential.validate()
+        replaced = [(each.name, each.mechanism) for each in change.added_credentials]
+
+        async def work(connection: AsyncConnection) -> None:
+            changes = await change_log.begin(connection)
+            await _apply(
+                connection, acl, change.removed_acls, [each._asdict() for each in change.added_acls]
+            )
+            await _apply(
+                connection,
+                scram_credential,
+                [*change.removed_credentials, *replaced],
+                [asdict(each) for each in change.added_credentials],
+            )
+            await advance_access(connection)
+            await changes.finish(force=True)
+
+        if any(getattr(change, name) for name in AccessChange.__slots__):
+            await self._database.write(work)
+            self._signal.changed(CLUSTER)
+
+    async def describe(self) -> AccessSummary:
+        """See `ManagedAccessStore.describe`."""
+
+        async def work(connection: AsyncConnection) -> AccessSummary:
+            return AccessSummary(
+                suspended=bool(await connection.scalar(select(cluster.c.access_suspended))),
+                acls=await _count(connection, acl),
+                credentials=await _count(connection, scram_credential),
+            )
+
+        return await self._database.read(work)
+
+    async def confirm(self) -> None:
+        """See `ManagedAccessStore.confirm`."""
+
+        async def work(connection: AsyncConnection) -> None:
+            changes = await change_log.begin(connection)
+            if await connection.scalar(select(cluster_recovery.c.outdated)):
+                raise PreconditionError(
+                    "the database is out of date; run `aquifer metadata rebuild` first",
+                    reason=ErrorReason.NOT_READY,
+                )
+            await advance_access(connection, suspended=False)
+            await changes.finish(force=True)
+
+        await self._database.write(work)
+        self._signal.changed(CLUSTER)
+
+
+async def advance_access(
+    connection: AsyncConnection, *, suspended: bool | None = None, above: int = 0
+) -> None:
+    """Raises the version. With the clock as its floor, a restored database does not reuse one."""
+    micros = cast(func.extract("epoch", func.now()) * 1_000_000, BigInteger)
+    await connection.execute(
+        update(cluster).values(
+            access_version=func.greatest(cluster.c.access_version, micros, above) + 1,
+            access_suspended=cluster.c.access_suspended if suspended is None else suspended,
+        )
+    )
+
+
+async def _apply(
+    connection: AsyncConnection,
+    table: Table,
+    removed_keys: Sequence[Sequence[object]],
+    added_rows: Sequence[Mapping[str, Any]],
+) -> None:
+    if removed_keys:
+        names = [column.name for column in table.primary_key]
+        await connection.execute(
+            delete(table).where(*(table.c[name] == bindparam(name) for name in names)),
+            [dict(zip(names, key, strict=True)) for key in removed_keys],
+        )
+    if added_rows:
+        await connection.execute(insert(table).on_conflict_do_nothing(), added_rows)
+        if await _count(connection, table) > MAX_ENTRIES:
+            raise InvalidRequestError(
+                f"a cluster can have {MAX_ENTRIES} ACLs and as many credentials; remove unused ones"
+            )
+
+
+async def _count(connection: AsyncConnection, table: Table) -> int:
+    return await connection.scalar(select(func.count()).select_from(table)) or 0
+
+
+async def _version(connection: AsyncConnection) -> int:
+    return await connection.scalar(select(cluster.c.access_version)) or 0
+
+
+async def _state(connection: AsyncConnection) -> AccessState:
+    row = (await connection.execute(select(cluster))).one()
+    credentials = await connection.execute(select(scram_credential))
+    return AccessState(
+        version=row.access_version,
+        suspended=row.access_suspended,
+        acls=[Acl._make(each) for each in await connection.execute(select(acl))],
+        credentials=[ScramCredential(**each._asdict()) for each in credentials],
+    )

@@ -1,0 +1,26 @@
+"""The store of ACLs and SCRAM credentials."""
+
+from typing import Final, NamedTuple, Protocol
+
+from aquifer_core.access import AccessStore
+
+MAX_ENTRIES: Final = 50_000
+"""Limit on ACLs, and on credentials: every broker reads all of them after a change."""
+
+
+class AccessSummary(NamedTuple):
+    """The state without its entries."""
+
+    suspended: bool
+    acls: int
+    credentials: int
+
+
+class ManagedAccessStore(AccessStore, Protocol):
+    """Adds the operators' operations."""
+
+    async def describe(self) -> AccessSummary:
+        """Summarizes the state."""
+
+    async def confirm(self) -> None:
+        """Ends a suspension. Raises `PreconditionError` if the database must be rebuilt first."""

@@ -1,0 +1,65 @@
+"""gRPC front end of `ManagedAccessStore`."""
+
+from collections.abc import AsyncIterator
+from typing import Final
+
+from aquifer.metadata.v1 import access_control_service_pb2 as pb
+from aquifer.metadata.v1.access_control_service_pb2_grpc import AccessControlServiceServicer
+from aquifer_core.access import AccessChange
+from aquifer_rpc.access_convert import acl_from_pb, acl_to_pb, credential_from_pb, credential_to_pb
+
+from aquifer_metadata.domain.access import ManagedAccessStore
+
+_PART_ENTRIES: Final = 500
+
+
+class AccessControlServicer(AccessControlServiceServicer):
+    """Serves `AccessControlService`."""
+
+    def __init__(self, store: ManagedAccessStore) -> None:
+        self._store = store
+
+    async def SyncAccessControl(
+        self, request: pb.SyncAccessControlRequest, context: object
+    ) -> AsyncIterator[pb.SyncAccessControlResponse]:
+        """Streams the state."""
+        state = await self._store.sync(request.seen_version, cached=request.cached)
+        if state is None:
+            return
+        for start in range(0, max(1, len(state.acls), len(state.credentials)), _PART_ENTRIES):
+            part = slice(start, start + _PART_ENTRIES)
+            yield pb.SyncAccessControlResponse(
+                version=state.version,
+                suspended=state.suspended,
+                acls=map(acl_to_pb, state.acls[part]),
+                credentials=map(credential_to_pb, state.credentials[part]),
+            )
+
+    async def AlterAccessControl(
+        self, request: pb.AlterAccessControlRequest, context: object
+    ) -> pb.AlterAccessControlResponse:
+        """Applies a change."""
+        await self._store.alter(
+            AccessChange(
+                added_acls=list(map(acl_from_pb, request.added_acls)),
+                removed_acls=list(map(acl_from_pb, request.removed_acls)),
+                added_credentials=list(map(credential_from_pb, request.added_credentials)),
+                removed_credentials=[
+                    (each.name, each.mechanism) for each in request.removed_credentials
+                ],
+            )
+        )
+        return pb.AlterAccessControlResponse()
+
+    async def DescribeAccessControl(
+        self, request: pb.DescribeAccessControlRequest, context: object
+    ) -> pb.DescribeAccessControlResponse:
+        """Summarizes the state."""
+        return pb.DescribeAccessControlResponse(**(await self._store.describe())._asdict())
+
+    async def ConfirmAccessControl(
+        self, request: pb.ConfirmAccessControlRequest, context: object
+    ) -> pb.ConfirmAccessControlResponse:
+        """Ends a suspension."""
+        await self._store.confirm()
+        return pb.ConfirmAccessControlResponse()
