@@ -1,4 +1,4 @@
-"""What every object store of the storage service does; run it against a store to learn whether that store will do."""
+"""Contract tests of object stores; run them on a store to see whether it is suitable."""
 
 import asyncio
 from contextlib import aclosing
@@ -11,7 +11,7 @@ MIB = 1 << 20
 
 
 class ObjectStoreContract:
-    """Derive from it and give a fixture `objects`: an empty store that was checked."""
+    """Subclass it and provide the fixture `objects`: an empty, checked store."""
 
     async def test_an_object_reads_back_whole_and_in_ranges(self, objects: ObjectStore) -> None:
         data = bytes(range(256)) * 10
@@ -22,13 +22,13 @@ class ObjectStoreContract:
         assert await objects.get("a/b", 5, 0) == b""
         assert await objects.size_bytes("a/b") == len(data)
 
-    async def test_a_range_past_the_end_comes_short(self, objects: ObjectStore) -> None:
+    async def test_range_past_the_end_is_truncated(self, objects: ObjectStore) -> None:
         await objects.put("a", b"0123456789")
         assert await objects.get("a", 8, 10) == b"89"
         assert await objects.get("a", 10, 10) == b""
         assert await objects.get("a", 50, 10) == b""
 
-    async def test_adjacent_ranges_come_one_by_one(self, objects: ObjectStore) -> None:
+    async def test_adjacent_ranges_are_streamed_in_order(self, objects: ObjectStore) -> None:
         await objects.put("a", b"0123456789")
         found = [data async for data in objects.read("a", 1, [2, 3, 1])]
         assert found == [b"12", b"345", b"6"]
@@ -36,7 +36,7 @@ class ObjectStoreContract:
         assert [data async for data in objects.read("a", 9, [2, 3])] == [b"9", b""]
         assert [data async for data in objects.read("a", 50, [2, 3])] == [b"", b""]
 
-    async def test_a_read_may_be_given_up(self, objects: ObjectStore) -> None:
+    async def test_read_can_be_abandoned(self, objects: ObjectStore) -> None:
         await objects.put("a", bytes(4 * MIB))
         for _ in range(40):
             async with aclosing(objects.read("a", 0, [MIB] * 4)) as ranges:
@@ -58,7 +58,7 @@ class ObjectStoreContract:
         assert not await objects.create("a", b"two")
         assert await objects.get("a") == b"one"
 
-    async def test_only_what_was_found_is_replaced(self, objects: ObjectStore) -> None:
+    async def test_replace_requires_unchanged_content(self, objects: ObjectStore) -> None:
         assert not await objects.replace("a/key", b"new", found=b"old")
         await objects.put("a/key", b"old")
         assert await objects.replace("a/key", b"new", found=b"old")
@@ -68,7 +68,7 @@ class ObjectStoreContract:
         assert not await objects.replace("a/key", b"newer", found=b"new")
         assert await objects.size_bytes("a/key") is None
 
-    async def test_only_one_of_many_creates(self, objects: ObjectStore) -> None:
+    async def test_only_one_concurrent_create_succeeds(self, objects: ObjectStore) -> None:
         results = await asyncio.gather(
             *(objects.create("a", str(number).encode()) for number in range(8))
         )
@@ -76,7 +76,7 @@ class ObjectStoreContract:
         assert sum(won) == 1
         assert await objects.get("a") == str(won.index(True)).encode()
 
-    async def test_what_is_not_there_is_told_as_not_found(self, objects: ObjectStore) -> None:
+    async def test_missing_object_raises_not_found(self, objects: ObjectStore) -> None:
         with pytest.raises(RemoteResourceNotFoundError):
             await objects.get("missing")
         with pytest.raises(RemoteResourceNotFoundError):
@@ -98,9 +98,7 @@ class ObjectStoreContract:
         assert await objects.get("a/parts") == b"".join(parts)
         assert await objects.abort_uploads("a/parts") == 0
 
-    async def test_an_upload_does_not_replace_and_is_told_that_there_is_an_object(
-        self, objects: ObjectStore
-    ) -> None:
+    async def test_multipart_upload_does_not_overwrite(self, objects: ObjectStore) -> None:
         upload = await objects.start_upload("k/1", 5 * MIB)
         await upload.put_part(1, b"1" * 10)
         assert await upload.complete()
@@ -118,9 +116,7 @@ class ObjectStoreContract:
         assert await objects.size_bytes("a") is None
         assert await objects.abort_uploads("a") == 0
 
-    async def test_uploads_that_nobody_goes_on_with_can_be_aborted(
-        self, objects: ObjectStore
-    ) -> None:
+    async def test_abandoned_uploads_can_be_aborted(self, objects: ObjectStore) -> None:
         for _ in range(2):
             upload = await objects.start_upload("a.log", 5 * MIB)
             await upload.put_part(1, bytes(5 * MIB))
@@ -132,7 +128,7 @@ class ObjectStoreContract:
     async def test_an_upload_that_was_aborted_elsewhere_fails_as_such(
         self, objects: ObjectStore
     ) -> None:
-        """A deletion or a sweep came in between; nothing is said to be missing."""
+        """A concurrent deletion or sweep must not be reported as "not found"."""
         upload = await objects.start_upload("a/b", 5 * MIB)
         await upload.put_part(1, bytes(5 * MIB))
         await objects.abort_uploads("a/b")
@@ -161,6 +157,6 @@ class ObjectStoreContract:
         assert under == ["a/1/x.indexes", "a/1/x.log", "a/10/y"]
         assert [found async for found in objects.list_objects("nothing/")] == []
 
-    async def test_checking_succeeds_again_and_again(self, objects: ObjectStore) -> None:
+    async def test_check_is_repeatable(self, objects: ObjectStore) -> None:
         await objects.check()
         await objects.check()

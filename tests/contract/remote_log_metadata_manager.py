@@ -1,4 +1,4 @@
-"""What every RemoteLogMetadataManager does (SR-14), whatever side of the wire it stands on."""
+"""Contract tests of every RemoteLogMetadataManager, local or remote (SR-14)."""
 
 import asyncio
 
@@ -25,7 +25,7 @@ class RemoteLogMetadataManagerContract(
     RunContract,
     WatchContract,
 ):
-    """Derive from it and give a fixture `rlmm`: a configured manager that knows nothing yet."""
+    """Subclass it and provide the fixture `rlmm`: a configured, empty manager."""
 
     async def test_writers_of_one_partition_do_not_lose_each_others_changes(
         self, rlmm: Manager

@@ -1,4 +1,4 @@
-"""What every RemoteStorageManager does (SR-13), whatever side of the wire it stands on."""
+"""Contract tests of every RemoteStorageManager, local or remote (SR-13)."""
 
 import hashlib
 from collections.abc import AsyncIterator
@@ -39,7 +39,7 @@ async def copied(
 
 
 class RemoteStorageManagerContract:
-    """Derive from it and give a fixture `rsm`: a configured manager over an empty store."""
+    """Subclass it and provide the fixture `rsm`: a configured manager over an empty store."""
 
     async def test_a_copied_segment_reads_back_byte_for_byte(
         self, rsm: RemoteStorageManager
@@ -55,16 +55,14 @@ class RemoteStorageManagerContract:
         await copied(rsm, segment)
         assert await joined(rsm.fetch_log_segment(segment.metadata, 0)) == segment.log
 
-    async def test_custom_metadata_that_is_not_its_own_does_no_harm(
-        self, rsm: RemoteStorageManager
-    ) -> None:
+    async def test_foreign_custom_metadata_is_ignored(self, rsm: RemoteStorageManager) -> None:
         segment = builders.segment()
         await copied(rsm, segment)
         for custom in (b"", b"x", b"\x01" + bytes(12), b"\x01" + b"\x00" * 8 + b"\x00\x00\x00\x05"):
             metadata = replace(segment.metadata, custom_metadata=custom)
             assert await joined(rsm.fetch_log_segment(metadata, 0)) == segment.log
 
-    async def test_the_answer_of_a_copy_describes_the_log(self, rsm: RemoteStorageManager) -> None:
+    async def test_copy_result_describes_the_log(self, rsm: RemoteStorageManager) -> None:
         segment = builders.segment()
         result = await rsm.copy_log_segment_data(segment.metadata, segment.data)
         assert result.log_sha256 == hashlib.sha256(segment.log).hexdigest()
@@ -75,9 +73,7 @@ class RemoteStorageManagerContract:
         index = await rsm.fetch_index(segment.metadata, IndexType.REMOTE_LOG_INDEX)
         assert result.remote_log_index == index
 
-    async def test_a_repeated_copy_answers_as_the_first_and_overwrites_nothing(
-        self, rsm: RemoteStorageManager
-    ) -> None:
+    async def test_repeated_copy_is_idempotent(self, rsm: RemoteStorageManager) -> None:
         segment = builders.segment(seed=1)
         other = builders.segment(
             builders.log_bytes(20_000, start_offset=100, seed=2), piece_bytes=5_000
@@ -98,7 +94,7 @@ class RemoteStorageManagerContract:
             found = await joined(rsm.fetch_log_segment(metadata, start, end))
             assert found == segment.log[start : end + 1]
 
-    async def test_an_end_position_past_the_end_is_cut(self, rsm: RemoteStorageManager) -> None:
+    async def test_an_end_position_past_the_end_is_clamped(self, rsm: RemoteStorageManager) -> None:
         segment = builders.segment()
         metadata = await copied(rsm, segment)
         found = await joined(rsm.fetch_log_segment(metadata, 10, len(segment.log) + 10))
@@ -113,14 +109,14 @@ class RemoteStorageManagerContract:
             await joined(rsm.fetch_log_segment(metadata, len(segment.log)))
         assert raised.value.metadata["sizeBytes"] == str(len(segment.log))
 
-    async def test_positions_that_are_no_range_are_refused(self, rsm: RemoteStorageManager) -> None:
+    async def test_invalid_position_range_is_rejected(self, rsm: RemoteStorageManager) -> None:
         metadata = await copied(rsm, builders.segment())
         for start, end in [(-1, None), (5, 4)]:
             with pytest.raises(InvalidRequestError) as raised:
                 await joined(rsm.fetch_log_segment(metadata, start, end))
             assert raised.value.reason is ErrorReason.INVALID_OFFSET_RANGE
 
-    async def test_a_read_may_be_given_up(self, rsm: RemoteStorageManager) -> None:
+    async def test_read_can_be_abandoned(self, rsm: RemoteStorageManager) -> None:
         segment = builders.segment(size_bytes=3_000_000)
         metadata = await copied(rsm, segment)
         pieces: Any = rsm.fetch_log_segment(metadata, 0)
@@ -155,7 +151,7 @@ class RemoteStorageManagerContract:
             assert sum(batch.size_bytes for batch in iter_batches(found)) == len(found)
             assert len(found) == len(segment.log) or len(found) + 2 * size > max_bytes
 
-    async def test_a_first_batch_larger_than_the_limit_comes_alone_or_not_at_all(
+    async def test_oversized_first_batch_is_returned_alone_or_not_at_all(
         self, rsm: RemoteStorageManager
     ) -> None:
         """At least one whole batch when asked for."""
@@ -166,9 +162,7 @@ class RemoteStorageManagerContract:
         nothing = rsm.fetch_records(metadata, start, 10, min_one_batch=False)
         assert await joined(nothing) == b""
 
-    async def test_an_offset_in_a_hole_gives_the_next_batch(
-        self, rsm: RemoteStorageManager
-    ) -> None:
+    async def test_offset_in_a_gap_returns_the_next_batch(self, rsm: RemoteStorageManager) -> None:
         """Offsets may have holes."""
         batches = [builders.record_batch(offset) for offset in (100, 150, 200)]
         segment = builders.segment(b"".join(batches), start_offset=90)
@@ -194,7 +188,7 @@ class RemoteStorageManagerContract:
             await joined(rsm.fetch_records(metadata, metadata.start_offset, 0))
 
     async def test_every_index_reads_back(self, rsm: RemoteStorageManager) -> None:
-        """The remote log index as well, which is made of every segment that is copied (SR-33)."""
+        """Includes the remote log index, which every copy builds (SR-33)."""
         aborted = AbortedTransaction(
             producer_id=1, first_offset=100, last_offset=110, last_stable_offset=111
         )
@@ -278,7 +272,7 @@ class RemoteStorageManagerContract:
             await rsm.fetch_index(metadata, IndexType.OFFSET)
         assert await joined(rsm.fetch_log_segment(kept, 0)) == other.log
 
-    async def test_deleting_what_never_was_succeeds(self, rsm: RemoteStorageManager) -> None:
+    async def test_deleting_unknown_segment_succeeds(self, rsm: RemoteStorageManager) -> None:
         await rsm.delete_log_segment_data(builders.segment().metadata)
 
     async def test_sizes_that_do_not_match_are_refused(self, rsm: RemoteStorageManager) -> None:
@@ -306,7 +300,7 @@ class RemoteStorageManagerContract:
                 await copied(rsm, segment)
         await self._assert_empty(rsm)
 
-    async def test_a_damaged_batch_is_refused(self, rsm: RemoteStorageManager) -> None:
+    async def test_corrupt_batch_is_rejected(self, rsm: RemoteStorageManager) -> None:
         segment = builders.segment()
         for position in (8, 16, 70, len(segment.log) - 1):
             log = bytearray(segment.log)
@@ -346,7 +340,7 @@ class RemoteStorageManagerContract:
             await joined(rsm.fetch_log_segment(metadata, 0))
         await rsm.delete_log_segment_data(metadata)
 
-    async def test_a_description_says_what_was_copied(self, rsm: RemoteStorageManager) -> None:
+    async def test_description_matches_the_copy(self, rsm: RemoteStorageManager) -> None:
         segment = builders.segment()
         result = await rsm.copy_log_segment_data(segment.metadata, segment.data)
         stored = await rsm.describe_segment(segment.metadata)
@@ -360,7 +354,7 @@ class RemoteStorageManagerContract:
         )
         assert len(set(stored.object_keys)) in (2, 3), "small indexes may lie in the manifest"
 
-    async def test_a_sound_segment_verifies(self, rsm: RemoteStorageManager) -> None:
+    async def test_intact_segment_verifies(self, rsm: RemoteStorageManager) -> None:
         metadata = await copied(rsm, builders.segment(size_bytes=100_000))
         steps = [progress async for progress in rsm.verify_segment(metadata)]
         assert [step.done for step in steps] == [False] * (len(steps) - 1) + [True]
@@ -368,9 +362,7 @@ class RemoteStorageManagerContract:
         described = await rsm.describe_segment(metadata)
         assert steps[-1].verified_bytes == steps[-1].total_bytes == described.stored_bytes
 
-    async def test_a_listing_shows_what_is_stored_in_the_order_of_keys(
-        self, rsm: RemoteStorageManager
-    ) -> None:
+    async def test_stored_segments_are_listed_in_key_order(self, rsm: RemoteStorageManager) -> None:
         tip = builders.topic_id_partition("listed")
         logs = {
             start: builders.log_bytes(2_000, start_offset=start) for start in (500, 20, 1_000_000)
@@ -385,7 +377,7 @@ class RemoteStorageManagerContract:
         ]
         assert len([stored async for stored in rsm.list_stored_segments()]) == 4
 
-    async def test_what_a_copy_answered_can_be_had_from_the_store_alone(
+    async def test_copy_result_is_recoverable_from_the_store(
         self, rsm: RemoteStorageManager
     ) -> None:
         """Metadata can be rebuilt."""

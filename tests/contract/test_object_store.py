@@ -37,7 +37,7 @@ class TestS3(ObjectStoreContract):
         yield store
         await store.close()
 
-    async def test_a_listing_goes_on_after_a_page(self, objects: ObjectStore) -> None:
+    async def test_listing_is_paginated(self, objects: ObjectStore) -> None:
         keys = [f"k/{number:05}" for number in range(1_005)]
         for key in keys:
             await objects.put(key, b"")

@@ -46,7 +46,7 @@ class TestSqlThroughPgBouncer(TestSql):
 
 
 class TestSqlInSmallSteps(RemoteLogMetadataManagerContract):
-    """Pages and batches of a few rows, so that every border is crossed."""
+    """Pages and batches of a few rows, so that every boundary is crossed."""
 
     @pytest.fixture
     async def rlmm(self, metadata_database: Database) -> AsyncIterator[RemoteLogMetadataManager]:

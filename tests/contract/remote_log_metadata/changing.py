@@ -1,4 +1,4 @@
-"""The contract of the RemoteLogMetadataManager: states, repeats, history, and writers that were replaced."""
+"""The contract of the RemoteLogMetadataManager: states, retries, history and fencing."""
 
 from dataclasses import replace
 
@@ -33,9 +33,7 @@ from contract.remote_log_metadata.steps import (
 class WritingContract:
     """Adding and updating segments."""
 
-    async def test_a_segment_is_added_in_no_other_state_than_copy_segment_started(
-        self, rlmm: Manager
-    ) -> None:
+    async def test_new_segment_must_be_in_copy_segment_started(self, rlmm: Manager) -> None:
         for state in (FINISHED, DELETING, DELETED):
             with pytest.raises(InvalidRequestError) as refused:
                 await rlmm.add_remote_log_segment_metadata(
@@ -109,10 +107,8 @@ class WritingContract:
         }
         assert await listed(rlmm, partition) == before
 
-    async def test_every_update_may_be_repeated_also_when_the_segment_is_gone(
-        self, rlmm: Manager
-    ) -> None:
-        """A client that lost the answer asks again."""
+    async def test_updates_are_idempotent_even_after_deletion(self, rlmm: Manager) -> None:
+        """A client retries after a lost response."""
         partition = tip()
         metadata = builders.remote_segment(partition, 0, 10, custom_metadata=b"x")
         await rlmm.add_remote_log_segment_metadata(metadata, leader_epoch=1)
@@ -134,10 +130,8 @@ class WritingContract:
         assert await rlmm.highest_offset_for_epoch(partition, 0) is None
 
     @pytest.mark.parametrize("reason", [COPY_FAILED, RetentionReason.COPY_ABANDONED.value])
-    async def test_a_copy_that_has_finished_is_not_deleted_as_one_that_has_not(
-        self, rlmm: Manager, reason: str
-    ) -> None:
-        """Whoever takes a copy of another manager for abandoned decides by what it saw before."""
+    async def test_finished_copy_cannot_be_rolled_back(self, rlmm: Manager, reason: str) -> None:
+        """A manager may judge another's copy abandoned from a stale listing."""
         partition = tip()
         metadata = await brought_to(rlmm, builders.remote_segment(partition, 0, 10))
         with pytest.raises(InvalidStateTransitionError) as refused:
@@ -148,7 +142,7 @@ class WritingContract:
         await rlmm.update_remote_log_segment_metadata(update(metadata, DELETED, reason=reason))
         assert await listed(rlmm, partition) == []
 
-    async def test_an_update_replaces_custom_metadata_also_by_none(self, rlmm: Manager) -> None:
+    async def test_update_can_clear_custom_metadata(self, rlmm: Manager) -> None:
         partition = tip()
         metadata = builders.remote_segment(partition, 0, 10)
         await rlmm.add_remote_log_segment_metadata(metadata)
@@ -159,7 +153,7 @@ class WritingContract:
             assert segment == metadata.with_update(change)
         assert await found(rlmm, partition, 0, 3) == metadata.segment_id
 
-    async def test_history_says_who_changed_what_when_and_why(self, rlmm: Manager) -> None:
+    async def test_history_records_writer_time_and_reason(self, rlmm: Manager) -> None:
         metadata = builders.remote_segment(tip(), 0, 10)
         await rlmm.add_remote_log_segment_metadata(metadata, leader_epoch=4)
         await rlmm.update_remote_log_segment_metadata(
@@ -220,15 +214,13 @@ class FencingContract:
                 update(metadata, FINISHED), leader_epoch=3
             )
 
-    async def test_writes_that_are_not_a_leaders_are_not_fenced(self, rlmm: Manager) -> None:
+    async def test_writes_without_a_leader_epoch_are_not_fenced(self, rlmm: Manager) -> None:
         partition = tip()
         await rlmm.on_partition_leadership_changes({partition: 9}, [tip()])
         metadata = builders.remote_segment(partition, 0, 10)
         await brought_to(rlmm, metadata, DELETED)
 
-    async def test_an_older_leadership_change_that_arrives_late_takes_nothing_back(
-        self, rlmm: Manager
-    ) -> None:
+    async def test_late_leadership_change_does_not_lower_the_epoch(self, rlmm: Manager) -> None:
         partition = tip()
         for epoch in (5, 3):
             await rlmm.on_partition_leadership_changes({partition: epoch}, [])

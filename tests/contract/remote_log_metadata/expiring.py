@@ -72,7 +72,7 @@ LINEAGE_VECTORS = [
 class RetentionContract:
     """Choosing what to delete; the arithmetic has tests of its own."""
 
-    async def test_retention_is_decided_over_what_is_listed(self, rlmm: Manager) -> None:
+    async def test_retention_plans_over_listed_segments(self, rlmm: Manager) -> None:
         """SR-10, SR-11, SR-17."""
         partition = tip()
         old, kept = [
@@ -98,7 +98,7 @@ class RetentionContract:
         assert plan.new_log_start_offset is None
         assert len(await listed(rlmm, partition)) == 4, "nothing is changed"
 
-    async def test_the_oldest_that_are_too_much_are_chosen_and_no_more(self, rlmm: Manager) -> None:
+    async def test_size_retention_selects_only_the_oldest_excess(self, rlmm: Manager) -> None:
         """50 segments of 1024 bytes in the epochs 0@0, 1@20, 3@50, 4@100, and 512 bytes that are local alone."""
         partition, lineage = tip(), {0: 0, 1: 20, 3: 50, 4: 100}
         for start in range(0, 5_000, 100):
@@ -195,7 +195,7 @@ class PartitionDeletionContract:
             ((MARKED, DELETION_STARTED, FORGOTTEN), MARKED),
         ],
     )
-    async def test_steps_of_a_deletion_cannot_be_left_out_or_taken_back(
+    async def test_deletion_steps_cannot_be_skipped_or_reversed(
         self,
         rlmm: Manager,
         path: tuple[RemotePartitionDeleteState, ...],
@@ -214,7 +214,7 @@ class PartitionDeletionContract:
     async def test_deletions_are_listed_from_the_first_step_to_the_last(
         self, rlmm: Manager
     ) -> None:
-        """Whoever deletes remote data finds its work here, also after it has lost everything."""
+        """Managers resume deletions from this listing, even after losing their state."""
         assert await deletions(rlmm) == []
         one, other = sorted([tip(), tip()])
         await brought_to(rlmm, builders.remote_segment(one, 0, 9))

@@ -30,7 +30,7 @@ EPOCH_VECTORS: list[tuple[list[tuple[str, int, int]], int, dict[int, str | None]
     ),
     ([("A", 10, 100), ("B", 10, 100)], 100, {11: "B"}),
     ([("A", 10, 100), ("B", 10, 150)], 150, {11: "B", 111: "B"}),
-    # Where Kafka's own cache would hide what a shorter, later copy does not hold:
+    # Cases in which a shorter, later copy would hide offsets in Kafka's own cache:
     ([("A", 10, 100), ("B", 20, 50)], 100, {15: "A", 30: "A", 60: "A"}),
     ([("A", 10, 100), ("B", 10, 50)], 100, {30: "A", 60: "A"}),
     ([("A", 10, 100), ("B", 50, 150)], 150, {49: "A", 50: "B", 100: "B", 150: "B"}),
@@ -50,7 +50,7 @@ class LookupContract:
         expected = metadata.with_update(update(metadata, FINISHED))
         assert await rlmm.remote_log_segment_metadata(partition, 0, 50) == expected
 
-    async def test_lookups_in_one_epoch_are_those_of_the_vectors(self, rlmm: Manager) -> None:
+    async def test_lookups_in_one_epoch_match_kafka_vectors(self, rlmm: Manager) -> None:
         for segments, highest, lookups in EPOCH_VECTORS:
             partition = tip()
             names: dict[RemoteLogSegmentId | None, str | None] = {None: None}
@@ -62,9 +62,7 @@ class LookupContract:
             assert await rlmm.highest_offset_for_epoch(partition, 0) == highest
             assert len(await listed(rlmm, partition, 0)) == len(segments)
 
-    async def test_the_life_of_segments_across_epochs_is_that_of_the_vectors(
-        self, rlmm: Manager
-    ) -> None:
+    async def test_lifecycle_across_epochs_matches_kafka_vectors(self, rlmm: Manager) -> None:
         """Kafka's metadata manager tests, RemoteLogSegmentLifecycleTest."""
         partition = tip()
         vectors = [
@@ -95,7 +93,7 @@ class LookupContract:
                 await move(rlmm, segment, DELETING, DELETED)
         assert await listed(rlmm, partition) == []
 
-    async def test_what_a_deleted_copy_covered_is_found_again(self, rlmm: Manager) -> None:
+    async def test_covered_copy_reappears_after_deletion(self, rlmm: Manager) -> None:
         partition = tip()
         small, other, large = [
             await brought_to(rlmm, builders.remote_segment(partition, *bounds))
@@ -109,9 +107,7 @@ class LookupContract:
         await move(rlmm, other, DELETING)
         assert await found(rlmm, partition, 0, 60) == small.segment_id
 
-    async def test_of_equal_copies_the_one_finished_last_is_found_until_it_goes(
-        self, rlmm: Manager
-    ) -> None:
+    async def test_latest_of_equal_copies_wins_until_deleted(self, rlmm: Manager) -> None:
         partition = tip()
         copies = [
             await brought_to(rlmm, builders.remote_segment(partition, 10, 100)) for _ in range(3)
@@ -121,7 +117,7 @@ class LookupContract:
             await move(rlmm, copy, DELETING)
         assert await found(rlmm, partition, 0, 50) is None
 
-    async def test_nothing_is_known_of_an_unknown_partition(self, rlmm: Manager) -> None:
+    async def test_unknown_partition_is_empty(self, rlmm: Manager) -> None:
         partition = tip()
         assert await found(rlmm, partition, 0, 0) is None
         assert await rlmm.highest_offset_for_epoch(partition, 0) is None

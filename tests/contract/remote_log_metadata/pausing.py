@@ -1,4 +1,4 @@
-"""What operators have paused, and listings that begin in the middle: abilities that this suite's metadata managers have."""
+"""Contract tests of the optional task pauses and listings from an offset."""
 
 import builders
 import pytest
@@ -27,7 +27,7 @@ async def paused(rlmm: Manager) -> dict[PauseTarget, TaskPause]:
 
 
 class PauseContract:
-    async def test_what_is_paused_is_listed_until_it_is_resumed(self, rlmm: Manager) -> None:
+    async def test_pause_is_listed_until_resumed(self, rlmm: Manager) -> None:
         partition, other = tip(), tip()
         pauses = pauses_of(rlmm)
         await pauses.pause_tasks([])
@@ -44,7 +44,7 @@ class PauseContract:
         await pauses.resume_tasks([other.topic, partition, "never paused"])
         assert (await paused(rlmm)).keys() == {other, "not yet there"}
 
-    async def test_a_pause_that_is_asked_for_again_stays_as_it_was(self, rlmm: Manager) -> None:
+    async def test_repeated_pause_is_unchanged(self, rlmm: Manager) -> None:
         partition = tip()
         pauses = pauses_of(rlmm)
         await pauses.pause_tasks([partition], paused_by="ann", reason="first")
@@ -60,7 +60,7 @@ class PauseContract:
     async def test_the_pause_of_a_partition_ends_when_its_remote_data_is_gone(
         self, rlmm: Manager
     ) -> None:
-        """A topic made anew under the name stays paused when the name was."""
+        """A pause by topic name also applies to a recreated topic."""
         partition = tip()
         await pauses_of(rlmm).pause_tasks([partition, partition.topic])
         for state in (MARKED, DELETION_STARTED, FORGOTTEN):
@@ -72,7 +72,7 @@ class PauseContract:
             )
         assert (await paused(rlmm)).keys() == {partition.topic}
 
-    async def test_texts_that_cannot_be_kept_are_refused(self, rlmm: Manager) -> None:
+    async def test_unstorable_text_is_rejected(self, rlmm: Manager) -> None:
         for wrong in ({"paused_by": "x" * 1001}, {"reason": "x" * 1001}, {"reason": "a\0b"}):
             with pytest.raises(InvalidRequestError):
                 await pauses_of(rlmm).pause_tasks([tip()], **wrong)

@@ -1,4 +1,4 @@
-"""Segments that follow each other: an ability that this suite's metadata managers have."""
+"""Contract tests of the optional segment runs."""
 
 import builders
 import pytest
@@ -32,9 +32,7 @@ def borders(found: SegmentRun) -> list[tuple[int, int]]:
 
 
 class RunContract:
-    async def test_a_run_begins_with_the_holder_of_the_offset_and_ends_at_a_gap(
-        self, rlmm: Manager
-    ) -> None:
+    async def test_run_starts_at_the_offset_and_ends_at_a_gap(self, rlmm: Manager) -> None:
         partition = tip()
         for bounds in [(0, 9), (10, 19), (20, 29), (40, 49)]:
             await brought_to(rlmm, builders.remote_segment(partition, *bounds))
@@ -66,7 +64,7 @@ class RunContract:
     async def test_only_finished_segments_that_no_other_covers_are_in_a_run(
         self, rlmm: Manager
     ) -> None:
-        """What is copied or deleted does not exist for a reader."""
+        """Segments that are being copied or deleted are invisible to readers."""
         partition = tip()
         for bounds in [(0, 99), (50, 149), (10, 60)]:
             await brought_to(rlmm, builders.remote_segment(partition, *bounds))
@@ -90,10 +88,8 @@ class RunContract:
         assert (await run(rlmm, partition, 0, 15)).segments == ()
         assert borders(await run(rlmm, partition, 2, 15)) == [(10, 19), (20, 29)]
 
-    async def test_transactions_are_expected_where_any_segment_from_the_first_on_may_have_them(
-        self, rlmm: Manager
-    ) -> None:
-        """KIP-1058; far behind the run, behind a gap and in later epochs as well."""
+    async def test_run_reports_transactions_in_any_later_segment(self, rlmm: Manager) -> None:
+        """KIP-1058; including segments beyond the run, after a gap and in later epochs."""
         partition = tip()
         for start, epoch, empty in [(0, 0, False), (10, 0, True), (20, 0, True), (30, 1, True)]:
             made = builders.remote_segment(
@@ -122,7 +118,7 @@ class RunContract:
         assert (await run(rlmm, partition, 0, 10, 1)).may_have_transactions
         assert not (await run(rlmm, partition, 1, 30, 1)).may_have_transactions
 
-    async def test_a_forgotten_partition_has_no_run(self, rlmm: Manager) -> None:
+    async def test_purged_partition_has_no_run(self, rlmm: Manager) -> None:
         partition = tip()
         await brought_to(rlmm, builders.remote_segment(partition, 0, 99))
         for state in (MARKED, DELETION_STARTED, FORGOTTEN):

@@ -1,4 +1,4 @@
-"""Steps and questions that the contract of the RemoteLogMetadataManager is made of."""
+"""Helpers of the RemoteLogMetadataManager contract tests."""
 
 import asyncio
 from contextlib import aclosing

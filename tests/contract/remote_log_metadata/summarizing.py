@@ -1,4 +1,4 @@
-"""Many partitions in a few numbers: an ability that this suite's metadata managers have."""
+"""Contract tests of the optional partition summaries."""
 
 import builders
 import pytest
@@ -35,7 +35,7 @@ class SummaryContract:
     async def test_an_unknown_partition_has_nothing(self, rlmm: Manager) -> None:
         assert await summary(rlmm, tip()) == PartitionSummary(version=0)
 
-    async def test_segments_are_counted_and_their_borders_told(self, rlmm: Manager) -> None:
+    async def test_summary_has_segment_counts_and_bounds(self, rlmm: Manager) -> None:
         partition = tip()
         await brought_to(rlmm, builders.remote_segment(partition, 0, 99, max_timestamp_ms=7000))
         await brought_to(
@@ -57,7 +57,7 @@ class SummaryContract:
             highest_offsets={0: 199},
         )
 
-    async def test_a_segment_without_time_counts_by_its_last_change(self, rlmm: Manager) -> None:
+    async def test_segment_without_timestamp_uses_its_event_time(self, rlmm: Manager) -> None:
         partition = tip()
         made = builders.remote_segment(partition, 0, 99, max_timestamp_ms=-1)
         await rlmm.add_remote_log_segment_metadata(made)
@@ -65,7 +65,7 @@ class SummaryContract:
         assert found is not None
         assert found.oldest_timestamp_ms == made.event_timestamp_ms
 
-    async def test_only_what_changed_since_the_known_version_is_told(self, rlmm: Manager) -> None:
+    async def test_unchanged_partitions_are_omitted(self, rlmm: Manager) -> None:
         assert isinstance(rlmm, PartitionSummaries)
         changed, same = tip(), tip()
         for partition in (changed, same):
@@ -81,7 +81,7 @@ class SummaryContract:
         assert after[1:] == [None, before[1]]
 
     async def test_highest_offsets_outlive_their_segments(self, rlmm: Manager) -> None:
-        """What was copied once is not copied again after retention deleted it."""
+        """Offsets that retention deleted must not be copied again."""
         partition = tip()
         gone = await brought_to(rlmm, builders.remote_segment(partition, 0, 99))
         await move(rlmm, gone, DELETING, DELETED)
@@ -89,7 +89,7 @@ class SummaryContract:
         assert found is not None
         assert (found.segments, found.highest_offsets) == (0, {0: 99})
 
-    async def test_a_forgotten_partition_has_nothing_but_a_version(self, rlmm: Manager) -> None:
+    async def test_purged_partition_has_only_a_version(self, rlmm: Manager) -> None:
         partition = tip()
         await brought_to(rlmm, builders.remote_segment(partition, 0, 99))
         await rlmm.update_earliest_log_offset(partition, 40, 0)

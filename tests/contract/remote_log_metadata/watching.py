@@ -25,9 +25,7 @@ from contract.remote_log_metadata.steps import (
 class WatchContract:
     """Following the changes of a partition."""
 
-    async def test_a_watch_from_the_beginning_shows_what_exists_and_then_what_happens(
-        self, rlmm: Manager
-    ) -> None:
+    async def test_watch_from_zero_yields_state_then_changes(self, rlmm: Manager) -> None:
         partition = tip()
         first = await brought_to(rlmm, builders.remote_segment(partition, 0, 9))
         await brought_to(rlmm, builders.remote_segment(partition, 10, 19), DELETED)
@@ -65,9 +63,7 @@ class WatchContract:
         again = await changes(rlmm, partition, missed[0].version, 2)
         assert again == missed[1:]
 
-    async def test_a_watch_of_a_partition_nobody_knows_waits_for_its_first_change(
-        self, rlmm: Manager
-    ) -> None:
+    async def test_watch_of_unknown_partition_waits_for_first_change(self, rlmm: Manager) -> None:
         partition = tip()
         metadata = builders.remote_segment(partition, 0, 9)
         async with asyncio.TaskGroup() as group:

@@ -1,4 +1,4 @@
-"""Bytes from anybody are a request or refused; they never end the process, and never raise anything else."""
+"""Arbitrary bytes are decoded or rejected; they never crash the process or raise another error."""
 
 import struct
 

@@ -26,7 +26,7 @@ async def _crash_and_recover(root: Path, sizes: list[int], cut: float, noise: in
     position = round(len(whole) * cut)
     kept = [batch for batch in batches_of(path) if batch.position + batch.size_bytes <= position]
     end = kept[-1].next_offset if kept else log.active_base_offset
-    # A crash loses what was not written, and may leave a block of anything in its place.
+    # A crash loses unwritten data and may leave garbage in its place.
     path.write_bytes(whole[:position] + random.Random(noise).randbytes(noise))
 
     again = await workshop.open(_CONFIG)

@@ -1,4 +1,4 @@
-"""A log after a power cut at any moment: what was flushed is there, nothing is made up, indexes tell the truth."""
+"""After a power failure at any point, flushed records survive, none are invented, and indexes are correct."""
 
 import asyncio
 import random
@@ -18,7 +18,7 @@ _CONFIG = LogConfig(index_interval_bytes=150, segment_bytes=1200, retention_ms=-
 
 @dataclass(slots=True)
 class _Sent:
-    """What was appended, and what has been promised of it."""
+    """The appended records and their durability guarantees."""
 
     values: dict[int, bytes] = field(default_factory=dict)
     times: dict[int, int] = field(default_factory=dict)
@@ -114,7 +114,7 @@ _STEPS = st.lists(
 
 @settings(max_examples=60)
 @given(steps=_STEPS, seed=st.none() | st.integers(0, 2**31), clean=st.booleans())
-def test_a_log_after_a_power_cut_has_what_was_flushed_and_finds_it_by_time(
+def test_flushed_records_survive_power_failure_and_are_found_by_time(
     steps: list[str], seed: int | None, clean: bool
 ) -> None:
     with tempfile.TemporaryDirectory() as directory:

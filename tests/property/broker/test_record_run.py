@@ -1,4 +1,4 @@
-"""Parts of a remote read: the batches that reading from the front would have chosen, wherever the bytes are cut."""
+"""Slices of a remote read match a sequential scan, however the bytes are split."""
 
 from itertools import pairwise
 
@@ -37,7 +37,7 @@ def _chosen(data: bytes, fetch_offset: int, max_bytes: int, min_one_batch: bool)
         st.tuples(st.integers(0, 110), st.integers(1, 200_000), st.booleans()), max_size=20
     ),
 )
-def test_parts_are_chosen_as_by_reading_from_the_front(
+def test_parts_match_a_sequential_scan(
     batches: list[tuple[int, int, int]],
     cuts: list[int],
     requests: list[tuple[int, int, bool]],

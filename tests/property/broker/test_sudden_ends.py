@@ -1,4 +1,4 @@
-"""kill -9 before any file operation of a log's life: what was confirmed is there afterwards, once, and nothing else."""
+"""After kill -9 before any file operation, the log has exactly the acknowledged records."""
 
 import asyncio
 import random
@@ -24,7 +24,7 @@ _STEPS = ["append"] * 8 + ["roll", "flush", "delete records", "retention", "copy
 
 @dataclass(slots=True)
 class _Known:
-    """What a partition's clients know of it."""
+    """The clients' view of a partition."""
 
     dirs: tuple[Path, Path]
     config: LogConfig
@@ -126,7 +126,7 @@ def _killed(error: BaseException | None) -> bool:
     seed=st.integers(0, 2**31),
     tiered=st.booleans(),
 )
-def test_what_was_confirmed_outlives_every_sudden_end(
+def test_acknowledged_records_survive_every_crash_point(
     ends: list[int], seed: int, tiered: bool
 ) -> None:
     choice = random.Random(seed)

@@ -77,7 +77,7 @@ def test_records_round_trip(records: list[Record], epoch: int, sequence: int) ->
 
 
 @given(record_lists(), OFFSETS, TIMESTAMPS_MS)
-def test_patches_change_what_they_say_and_nothing_else(
+def test_patches_change_only_their_fields(
     records: list[Record], base_offset: int, timestamp_ms: int
 ) -> None:
     data = bytearray(encode_batch(records))
@@ -119,7 +119,7 @@ def test_garbage_is_refused_or_ends_the_data(garbage: bytes) -> None:
 
 
 @given(record_lists(), st.data())
-def test_damage_is_always_noticed(records: list[Record], data: st.DataObject) -> None:
+def test_corruption_is_always_detected(records: list[Record], data: st.DataObject) -> None:
     original = encode_batch(records)
     damaged = bytearray(original)
     # Base offset and leader epoch are outside the CRC; the length decides what a batch is.

@@ -258,7 +258,7 @@ def test_companions_lead_to_the_chunk(entries: list[RemoteLogIndexEntry]) -> Non
 
 
 @given(st.text(max_size=40))
-def test_any_file_name_is_judged(name: str) -> None:
+def test_arbitrary_file_names_do_not_raise(name: str) -> None:
     offset = parse_base_offset(name)
     assert offset is None or name.startswith(f"{offset:020d}.")
     parsed = parse_partition_directory(name)

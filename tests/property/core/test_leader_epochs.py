@@ -120,7 +120,7 @@ def test_highest_remote_offset_is_in_the_log(
 
 
 @given(st.dictionaries(EPOCHS, OFFSETS), st.dictionaries(EPOCHS, OFFSETS), OFFSETS, OFFSETS)
-def test_any_lineage_question_has_an_answer(
+def test_lineage_check_accepts_any_input(
     segment: dict[int, int], leader: dict[int, int], end_offset: int, log_end_offset: int
 ) -> None:
     lineage = build_filtered_leader_epoch_map(leader)

@@ -1,7 +1,9 @@
-"""Committed reads of a whole remote partition, with transactions across segments and leader epochs, holes, and limits of any size.
+"""Committed reads of a whole remote partition, with transactions across segments and leader epochs,
+gaps, and limits of any size.
 
-Every record comes once and in order, every plan has the aborted transactions of what it reads, and one that may be used again has none
-to miss (SR-19, SR-23, Kafka's RemoteLogManager). It makes no difference whether metadata answers, a local remote index, or that alone (SR-33).
+Every record is returned once and in order, every plan has its aborted transactions, and a reusable
+plan has none to miss (SR-19, SR-23, Kafka's RemoteLogManager). This holds with metadata, a local
+remote index, or both (SR-33).
 """
 
 import random
@@ -117,7 +119,7 @@ async def read_once(partition: RandomPartition, offset: int) -> tuple[list[tuple
 
 @pytest.mark.parametrize("seed", range(20))
 @pytest.mark.parametrize("answers", ["metadata", "both", "index"])
-async def test_every_record_comes_once_with_what_was_aborted(
+async def test_every_record_is_read_once_with_its_aborted_transactions(
     seed: int, answers: str, tmp_path: Path
 ) -> None:
     partition = RandomPartition(seed, None if answers == "metadata" else tmp_path)

@@ -1,4 +1,6 @@
-"""In whatever order uploads of one partition end or fail, what is committed has no hole and nothing is lost (SR-16, SR-20)."""
+"""In whatever order uploads of one partition end or fail, the committed range has no gap and
+nothing is lost (SR-16, SR-20).
+"""
 
 import asyncio
 import contextlib
@@ -26,13 +28,13 @@ LOST = (
     DeadlineExceededError("lost"),
     RuntimeError("a bug"),
 )
-"""What may come although the call went through; any other error says that it did not."""
+"""Errors that leave a call's outcome unknown; any other means that it had no effect."""
 ERRORS = (*LOST, CorruptRecordError("bad"))
 REFUSALS = (*LOST, InvalidStateTransitionError("reaped"))
 
 
 class Disorder:
-    """A world whose uploads and commits take their time and fail by chance; every commit is looked at."""
+    """Uploads and commits are delayed and fail at random; every commit is checked."""
 
     def __init__(self, seed: int, *, at_once: int, failing: float) -> None:
         self._random = random.Random(seed)
@@ -83,7 +85,9 @@ class Disorder:
         return self._random.choice(errors) if self._random.random() < self._failing else None
 
     async def check(self) -> None:
-        """What is finished begins at the log start and has no hole; the broker was told of no more; the rest has metadata."""
+        """Finished segments are contiguous from the log start, the broker's offset is within them,
+        and the rest have metadata.
+        """
         told = self.world.broker.logs[TIP].highest_remote_offset
         finished = sorted(await self.world.finished())
         assert finished == [(start, start + 99) for start in range(0, 100 * len(finished), 100)]
@@ -127,7 +131,7 @@ class Disorder:
         st.sampled_from(["copy", "copy", "copy, cancelled", "restart", "expire"]), max_size=8
     ),
 )
-def test_what_is_committed_is_a_prefix_and_nothing_is_lost(
+def test_committed_segments_form_a_prefix_and_nothing_is_lost(
     seed: int, at_once: int, failing: float, steps: list[str]
 ) -> None:
     async def main() -> None:

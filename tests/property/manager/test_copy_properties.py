@@ -1,4 +1,4 @@
-"""Whatever fails and whoever dies, in the end everything is remote once and nothing dangles."""
+"""After any failures and crashes, every segment is eventually remote exactly once."""
 
 import asyncio
 import contextlib
@@ -75,7 +75,7 @@ def heal(world: TaskWorld) -> None:
 
 
 async def calm_down(world: TaskWorld) -> None:
-    """What the scheduler would do once everything works again: run, wait past the age of garbage, run."""
+    """Recovers as the scheduler would: run, wait until copies count as abandoned, run again."""
     for _ in range(3):
         while (await world.copy()).more_work:
             pass

@@ -1,4 +1,4 @@
-"""Scrubs that heal while copies, deletions and other scrubs of two managers are under way, objects get lost and records are deleted.
+"""Healing scrubs race with two managers' copies, deletions and scrubs, lost objects and DeleteRecords.
 
 Whatever meets whatever: what is at or above the log start is in a finished segment whose objects are there, or still local; and
 nothing is left in the store that metadata does not know (SR-16, SR-25).
@@ -31,7 +31,7 @@ Run = Callable[[], Awaitable[TaskOutcome]]
 
 
 class Troubles:
-    """Everything takes a while, and some of it fails, before or after it is done."""
+    """Delays every call, and fails some before or after they take effect."""
 
     def __init__(self, chance: random.Random) -> None:
         self.chance = chance
@@ -188,7 +188,7 @@ class Store:
         self.world.roll(self.log, self._random.randrange(1, 3), timestamp_ms=START_MS)
 
     def _drop_what_is_remote(self) -> None:
-        """Local retention, as far as the broker was told, and as far as no object got lost."""
+        """Applies local retention up to the broker's highest remote offset, sparing lost segments."""
         log, told = self.log, self.log.highest_remote_offset
         sound = {(each.start_offset, each.end_offset) for each in self.sound()}
         while log.segments and log.segments[0].end_offset <= told:
@@ -223,7 +223,7 @@ class Store:
         log.epochs = epochs.entries
 
     def _stray(self) -> None:
-        """A late write of the store: objects that metadata never heard of."""
+        """A late write: objects that are unknown to metadata."""
         start = self._random.randrange(0, max(1, self.log.log_end_offset))
         segment = Segment(tip=TIP, batches=[batch(start), batch(start + 99)], epochs={0: start})
         self._strays.append(asyncio.create_task(self._store(segment.metadata(), segment.data())))

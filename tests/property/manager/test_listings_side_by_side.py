@@ -1,4 +1,4 @@
-"""Reading two listings side by side, and coverage in one pass, find what sets of everything would."""
+"""The streaming merge of two listings, and one-pass coverage, match a set-based model."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -23,7 +23,7 @@ FINISHED = RemoteLogSegmentState.COPY_SEGMENT_FINISHED
 
 @dataclass(frozen=True)
 class Drawn:
-    """A segment, and who has it."""
+    """A segment and the listings that contain it."""
 
     segment: RemoteLogSegmentMetadata
     listed: bool
@@ -113,9 +113,7 @@ async def unlisted(drawn: list[Drawn]) -> list[RemoteLogSegmentMetadata]:
 
 @settings(deadline=None, max_examples=200)
 @given(drawn=segments(), page=st.integers(1, 4))
-def test_what_is_stored_and_not_listed_is_found_whatever_the_pages(
-    drawn: list[Drawn], page: int
-) -> None:
+def test_unlisted_segments_are_found_with_any_page_size(drawn: list[Drawn], page: int) -> None:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(segment_pages, "_PAGE", page)
         found = asyncio.run(unlisted(drawn))
@@ -126,9 +124,7 @@ def test_what_is_stored_and_not_listed_is_found_whatever_the_pages(
 
 @settings(deadline=None, max_examples=200)
 @given(drawn=segments(), log_start=st.integers(0, 18))
-def test_coverage_in_one_pass_is_that_by_every_single_segment(
-    drawn: list[Drawn], log_start: int
-) -> None:
+def test_one_pass_coverage_matches_per_segment_coverage(drawn: list[Drawn], log_start: int) -> None:
     asked = [each.segment for each in drawn if not each.listed]
     others = [each.segment for each in drawn if each.listed]
     coverages = Coverages(asked)

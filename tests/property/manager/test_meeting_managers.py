@@ -1,7 +1,7 @@
-"""Managers that work on one partition by accident, brokers that register anew and drop what they believe to be remote (SR-16, SR-22).
+"""Two managers race on one partition while its broker re-registers and applies local retention (SR-16, SR-22).
 
-Everything happens at the same time, by chance, and calls fail before or after they are done. In the end every record is remote or
-still local, whatever was seen as abandoned by whom.
+Operations interleave at random, and calls fail before or after taking effect. Every record must
+stay remote or local, whichever copies are judged abandoned.
 """
 
 import asyncio
@@ -44,7 +44,7 @@ class Meeting:
             faults.around = self._troubled(faults.around)  # type: ignore[method-assign]
 
     async def meet(self) -> None:
-        """Everything that may happen, a few times each."""
+        """Runs every operation a few times."""
         happenings: list[Callable[[], object]] = [
             *[self._roll] * 6,
             *[self.drop_what_is_remote] * 4,
@@ -68,7 +68,7 @@ class Meeting:
         assert not unexpected
 
     async def come_to_rest(self) -> list[AquiferError]:
-        """One run after the other without trouble, until nothing is left to do. What failed in the last round."""
+        """Runs tasks without faults until no work is left; returns the last round's failures."""
         self._random.random = lambda: 1.0  # type: ignore[method-assign]
         self._roll()
         for registry in self._registries:
@@ -86,7 +86,7 @@ class Meeting:
         return errors
 
     def drop_what_is_remote(self) -> None:
-        """Local retention, as far as the broker was told."""
+        """Applies local retention up to the broker's highest remote offset."""
         log, told = self.log, self.log.highest_remote_offset
         log.segments = [each for each in log.segments if each.end_offset > told]
         log.local_log_start_offset = max(log.local_log_start_offset, told + 1)
@@ -169,7 +169,7 @@ async def _holes(metadata: RemoteLogMetadataManager, end_offset: int) -> list[tu
 
 
 @pytest.mark.parametrize("seed", range(25))
-async def test_every_record_stays_remote_or_local_whatever_managers_take_from_each_other(
+async def test_racing_managers_never_lose_a_record(
     seed: int,
 ) -> None:
     meeting = Meeting(seed)

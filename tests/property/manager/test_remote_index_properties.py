@@ -1,4 +1,4 @@
-"""A local remote index against a list: whatever is appended, cut, cleaned and opened again (SR-32, SR-33)."""
+"""A local remote index matches a list under appends, truncation, cleaning and reopening (SR-32, SR-33)."""
 
 import tempfile
 from itertools import pairwise
@@ -37,7 +37,7 @@ OPERATION = st.one_of(
 
 
 class Model:
-    """What an index should answer: its segments with their chunks."""
+    """The expected content of an index: its segments with their chunks."""
 
     def __init__(self) -> None:
         self.covered: list[tuple[CoveredSegment, list[RemoteLogIndexEntry]]] = []
@@ -128,7 +128,7 @@ def grown(model: Model, index: IndexDirectory, operation: tuple[object, ...]) ->
 
 @settings(max_examples=60, deadline=None)
 @given(st.lists(OPERATION, min_size=1, max_size=20), st.integers(80, 600), st.integers(1, 80))
-def test_an_index_answers_as_a_list_does(
+def test_index_matches_list_model(
     operations: list[tuple[object, ...]], rotate_bytes: int, rotate_ms: int
 ) -> None:
     with tempfile.TemporaryDirectory() as folder:

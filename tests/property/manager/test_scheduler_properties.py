@@ -1,4 +1,4 @@
-"""What holds of the scheduler whatever happens (SR-18); never more runs at once than the size of its pool (SR-6)."""
+"""Scheduler invariants (SR-18), including the limit on concurrent runs (SR-6)."""
 
 import asyncio
 from collections import Counter
@@ -34,7 +34,7 @@ steps = st.lists(
 
 
 class Model:
-    """Runs that behave as told, and what was seen of them."""
+    """Scripted runs and their observed behaviour."""
 
     def __init__(self, clock: SteppedClock) -> None:
         self.clock = clock
@@ -109,9 +109,7 @@ async def take(
 
 @settings(max_examples=150, deadline=None)
 @given(steps=steps, size=st.integers(1, 5))
-def test_one_run_at_a_time_a_bounded_number_at_once_and_no_task_is_ever_lost(
-    steps: list[tuple[str, int]], size: int
-) -> None:
+def test_runs_are_exclusive_bounded_and_never_lost(steps: list[tuple[str, int]], size: int) -> None:
     async def body(scheduler: Scheduler, model: Model, clock: SteppedClock) -> None:
         assigned: set[TaskKey] = set()
         for step in steps:

@@ -1,4 +1,4 @@
-"""Coordinators that see the cluster late, stand still and lose their leases: only members of the group's present coordinator commit.
+"""Only members of the current coordinator commit, despite stale views, pauses and expired leases.
 
 Real coordinators of brokers over the real stores of the metadata service; the model knows who coordinates at any moment, and since when.
 """
@@ -69,7 +69,7 @@ JOIN = JoinRequest(
 
 
 class Offsets:
-    """A broker's way to the offsets, on which a write may stand still."""
+    """A broker's offset store, whose writes can be stalled."""
 
     def __init__(self, store: SqlGroupStore) -> None:
         self._store = store
@@ -122,12 +122,12 @@ class Member:
     generation_id: int
     term: int
     seen: bool
-    """Whether the broker knew all brokers then. Else it may take the group for one that was away meanwhile."""
+    """Whether the broker's view was current; otherwise it may reset the group."""
 
 
 @dataclass(slots=True)
 class Node:
-    """What a broker consists of here."""
+    """A simulated broker."""
 
     broker_id: int
     offsets: Offsets
@@ -165,7 +165,7 @@ class Coordination:
         self.nodes = {broker_id: Node(broker_id, Offsets(self.groups)) for broker_id in IDS}
 
     async def run(self, steps: Sequence[tuple[str, int]]) -> None:
-        """From a cluster where all live and know it."""
+        """Starts from a cluster with all brokers alive and up to date."""
 
         async def forget(connection: AsyncConnection) -> None:
             await connection.execute(text("DELETE FROM broker"))
@@ -206,20 +206,20 @@ class Coordination:
         self._judge()
 
     async def visit(self, broker_id: int) -> None:
-        """A broker is there for a moment only."""
+        """A broker registers and leaves at once."""
         await self.register(broker_id)
         await self.expire(broker_id)
 
     async def look_all(self, _: int) -> None:
-        """All see the cluster as it is."""
+        """Refreshes every broker's view."""
         await self._look(*self.nodes.values())
 
     async def look(self, broker_id: int) -> None:
-        """A broker sees the cluster as it is."""
+        """Refreshes one broker's view."""
         await self._look(self.nodes[broker_id])
 
     def _judge(self) -> None:
-        """Who coordinates, and is it another or another registration of the same?"""
+        """Determines the coordinator, and whether it or its registration has changed."""
         broker_id = coordinator_of(GROUP, self.live)
         coordinator = None if broker_id is None else (broker_id, self.live[broker_id])
         if coordinator != self.coordinator:
@@ -244,7 +244,7 @@ class Coordination:
             node.view.apply(ClusterUpdate(version=version, is_snapshot=True, brokers=known))
 
     async def join(self, number: int) -> None:
-        """A consumer finds a broker that believes to coordinate the group, rightly or not."""
+        """A consumer joins at a broker that considers itself the coordinator."""
         willing = [node for node in self.nodes.values() if not node.groups.refusal(GROUP)]
         if not willing:
             return
@@ -270,7 +270,7 @@ class Coordination:
         await self._commit(number, stands_still=False)
 
     async def commit_late(self, number: int) -> None:
-        """A member commits, and its broker stands still before the call is on its way."""
+        """A member commits, and its broker stalls before sending the write."""
         await self._commit(number, stands_still=True)
 
     async def _commit(self, number: int, *, stands_still: bool) -> None:
@@ -298,7 +298,7 @@ class Coordination:
         await self._outcome(node, task, member, self.next_offset)
 
     async def go_on(self, number: int) -> None:
-        """A broker that stood still goes on, and what it had to say is said."""
+        """Resumes a stalled broker and its pending writes."""
         held = [node for node in self.nodes.values() if node.held]
         if not held:
             return

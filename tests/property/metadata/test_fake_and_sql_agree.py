@@ -1,4 +1,4 @@
-"""Whatever is done to a partition, memory and PostgreSQL give the same answers and the same refusals.
+"""The in-memory and SQL managers return the same results and errors for any operations.
 
 Memory is the model. A write may die before any of its statements, as with a process that is killed there, and is then repeated.
 """
@@ -74,7 +74,7 @@ class Mortality:
 
 
 async def answer(manager: RemoteLogMetadataManager, method: str, *args: Any, **named: Any) -> Any:
-    """What a manager answers, refusals included."""
+    """A manager's result or error."""
     try:
         given = getattr(manager, method)(*args, **named)
         if method == "list_remote_log_segments":
@@ -114,7 +114,7 @@ class Agreement(RuleBasedStateMachine):
         self.fake = InMemoryRemoteLogMetadataManager()
 
     def agree(self, *questions: tuple[Any, ...], dies: int | None = None, **named: Any) -> None:
-        """Both give the same answer to each (method, arguments)."""
+        """Both give the same result for each (method, arguments)."""
         self.runner.run(self._agree(questions, dies, named))
 
     async def _agree(

@@ -1,4 +1,4 @@
-"""Leaders that race for the same partitions: their writes follow one another, none is lost, and nobody deadlocks."""
+"""Writes of racing leaders are serialised, without lost updates or deadlocks."""
 
 import asyncio
 from dataclasses import dataclass, field
@@ -35,14 +35,14 @@ WHERE topic_id = :topic_id AND partition = :partition ORDER BY version
 
 @dataclass(slots=True)
 class Writer:
-    """A leader of all partitions, as it believes."""
+    """A writer that considers itself the leader of all partitions."""
 
     rlmm: PostgresRemoteLogMetadataManager
     leader_epoch: int
     finished: dict[TopicIdPartition, set[RemoteLogSegmentId]] = field(default_factory=dict)
 
     async def run(self, steps: list[tuple[str, int]], tips: list[TopicIdPartition]) -> None:
-        """Does one thing after another until it learns that it was replaced."""
+        """Writes until it is fenced."""
         try:
             for number, (kind, partition) in enumerate(steps):
                 await self._step(kind, tips, partition, number)
@@ -54,7 +54,7 @@ class Writer:
     ) -> None:
         tip, epoch = tips[partition], self.leader_epoch
         if kind == "lead":
-            # In an order of its own: whoever takes several rows must take them in one order.
+            # Each writer uses a different order, which the service must sort to avoid deadlocks.
             turned = tips[partition:] + tips[:partition]
             await self.rlmm.on_partition_leadership_changes(dict.fromkeys(turned, epoch), [])
         elif kind == "raise":
@@ -75,7 +75,7 @@ class Writer:
 
 
 def test_racing_writers_serialize(metadata_dsn: str) -> None:
-    """Any refusal but that of a replaced leader fails the test: a conflict that came through, a deadlock, a timeout."""
+    """Any error other than fencing fails the test, such as a conflict, deadlock or timeout."""
     with asyncio.Runner() as runner:
         database = runner.run(_connected(metadata_dsn))
         rlmm = PostgresRemoteLogMetadataManager(

@@ -1,4 +1,4 @@
-"""Retention decided by a statement is retention as the pure function decides it over the same segments."""
+"""Retention in SQL matches the pure function."""
 
 import asyncio
 from collections.abc import Iterator, Mapping
@@ -115,7 +115,7 @@ def connection(metadata_dsn: str) -> Iterator[psycopg.Connection[Any]]:
         yield connection
 
 
-def test_the_statement_and_the_function_choose_the_same(
+def test_sql_and_function_select_the_same_segments(
     metadata_dsn: str, connection: psycopg.Connection[Any]
 ) -> None:
     """Reasons, order, log start and bytes (Kafka's RLMExpirationTask, SR-10, SR-11, SR-17)."""

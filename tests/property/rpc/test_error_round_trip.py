@@ -85,10 +85,8 @@ def test_text_of_foreign_exceptions_never_crosses_the_wire(
 
 
 @given(st.sampled_from(list(grpc.StatusCode)), st.text(max_size=50))
-def test_bare_statuses_of_others_mean_the_same_but_settle_nothing_about_data(
-    code: grpc.StatusCode, details: str
-) -> None:
-    """Whoever took "no such segment" from a proxy for our word would take a segment for deleted."""
+def test_bare_statuses_never_imply_missing_data(code: grpc.StatusCode, details: str) -> None:
+    """A proxy's NOT_FOUND must not be mistaken for a deleted segment."""
     failed = grpc.aio.AioRpcError(code, grpc.aio.Metadata(), grpc.aio.Metadata(), details=details)
 
     decoded = from_rpc_error(failed)
@@ -106,7 +104,7 @@ def test_bare_statuses_of_others_mean_the_same_but_settle_nothing_about_data(
         assert code.name in decoded.message
 
 
-def test_text_that_is_no_unicode_does_not_stop_an_error() -> None:
+def test_invalid_unicode_does_not_break_error_encoding() -> None:
     decoded = from_status(to_status(core.UnavailableError("file \udcff is gone")))
 
     assert decoded.message == "file ? is gone"
@@ -124,7 +122,7 @@ def test_a_reason_of_a_newer_peer_falls_back_to_the_default_of_the_class() -> No
     assert decoded.reason is ErrorReason.SEGMENT_NOT_FOUND
 
 
-def test_an_error_class_that_a_service_derives_travels_as_its_base() -> None:
+def test_derived_error_is_encoded_as_its_base_class() -> None:
     class ObjectStoreThrottled(core.RemoteStorageUnavailableError):
         pass
 
@@ -135,5 +133,5 @@ def test_an_error_class_that_a_service_derives_travels_as_its_base() -> None:
 
 
 @pytest.mark.parametrize("reason", list(ErrorReason))
-def test_reasons_are_equal_by_name_to_the_contract(reason: ErrorReason) -> None:
+def test_reason_names_match_the_proto(reason: ErrorReason) -> None:
     assert error_reason_pb2.ErrorReason.Value(f"ERROR_REASON_{reason.value}") > 0

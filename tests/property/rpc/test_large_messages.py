@@ -1,4 +1,4 @@
-"""Large messages on the wire are what protobuf makes, and are read as protobuf reads them."""
+"""The large message codec is wire-compatible with protobuf."""
 
 import pytest
 from aquifer.manager.v1 import remote_log_manager_service_pb2 as manager_pb
@@ -26,7 +26,7 @@ DATA_FIELD = manager_pb.FetchResponse.DATA_FIELD_NUMBER
 
 
 @given(position=st.integers(0, 1 << 62), size_bytes=SIZES)
-def test_encoded_pieces_are_what_protobuf_would_have_made(position: int, size_bytes: int) -> None:
+def test_encoded_pieces_match_protobuf(position: int, size_bytes: int) -> None:
     data = bytes(range(256)) * (size_bytes // 256 + 1)
     view = memoryview(data)[:size_bytes]
     at = position
@@ -64,7 +64,7 @@ def test_fields_of_a_later_version_are_skipped() -> None:
 
 
 @given(wire=st.binary(max_size=60))
-def test_what_is_no_message_is_refused(wire: bytes) -> None:
+def test_malformed_message_is_rejected(wire: bytes) -> None:
     try:
         piece = decode_piece(wire)
     except DecodeError:
@@ -73,7 +73,7 @@ def test_what_is_no_message_is_refused(wire: bytes) -> None:
 
 
 @pytest.mark.parametrize("cut", [1, 6, 10])
-def test_a_piece_that_was_cut_off_is_refused(cut: int) -> None:
+def test_truncated_piece_is_rejected(cut: int) -> None:
     wire = pb.FetchRecordsResponse(position=7, data=b"abc" * 10, crc32c=9).SerializeToString()
 
     with pytest.raises(DecodeError):
@@ -81,7 +81,7 @@ def test_a_piece_that_was_cut_off_is_refused(cut: int) -> None:
 
 
 @given(size_bytes=SIZES)
-def test_bytes_alone_travel_as_protobuf_would_have_sent_them(size_bytes: int) -> None:
+def test_bytes_only_messages_match_protobuf(size_bytes: int) -> None:
     data = bytes(range(256)) * (size_bytes // 256 + 1)
     decode = large_bytes_or(manager_pb.FetchResponse.FromString, DATA_FIELD)
     joined = b""
@@ -98,7 +98,7 @@ def test_bytes_alone_travel_as_protobuf_would_have_sent_them(size_bytes: int) ->
     assert joined == data[:size_bytes]
 
 
-def test_messages_without_large_bytes_are_decoded_as_ever() -> None:
+def test_small_messages_are_decoded_normally() -> None:
     decode = large_bytes_or(manager_pb.FetchResponse.FromString, DATA_FIELD)
     plan = manager_pb.FetchResponse(plan=manager_pb.FetchPlan(fetch_offset=5))
 
@@ -112,7 +112,7 @@ def test_messages_without_large_bytes_are_decoded_as_ever() -> None:
     data=st.binary(max_size=300),
     checksum=st.integers(0, (1 << 32) - 1),
 )
-def test_chunks_of_a_copy_travel_as_protobuf_would_have_sent_them(
+def test_copy_chunks_match_protobuf(
     part: pb.SegmentPart.ValueType, position: int, data: bytes, checksum: int
 ) -> None:
     message = COPY(chunk=pb.CopyChunk(part=part, position=position, data=data, crc32c=checksum))
@@ -150,7 +150,7 @@ def test_other_messages_of_a_copy_are_left_to_protobuf(
     assert ENCODE(message) == message.SerializeToString()
 
 
-def test_a_chunk_with_more_around_it_is_left_to_protobuf() -> None:
+def test_chunk_with_extra_fields_falls_back_to_protobuf() -> None:
     chunk = COPY(chunk=pb.CopyChunk(part=pb.SEGMENT_PART_SEGMENT, data=b"abc"))
     later = chunk.SerializeToString() + b"\x7a\x02hi"
 
@@ -159,7 +159,7 @@ def test_a_chunk_with_more_around_it_is_left_to_protobuf() -> None:
 
 
 @given(wire=st.binary(max_size=60))
-def test_what_is_no_message_of_a_copy_is_refused(wire: bytes) -> None:
+def test_malformed_copy_message_is_rejected(wire: bytes) -> None:
     whole = b"\x12" + bytes((len(wire),)) + wire
     try:
         read = DECODE(whole)
@@ -170,7 +170,7 @@ def test_what_is_no_message_of_a_copy_is_refused(wire: bytes) -> None:
 
 
 @pytest.mark.parametrize("cut", [1, 6, 10])
-def test_a_chunk_that_was_cut_off_is_refused(cut: int) -> None:
+def test_truncated_chunk_is_rejected(cut: int) -> None:
     chunk = pb.CopyChunk(part=pb.SEGMENT_PART_SEGMENT, data=b"abc" * 10, crc32c=9)
     wire = COPY(chunk=chunk).SerializeToString()
 

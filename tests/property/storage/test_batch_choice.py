@@ -1,4 +1,4 @@
-"""Whole batches of a chunk: chosen as by reading it from the front, whatever was asked before."""
+"""Batch selection matches a sequential scan, regardless of earlier requests."""
 
 import builders
 from aquifer_core.formats.record_batch import iter_batches
@@ -35,7 +35,7 @@ BATCHES = st.lists(
         st.tuples(st.integers(0, 110), st.integers(1, 200_000), st.booleans()), max_size=20
     ),
 )
-def test_batches_are_chosen_as_by_reading_from_the_front(
+def test_batch_selection_matches_a_sequential_scan(
     batches: list[tuple[int, int, int]], requests: list[tuple[int, int, bool]]
 ) -> None:
     """Holes in the offsets, batches larger than the limit, any order of requests."""

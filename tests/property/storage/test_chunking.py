@@ -28,7 +28,7 @@ def made_log(shape: list[tuple[int, int, int]], start_offset: int) -> bytes:
 
 
 def pieces_of(log: bytes, cuts: list[int]) -> list[bytes]:
-    """Cut a log at the places that lie inside of it."""
+    """Split a log at the positions that fall inside it."""
     places = sorted({0, len(log), *(cut for cut in cuts if cut < len(log))})
     return [log[start:end] for start, end in pairwise(places)]
 
@@ -142,7 +142,7 @@ def test_arbitrary_bytes_are_refused(data: bytes, cuts: list[int]) -> None:
         chunked(segment, cuts, 100)
 
 
-def test_pieces_that_may_change_later_are_copied() -> None:
+def test_mutable_pieces_are_copied() -> None:
     segment = builders.segment(size_bytes=10_000)
     buffer = bytearray(1_000)
     chunker = Chunker(segment.metadata, 2_000)

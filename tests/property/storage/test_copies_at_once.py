@@ -1,4 +1,4 @@
-"""Several copies of one segment id at once, in processes that fail: what one has acknowledged stays whatever the others do."""
+"""Concurrent, failing copies of one segment id never destroy an acknowledged copy."""
 
 import asyncio
 import random
@@ -23,7 +23,7 @@ COMPRESSING = replace(COPY_OPTIONS, codec="zstd")
 
 @dataclass(slots=True)
 class Process:
-    """One that copies the segment once or twice."""
+    """A process that copies the segment once or twice."""
 
     storage: RemoteStorage
     is_acknowledged: bool = False
@@ -40,10 +40,10 @@ class Process:
     "kinds", [[COPY_OPTIONS], [COPY_OPTIONS, COMPRESSING]], ids=["alike", "mixed"]
 )
 @pytest.mark.parametrize("segment", [SMALL, LARGE], ids=["small", "large"])
-async def test_a_copy_that_was_acknowledged_stays_whatever_other_copies_of_it_do(
+async def test_acknowledged_copy_survives_concurrent_copies(
     segment: builders.BuiltSegment, kinds: list[StorageOptions]
 ) -> None:
-    """Clean-ups of copies that failed take only what no copy can be acknowledged with any more."""
+    """Cleanup deletes objects only once no copy can succeed with them."""
     acknowledged = 0
     for seed in range(SCHEDULES):
         chance = random.Random(seed)

@@ -1,4 +1,4 @@
-"""Custom metadata: every form is understood again, and whatever else stands there makes no wrong byte."""
+"""Custom metadata round-trips, and invalid content never causes a wrong read."""
 
 import asyncio
 import tempfile
@@ -68,7 +68,7 @@ def table_of(
 
 
 @given(chunks=st.lists(CHUNKS, min_size=1, max_size=MAX_CHUNKS + 2), start=st.integers(0, 1 << 60))
-def test_a_short_table_is_understood_again_and_a_long_one_is_not_told(
+def test_short_table_round_trips_and_long_one_is_omitted(
     chunks: list[tuple[int, int, int, int, int, bool]], start: int
 ) -> None:
     metadata = replace(
@@ -94,7 +94,7 @@ def test_a_short_table_is_understood_again_and_a_long_one_is_not_told(
 
 
 @given(position=st.integers(0, 1 << 62), size_bytes=st.integers(1, INT32))
-def test_a_location_is_understood_again(position: int, size_bytes: int) -> None:
+def test_location_round_trips(position: int, size_bytes: int) -> None:
     location = RemoteLogIndexLocation(position=position, size_bytes=size_bytes)
     encoded = location.encode()
     assert decode_location(encoded) == location
@@ -102,11 +102,11 @@ def test_a_location_is_understood_again(position: int, size_bytes: int) -> None:
 
 
 @given(custom=st.binary(max_size=MAX_CUSTOM_METADATA_BYTES))
-def test_what_is_not_ours_is_no_table(custom: bytes) -> None:
+def test_foreign_bytes_are_not_parsed_as_a_table(custom: bytes) -> None:
     assert decode_chunks(replace(SEGMENT.metadata, custom_metadata=custom)) is None
 
 
-def test_the_form_of_a_table_stays() -> None:
+def test_table_encoding_is_stable() -> None:
     """Metadata keeps it for as long as the segment lives."""
     segment_id = KafkaUuid.parse("AAAAAAAAQACAAAAAAAAAAg")
     metadata = replace(
@@ -129,7 +129,7 @@ def test_the_form_of_a_table_stays() -> None:
 
 @pytest.fixture(scope="module")
 def store() -> Iterator[tuple[Path, bytes]]:
-    """A store with the segment in it, and what its copy answered."""
+    """A store with the segment in it, and its copy result."""
 
     async def copy(root: Path) -> bytes:
         storage = opened(root)
@@ -159,10 +159,10 @@ def opened(root: Path) -> RemoteStorage:
     other=st.none() | st.binary(max_size=MAX_CUSTOM_METADATA_BYTES),
 )
 @settings(max_examples=40, deadline=None)
-def test_whatever_custom_metadata_says_the_right_bytes_are_read(
+def test_reads_are_correct_with_any_custom_metadata(
     store: tuple[Path, bytes], place: int, flip: int, cut: int, other: bytes | None
 ) -> None:
-    """The manifest decides when it is damaged, cut short, of a later version or of something else."""
+    """The manifest is used if it is corrupt, truncated, newer or foreign."""
     root, told = store
     custom = bytearray(told if other is None else other)
     if place < len(custom):

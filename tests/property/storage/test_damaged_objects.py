@@ -1,4 +1,4 @@
-"""Whatever stands in the store, readers answer with an error of ours or with the right bytes."""
+"""With any stored content, a read returns the correct bytes or an Aquifer error."""
 
 import asyncio
 import hashlib
@@ -88,9 +88,9 @@ ENTRIES = st.fixed_dictionaries(
         "segment_id": st.just(KafkaUuid(b"x" * 16)),
     },
 )
-"""What is different in an entry of the chunk table."""
+"""Mutations of a chunk table entry."""
 BUNDLE_MAX_BYTES = st.sampled_from([0, 1 << 16])
-"""Index bundles in an object of their own, and in the manifest."""
+"""Index bundles in a separate object, and in the manifest."""
 
 
 @given(data=st.binary(max_size=50) | JSON.map(lambda value: json.dumps(value).encode()))
@@ -100,7 +100,7 @@ def test_an_arbitrary_manifest_is_refused(data: bytes) -> None:
 
 
 @given(choices=st.data(), value=JSON, has_bundle=st.booleans())
-def test_a_manifest_with_one_other_value_is_refused_or_understood(
+def test_mutated_manifest_is_rejected_or_parsed(
     choices: st.DataObject, value: Any, has_bundle: bool
 ) -> None:
     document = json.loads(encode_manifest(manifest(has_bundle=has_bundle)))
@@ -124,7 +124,7 @@ def test_a_manifest_with_one_other_value_is_refused_or_understood(
 
 @given(choices=st.data(), value=JSON, bundle_max_bytes=BUNDLE_MAX_BYTES)
 @settings(max_examples=60, deadline=None)
-def test_a_segment_whose_manifest_says_something_else_is_read_right_or_not_at_all(
+def test_wrong_manifest_never_causes_a_wrong_read(
     choices: st.DataObject, value: Any, bundle_max_bytes: int
 ) -> None:
     """Well-formed, but contradicting what is stored: positions, sizes, checksums, offsets, epochs."""
@@ -142,7 +142,7 @@ def test_a_segment_whose_manifest_says_something_else_is_read_right_or_not_at_al
     bundle_max_bytes=BUNDLE_MAX_BYTES,
 )
 @settings(max_examples=60, deadline=None)
-def test_a_chunk_table_that_says_something_else_is_believed_of_no_chunk(
+def test_wrong_chunk_table_never_causes_a_wrong_read(
     entries: list[dict[str, Any]], kept: int, bundle_max_bytes: int
 ) -> None:
     """Every checksum of the bundle holds, and some of its entries are wrong."""
@@ -165,7 +165,7 @@ def test_custom_metadata_that_points_elsewhere_does_no_harm(custom: RemoteLogInd
     with_stored_segment(check)
 
 
-def test_a_manifest_of_a_newer_version_is_told_apart_from_a_damaged_one() -> None:
+def test_newer_manifest_is_distinguished_from_corrupt_one() -> None:
     document = json.loads(encode_manifest(manifest()))
     document["format_version"] = FORMAT_VERSION + 1
     del document["checksum"]
@@ -178,7 +178,7 @@ Check = Callable[[RemoteStorage, Path], Awaitable[None]]
 
 
 def with_stored_segment(check: Check, bundle_max_bytes: int = 0) -> None:
-    """Copy the segment in chunks of 2000 bytes to files and look at it with a manager that has read nothing yet."""
+    """Copy the segment in chunks of 2000 bytes to files and read it with a manager that has read nothing yet."""
 
     async def run(root: Path) -> None:
         options = StorageOptions(chunk_size_bytes=2_000, manifest_bundle_max_bytes=bundle_max_bytes)
@@ -219,7 +219,7 @@ def damage(root: Path, suffix: str, place: float, flip: int, cut: bool) -> None:
     bundle_max_bytes=BUNDLE_MAX_BYTES,
 )
 @settings(max_examples=60, deadline=None)
-def test_damage_is_never_served_and_always_found(
+def test_corruption_is_never_served_and_always_detected(
     suffix: str, place: float, flip: int, cut: bool, bundle_max_bytes: int
 ) -> None:
     """A corrupt object byte is DATA_LOSS to readers and a finding to the scrubber."""
@@ -248,7 +248,7 @@ def test_damage_is_never_served_and_always_found(
 
 
 @pytest.mark.parametrize("has_bundle", [False, True])
-def test_a_manifest_whose_checksum_is_damaged_is_not_taken_for_one_from_before_checksums(
+def test_corrupt_checksum_is_not_mistaken_for_legacy_manifest(
     has_bundle: bool,
 ) -> None:
     encoded = encode_manifest(manifest(has_bundle=has_bundle))
@@ -260,7 +260,7 @@ def test_a_manifest_whose_checksum_is_damaged_is_not_taken_for_one_from_before_c
 
 
 def change_manifest(root: Path, choices: st.DataObject, value: Any) -> None:
-    """Change one value in a manifest whose checksum fits again then."""
+    """Change one value in a manifest and recompute its checksum."""
     (path,) = root.rglob("*.manifest")
     document = json.loads(path.read_bytes())
     place = document
@@ -271,7 +271,7 @@ def change_manifest(root: Path, choices: st.DataObject, value: Any) -> None:
 
 
 def vouched_for(document: dict[str, Any]) -> bytes:
-    """A manifest with its checksum, which would by itself refuse every change, unless the checksum is what was changed."""
+    """Recompute a manifest's checksum, unless the checksum itself was mutated."""
     document = {name: value for name, value in document.items() if name != "checksum"}
     digest = hashlib.sha256(json.dumps(document, indent=1).encode()).hexdigest()
     return json.dumps({**document, "checksum": digest}, indent=1).encode()
@@ -309,7 +309,7 @@ def replace_table(root: Path, changes: list[dict[str, Any]], kept: int) -> None:
 async def look_at_everything(
     rsm: RemoteStorage, metadata: RemoteLogSegmentMetadata = SEGMENT.metadata
 ) -> None:
-    """Whatever is asked is answered with the right bytes, or with an error of ours."""
+    """Every read returns the correct bytes or an Aquifer error."""
     with suppress(AquiferError):
         pieces = [bytes(piece) async for piece in rsm.fetch_log_segment(metadata, 0)]
         assert b"".join(pieces) in SEGMENT.log

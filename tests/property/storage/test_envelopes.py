@@ -1,4 +1,4 @@
-"""Whatever a manifest says of its encryption, readers answer with an error of ours or with the right bytes."""
+"""With any encryption envelope, a read returns the correct bytes or an Aquifer error."""
 
 import asyncio
 import hashlib
@@ -82,7 +82,7 @@ def with_checksum(document: dict[str, Any]) -> bytes:
     is_removed=st.booleans(),
 )
 @settings(max_examples=60, deadline=None)
-def test_an_envelope_with_another_value_is_refused_or_understood(
+def test_mutated_envelope_is_rejected_or_parsed(
     field: str | None, value: Any, is_removed: bool
 ) -> None:
     document = json.loads(golden_manifest())
@@ -104,12 +104,12 @@ def test_any_other_byte_in_a_manifest_is_refused(place: float, flip: int) -> Non
         decoded = decode_manifest(bytes(data), "key")
     except AquiferError:
         return
-    # Only the name of the checksum itself may be damaged unseen: the rest is as it was then.
+    # Only corruption of the checksum field's name goes undetected, and the content is then intact.
     golden = decode_manifest(golden_manifest(), "golden")
     assert decoded == golden
 
 
-def test_a_manifest_is_encoded_as_it_was() -> None:
+def test_manifest_encoding_is_stable() -> None:
     manifest = decode_manifest(golden_manifest(), "golden")
     assert manifest is not None
     assert encode_manifest(manifest) == golden_manifest()

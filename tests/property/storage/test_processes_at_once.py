@@ -1,4 +1,6 @@
-"""Several processes over one bucket: they copy, read, rewrap, delete and sweep, are killed, and the bucket answers late, twice or not at all."""
+"""Several processes over one bucket: they copy, read, rewrap, delete and sweep, are killed, and the
+bucket responds late, twice or not at all.
+"""
 
 import asyncio
 import random
@@ -71,7 +73,7 @@ class Ring:
 
 
 class Process:
-    """One that may be killed."""
+    """A process that may be killed."""
 
     def __init__(
         self, bucket: SimulatedBucket, fault_rate: float, ring: Ring | None, options: StorageOptions
@@ -107,7 +109,7 @@ class World:
         return not self._fault_rate and not self._is_somebody_killed
 
     def one(self) -> Process:
-        """One that is not killed."""
+        """A process that is not killed."""
         return self.chance.choice([each for each in self.processes if not each.access.is_killed])
 
     async def some_time(self, most_s: float) -> None:
@@ -137,7 +139,7 @@ class World:
             group.create_task(self.kill())
         for process in self.processes:
             await process.storage.close()
-        await asyncio.sleep(1000)  # requests that were given up are carried out
+        await asyncio.sleep(1000)  # abandoned requests still take effect
         self.processes = [Process(self.bucket, 0.0, self.ring, OPTIONS)]
         for _ in range(3):
             await self.one().sweeper.sweep()
@@ -145,7 +147,7 @@ class World:
 
 
 class Segment:
-    """A segment and what becomes of it; no copy of it begins any more when its deletion has begun."""
+    """A segment's lifecycle; no copy starts after its deletion has."""
 
     def __init__(self, world: World, built: builders.BuiltSegment) -> None:
         self._world = world
@@ -172,12 +174,12 @@ class Segment:
 
     @property
     def left(self) -> set[str]:
-        """What the bucket has of it, as suffixes of keys."""
+        """Key suffixes of its objects in the bucket."""
         return self._suffixes(self._world.bucket.objects)
 
     @property
     def late(self) -> set[str]:
-        """What came or went of it by requests that had been given up."""
+        """Its objects that abandoned requests created or deleted."""
         return self._suffixes(self._world.bucket.changed_late)
 
     def _suffixes(self, keys: Iterable[str]) -> set[str]:
@@ -213,7 +215,7 @@ class Segment:
                     await self.read()
 
     async def read(self) -> None:
-        """Read it in one way or the other; what is wrong with it counts unless its deletion begins meanwhile."""
+        """Read it by any method; errors count unless its deletion starts concurrently."""
         storage = self._world.one().storage
         try:
             match self._world.chance.randrange(4):
@@ -234,7 +236,7 @@ class Segment:
             assert self.is_doomed
 
     async def _delete_when_done_with(self, copies: list[asyncio.Task[None]]) -> None:
-        """As callers do: when copies have failed or answer no more, or some time after one was acknowledged."""
+        """Delete as callers do: after copies fail or time out, or some time after one succeeds."""
         world = self._world
         patience_s = world.chance.choice([None, world.chance.uniform(0, 20)])
         await asyncio.wait(copies, timeout=patience_s)
@@ -274,10 +276,12 @@ async def lived(seed: int, kind: str) -> list[Segment]:
 
 
 @pytest.mark.parametrize("kind", ["plain", "sealed", *OTHERWISE])
-def test_what_was_acknowledged_stays_until_it_is_deleted_and_nothing_stays_for_ever(
+def test_acknowledged_segments_survive_and_leftovers_are_removed(
     kind: str,
 ) -> None:
-    """SR-16. For a scrub may stay: a manifest that the bucket wrote when everybody had given up, and a copy that outlived its deletion."""
+    """SR-16. Left for a scrub: a manifest written late by an abandoned request, and a copy that
+    outlived its deletion.
+    """
     kept = gone = 0
     for seed in range(LIVES):
         for segment in run_virtually(lived(seed, kind)):

@@ -1,4 +1,4 @@
-"""Chunks and index parts: whatever is stored opens alone to what it was, and nothing else opens."""
+"""Chunks and index parts round-trip independently, and altered ones are rejected."""
 
 import gzip
 import secrets
@@ -101,7 +101,7 @@ def original(chunk: Chunk) -> bytes:
     sealed=st.booleans(),
 )
 @settings(deadline=None)
-def test_each_chunk_opens_alone_to_what_it_was(
+def test_each_chunk_round_trips_independently(
     shape: list[tuple[str, CompressionCodec, int]],
     chunk_size_bytes: int,
     codec: str,
@@ -127,7 +127,7 @@ def test_each_chunk_opens_alone_to_what_it_was(
     cut=st.booleans(),
 )
 @settings(deadline=None)
-def test_a_sealed_chunk_that_was_tampered_with_does_not_open(
+def test_tampered_chunk_fails_decryption(
     shape: list[tuple[str, CompressionCodec, int]],
     codec: str,
     place: float,
@@ -150,7 +150,7 @@ def test_a_sealed_chunk_that_was_tampered_with_does_not_open(
 
 @given(shape=BATCHES, codec=st.sampled_from(CODECS))
 @settings(deadline=None)
-def test_a_sealed_chunk_opens_nowhere_else(
+def test_encrypted_chunk_is_bound_to_its_location(
     shape: list[tuple[str, CompressionCodec, int]], codec: str
 ) -> None:
     """Swapped chunks, another segment's chunk under the same key, another key, another flag, an index part."""
@@ -189,7 +189,7 @@ def test_a_sealed_chunk_opens_nowhere_else(
     part=st.sampled_from(BundlePart),
     other=st.sampled_from(BundlePart),
 )
-def test_an_index_part_opens_to_what_it_was_and_only_in_its_place(
+def test_index_part_round_trips_only_in_its_location(
     data: bytes, part: BundlePart, other: BundlePart
 ) -> None:
     using = transform("none", sealed=True)
@@ -202,7 +202,7 @@ def test_an_index_part_opens_to_what_it_was_and_only_in_its_place(
 
 
 @given(data=st.binary(max_size=200), length=st.integers(1, 1 << 40))
-def test_arbitrary_bytes_are_no_compressed_chunk(data: bytes, length: int) -> None:
+def test_arbitrary_bytes_fail_decompression(data: bytes, length: int) -> None:
     (chunk,) = chunks_of(builders.segment().log, 1 << 20)
     entry = entry_of(chunk, StoredChunk(pieces=[data], is_compressed=True))
     with pytest.raises(CorruptSegmentError):
@@ -219,7 +219,7 @@ def test_arbitrary_bytes_are_no_compressed_chunk(data: bytes, length: int) -> No
     ],
     ids=["text", "compressed by the producer", "random", "mostly not compressed"],
 )
-def test_only_what_shrinks_is_compressed(
+def test_incompressible_data_is_stored_raw(
     kinds: list[tuple[str, CompressionCodec]], is_compressed: bool
 ) -> None:
     log = made_log([(kind, codec, 20_000) for kind, codec in kinds])
@@ -230,7 +230,7 @@ def test_only_what_shrinks_is_compressed(
 
 
 @pytest.mark.parametrize("share", [0.0, 0.3, 1.0])
-def test_large_chunks_are_judged_by_a_sample_of_all_of_them(share: float) -> None:
+def test_compression_sample_spans_the_whole_chunk(share: float) -> None:
     """Text that follows random bytes is found, and random bytes are given up early."""
     size = 2_000_000
     random_bytes = secrets.token_bytes(int(size * (1 - share)))

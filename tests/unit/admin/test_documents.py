@@ -42,7 +42,7 @@ def test_a_segment_has_its_epochs_in_order_and_null_for_an_unknown_timestamp() -
     }
 
 
-def test_a_state_of_a_newer_contract_is_shown_as_its_number() -> None:
+def test_unknown_state_is_shown_as_its_number() -> None:
     assert documents.segment_state(77) == "77"
     assert documents.task_name(99) == "99"
 

@@ -1,4 +1,4 @@
-"""Failures are one line that says what, where and the remedy; 1 for failures, 2 for wrong usage."""
+"""A failure is one line with cause and remedy; exit code 1, or 2 for invalid usage."""
 
 import pytest
 from aquifer_admin import cli
@@ -23,7 +23,7 @@ def fail(capsys: Captured, *arguments: str) -> tuple[int, str]:
     return code, line
 
 
-def test_a_service_that_is_not_there_is_named_with_the_way_to_say_where_it_is(
+def test_unreachable_service_error_names_its_option(
     capsys: Captured,
 ) -> None:
     with hold_port() as port:
@@ -82,7 +82,7 @@ def test_nothing_is_written_to_standard_output_when_json_was_asked_for(capsys: C
         (("status", "--tls-ca", "/does/not/exist"), "does not exist"),
     ],
 )
-def test_wrong_usage_ends_with_two(
+def test_invalid_usage_exits_with_2(
     capsys: Captured, arguments: tuple[str, ...], expected: str
 ) -> None:
     code, line = fail(capsys, *arguments)
@@ -96,7 +96,7 @@ def test_wrong_usage_ends_with_two(
     "arguments",
     [("metadata", "import"), ("metadata", "export"), ("metadata", "export", "--apply")],
 )
-def test_a_kafka_cluster_that_is_not_there_is_named_with_the_way_to_say_where_it_is(
+def test_unreachable_kafka_error_names_its_option(
     capsys: Captured, arguments: tuple[str, ...]
 ) -> None:
     with hold_port() as port:
@@ -108,9 +108,7 @@ def test_a_kafka_cluster_that_is_not_there_is_named_with_the_way_to_say_where_it
 
 
 @pytest.mark.parametrize("verb", ["import", "export"])
-def test_a_property_that_the_kafka_client_does_not_know_is_told(
-    capsys: Captured, verb: str
-) -> None:
+def test_unknown_kafka_property_is_reported(capsys: Captured, verb: str) -> None:
     given = ("--bootstrap-server", "127.0.0.1:1", "--property", "nonsense=1")
     code, line = fail(capsys, "metadata", verb, *given)
     assert code == 1
@@ -118,7 +116,7 @@ def test_a_property_that_the_kafka_client_does_not_know_is_told(
     assert line.endswith("(INVALID_CONFIGURATION)")
 
 
-def test_nothing_is_deleted_when_nobody_can_confirm(capsys: Captured) -> None:
+def test_delete_without_confirmation_is_refused(capsys: Captured) -> None:
     code, line = fail(capsys, "topics", "delete", "orders")
     assert (code, "pass --yes" in line) == (2, True)
 
@@ -131,7 +129,7 @@ def test_without_a_command_the_help_is_shown(capsys: Captured, group: tuple[str,
     assert captured.err == ""
 
 
-def test_the_version_is_told(capsys: Captured) -> None:
+def test_version_is_printed(capsys: Captured) -> None:
     assert cli.main(["--version"]) == 0
     assert capsys.readouterr().out.startswith("aquifer ")
 
@@ -165,7 +163,7 @@ async def test_a_located_error_keeps_class_reason_and_metadata() -> None:
         assert late.message.endswith("; increase --timeout")
 
 
-def test_the_cause_of_a_failed_connection_is_what_the_system_said() -> None:
+def test_connection_error_shows_the_os_message() -> None:
     error = RemoteStorageUnavailableError(
         "failed to connect to all addresses; last error: UNKNOWN: ipv4:1.2.3.4:5: Connection refused",
         reason=ErrorReason.PEER_UNAVAILABLE,

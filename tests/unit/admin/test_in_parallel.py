@@ -10,17 +10,17 @@ from aquifer_core.errors import UnavailableError
 
 
 async def fail() -> None:
-    """A call of a service that is away."""
+    """A call to an unavailable service."""
     raise UnavailableError("away")
 
 
 async def wait() -> None:
-    """A call whose answer does not come."""
+    """A call that never returns."""
     await asyncio.Event().wait()
 
 
-async def test_those_whose_turn_has_not_come_when_one_fails_are_no_complaint() -> None:
-    """A failure is one line on standard error: Python's warnings about them would be further ones."""
+async def test_unstarted_calls_cause_no_warning_after_a_failure() -> None:
+    """Python's warnings would add to the single error line."""
     with warnings.catch_warnings(record=True) as found:
         warnings.simplefilter("always")
         with pytest.raises(UnavailableError):

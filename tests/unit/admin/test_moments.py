@@ -18,6 +18,6 @@ def test_a_time_without_an_offset_is_utc(text: str, expected_ms: int) -> None:
     assert moment_ms(text) == expected_ms
 
 
-def test_what_is_no_time_is_refused_with_an_example() -> None:
+def test_invalid_time_is_rejected_with_an_example() -> None:
     with pytest.raises(typer.BadParameter, match="2027-03-01T12:00:00Z"):
         moment_ms("yesterday")

@@ -1,4 +1,4 @@
-"""What a rebuild of metadata would write."""
+"""Planning of a metadata rebuild."""
 
 from __future__ import annotations
 
@@ -46,12 +46,12 @@ def planned(
     }
 
 
-def test_what_metadata_does_not_know_is_added_in_the_order_of_offsets() -> None:
+def test_unknown_segments_are_added_in_offset_order() -> None:
     actions = planned([metadata("b", 10, 19), metadata("a", 0, 9)], [])
     assert list(actions.items()) == [("a", Action.ADD), ("b", Action.ADD)]
 
 
-def test_what_metadata_knows_stays_whatever_its_state() -> None:
+def test_known_segments_are_kept_in_any_state() -> None:
     deleted = segment_pb2.REMOTE_LOG_SEGMENT_STATE_DELETE_SEGMENT_STARTED
     known = [metadata("a", 0, 9, state=FINISHED), metadata("b", 10, 19, state=deleted)]
     assert set(planned([metadata("a", 0, 9), metadata("b", 10, 19)], known).values()) == {
@@ -59,12 +59,12 @@ def test_what_metadata_knows_stays_whatever_its_state() -> None:
     }
 
 
-def test_a_copy_that_may_still_be_under_way_is_left_to_its_broker() -> None:
+def test_recent_unfinished_copy_is_left_to_its_broker() -> None:
     recent = metadata("a", 0, 9, event_timestamp_ms=NOW_MS - 1_000)
     assert planned([metadata("a", 0, 9)], [recent]) == {"a": Action.KNOWN}
 
 
-def test_what_an_interrupted_rebuild_has_begun_is_finished() -> None:
+def test_interrupted_rebuild_is_completed() -> None:
     assert planned([metadata("a", 0, 9)], [metadata("a", 0, 9)]) == {"a": Action.FINISH}
 
 

@@ -1,4 +1,4 @@
-"""Tables, JSON and the words for numbers."""
+"""Tables, JSON and number formatting."""
 
 import json
 from typing import Any
@@ -63,7 +63,7 @@ def test_times_are_utc_with_milliseconds() -> None:
     assert as_time(None) == "-"
 
 
-def test_a_time_that_no_calendar_has_is_shown_as_its_number() -> None:
+def test_out_of_range_time_is_shown_as_a_number() -> None:
     assert as_time(2**62) == str(2**62)
 
 
@@ -83,7 +83,7 @@ def test_every_kind_of_value_has_a_text(value: Any, text: str) -> None:
     assert as_text(value) == text
 
 
-def test_a_report_is_a_table_for_people(capsys: pytest.CaptureFixture[str]) -> None:
+def test_report_renders_as_a_table(capsys: pytest.CaptureFixture[str]) -> None:
     rows: list[documents.Document] = [
         {"topic": "orders", "size_bytes": 2048},
         {"topic": "a[bold]b", "size_bytes": None},
@@ -124,13 +124,13 @@ def test_a_table_without_rows_says_so(capsys: pytest.CaptureFixture[str]) -> Non
     assert capsys.readouterr().out == "Topics: none\n"
 
 
-def test_a_report_is_one_document_for_programs(capsys: pytest.CaptureFixture[str]) -> None:
+def test_report_renders_as_one_json_document(capsys: pytest.CaptureFixture[str]) -> None:
     document = {"topics": [{"topic": "a\nb", "size_bytes": 1}]}
     emit(Report(document=document, body="never shown"), as_json=True)
     assert json.loads(capsys.readouterr().out) == document
 
 
-def test_long_lines_are_not_cut_when_nobody_looks(capsys: pytest.CaptureFixture[str]) -> None:
+def test_piped_output_is_not_wrapped(capsys: pytest.CaptureFixture[str]) -> None:
     rows = [{"topic": "t" * 150, "size_bytes": 1}]
     emit(Report(document={}, body=table("Topics", _COLUMNS, rows)), as_json=False)
     assert "t" * 150 in capsys.readouterr().out
@@ -146,7 +146,7 @@ def test_only_columns_for_long_texts_are_wrapped(capsys: pytest.CaptureFixture[s
     assert all(len(line) <= 240 for line in lines)
 
 
-def test_what_may_not_be_wrapped_makes_a_table_as_wide_as_it_must_be(
+def test_unwrappable_columns_widen_the_table(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     rows = [{"topic": "t" * 300, "size_bytes": 1}]
@@ -154,7 +154,7 @@ def test_what_may_not_be_wrapped_makes_a_table_as_wide_as_it_must_be(
     assert "t" * 300 + "   1 B" in capsys.readouterr().out
 
 
-def test_progress_is_silent_when_standard_error_is_no_terminal(
+def test_progress_is_silent_when_standard_error_is_not_a_terminal(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     with progress_by_bytes() as progress:

@@ -1,11 +1,11 @@
-"""Whether somebody listens where a broker says that it does."""
+"""Reachability checks of advertised broker addresses."""
 
 import asyncio
 
 from aquifer_admin.commands.status import connect_error
 
 
-async def test_a_host_that_does_not_answer_in_time_is_told_with_the_time() -> None:
+async def test_connect_timeout_is_reported_with_its_duration() -> None:
     """TimeoutError is an OSError, without a text."""
     server = await asyncio.start_server(lambda _, writer: writer.close(), "127.0.0.1", 0)
     async with server:

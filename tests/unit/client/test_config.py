@@ -6,7 +6,7 @@ from aquifer_core.errors import InvalidConfigurationError
 
 
 def test_properties_are_read_as_strings_and_defaults_hold() -> None:
-    """SR-4, SR-5: the properties below a role's prefix reach its implementation as they are."""
+    """SR-4, SR-5: the properties below a plugin's prefix reach its implementation as they are."""
     config = RemoteRoleConfig.parse({"endpoints": "a:1, b:2,", "broker.id": "1", "log.dir": "/x"})
 
     assert config.endpoints == ("a:1", "b:2")
@@ -50,7 +50,7 @@ def test_everything_can_be_set() -> None:
         ({"endpoints": "a:1", "deadline.ms": "-5"}, "deadline.ms"),
     ],
 )
-def test_what_is_refused_is_named_by_key(configs: dict[str, str], key: str) -> None:
+def test_invalid_property_is_named(configs: dict[str, str], key: str) -> None:
     with pytest.raises(InvalidConfigurationError) as refused:
         RemoteRoleConfig.parse(configs)
 
@@ -58,7 +58,7 @@ def test_what_is_refused_is_named_by_key(configs: dict[str, str], key: str) -> N
     assert key in refused.value.message
 
 
-async def test_a_role_is_configured_once_and_before_use() -> None:
+async def test_a_plugin_is_configured_once_and_before_use() -> None:
     manager = GrpcRemoteStorageManager()
     with pytest.raises(InvalidConfigurationError, match="configure first"):
         await anext(aiter(manager.list_stored_segments()))

@@ -1,4 +1,4 @@
-"""What a newer service says does not break an older client."""
+"""Responses of a newer service do not break an older client."""
 
 from typing import Any
 

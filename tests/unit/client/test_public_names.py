@@ -3,8 +3,8 @@ from types import FunctionType
 import aquifer_client
 
 
-def test_the_public_surface_is_this_and_nothing_else() -> None:
-    """A name added here is a promise; one taken away breaks somebody."""
+def test_public_names_are_exactly_as_pinned() -> None:
+    """Adding a name is a commitment; removing one breaks callers."""
     assert sorted(aquifer_client.__all__) == [
         "Broker",
         "ClusterMetadataClient",

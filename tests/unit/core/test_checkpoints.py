@@ -168,9 +168,7 @@ def test_base_offset_is_read_from_file_names(name: str, offset: int | None) -> N
         ("remote-log-index-cache", None),
     ],
 )
-def test_partition_directories_are_told_from_others(
-    name: str, expected: tuple[str, int] | None
-) -> None:
+def test_partition_directories_are_recognised(name: str, expected: tuple[str, int] | None) -> None:
     assert parse_partition_directory(name) == expected
     if expected is not None:
         assert partition_directory(*expected) == name

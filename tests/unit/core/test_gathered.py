@@ -1,4 +1,4 @@
-"""Questions that arrive while others are being answered are asked together."""
+"""Requests that arrive while a call is in flight are batched."""
 
 import asyncio
 from collections.abc import Sequence
@@ -12,13 +12,13 @@ WAIT_S = 60
 
 
 class Oracle:
-    """Answers tenfold, once it is let.
+    """Returns ten times each request, once released.
 
     Attributes:
-        groups: what was asked, request by request.
-        refused: questions that fail every request they are part of.
-        failure: raised by every request.
-        stuck: the request that is not answered, the first time it comes.
+        groups: the batches received.
+        refused: requests that fail any batch that contains them.
+        failure: raised by every call.
+        stuck: the call that hangs on its first attempt.
     """
 
     def __init__(self, *, most_at_once: int = 1, most_together: int = 4) -> None:
@@ -47,7 +47,7 @@ class Oracle:
         return [each * 10 for each in questions]
 
     async def asked(self, others: int) -> list["asyncio.Task[int]"]:
-        """Tasks of question 0, which is being asked, and of further ones, which wait."""
+        """Tasks for request 0, which is in flight, and for further queued ones."""
         tasks = [asyncio.create_task(self.gathered.answer(0))]
         await eventually(lambda: self.groups == [[0]], timeout_s=WAIT_S)
         tasks += [asyncio.create_task(self.gathered.answer(number + 1)) for number in range(others)]
@@ -61,7 +61,7 @@ def oracle() -> Oracle:
     return Oracle()
 
 
-async def test_those_that_wait_are_asked_together_up_to_a_number(oracle: Oracle) -> None:
+async def test_queued_requests_are_batched_up_to_limit(oracle: Oracle) -> None:
     tasks = await oracle.asked(6)
     oracle.open.set()
     async with asyncio.timeout(WAIT_S):
@@ -70,10 +70,8 @@ async def test_those_that_wait_are_asked_together_up_to_a_number(oracle: Oracle)
         assert await oracle.gathered.answer(7) == 70
 
 
-async def test_after_company_a_leader_waits_for_those_on_their_way_and_one_without_company_does_not() -> (
-    None
-):
-    """A question a few turns of the event loop behind is taken along, as gRPC brings calls that came in one packet."""
+async def test_leader_lingers_only_after_a_shared_batch() -> None:
+    """A request a few loop iterations late is included, as happens with gRPC calls from one packet."""
     oracle = Oracle(most_together=8)
 
     async def behind(question: int) -> int:
@@ -97,8 +95,8 @@ async def test_after_company_a_leader_waits_for_those_on_their_way_and_one_witho
     assert oracle.groups[-2:] == [[30], [31]]
 
 
-async def test_a_leader_does_not_wait_without_end() -> None:
-    """A new question comes with every turn of the event loop, and the first is asked nevertheless."""
+async def test_leader_linger_is_bounded() -> None:
+    """The first request is sent even though a new one arrives in every loop iteration."""
     oracle = Oracle(most_together=1_000_000)
     async with asyncio.timeout(WAIT_S), asyncio.TaskGroup() as callers:
         crowd = await oracle.asked(6)
@@ -128,7 +126,7 @@ async def test_a_leader_cancelled_while_it_waits_for_others_hands_over() -> None
     assert oracle.groups[2:] == [[11]]
 
 
-async def test_as_many_requests_as_allowed_are_under_way_at_once() -> None:
+async def test_concurrent_calls_reach_the_limit() -> None:
     oracle = Oracle(most_at_once=2)
     async with asyncio.TaskGroup() as group:
         for number in range(4):
@@ -138,7 +136,7 @@ async def test_as_many_requests_as_allowed_are_under_way_at_once() -> None:
     assert sorted(number for asked in oracle.groups for number in asked) == [0, 1, 2, 3]
 
 
-async def test_a_cancelled_leader_takes_nobody_with_it(oracle: Oracle) -> None:
+async def test_cancelled_leader_does_not_cancel_its_batch(oracle: Oracle) -> None:
     first, *others = await oracle.asked(3)
     first.cancel()
     await eventually(lambda: len(oracle.groups) == 2, timeout_s=WAIT_S)
@@ -150,7 +148,7 @@ async def test_a_cancelled_leader_takes_nobody_with_it(oracle: Oracle) -> None:
     assert oracle.groups == [[0], [1, 2, 3], [2, 3], [9]]
 
 
-async def test_who_gives_up_while_waiting_is_not_asked_for(oracle: Oracle) -> None:
+async def test_cancelled_waiter_is_not_sent(oracle: Oracle) -> None:
     first, *others = await oracle.asked(3)
     others[0].cancel()
     others[2].cancel()
@@ -161,7 +159,7 @@ async def test_who_gives_up_while_waiting_is_not_asked_for(oracle: Oracle) -> No
     assert oracle.groups == [[0], [2]]
 
 
-async def test_an_outage_is_told_to_all_and_not_asked_about_again(oracle: Oracle) -> None:
+async def test_outage_fails_whole_batch_without_retry(oracle: Oracle) -> None:
     tasks = await oracle.asked(3)
     oracle.failure = UnavailableError("down")
     oracle.open.set()
@@ -174,9 +172,7 @@ async def test_an_outage_is_told_to_all_and_not_asked_about_again(oracle: Oracle
 
 
 @pytest.mark.parametrize("refused", [1, 3, 4])
-async def test_one_that_is_refused_is_found_by_halves_and_fails_alone(
-    oracle: Oracle, refused: int
-) -> None:
+async def test_invalid_request_is_isolated_by_bisection(oracle: Oracle, refused: int) -> None:
     tasks = await oracle.asked(4)
     oracle.refused = {refused}
     oracle.open.set()
@@ -189,7 +185,7 @@ async def test_one_that_is_refused_is_found_by_halves_and_fails_alone(
     assert len(oracle.groups) == 6
 
 
-async def test_a_leader_that_is_cancelled_between_the_halves_leaves_the_rest_to_the_next(
+async def test_leader_cancelled_during_bisection_hands_over(
     oracle: Oracle,
 ) -> None:
     first, *others = await oracle.asked(4)

@@ -70,7 +70,7 @@ def test_truncation_keeps_entries_below_the_offset(offset: int, entries: int) ->
     assert TimeIndex(TIME_BYTES, BASE).truncated_size_bytes(offset) == entries * 12
 
 
-def test_empty_indexes_answer_with_the_base() -> None:
+def test_empty_indexes_return_the_base() -> None:
     offsets, times = OffsetIndex(b"", BASE), TimeIndex(b"", BASE)
     assert offsets.last_entry == offsets.lookup(BASE + 5) == (BASE, 0)
     assert times.last_entry == times.lookup(T) == (-1, BASE)

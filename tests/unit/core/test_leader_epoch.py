@@ -197,7 +197,7 @@ LINEAGE = {0: 0, 1: 10, 2: 20, 3: 30, 4: 40, 5: 50, 7: 70}
         (95, {7: 70}, False),
     ],
 )
-def test_segments_of_the_lineage_are_told_from_others(
+def test_segments_in_lineage_are_recognised(
     end_offset: int, epochs: dict[int, int], expected: bool
 ) -> None:
     """The in-lineage vectors (SR-17, Kafka's RLMExpirationTask)."""

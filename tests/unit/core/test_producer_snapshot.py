@@ -38,7 +38,7 @@ def test_an_empty_snapshot_has_10_bytes() -> None:
 
 
 @pytest.mark.parametrize("size", range(len(GOLDEN)))
-def test_cut_snapshots_are_corrupt(size: int) -> None:
+def test_truncated_snapshots_are_corrupt(size: int) -> None:
     with pytest.raises(CorruptIndexError, match="producer snapshot"):
         decode_snapshot(GOLDEN[:size])
 

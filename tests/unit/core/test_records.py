@@ -139,12 +139,12 @@ def test_transaction_markers_round_trip(kind: ControlRecordType) -> None:
         (b"\xff\xff\x00\x01", b"\x00" * 6),
     ],
 )
-def test_other_control_records_are_no_markers(key: bytes | None, value: bytes | None) -> None:
+def test_other_control_records_are_not_markers(key: bytes | None, value: bytes | None) -> None:
     with pytest.raises(CorruptRecordError, match="not a transaction marker"):
         decode_end_txn_marker(Record(offset=0, timestamp_ms=0, key=key, value=value))
 
 
-def test_a_data_batch_is_no_control_batch() -> None:
+def test_a_data_batch_is_not_a_control_batch() -> None:
     batch = RecordBatch(encode_batch([Record(offset=0, timestamp_ms=0)]))
     with pytest.raises(CorruptRecordError, match="not a control batch"):
         decode_end_txn_batch(batch)

@@ -162,7 +162,7 @@ def test_a_changed_byte_is_noticed_wherever_it_is(position: int) -> None:
 
 
 @pytest.mark.parametrize("size", range(1, len(GOLDEN)))
-def test_a_cut_entry_is_corrupt(size: int) -> None:
+def test_a_truncated_entry_is_corrupt(size: int) -> None:
     with pytest.raises(CorruptIndexError, match="entry at position 0"):
         RemoteLogIndex.parse(GOLDEN[:size])
 

@@ -61,7 +61,7 @@ def fifty_segments() -> tuple[list[RemoteLogSegmentMetadata], dict[int, int]]:
 
 
 @pytest.mark.parametrize("count", [0, 1, 23, 50])
-def test_size_retention_deletes_exactly_the_oldest_that_are_too_much(count: int) -> None:
+def test_size_retention_deletes_exactly_the_oldest_excess(count: int) -> None:
     """As in Kafka's RemoteLogManagerTest."""
     segments, lineage = fifty_segments()
     rules = policy(
@@ -82,9 +82,7 @@ def test_size_retention_deletes_exactly_the_oldest_that_are_too_much(count: int)
         (policy(retention_ms=0), RetentionReason.RETENTION_TIME),
     ],
 )
-def test_retention_of_nothing_deletes_everything(
-    rules: RetentionPolicy, reason: RetentionReason
-) -> None:
+def test_zero_retention_deletes_everything(rules: RetentionPolicy, reason: RetentionReason) -> None:
     result = plan([segment(0, 99), segment(100, 199)], rules)
     assert chosen(result) == [(0, reason), (100, reason)]
     assert result.new_log_start_offset == 200
@@ -111,7 +109,7 @@ def test_an_age_of_exactly_the_retention_time_is_too_old() -> None:
     assert result.new_log_start_offset == 20
 
 
-def test_a_retention_time_longer_than_all_time_deletes_nothing() -> None:
+def test_huge_retention_time_deletes_nothing() -> None:
     assert chosen(plan([segment(0, 9)], policy(retention_ms=NOW_MS + 1))) == []
 
 
@@ -129,7 +127,7 @@ def test_a_segment_of_unknown_age_is_as_old_as_its_last_event() -> None:
     assert [start for start, _ in chosen(plan(segments, policy(retention_ms=1_000)))] == [0]
 
 
-def test_what_goes_because_of_its_age_counts_towards_the_size() -> None:
+def test_time_expired_segments_count_toward_size_retention() -> None:
     segments = [
         segment(0, 9, max_timestamp_ms=0),
         *(segment(start, start + 9, max_timestamp_ms=NOW_MS) for start in (10, 20, 30)),
@@ -141,7 +139,7 @@ def test_what_goes_because_of_its_age_counts_towards_the_size() -> None:
     ]
 
 
-def test_copies_that_are_not_finished_count_nothing() -> None:
+def test_unfinished_copies_do_not_count() -> None:
     """KAFKA-17062: failed copies must not push good data out."""
     good = [segment(start, start + 9) for start in (0, 10)]
     rest = [segment(20, 29, state=STARTED, event_timestamp_ms=NOW_MS) for _ in range(50)]
@@ -160,7 +158,7 @@ def test_offsets_held_by_several_segments_count_once() -> None:
     assert plan(part, policy()).remote_bytes == 2000
 
 
-def test_the_size_never_falls_below_what_is_to_be_kept_when_segments_overlap() -> None:
+def test_overlaps_never_reduce_size_below_retention() -> None:
     segments = [
         segment(0, 99, segment_size_bytes=1000),
         segment(0, 149, segment_size_bytes=1500),
@@ -176,7 +174,7 @@ def test_the_size_never_falls_below_what_is_to_be_kept_when_segments_overlap() -
     assert result.new_log_start_offset == 150
 
 
-def test_segments_below_the_log_start_offset_go_without_moving_it() -> None:
+def test_segments_below_the_log_start_offset_are_deleted_without_moving_it() -> None:
     segments = [segment(0, 9), segment(10, 19), segment(20, 29)]
     result = plan(segments, policy(log_start_offset=20))
     assert chosen(result) == [
@@ -195,7 +193,7 @@ def test_a_log_start_offset_breach_needs_epochs_up_to_the_first_of_the_lineage()
     assert chosen(plan([below], rules, {2: 0, 3: 5})) == []
 
 
-def test_what_lies_below_the_log_start_offset_does_not_push_out_more() -> None:
+def test_segments_below_log_start_do_not_cause_extra_deletion() -> None:
     segments = [segment(start, start + 9) for start in (0, 10, 20)]
     result = plan(segments, policy(log_start_offset=10, retention_bytes=2 * 1024))
     assert chosen(result) == [(0, RetentionReason.LOG_START_OFFSET_BREACH)]
@@ -236,7 +234,7 @@ def test_only_segments_of_the_lineage_expire(
     assert result.remote_bytes == 1024 * inside
 
 
-def test_a_segment_outside_the_lineage_is_passed_over() -> None:
+def test_a_segment_outside_the_lineage_is_skipped() -> None:
     stray = segment(0, 9, {0: 0, 1: 5}, max_timestamp_ms=0)
     result = plan(
         [stray, segment(0, 9, max_timestamp_ms=0)], policy(retention_ms=1_000), {0: 0, 2: 1000}
@@ -246,7 +244,7 @@ def test_a_segment_outside_the_lineage_is_passed_over() -> None:
     ]
 
 
-def test_segments_of_leaders_from_before_the_lineage_go() -> None:
+def test_segments_older_than_lineage_are_deleted() -> None:
     """KAFKA-16511: unclean election, then retention."""
     segments = [
         segment(0, 99, {0: 0, 1: 50}),
@@ -259,10 +257,8 @@ def test_segments_of_leaders_from_before_the_lineage_go() -> None:
 
 
 @pytest.mark.parametrize(("log_end_offset", "kept"), [(0, 2), (150, 1), (199, 1), (200, 0)])
-def test_what_a_leader_has_lost_is_not_deleted_for_its_lineage(
-    log_end_offset: int, kept: int
-) -> None:
-    """A leader that begins anew with an empty disk must not take the remote part with it."""
+def test_segments_beyond_leaders_log_are_kept(log_end_offset: int, kept: int) -> None:
+    """A leader that restarts with an empty disk must not delete the remote data."""
     segments = [segment(0, 99, {0: 0}), segment(100, 199, {0: 100})]
     result = plan(segments, policy(log_end_offset=log_end_offset), {1: 0})
     assert len(chosen(result)) == 2 - kept
@@ -274,7 +270,7 @@ def test_epochs_without_records_count_when_the_earliest_one_is_looked_for() -> N
     assert chosen(plan([segment(0, 9, {2: 0})], policy(), {2: 0, 3: 0})) == []
 
 
-def test_unfinished_deletions_go_last_whatever_retention_says() -> None:
+def test_unfinished_deletions_are_always_last() -> None:
     """Kafka's RemoteLogManager. Those first that were tried longest ago."""
     segments = [
         segment(0, 9, max_timestamp_ms=0),
@@ -291,7 +287,7 @@ def test_unfinished_deletions_go_last_whatever_retention_says() -> None:
     ]
 
 
-def test_only_abandoned_copies_go_and_nothing_else_makes_them() -> None:
+def test_unfinished_copies_are_deleted_only_when_abandoned() -> None:
     """KAFKA-17428."""
     rules = policy(
         retention_ms=0, retention_bytes=0, log_start_offset=1_000, copy_abandoned_after_ms=500
@@ -329,7 +325,7 @@ def test_without_a_lineage_nothing_expires() -> None:
     assert chosen(plan(segments, rules, {})) == [(10, RetentionReason.DELETE_UNFINISHED)]
 
 
-def test_nothing_listed_is_nothing_to_do() -> None:
+def test_empty_listing_gives_empty_plan() -> None:
     result = plan([], policy(retention_ms=0, retention_bytes=0))
     assert result == RetentionPlan(candidates=(), new_log_start_offset=None, remote_bytes=0)
 

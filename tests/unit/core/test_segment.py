@@ -21,7 +21,7 @@ def made(epochs: dict[int, int]) -> RemoteLogSegmentMetadata:
     )
 
 
-def test_what_lies_below_the_first_epoch_named_counts_to_it() -> None:
+def test_first_epoch_extends_to_segment_start() -> None:
     """A leader that deleted records below offset 150 knows no epoch for them, and Kafka's brokers name none (SR-25)."""
     segment = made({5: 170, 3: 150})
     assert dict(segment.segment_leader_epochs) == {3: 100, 5: 170}

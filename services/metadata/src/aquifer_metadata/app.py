@@ -89,13 +89,13 @@ async def serve(settings: MetadataSettings) -> None:
 
 
 async def migrate_only(settings: MetadataSettings, revision: str = "head") -> None:
-    """Brings the schema up to date, or to another revision, and ends."""
+    """Migrates the schema to the latest or a given revision."""
     await migrate(database_options(settings), revision)
 
 
 @asynccontextmanager
 async def running_server(settings: MetadataSettings) -> AsyncIterator[GrpcServer]:
-    """The whole service, started; `port` of the server says where."""
+    """Starts the whole service and yields its server."""
     options = database_options(settings)
     if settings.database.auto_migrate:
         await migrate(options)
@@ -154,7 +154,7 @@ async def running_server(settings: MetadataSettings) -> AsyncIterator[GrpcServer
 
 
 def database_options(settings: MetadataSettings) -> DatabaseOptions:
-    """The settings as the adapter takes them."""
+    """Converts the settings to the adapter's options."""
     database = settings.database
     return DatabaseOptions(
         dsn=database.dsn.get_secret_value(),

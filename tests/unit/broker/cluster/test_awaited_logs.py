@@ -21,7 +21,7 @@ WAIT_S = 60.0
 
 
 class Broker:
-    """What is hosted on a broker whose awaited logs only the test confirms."""
+    """A broker whose awaited logs only the test confirms."""
 
     def __init__(self, logs: LogManager) -> None:
         self.view = ClusterView()
@@ -51,7 +51,7 @@ class Broker:
         self.view.apply(replace(update, version=self.version))
 
     def hosted(self) -> list[int]:
-        """Numbers of what is hosted."""
+        """Numbers of the hosted partitions."""
         return sorted(each.topic_id_partition.partition for each in self.partitions.hosted())
 
 
@@ -80,7 +80,7 @@ async def test_nothing_is_hosted_before_it_is_confirmed(broker: Broker) -> None:
     assert broker.hosted() == [3]
 
 
-async def test_a_log_that_is_confirmed_while_others_of_its_topic_are_made_is_hosted(
+async def test_log_confirmed_during_topic_creation_is_hosted(
     broker: Broker,
 ) -> None:
     await broker.create()
@@ -100,7 +100,7 @@ async def test_a_log_that_is_confirmed_while_others_of_its_topic_are_made_is_hos
         await eventually(lambda: len(broker.hosted()) == PARTITIONS, WAIT_S)
 
 
-async def test_what_goes_away_is_awaited_no_more(broker: Broker) -> None:
+async def test_removed_partition_is_no_longer_awaited(broker: Broker) -> None:
     await broker.create()
     (topic,) = broker.view.topics.values()
 

@@ -1,4 +1,4 @@
-"""A broker keeps its lease, takes another when it has lost it, and stops when somebody else has its id."""
+"""A broker renews its lease, re-registers after losing it, and stops if another has its id."""
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -14,7 +14,7 @@ BROKER = BrokerInfo(broker_id=1, incarnation="i")
 
 
 class ForgetfulMetadata(InMemoryClusterMetadata):
-    """Answers to registrations may be lost after they are done; repeats of one that lives are answered as the first."""
+    """Can lose registration responses; a repeated live registration gets the same result."""
 
     def __init__(self) -> None:
         super().__init__(lease_ms=30)
@@ -36,7 +36,7 @@ class ForgetfulMetadata(InMemoryClusterMetadata):
 
 @dataclass
 class Told:
-    """What the lease has told."""
+    """Records the lease's callbacks."""
 
     epochs: list[int] = field(default_factory=list)
     superseded: int = 0
@@ -65,8 +65,8 @@ async def test_a_lost_lease_is_taken_again_under_a_new_epoch() -> None:
     assert not metadata.brokers[1].alive
 
 
-async def test_a_broker_is_not_superseded_by_its_own_registration_whose_answer_was_lost() -> None:
-    """It was told that another has its id, and ended."""
+async def test_lost_registration_response_does_not_supersede_the_broker() -> None:
+    """The retry must not be mistaken for another process with its id."""
     metadata = ForgetfulMetadata()
     async with leased(metadata) as told:
         metadata.answers_to_lose = 1
@@ -77,7 +77,7 @@ async def test_a_broker_is_not_superseded_by_its_own_registration_whose_answer_w
     assert metadata.lost_answers == 1
 
 
-async def test_a_broker_whose_id_another_takes_is_told_so() -> None:
+async def test_superseded_broker_is_notified() -> None:
     metadata = ForgetfulMetadata()
     async with leased(metadata) as told:
         await metadata.register_broker(BrokerInfo(broker_id=1, incarnation="another"))

@@ -1,4 +1,4 @@
-"""The view follows snapshots and deltas, and tells what changed."""
+"""The view follows snapshots and deltas, and reports changes."""
 
 import asyncio
 
@@ -43,7 +43,7 @@ def test_a_snapshot_deletes_what_it_does_not_name() -> None:
     assert view.topic_by_id(gone.topic_id) is None
 
 
-def test_a_topic_made_again_under_its_name_replaces_the_old_one() -> None:
+def test_recreated_topic_replaces_the_old_one() -> None:
     view = ClusterView()
     old, new = topic("t"), topic("t")
     view.apply(ClusterUpdate(version=1, is_snapshot=True, topics=(old,)))
@@ -62,7 +62,7 @@ def test_a_late_deletion_of_the_old_topic_leaves_the_new_one() -> None:
     assert view.topic("t") == new
 
 
-def test_listeners_hear_of_changes_only() -> None:
+def test_listeners_are_notified_only_of_changes() -> None:
     view = ClusterView()
     heard: list[ClusterChange] = []
     view.on_change(heard.append)
@@ -84,7 +84,7 @@ async def test_waiting_ends_with_the_update_that_makes_the_condition_true() -> N
     assert not await view.wait_until(lambda: False, 0.01)
 
 
-def test_settings_of_one_broker_are_over_those_of_all() -> None:
+def test_per_broker_settings_override_cluster_defaults() -> None:
     view = ClusterView()
     configs = {"": {"a": "all", "b": "all"}, "1": {"b": "one"}}
     view.apply(ClusterUpdate(version=1, is_snapshot=True, broker_configs=configs))

@@ -1,4 +1,4 @@
-"""A partition is hosted as the cluster is now, not as it was when its log began to be loaded."""
+"""A partition is hosted with the current view, not the one from when its log started loading."""
 
 from collections.abc import AsyncIterator
 from dataclasses import replace
@@ -37,10 +37,10 @@ def _at_other_broker(topic: TopicInfo) -> TopicInfo:
 
 
 @pytest.mark.parametrize("change", ["another leader", "deleted"])
-async def test_a_partition_that_changes_while_its_log_is_loaded_is_not_led_as_before(
+async def test_leadership_change_during_log_load_is_applied(
     logs: LogManager, monkeypatch: pytest.MonkeyPatch, change: str
 ) -> None:
-    """Others may take their turn first, and theirs may take long."""
+    """Other topics may be applied first, and may be slow."""
     view = ClusterView()
     partitions = HostedPartitions(node_id=1, view=view, logs=logs, defaults=LogConfig())
     changed, slow = tiered_topic("changed"), tiered_topic("slow")

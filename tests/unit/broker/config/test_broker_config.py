@@ -1,4 +1,4 @@
-"""What `server.properties` may say, and how it is told when it may not."""
+"""Validation of `server.properties` and its error messages."""
 
 import socket
 
@@ -40,8 +40,8 @@ def test_a_minimal_file_gives_kafkas_defaults() -> None:
     assert [(each.name, each.port) for each in config.listeners] == [("PLAINTEXT", 9092)]
 
 
-def test_keys_that_count_elsewhere_are_taken_and_named() -> None:
-    """SR-6, SR-8: Kafka's file is valid, and says nothing to the manager."""
+def test_keys_without_effect_are_accepted_and_reported() -> None:
+    """SR-6, SR-8: Kafka's file is valid, and does not configure the manager."""
     config = parse(remote_log_manager_thread_pool_size="4", remote_log_reader_threads="3")
     assert config.keys_without_effect == {
         "remote.log.manager.thread.pool.size": "AQUIFER_MANAGER_THREAD_POOL_SIZE of the manager",
@@ -75,7 +75,7 @@ def test_both_names_of_the_switch_with_different_values_are_refused() -> None:
     ).remote_storage_enabled
 
 
-def test_a_missing_storage_manager_is_told() -> None:
+def test_a_missing_storage_manager_is_reported() -> None:
     """SR-2."""
     properties = dict(TIERED)
     del properties["remote.log.storage.manager.class.name"]
@@ -83,14 +83,14 @@ def test_a_missing_storage_manager_is_told() -> None:
 
 
 @pytest.mark.parametrize("path", ["no_such_package.Thing", "aquifer_client.NoSuchClass", "Plain"])
-def test_a_storage_manager_that_cannot_be_imported_is_told_with_the_cause(path: str) -> None:
+def test_a_storage_manager_that_cannot_be_imported_is_reported_with_the_cause(path: str) -> None:
     """SR-2."""
     message = refusal({**TIERED, "remote.log.storage.manager.class.name": path})
     assert f"remote.log.storage.manager.class.name={path!r} cannot be imported (" in message
 
 
 @pytest.mark.parametrize("path", ["collections.OrderedDict", "os.path"])
-def test_something_that_is_no_storage_manager_is_told(path: str) -> None:
+def test_wrong_storage_manager_class_is_reported(path: str) -> None:
     """SR-2."""
     message = refusal({**TIERED, "remote.log.storage.manager.class.name": path})
     assert f"{path!r} is not a RemoteStorageManager" in message
@@ -127,7 +127,7 @@ def test_plugin_properties_are_passed_on_untouched() -> None:
         ("remote.log.retention.bytes", "1", "0"),
     ],
 )
-def test_ranges_of_the_remote_log_manager_are_kept(key: str, good: str, bad: str) -> None:
+def test_remote_log_manager_ranges_are_enforced(key: str, good: str, bad: str) -> None:
     """SR-6, SR-7, SR-8, SR-9, SR-10, SR-11."""
     assert BrokerConfig.parse({**MINIMAL, key: good}).values[key] == int(good)
     message = refusal({**MINIMAL, key: bad})
@@ -171,7 +171,7 @@ def test_advertised_listeners_take_the_place_of_those_they_name() -> None:
     ]
 
 
-def test_unknown_keys_are_known_as_such() -> None:
+def test_unknown_keys_are_reported() -> None:
     assert parse(no_such_key="1", log_retention_hours="1").unknown_keys == ("no.such.key",)
 
 
@@ -190,13 +190,13 @@ def test_every_key_is_documented_and_named_once() -> None:
         ("aquifer.tls.server.name", "aquifer.tls.ca.file"),
     ],
 )
-def test_half_a_tls_configuration_is_refused(given: str, missing: str) -> None:
+def test_incomplete_tls_configuration_is_rejected(given: str, missing: str) -> None:
     message = refusal({**MINIMAL, given: "x.pem"})
     assert given in message
     assert f"also set {missing}" in message
 
 
-def test_the_grpc_roles_speak_tls_as_the_broker_does() -> None:
+def test_grpc_plugins_inherit_broker_tls() -> None:
     values = BrokerConfig.parse(
         {
             **MINIMAL,
@@ -222,10 +222,10 @@ def test_an_address_that_clients_cannot_connect_to_is_not_advertised(host: str) 
     assert [each.host for each in config.advertised_listeners] == ["broker"]
 
 
-async def test_a_listener_on_all_interfaces_is_told_by_the_name_of_its_machine(
+async def test_wildcard_listener_advertises_the_host_name(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Clients of another machine that are told of localhost connect to themselves."""
+    """Remote clients that are given localhost would connect to themselves."""
     monkeypatch.setattr(socket, "getfqdn", lambda: "node-1.example")
     config = parse(
         listeners="PLAINTEXT://:9092,INTERNAL://127.0.0.1:0",
@@ -242,7 +242,7 @@ async def test_a_listener_on_all_interfaces_is_told_by_the_name_of_its_machine(
 
 
 @pytest.mark.parametrize("listener", ["0.0.0.0:7400", "[::]:7400", ":7400"])
-def test_the_manager_is_not_told_an_address_that_it_cannot_connect_to(listener: str) -> None:
+def test_unreachable_address_is_not_advertised_to_manager(listener: str) -> None:
     """Segments of this broker would never be copied."""
     key = "aquifer.broker.log.service.listener"
     message = refusal({**TIERED, key: listener})

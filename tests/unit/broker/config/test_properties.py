@@ -29,7 +29,7 @@ from aquifer_core.formats.properties import iter_properties
         ("listeners=PLAINTEXT://:9092", {"listeners": "PLAINTEXT://:9092"}),
     ],
 )
-def test_a_text_means_what_java_reads(text: str, expected: dict[str, str]) -> None:
+def test_parsing_matches_java(text: str, expected: dict[str, str]) -> None:
     assert {entry.key: entry.value for _, entry in iter_properties(text)} == expected
 
 

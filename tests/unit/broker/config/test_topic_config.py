@@ -1,4 +1,4 @@
-"""Which topic configs are refused, and what is made of those that are stored nevertheless."""
+"""Validation of topic configs, and handling of invalid stored ones."""
 
 import pytest
 from aquifer_broker.config.config_text import config_text
@@ -41,7 +41,7 @@ def test_a_stored_value_that_cannot_be_read_is_ignored() -> None:
     assert (config.retention_ms, config.segment_ms) == (LogConfig().retention_ms, 5)
 
 
-def test_with_copying_paused_nothing_local_may_go_early() -> None:
+def test_disabled_copying_forbids_shorter_local_retention() -> None:
     """SR-12: every refusal reaches the client as INVALID_CONFIG (KIP-405)."""
     paused = {**TIERED, "remote.log.copy.disable": "true"}
     validate(dict(paused))
@@ -50,7 +50,7 @@ def test_with_copying_paused_nothing_local_may_go_early() -> None:
     assert "must be -2 or equal to retention.ms (5)" in message
 
 
-def test_tiering_is_turned_off_only_together_with_what_is_remote() -> None:
+def test_disabling_tiering_requires_deleting_remote_data() -> None:
     before = TIERED
     assert "remote.log.delete.on.disable=true" in refusal(
         {"remote.storage.enable": "false"}, before

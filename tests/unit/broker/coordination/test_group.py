@@ -1,4 +1,4 @@
-"""The consumer group state machine, with time in the test's hands."""
+"""The consumer group state machine, on a manual clock."""
 
 from aquifer_broker.coordination.group import Group
 from aquifer_broker.coordination.group_values import (
@@ -17,7 +17,7 @@ RANGE = (("range", b"meta"),)
 
 
 class Driver:
-    """A group with its clock and the answers that came."""
+    """A group with its clock and recorded responses."""
 
     def __init__(self, settings: GroupSettings = SETTINGS) -> None:
         self.group = Group("g", settings)
@@ -78,7 +78,7 @@ class Driver:
         return self.group.check_commit(identity, generation, self.now_ms)
 
     def pass_time(self, milliseconds: int) -> None:
-        """Let time pass, doing what is due when it is due."""
+        """Advance the clock, handling each deadline on time."""
         end_ms = self.now_ms + milliseconds
         while True:
             due_ms = self.group.next_deadline_ms()
@@ -96,7 +96,7 @@ class Driver:
         return joined.member_id
 
     def joined(self, *answers: list[JoinResult]) -> list[JoinResult]:
-        """Answers of members that wait, after the initial delay."""
+        """Responses of the waiting members after the initial delay."""
         self.pass_time(0)
         assert all(len(each) == 1 for each in answers)
         results = [each[0] for each in answers]
@@ -126,7 +126,7 @@ def test_members_that_join_together_are_one_generation_and_the_first_leads() -> 
     assert leader.members[0].metadata == b"meta"
 
 
-def test_everybody_gets_what_the_leader_assigned() -> None:
+def test_members_receive_the_leaders_assignment() -> None:
     driver = Driver()
     leader, other = driver.two_stable_members()
     assert driver.group.state is GroupState.STABLE
@@ -134,7 +134,7 @@ def test_everybody_gets_what_the_leader_assigned() -> None:
     assert driver.heartbeat(other) is ErrorCode.none
 
 
-def test_the_first_generation_waits_for_latecomers_and_longer_when_some_come() -> None:
+def test_initial_delay_extends_when_members_join() -> None:
     driver = Driver(GroupSettings(initial_rebalance_delay_ms=3000))
     first = driver.join()
     driver.pass_time(2999)
@@ -155,7 +155,7 @@ def test_a_new_member_makes_the_others_join_again() -> None:
     assert newcomer[0].generation_id == again[0].generation_id == 2
 
 
-def test_a_member_that_does_not_join_again_is_out_after_the_rebalance_timeout() -> None:
+def test_a_member_that_does_not_join_again_is_removed_after_the_rebalance_timeout() -> None:
     driver = Driver()
     leader, other = driver.two_stable_members()
     again = driver.join(leader)
@@ -168,7 +168,7 @@ def test_a_member_that_does_not_join_again_is_out_after_the_rebalance_timeout() 
     assert driver.heartbeat(other) is ErrorCode.unknown_member_id
 
 
-def test_a_silent_member_is_out_after_its_session_timeout() -> None:
+def test_a_silent_member_is_removed_after_its_session_timeout() -> None:
     driver = Driver()
     leader, other = driver.two_stable_members()
     driver.pass_time(9000)
@@ -191,7 +191,7 @@ def test_a_member_that_waits_for_the_others_does_not_expire() -> None:
     assert again[0].error is ErrorCode.none
 
 
-def test_the_group_is_empty_when_everybody_left() -> None:
+def test_group_is_empty_after_all_members_leave() -> None:
     driver = Driver()
     member = driver.one_stable_member()
     assert driver.leave(member) is ErrorCode.none
@@ -208,7 +208,7 @@ def test_a_member_that_leaves_starts_a_rebalance() -> None:
     assert driver.join(other)[0].members[0].member_id == other
 
 
-def test_an_id_is_given_out_first_and_a_client_that_never_uses_it_holds_nobody_up() -> None:
+def test_unused_member_id_does_not_block_rebalance() -> None:
     driver = Driver()
     member = driver.one_stable_member()
     (given,) = driver.join(known_id_required=True)
@@ -221,7 +221,7 @@ def test_an_id_is_given_out_first_and_a_client_that_never_uses_it_holds_nobody_u
     assert late[0].error is ErrorCode.unknown_member_id
 
 
-def test_a_given_id_joins() -> None:
+def test_member_joins_with_assigned_id() -> None:
     driver = Driver()
     (given,) = driver.join(known_id_required=True)
     (joined,) = driver.joined(driver.join(given.member_id, known_id_required=True))
@@ -248,7 +248,7 @@ def test_a_join_repeated_before_the_assignment_is_answered_again() -> None:
     assert driver.group.state is GroupState.COMPLETING_REBALANCE
 
 
-def test_changed_metadata_starts_a_rebalance_and_answers_who_waits_for_an_assignment() -> None:
+def test_changed_metadata_rebalances_and_fails_pending_syncs() -> None:
     driver = Driver()
     first, second = driver.join(), driver.join()
     leader, other = driver.joined(first, second)
@@ -257,7 +257,7 @@ def test_changed_metadata_starts_a_rebalance_and_answers_who_waits_for_an_assign
     assert waiting[0].error is ErrorCode.rebalance_in_progress
 
 
-def test_the_protocol_is_one_that_all_speak_and_most_prefer() -> None:
+def test_most_preferred_common_protocol_is_selected() -> None:
     driver = Driver()
     first = driver.join(protocols=(("a", b""), ("b", b""), ("c", b"")))
     second = driver.join(protocols=(("b", b""), ("c", b"")))
@@ -265,7 +265,7 @@ def test_the_protocol_is_one_that_all_speak_and_most_prefer() -> None:
     assert {each.protocol_name for each in driver.joined(first, second, third)} == {"b"}
 
 
-def test_members_that_cannot_agree_are_refused() -> None:
+def test_incompatible_protocols_are_rejected() -> None:
     driver = Driver()
     driver.one_stable_member()
     for answers in (
@@ -295,7 +295,7 @@ def test_requests_of_another_generation_or_member_are_refused() -> None:
     assert driver.commit("", -1) is ErrorCode.unknown_member_id
 
 
-def test_commits_are_taken_from_members_and_from_nobody_while_the_group_is_empty() -> None:
+def test_commits_need_membership_unless_group_is_empty() -> None:
     driver = Driver()
     assert driver.commit("", -1) is ErrorCode.none
     first = driver.join()
@@ -305,7 +305,7 @@ def test_commits_are_taken_from_members_and_from_nobody_while_the_group_is_empty
     assert driver.commit(joined.member_id, 1) is ErrorCode.none
 
 
-def test_a_member_that_never_asks_for_its_assignment_is_out() -> None:
+def test_member_that_never_syncs_is_removed() -> None:
     driver = Driver()
     first, second = driver.join(), driver.join()
     leader, other = driver.joined(first, second)
@@ -335,7 +335,7 @@ def test_a_static_member_that_restarts_keeps_its_place_without_a_rebalance() -> 
     assert driver.heartbeat(other.member_id, "two") is ErrorCode.fenced_instance_id
 
 
-def test_a_static_leader_that_restarts_is_told_not_to_assign_again() -> None:
+def test_restarted_static_leader_skips_assignment() -> None:
     driver = Driver()
     member = driver.one_stable_member(instance="one")
     (back,) = driver.join(instance="one")
@@ -381,7 +381,7 @@ def test_a_static_member_leaves_by_its_instance_id() -> None:
     assert driver.leave("", "one") is ErrorCode.unknown_member_id
 
 
-def test_everybody_who_waits_is_told_when_the_group_ends_here() -> None:
+def test_waiters_are_notified_when_group_dies() -> None:
     driver = Driver()
     driver.one_stable_member()
     joining = driver.join()
@@ -391,7 +391,7 @@ def test_everybody_who_waits_is_told_when_the_group_ends_here() -> None:
     assert driver.group.next_deadline_ms() is None
 
 
-def test_a_new_member_that_disappears_while_it_waits_is_forgotten_at_last() -> None:
+def test_vanished_new_member_eventually_expires() -> None:
     driver = Driver()
     member = driver.one_stable_member(session_timeout_ms=1_000_000)
     driver.group._settings = GroupSettings(new_member_join_timeout_ms=100)
@@ -401,7 +401,7 @@ def test_a_new_member_that_disappears_while_it_waits_is_forgotten_at_last() -> N
     assert driver.heartbeat(member) is ErrorCode.rebalance_in_progress
 
 
-def test_a_new_member_that_repeats_its_join_is_waited_for_as_long_as_before() -> None:
+def test_repeated_join_keeps_new_member_deadline() -> None:
     """It cannot send heartbeats while it waits, so its session timeout must not begin with the repetition."""
     driver = Driver()
     old = driver.one_stable_member()

@@ -1,4 +1,4 @@
-"""A broker keeps a group only as long as it was its coordinator without a gap, and writes its offsets only as long as it still is."""
+"""A broker keeps a group only while it is continuously its coordinator, and only then writes its offsets."""
 
 import asyncio
 import itertools
@@ -38,7 +38,7 @@ MOVING, STAYING = group_of(OTHER), group_of(HERE)
 
 
 class Cluster:
-    """Two brokers of which one is looked at; it sees the cluster only when it is told to look."""
+    """Two brokers; the one under test refreshes its view only on request."""
 
     def __init__(self) -> None:
         self.store = InMemoryClusterMetadata()
@@ -61,7 +61,7 @@ class Cluster:
         await self.store.register_broker(BrokerInfo(broker_id=OTHER, incarnation="j"))
 
     def look(self) -> None:
-        """This broker sees the cluster as it is."""
+        """Refreshes this broker's view."""
         self.view.apply(
             ClusterUpdate(
                 version=self.store.version,
@@ -82,11 +82,11 @@ class Cluster:
         return self
 
     def known(self, group_id: str) -> bool:
-        """Whether the group's member may go on."""
+        """Whether the group's member is still known."""
         return self.groups.heartbeat(group_id, *self.members[group_id]) is ErrorCode.none
 
     async def commit(self, offset: int, group_id: str = MOVING) -> ErrorCode:
-        """Commit of a consumer that belongs to no group of members."""
+        """Commits as a consumer without group membership."""
         value = GroupOffset(topic="t", partition=0, offset=offset)
         return await self.groups.commit(group_id, MemberIdentity(member_id=""), -1, [value])
 
@@ -94,7 +94,7 @@ class Cluster:
         return [each.offset for each in await self.store.fetch_offsets(group_id, None)]
 
 
-async def test_a_group_that_was_away_and_is_back_between_two_looks_begins_anew() -> None:
+async def test_group_resets_after_unobserved_coordinator_change() -> None:
     cluster = await Cluster().begin()
     await cluster.other_comes()
     await cluster.store.expire(OTHER)
@@ -104,7 +104,7 @@ async def test_a_group_that_was_away_and_is_back_between_two_looks_begins_anew()
     cluster.groups.close()
 
 
-async def test_a_broker_that_comes_and_goes_costs_no_group_twice() -> None:
+async def test_transient_broker_resets_a_group_only_once() -> None:
     cluster = await Cluster().begin()
     await cluster.other_comes()
     cluster.look()
@@ -120,7 +120,7 @@ async def test_a_broker_that_comes_and_goes_costs_no_group_twice() -> None:
     cluster.groups.close()
 
 
-async def test_all_groups_begin_anew_under_a_new_lease() -> None:
+async def test_all_groups_reset_under_a_new_lease() -> None:
     cluster = await Cluster().begin()
     await cluster.store.expire(HERE)
     await cluster.register()
@@ -130,7 +130,7 @@ async def test_all_groups_begin_anew_under_a_new_lease() -> None:
     cluster.groups.close()
 
 
-async def test_a_commit_under_a_lease_that_is_over_is_refused() -> None:
+async def test_commit_under_expired_lease_is_rejected() -> None:
     cluster = Cluster()
     await cluster.register()
     cluster.look()
@@ -144,7 +144,7 @@ async def test_a_commit_under_a_lease_that_is_over_is_refused() -> None:
     ("group_id", "outcome"),
     [(STAYING, ErrorCode.none), (MOVING, ErrorCode.not_coordinator)],
 )
-async def test_a_commit_waits_until_a_new_broker_is_seen_and_is_decided_anew(
+async def test_commit_is_revalidated_after_new_broker_is_seen(
     group_id: str, outcome: ErrorCode
 ) -> None:
     cluster = Cluster()
@@ -161,7 +161,7 @@ async def test_a_commit_waits_until_a_new_broker_is_seen_and_is_decided_anew(
 
 
 async def test_deletions_are_refused_as_commits_are() -> None:
-    """Of a group, and by the cleanup, which goes on with others."""
+    """Both DeleteGroups and the cleanup, which continues with other groups."""
     cluster = Cluster()
     await cluster.register()
     cluster.look()
@@ -179,7 +179,7 @@ async def test_deletions_are_refused_as_commits_are() -> None:
     assert await cluster.stored() == [10]
 
 
-async def test_an_idle_group_is_not_expired_by_what_was_seen_under_an_earlier_lease() -> None:
+async def test_idle_time_from_earlier_lease_does_not_expire_group() -> None:
     cluster = Cluster()
     await cluster.register()
     cluster.look()
@@ -198,7 +198,7 @@ async def test_an_idle_group_is_not_expired_by_what_was_seen_under_an_earlier_le
 
 
 class ConflictingStore(InMemoryClusterMetadata):
-    """The database refuses every transaction for a conflict of its own."""
+    """Fails every transaction with a conflict."""
 
     async def commit_offsets(
         self,
@@ -209,8 +209,8 @@ class ConflictingStore(InMemoryClusterMetadata):
         raise ConcurrentUpdateError("the database refused a conflicting transaction repeatedly")
 
 
-async def test_a_conflict_of_the_database_is_for_the_client_to_repeat() -> None:
-    """Kafka's code for conflicts is one of transactions, which consumers do not repeat."""
+async def test_database_conflict_is_retriable() -> None:
+    """Kafka's conflict code is for transactions, and consumers do not retry it."""
     cluster = Cluster()
     cluster.groups = GroupCoordinator(
         node_id=HERE, view=cluster.view, offsets=ConflictingStore(), settings=GroupSettings()

@@ -1,4 +1,4 @@
-"""Offsets that nobody needs any more."""
+"""Expiry and deletion of unused offsets."""
 
 from dataclasses import replace
 
@@ -66,7 +66,7 @@ class Cleaning:
         )
 
 
-async def test_an_idle_group_goes_when_its_last_commit_is_old_enough() -> None:
+async def test_an_idle_group_expires_when_its_last_commit_is_old_enough() -> None:
     cleaning = Cleaning()
     await cleaning.cleanup.run()
     await cleaning.commit(partition=0)
@@ -113,7 +113,7 @@ async def test_a_group_keeps_its_offsets_for_the_whole_retention_after_its_last_
     assert await cleaning.left() == []
 
 
-async def test_a_coordinator_that_has_just_begun_waits_for_members_of_the_groups_it_found() -> None:
+async def test_new_coordinator_waits_for_members_before_expiring() -> None:
     """After a restart, or a move of its coordinator, a group that lives has not joined again yet."""
     before = Cleaning()
     await before.commit()
@@ -126,7 +126,7 @@ async def test_a_coordinator_that_has_just_begun_waits_for_members_of_the_groups
     assert await after.left() == []
 
 
-async def test_a_group_that_another_broker_coordinated_meanwhile_begins_anew() -> None:
+async def test_idle_timer_resets_after_coordinator_change() -> None:
     cleaning = Cleaning()
     await cleaning.commit()
     await cleaning.cleanup.run()
@@ -173,7 +173,7 @@ async def test_groups_of_other_coordinators_are_left_alone() -> None:
     assert await cleaning.left() == [("t", 0)]
 
 
-async def test_offsets_of_a_deleted_topic_go_and_those_of_its_successor_stay() -> None:
+async def test_deleted_topic_offsets_are_removed_but_recreated_ones_kept() -> None:
     cleaning = Cleaning()
     await cleaning.commit("t", 0)
     await cleaning.commit("other", 0)
@@ -184,7 +184,7 @@ async def test_offsets_of_a_deleted_topic_go_and_those_of_its_successor_stay() -
     assert await cleaning.left() == [("other", 0), ("t", 1)]
 
 
-async def test_a_deletion_that_could_not_be_followed_is_followed_later() -> None:
+async def test_failed_offset_cleanup_is_retried() -> None:
     cleaning = Cleaning()
     await cleaning.commit()
     cleaning.see(1, topics=())

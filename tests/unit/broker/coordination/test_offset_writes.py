@@ -1,4 +1,4 @@
-"""Offsets of one group are written one after the other, whoever writes them."""
+"""All writes of a group's offsets are serialised."""
 
 import asyncio
 from collections.abc import Sequence
@@ -25,7 +25,7 @@ JOIN = JoinRequest(
 
 
 class HeldStore(InMemoryClusterMetadata):
-    """Writes of offsets wait while they are held, and are done in the end, as calls are that hang in the network."""
+    """Delays offset writes until released, like calls stalled in the network."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -57,7 +57,7 @@ class HeldStore(InMemoryClusterMetadata):
         await go.wait()
 
     def hold_next(self) -> asyncio.Event:
-        """The next write waits for what is returned, those after it do not."""
+        """Holds only the next write, until the returned gate opens."""
         self.arrived.clear()
         self.go = asyncio.Event()
         return self.go
@@ -99,7 +99,7 @@ class Groups:
         return [each.offset for each in await self.store.fetch_offsets("g", None)]
 
     async def pass_loop(self) -> None:
-        """Lets everything go on that can."""
+        """Runs the event loop until it is idle."""
         for _ in range(20):
             await asyncio.sleep(0)
 
@@ -146,7 +146,7 @@ async def test_a_member_that_was_replaced_while_its_commit_waited_does_not_commi
     assert await groups.committed() == [10]
 
 
-async def test_deleting_a_group_takes_nothing_from_members_that_come_meanwhile() -> None:
+async def test_group_deletion_spares_concurrently_joining_members() -> None:
     groups = Groups()
     coordinator = groups.coordinator
     await groups.commit(10)
@@ -162,7 +162,7 @@ async def test_deleting_a_group_takes_nothing_from_members_that_come_meanwhile()
     coordinator.close()
 
 
-async def test_what_is_committed_while_an_idle_group_expires_stays() -> None:
+async def test_commit_during_expiry_is_kept() -> None:
     groups = Groups()
     clock = ManualClock()
     cleanup = OffsetCleanup(

@@ -1,4 +1,4 @@
-"""What members of a group subscribe to, as they say it themselves."""
+"""Parsing of members' subscriptions."""
 
 import struct
 import subprocess
@@ -36,12 +36,12 @@ def group(*subscriptions: bytes) -> Group:
     return made
 
 
-def test_topics_of_all_members_are_found_and_unreadable_ones_are_none() -> None:
+def test_subscriptions_are_merged_and_unreadable_ones_ignored() -> None:
     assert subscribed_topics(group(TOPICS, b"", b"\0", HUGE)) == {"a", "bc"}
 
 
 def in_little_memory() -> None:
-    """Run by the test below in a process of its own, which an allocation that fails would end."""
+    """Runs in a subprocess, because a failed allocation would abort it."""
     import resource  # noqa: PLC0415
 
     resource.setrlimit(resource.RLIMIT_AS, (MEMORY_BYTES, MEMORY_BYTES))

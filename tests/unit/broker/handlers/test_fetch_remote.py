@@ -1,4 +1,4 @@
-"""What a client is told when some of its remote reads were refused (SR-9)."""
+"""Fetch responses when some remote reads are rejected (SR-9)."""
 
 from types import SimpleNamespace
 from typing import Any, cast
@@ -58,7 +58,7 @@ def _read(number: int) -> PartitionRead:
         ((_RECORDS, _FULL, _SPENT), 40),
     ],
 )
-async def test_a_client_with_records_is_slowed_down_for_the_quota_only(
+async def test_client_with_records_is_throttled_only_by_quota(
     outcomes: tuple[bytes | Exception, ...], throttle_ms: int
 ) -> None:
     services = SimpleNamespace(

@@ -14,7 +14,7 @@ def _client() -> Client:
     return Client(host="127.0.0.1", port=1, listener="PLAINTEXT")
 
 
-def test_traffic_is_hot_for_as_long_as_is_asked_for() -> None:
+def test_traffic_stays_hot_for_the_given_window() -> None:
     clock = _Clock()
     hot = HotTraffic(clock)
     assert not hot.is_within(1000)
@@ -25,8 +25,8 @@ def test_traffic_is_hot_for_as_long_as_is_asked_for() -> None:
     assert not hot.is_within(1)
 
 
-def test_local_records_are_hot_but_not_for_who_has_just_read_remote_ones() -> None:
-    """A consumer of many partitions that catches up would give way to itself."""
+def test_local_reads_are_not_hot_right_after_remote_reads() -> None:
+    """A consumer of many partitions that catches up would throttle itself."""
     clock = _Clock()
     hot, catching_up, other = HotTraffic(clock), _client(), _client()
     hot.fetched(catching_up, local=True, remote=True)

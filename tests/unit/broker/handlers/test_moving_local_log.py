@@ -1,4 +1,4 @@
-"""A cold read that ends in a hole goes on with the very next record, also when local retention has moved that meanwhile."""
+"""A cold read that ends in a gap continues at the next record, even during local retention."""
 
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import aclosing
@@ -24,7 +24,7 @@ from fixtures.manager_service import manager_bench
 
 
 class OvertakenClient(ManagerClient):
-    """Something happens after the first answer, before the broker takes it in."""
+    """Runs a hook between the first response and its delivery to the broker."""
 
     meanwhile: Callable[[], Awaitable[None]] | None = None
 
@@ -40,7 +40,7 @@ class OvertakenClient(ManagerClient):
 
 
 @pytest.mark.parametrize("isolation", [FetchIsolation.HIGH_WATERMARK, FetchIsolation.TXN_COMMITTED])
-async def test_the_record_behind_a_hole_is_not_skipped_when_it_leaves_the_local_log(
+async def test_the_record_after_a_gap_is_not_skipped_when_it_leaves_the_local_log(
     workshop: LogWorkshop, tmp_path: Path, isolation: FetchIsolation
 ) -> None:
     log = await workshop.open(LogConfig(remote_storage_enable=True, local_retention_bytes=1))

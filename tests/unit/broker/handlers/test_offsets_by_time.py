@@ -1,4 +1,4 @@
-"""Offsets by time while local retention moves the border between the tiers (SR-26, Kafka's ListOffsets)."""
+"""Offsets by time while local retention moves the boundary between the tiers (SR-26, Kafka's ListOffsets)."""
 
 from pathlib import Path
 from typing import Any, cast
@@ -17,7 +17,7 @@ from fixtures.manager_service import manager_bench
 
 
 class OvertakenClient(ManagerClient):
-    """Local retention drops all that is remote while the first answer is on its way."""
+    """Applies local retention while the first response is in flight."""
 
     def __init__(self, log: PartitionLog, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
@@ -29,7 +29,7 @@ class OvertakenClient(ManagerClient):
         return found
 
 
-async def test_a_record_that_leaves_the_local_log_during_the_question_is_found(
+async def test_a_record_that_leaves_the_local_log_during_the_lookup_is_found(
     workshop: LogWorkshop, tmp_path: Path
 ) -> None:
     """It was not asked for remotely, because it was local, and it is not local any more."""

@@ -41,9 +41,7 @@ def test_topic_keys_override_defaults_and_other_keys_are_left_alone() -> None:
         ("remote.storage.enable", "yes", "true or false"),
     ],
 )
-def test_a_refused_value_is_answered_with_key_value_and_remedy(
-    key: str, value: str, remedy: str
-) -> None:
+def test_invalid_value_error_names_key_value_and_remedy(key: str, value: str, remedy: str) -> None:
     with pytest.raises(InvalidConfigurationError) as refused:
         parse_log_config({key: value})
 
@@ -62,7 +60,7 @@ def test_the_finest_unit_of_a_broker_property_wins() -> None:
     assert config.segment_ms == 3_600_000
 
 
-def test_local_retention_minus_two_means_as_the_total() -> None:
+def test_local_retention_minus_two_uses_total() -> None:
     config = LogConfig(remote_storage_enable=True, retention_ms=700, retention_bytes=900)
 
     assert config.effective_local_retention_ms == 700

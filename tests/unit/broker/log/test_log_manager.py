@@ -80,7 +80,7 @@ async def test_checkpoints_are_written_while_the_broker_runs(tmp_path: Path) -> 
         await eventually(lambda: parse_offsets(path.read_bytes()).get(("events", 0)) == 5)
 
 
-async def test_rolled_segments_are_flushed_soon_and_listeners_are_told(tmp_path: Path) -> None:
+async def test_rolled_segments_are_flushed_soon_and_listeners_are_notified(tmp_path: Path) -> None:
     rolled: list[TopicIdPartition] = []
     async with _manager(tmp_path) as manager:
         manager.on_rolled(rolled.append)
@@ -92,7 +92,7 @@ async def test_rolled_segments_are_flushed_soon_and_listeners_are_told(tmp_path:
     assert rolled == [_partition()]
 
 
-async def test_retention_runs_by_itself(tmp_path: Path) -> None:
+async def test_retention_runs_periodically(tmp_path: Path) -> None:
     settings = LogManagerSettings(retention_check_interval_ms=20)
     config = LogConfig(retention_bytes=0, file_delete_delay_ms=0)
     async with _manager(tmp_path, settings=settings) as manager:
@@ -128,7 +128,7 @@ async def test_a_dir_of_another_broker_or_in_use_is_refused(tmp_path: Path) -> N
             pass
 
 
-async def test_a_deleted_log_goes_at_once_and_its_files_later(tmp_path: Path) -> None:
+async def test_log_is_removed_at_once_and_its_files_later(tmp_path: Path) -> None:
     async with _manager(tmp_path) as manager:
         log = await manager.open_log(_partition(), LogConfig(file_delete_delay_ms=0))
         await log.append(client_batch(5), leader_epoch=0)
@@ -199,7 +199,7 @@ def test_kafkas_storage_error_is_what_clients_see() -> None:
 
 
 async def test_a_log_dir_that_the_broker_has_made_survives_a_power_cut(tmp_path: Path) -> None:
-    """With what was flushed in it."""
+    """Including its flushed records."""
     disk = tmp_path / "disk"
     disk.mkdir()
     with PowerCut() as power:

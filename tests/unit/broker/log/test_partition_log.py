@@ -67,7 +67,7 @@ async def test_log_append_time_replaces_timestamps_and_keeps_the_checksum_valid(
     )
 
 
-async def test_what_a_client_may_not_send_is_refused_and_leaves_no_trace(
+async def test_invalid_client_batch_is_rejected_without_effect(
     workshop: LogWorkshop,
 ) -> None:
     log = await workshop.open(
@@ -233,7 +233,7 @@ async def test_truncation_drops_records_epochs_and_index_entries(workshop: LogWo
     assert await read_values(reopened) == expected
 
 
-async def test_a_truncated_log_goes_on_anywhere(workshop: LogWorkshop) -> None:
+async def test_truncated_log_resumes_at_any_offset(workshop: LogWorkshop) -> None:
     log = await workshop.open(LogConfig(remote_storage_enable=True))
     await log.append(client_batch(5), leader_epoch=0)
 
@@ -267,7 +267,7 @@ async def test_a_disk_that_fails_takes_the_dir_offline_and_nothing_else(
             await refused
 
 
-async def test_a_log_that_is_gone_refuses_whoever_still_holds_it(workshop: LogWorkshop) -> None:
+async def test_deleted_log_rejects_further_calls(workshop: LogWorkshop) -> None:
     log = await workshop.open()
     await log.retire()
 

@@ -1,4 +1,4 @@
-"""The gauge of open connections; in a process of its own, as the metrics of a process are set up once."""
+"""The connection gauge, tested in a subprocess because metrics are set up once per process."""
 
 import asyncio
 import subprocess
@@ -31,7 +31,7 @@ def listener(name: str) -> KafkaServer:
 
 
 async def open_three() -> int:
-    """Open connections of two listeners and return what the gauge says."""
+    """Open connections of two listeners and return the gauge's value."""
     reader = InMemoryMetricReader()
     metrics.set_meter_provider(MeterProvider([reader]))
     async with AsyncExitStack() as stack:

@@ -1,4 +1,4 @@
-"""Back-pressure: what a connection holds is bounded, and so is what all of them hold."""
+"""Backpressure bounds memory per connection and in total."""
 
 import struct
 import tracemalloc
@@ -41,14 +41,14 @@ def frame(size: int) -> bytes:
     return struct.pack(">i", size) + bytes(size)
 
 
-def test_requests_come_out_in_the_order_they_came_in() -> None:
+def test_requests_keep_arrival_order() -> None:
     connection = Connection(WeightedSemaphore(1000))
     connection.receive(struct.pack(">i", 1) + b"a" + struct.pack(">i", 1) + b"b")
     frames = [connection.state.next_frame() for _ in range(3)]
     assert [bytes(each) if each is not None else None for each in frames] == [b"a", b"b", None]
 
 
-def test_reading_stops_when_too_many_requests_wait_and_goes_on_when_one_is_answered() -> None:
+def test_reading_pauses_on_full_queue_and_resumes() -> None:
     connection = Connection(WeightedSemaphore(1_000_000))
     while connection.state.wants_bytes:
         connection.receive(frame(10))
@@ -71,7 +71,7 @@ def test_a_request_over_the_budget_waits_until_others_are_answered() -> None:
 
 
 def test_a_request_that_waits_for_the_budget_takes_no_memory_yet() -> None:
-    """Nine bytes each from some clients, or large requests of many at once, took as much as they announced."""
+    """Otherwise nine bytes from a client would allocate the whole announced size."""
     budget = WeightedSemaphore(300_000)
     holder = Connection(budget)
     holder.receive(frame(200_000))
@@ -112,7 +112,7 @@ def test_waiters_are_served_in_order_and_a_small_one_does_not_overtake() -> None
     assert not small.state.wants_bytes
 
 
-def test_a_connection_that_goes_away_gives_back_what_it_held() -> None:
+def test_closed_connection_releases_its_budget() -> None:
     budget = WeightedSemaphore(300_000)
     gone, waiting, next_one = Connection(budget), Connection(budget), Connection(budget)
     gone.receive(frame(200_000) + frame(10))
@@ -125,8 +125,8 @@ def test_a_connection_that_goes_away_gives_back_what_it_held() -> None:
     assert budget.used == 250_000
 
 
-def test_a_connection_that_goes_away_in_the_middle_of_a_request_gives_back_its_memory() -> None:
-    """What is left of it refers to itself, and many such clients ended the broker before the collector came."""
+def test_connection_closed_mid_request_frees_its_memory() -> None:
+    """It is in a reference cycle, so many such clients could exhaust memory before a collection."""
     budget = WeightedSemaphore(100_000_000)
     gone = [Connection(budget) for _ in range(5)]
     tracemalloc.start()
@@ -142,7 +142,7 @@ def test_a_connection_that_goes_away_in_the_middle_of_a_request_gives_back_its_m
     assert budget.used == 0
 
 
-def test_fetches_get_less_when_much_is_on_its_way_but_never_nothing() -> None:
+def test_fetch_budget_shrinks_to_a_floor() -> None:
     budget = ResponseBudget(1000, floor_bytes=100)
     assert budget.grant(5000) == 1000
     budget.hold(950)

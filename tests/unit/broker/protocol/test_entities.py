@@ -1,4 +1,4 @@
-"""One description of an answer, entities of every version."""
+"""Building entities of every version from one response description."""
 
 import datetime
 
@@ -58,7 +58,7 @@ def test_records_in_pieces_are_one_field() -> None:
     assert response.responses[0].partitions[0].records == b"a" * 5000 + b"b" * 10
 
 
-def test_a_name_that_no_version_has_is_a_mistake() -> None:
+def test_unknown_field_name_raises() -> None:
     schema = load_response_schema(ApiKey.HEARTBEAT, 1)
     with pytest.raises(KeyError, match="eror_code"):
         build(schema, {"eror_code": ErrorCode.none})
@@ -82,7 +82,7 @@ def test_times_and_ids_are_converted() -> None:
 @pytest.mark.parametrize(
     "frame", [b"", b"\x00", b"\x00\x03", b"\x00\x03\x00\x0c\x00\x00", b"\x7f\xff" + bytes(20)]
 )
-def test_bytes_that_are_no_request_are_refused(frame: bytes) -> None:
+def test_malformed_request_is_rejected(frame: bytes) -> None:
     with pytest.raises(MalformedRequestError):
         decode(memoryview(frame))
 

@@ -1,4 +1,4 @@
-"""Frames out of a byte stream, however it is cut."""
+"""Framing of a byte stream, however it is split."""
 
 import struct
 
@@ -46,7 +46,7 @@ def test_a_large_frame_between_small_ones_is_received_in_place() -> None:
     assert decoder.partial_frame_bytes == 0
 
 
-def test_frames_stay_valid_while_the_decoder_goes_on() -> None:
+def test_frames_stay_valid_while_the_decoder_continues() -> None:
     decoder = FrameDecoder(1000)
     data = framed(b"first")
     decoder.buffer()[: len(data)] = data
@@ -64,7 +64,7 @@ def test_an_unacceptable_size_is_refused_before_anything_is_allocated(size: int)
     assert decoder.partial_frame_bytes == 0
 
 
-def test_the_size_of_a_frame_is_known_before_the_frame_is_there() -> None:
+def test_frame_size_is_known_before_it_completes() -> None:
     decoder = FrameDecoder(1000)
     feed(decoder, struct.pack(">i", 900) + b"x" * 10)
     assert decoder.partial_frame_bytes == 900

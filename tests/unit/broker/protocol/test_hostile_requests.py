@@ -1,4 +1,4 @@
-"""Requests that would end the process, and requests of clients that know more than this broker."""
+"""Requests that could crash the process, and requests from newer clients."""
 
 import struct
 
@@ -31,14 +31,14 @@ def test_an_array_longer_than_its_request_is_refused(frame: memoryview) -> None:
         decode(frame)
 
 
-def test_a_time_beyond_all_times_is_refused() -> None:
+def test_out_of_range_time_is_rejected() -> None:
     body = b"\0\1g" + struct.pack(">i", -1) + b"\0\0" + struct.pack(">q", 2**63 - 1) + bytes(4)
     with pytest.raises(MalformedRequestError):
         decode(request(ApiKey.OFFSET_COMMIT, 2, body))
 
 
 def test_tagged_fields_that_are_not_known_are_ignored() -> None:
-    """A version may gain tagged fields at any time; who does not know them passes over them (KIP-482)."""
+    """A version may gain tagged fields at any time; readers must skip unknown ones (KIP-482)."""
     unknown = b"\2\x21\3abc\xb0\x40\1x"
     fetch = struct.pack(">iiiibii", -1, 1, 1, 100, 0, 0, -1)
     partition = struct.pack(">iiqiqi", 5, -1, 9, -1, -1, 100) + unknown

@@ -1,4 +1,4 @@
-"""TLS of Kafka listeners under both event loops: files are replaced while the server goes on."""
+"""TLS of Kafka listeners under both event loops: files are replaced while the server runs."""
 
 import asyncio
 import ssl
@@ -101,7 +101,7 @@ async def is_let_in(port: int, context: ssl.SSLContext) -> bool:
     return answer == b"x"
 
 
-def test_new_connections_get_the_new_certificate_and_old_ones_go_on(
+def test_new_connections_get_the_new_certificate_and_old_ones_continue(
     files: Files, run: Callable[..., None]
 ) -> None:
     async def scene() -> None:
@@ -121,7 +121,7 @@ def test_new_connections_get_the_new_certificate_and_old_ones_go_on(
     run(scene())
 
 
-def test_an_authority_of_clients_is_added_and_taken_out(
+def test_client_ca_can_be_added_and_removed(
     files: Files, run: Callable[..., None], tmp_path: Path
 ) -> None:
     files.ask_for_certificates(FORMER)
@@ -150,7 +150,7 @@ def test_an_authority_of_clients_is_added_and_taken_out(
 
 
 @pytest.mark.parametrize("damage", ["half", "other key", "gone"])
-def test_files_that_do_not_fit_leave_the_former_ones_in_use(
+def test_mismatched_files_keep_previous_certificates(
     files: Files, run: Callable[..., None], damage: str
 ) -> None:
     whole = NEXT.issue()
@@ -194,9 +194,7 @@ def test_a_key_whose_password_is_not_given_is_refused_without_asking_for_it(file
 
 
 @pytest.mark.parametrize("asked", ["requested", "required"])
-def test_asking_for_certificates_that_nobody_could_show_is_refused(
-    files: Files, asked: str
-) -> None:
+def test_client_auth_without_truststore_is_rejected(files: Files, asked: str) -> None:
     files.values["ssl.client.auth"] = asked
     with pytest.raises(InvalidConfigurationError, match=r"ssl\.truststore\.location is missing"):
         files.tls()

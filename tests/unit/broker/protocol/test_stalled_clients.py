@@ -17,8 +17,8 @@ async def answer(frame: memoryview, client: Client) -> Reply | None:
     return Reply([ANSWER])
 
 
-async def test_who_stops_in_the_middle_of_a_request_does_not_hold_up_the_others() -> None:
-    """A few hundred producers that lost their network kept the whole budget, and all others waiting, for ten minutes."""
+async def test_stalled_request_does_not_block_other_clients() -> None:
+    """Otherwise a few hundred disconnected producers could hold the whole budget for ten minutes."""
     budget = WeightedSemaphore(BUDGET_BYTES)
     server = KafkaServer(
         answer,

@@ -1,4 +1,4 @@
-"""Large answers leave in slices, and no connection has two turns while another waits."""
+"""Large responses are written in slices, round robin between connections."""
 
 import asyncio
 
@@ -21,7 +21,7 @@ def test_slices_are_the_buffers_in_order_and_none_is_too_large(
     assert all(size <= max_bytes for size in sizes)
 
 
-async def test_one_turn_is_given_in_each_pass_of_the_loop_in_order_of_asking() -> None:
+async def test_one_turn_per_loop_iteration_in_fifo_order() -> None:
     turns = WriteScheduler()
     passes = 0
     taken: list[tuple[str, int]] = []
@@ -45,7 +45,7 @@ async def test_one_turn_is_given_in_each_pass_of_the_loop_in_order_of_asking() -
     assert [name for name, _ in taken] == ["a", "a", "b", "c", "a", "b", "c", "a"]
 
 
-async def test_who_gave_up_is_passed_over() -> None:
+async def test_cancelled_waiter_is_skipped() -> None:
     turns = WriteScheduler()
     async with asyncio.timeout(60), asyncio.TaskGroup() as group:
         group.create_task(turns.next())

@@ -1,4 +1,4 @@
-"""Several segments of one partition on their way at once, committed in offset order (SR-16, SR-22)."""
+"""Concurrent uploads of one partition commit in offset order (SR-16, SR-22)."""
 
 import asyncio
 from collections.abc import Callable
@@ -56,7 +56,7 @@ def of_segment(start_offset: int, world: TaskWorld) -> Callable[..., bool]:
 
 
 async def test_uploads_overlap_and_commits_follow_the_order_of_offsets(world: TaskWorld) -> None:
-    """SR-16: whatever ends first, what metadata has finished and what the broker is told has no hole."""
+    """SR-16: in any completion order, neither metadata nor the broker sees a gap."""
     log, uploads = rolled(world, 6), GatedUploads(world.broker)
     run = copying(world)
     await uploads.until(0, 100, 200)
@@ -78,8 +78,8 @@ async def test_uploads_overlap_and_commits_follow_the_order_of_offsets(world: Ta
     assert await world.nothing_dangles()
 
 
-async def test_what_waits_for_an_older_copy_is_bounded(world: TaskWorld) -> None:
-    """One upload that does not end keeps no more than twice as many segments from being committed."""
+async def test_uncommitted_copies_are_bounded(world: TaskWorld) -> None:
+    """A hanging upload blocks at most twice the concurrency limit of segments."""
     rolled(world, 12)
     uploads = GatedUploads(world.broker)
     run = copying(world)
@@ -97,10 +97,10 @@ async def test_what_waits_for_an_older_copy_is_bounded(world: TaskWorld) -> None
     assert len((await run).actions) == 12
 
 
-async def test_a_copy_that_fails_takes_those_behind_it_back_and_not_those_before(
+async def test_failed_copy_rolls_back_only_later_copies(
     world: TaskWorld,
 ) -> None:
-    """What is older is committed, what is newer is never seen; the next run tries one before it takes several again."""
+    """Older copies commit and newer ones stay invisible; the next run starts with a single copy."""
     log, uploads = rolled(world, 7), GatedUploads(world.broker)
     run = copying(world)
     await uploads.until(0, 100, 200)
@@ -130,7 +130,7 @@ async def test_a_copy_that_fails_takes_those_behind_it_back_and_not_those_before
     assert await world.nothing_dangles()
 
 
-async def test_the_oldest_failure_is_what_the_run_failed_with(world: TaskWorld) -> None:
+async def test_run_reports_oldest_failure(world: TaskWorld) -> None:
     rolled(world, 3)
     uploads = GatedUploads(world.broker)
     run = copying(world)
@@ -145,10 +145,10 @@ async def test_the_oldest_failure_is_what_the_run_failed_with(world: TaskWorld) 
 
 
 @pytest.mark.parametrize("after", [False, True], ids=["lost", "only its answer lost"])
-async def test_what_is_stored_behind_a_commit_of_unknown_end_is_kept_for_the_next_run(
+async def test_uploads_after_unknown_commit_are_kept_for_next_run(
     world: TaskWorld, after: bool
 ) -> None:
-    """An outage of metadata costs no upload twice."""
+    """A metadata outage causes no repeated upload."""
     log = rolled(world, 3)
     world.faults.inject(
         "update_remote_log_segment_metadata",
@@ -168,10 +168,10 @@ async def test_what_is_stored_behind_a_commit_of_unknown_end_is_kept_for_the_nex
     assert await world.nothing_dangles()
 
 
-async def test_what_was_kept_goes_when_the_copy_before_it_is_refused_for_good(
+async def test_kept_uploads_are_deleted_if_predecessor_is_rejected(
     world: TaskWorld,
 ) -> None:
-    """Otherwise the next run would commit behind a hole."""
+    """Otherwise the next run would commit after a gap."""
     rolled(world, 3)
     fault = Fault(times=1000, when=of_segment(0, world))
     world.faults.inject("update_remote_log_segment_metadata", fault)
@@ -189,10 +189,10 @@ async def test_what_was_kept_goes_when_the_copy_before_it_is_refused_for_good(
     assert await world.nothing_dangles()
 
 
-async def test_a_fence_between_two_commits_leaves_the_first_and_nothing_behind_it(
+async def test_fencing_between_commits_keeps_only_the_first(
     world: TaskWorld,
 ) -> None:
-    """SR-22: what is committed before the new leader's epoch is known counts, the rest is taken back."""
+    """SR-22: commits before the new leader epoch count, and the rest are rolled back."""
     log, uploads = rolled(world, 4), GatedUploads(world.broker)
     run = copying(world)
     await uploads.until(0, 100, 200)
@@ -219,7 +219,9 @@ async def test_a_fence_between_two_commits_leaves_the_first_and_nothing_behind_i
 async def test_records_deleted_under_the_copies_are_deleted_remotely_afterwards(
     world: TaskWorld,
 ) -> None:
-    """SR-25: the log start moves past what is on its way; the copies end in order, and the expiration removes them."""
+    """SR-25: the log start moves past the copies in flight; the copies end in order, and the
+    expiration removes them.
+    """
     log, uploads = rolled(world, 4), GatedUploads(world.broker)
     run = copying(world)
     await uploads.until(0, 100, 200)
@@ -234,7 +236,7 @@ async def test_records_deleted_under_the_copies_are_deleted_remotely_afterwards(
     assert await world.nothing_dangles()
 
 
-async def test_retention_stops_at_the_oldest_copy_that_is_under_way(world: TaskWorld) -> None:
+async def test_retention_stops_at_the_oldest_copy_that_is_in_flight(world: TaskWorld) -> None:
     """Also when newer ones are stored already."""
     log, uploads = rolled(world, 3), GatedUploads(world.broker)
     world.announce(0, TopicConfig(retention_ms=0))
@@ -281,7 +283,7 @@ async def test_a_run_cancelled_with_copies_in_every_state_leaves_them_to_the_nex
     assert await world.nothing_dangles()
 
 
-async def test_what_a_stopped_manager_had_under_way_is_found_by_the_next_one(
+async def test_next_manager_resolves_copies_of_stopped_one(
     world: TaskWorld,
 ) -> None:
     """Several dangling copies, stored or not, go when the next manager begins."""
@@ -307,10 +309,10 @@ async def test_what_a_stopped_manager_had_under_way_is_found_by_the_next_one(
     assert await world.nothing_dangles()
 
 
-async def test_the_quota_is_booked_for_every_copy_and_ends_a_run_with_copies_under_way(
+async def test_quota_is_charged_per_copy_and_ends_the_run(
     world: TaskWorld,
 ) -> None:
-    """KIP-956: several at once are no way around it."""
+    """KIP-956: concurrency does not bypass the quota."""
     world.leading()
     world.roll(world.broker.logs[TIP], 4)
     size_bytes = world.broker.logs[TIP].segments[0].size_bytes
@@ -327,7 +329,7 @@ async def test_the_quota_is_booked_for_every_copy_and_ends_a_run_with_copies_und
     assert outcome.retry_in_s == pytest.approx(0.33, abs=0.05)
 
 
-async def test_a_run_has_one_upload_as_long_as_its_broker_has_no_place_to_spare(
+async def test_run_has_one_upload_without_spare_broker_slots(
     world: TaskWorld,
 ) -> None:
     rolled(world, 6)
@@ -352,7 +354,7 @@ async def test_a_run_has_one_upload_as_long_as_its_broker_has_no_place_to_spare(
     assert world.uploads.lent() == 0
 
 
-async def test_why_tells_an_upload_from_a_segment_that_waits_for_an_older_one(
+async def test_why_distinguishes_uploading_from_waiting(
     world: TaskWorld,
 ) -> None:
     rolled(world, 5)
@@ -379,8 +381,8 @@ async def test_why_tells_an_upload_from_a_segment_that_waits_for_an_older_one(
     assert world.registry.require(TIP).work.stored == {}
 
 
-async def test_the_setting_of_one_uploads_one_after_the_other(world: TaskWorld) -> None:
-    """The next upload goes on while the last one is committed, and no third one begins."""
+async def test_limit_of_one_uploads_sequentially(world: TaskWorld) -> None:
+    """The next upload overlaps the previous commit, but no third one starts."""
     world.segments_at_once = 1
     world.restart()
     rolled(world, 4)
@@ -394,7 +396,7 @@ async def test_the_setting_of_one_uploads_one_after_the_other(world: TaskWorld) 
     assert [start for start, _ in await world.finished()] == [0, 100, 200, 300]
 
 
-async def test_a_broker_that_is_not_told_ends_the_run_and_what_is_committed_stays(
+async def test_failed_broker_notification_ends_run_and_keeps_commits(
     world: TaskWorld,
 ) -> None:
     log = rolled(world, 6)

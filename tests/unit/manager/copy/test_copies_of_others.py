@@ -1,7 +1,7 @@
-"""A copy that somebody else finishes while it is being taken for abandoned is data, and stays (SR-16, SR-22).
+"""A copy that finishes while another manager judges it abandoned is kept (SR-16, SR-22).
 
-A manager meets copies that are not its own: of a manager that its broker left, or of a run that goes on while its broker registers
-anew. It cannot know whether they will be finished.
+A manager can find copies started by its broker's previous manager, or under a previous
+registration. It cannot know whether they will finish.
 """
 
 import asyncio
@@ -32,14 +32,14 @@ class HeldUpload:
 
 
 def _drop_what_is_remote(world: TaskWorld) -> None:
-    """Local retention, at once: what the broker believes to be remote goes."""
+    """Applies local retention up to the broker's highest remote offset."""
     log = world.broker.logs[TIP]
     log.segments = [each for each in log.segments if each.end_offset > log.highest_remote_offset]
     log.local_log_start_offset = max(log.local_log_start_offset, log.highest_remote_offset + 1)
 
 
-async def test_a_copy_that_ends_after_its_broker_registered_anew_is_kept(world: TaskWorld) -> None:
-    """The run goes on for the old registration, and the new one finds its copy begun."""
+async def test_a_copy_that_ends_after_its_broker_registered_again_is_kept(world: TaskWorld) -> None:
+    """The run continues under the old registration, and the new one finds its started copy."""
     log = world.leading()
     world.roll(log, 2)
     world.broker.upload = held = HeldUpload(world.upload)
@@ -57,7 +57,7 @@ async def test_a_copy_that_ends_after_its_broker_registered_anew_is_kept(world: 
     assert await world.nothing_dangles()
 
 
-async def test_a_copy_that_another_manager_finishes_before_it_is_taken_back_is_kept(
+async def test_a_copy_that_another_manager_finishes_before_it_is_rolled_back_is_kept(
     world: TaskWorld,
 ) -> None:
     log = world.leading()
@@ -81,7 +81,7 @@ async def test_a_copy_that_another_manager_finishes_before_it_is_taken_back_is_k
 async def test_an_old_copy_that_is_finished_after_retention_was_planned_is_kept(
     world: TaskWorld,
 ) -> None:
-    """Metadata was away for longer than an upload may take, and both managers come back to it at the same time."""
+    """Metadata was unavailable for longer than an upload may take, and both managers resume at the same time."""
     log = world.leading()
     world.roll(log, 2)
     first = world.copy_task
@@ -118,7 +118,7 @@ def _and_then(
     return slowly
 
 
-async def test_what_another_manager_copied_meanwhile_is_caught_up_with(world: TaskWorld) -> None:
+async def test_manager_catches_up_with_anothers_copies(world: TaskWorld) -> None:
     """Otherwise the gap that local retention leaves would defer every copy of this leader epoch (SR-20)."""
     log = world.leading()
     world.roll(log, 1)

@@ -41,7 +41,7 @@ def test_candidates_reach_from_the_floor_segment_to_the_last_stable_offset(
     assert [segment.base_offset for segment in found] == chosen
 
 
-async def test_rolled_segments_are_copied_in_order_and_the_broker_is_told(
+async def test_rolled_segments_are_copied_in_order_and_the_broker_is_notified(
     world: TaskWorld,
 ) -> None:
     """SR-16: STARTED, upload, FINISHED with custom metadata, then the broker's highest remote offset."""
@@ -66,7 +66,7 @@ async def test_a_second_run_copies_only_what_is_new(world: TaskWorld) -> None:
     assert (await world.copy()).actions == ()
 
 
-async def test_a_run_copies_a_few_segments_and_then_lets_others_have_their_turn(
+async def test_run_yields_after_a_few_segments(
     world: TaskWorld,
 ) -> None:
     """A backlog drains without starving other partitions."""
@@ -140,7 +140,7 @@ async def test_an_unclean_election_copies_again_from_where_the_epoch_was_cut(
     assert world.registry.require(TIP).work.copied_offset == 399
 
 
-async def test_a_new_leader_goes_on_after_what_its_lineage_has_remotely(world: TaskWorld) -> None:
+async def test_new_leader_resumes_after_highest_remote_offset(world: TaskWorld) -> None:
     """A restart or a leader change loses nothing: the highest offset is looked up again."""
     log = world.leading()
     world.roll(log, 2)
@@ -154,7 +154,7 @@ async def test_a_new_leader_goes_on_after_what_its_lineage_has_remotely(world: T
     assert [a.segment.start_offset for a in outcome.actions] == [200]
 
 
-async def test_a_broker_that_forgot_the_highest_remote_offset_is_told_again(
+async def test_a_broker_that_forgot_the_highest_remote_offset_is_notified_again(
     world: TaskWorld,
 ) -> None:
     log = world.leading()

@@ -1,4 +1,4 @@
-"""Copies that fail at any step, or whose answers get lost (SR-16)."""
+"""Copies that fail at any step, or whose responses are lost (SR-16)."""
 
 import asyncio
 from collections.abc import Callable
@@ -60,7 +60,7 @@ async def test_a_failed_upload_leaves_nothing_behind_and_is_tried_again_under_a_
     assert len({each.segment_id for each in world.broker.uploads}) == 2
 
 
-async def test_an_upload_refused_for_good_is_cleaned_up_at_once(world: TaskWorld) -> None:
+async def test_permanently_rejected_upload_is_cleaned_up_at_once(world: TaskWorld) -> None:
     log = world.leading()
     world.roll(log, 1)
     world.broker.faults.inject("copy_segment", Fault(CorruptRecordError("bad batch")))
@@ -69,8 +69,8 @@ async def test_an_upload_refused_for_good_is_cleaned_up_at_once(world: TaskWorld
     assert await world.listed() == []
 
 
-async def test_an_upload_whose_answer_got_lost_is_deleted_twice(world: TaskWorld) -> None:
-    """The upload may still be writing when it is taken back: the next expiration deletes once more."""
+async def test_upload_with_lost_response_is_deleted_twice(world: TaskWorld) -> None:
+    """The upload may still be writing when it is rolled back: the next expiration deletes once more."""
     log = world.leading()
     world.roll(log, 1)
     world.broker.faults.inject("copy_segment", Fault(DeadlineExceededError("lost"), after=True))
@@ -103,7 +103,7 @@ async def test_a_start_that_cannot_be_recorded_is_not_uploaded(
     assert await world.nothing_dangles()
 
 
-async def test_a_lost_answer_to_finished_is_asked_again_within_the_run(world: TaskWorld) -> None:
+async def test_lost_commit_response_is_retried_within_run(world: TaskWorld) -> None:
     log = world.leading()
     world.roll(log, 1)
     world.faults.inject(
@@ -115,7 +115,7 @@ async def test_a_lost_answer_to_finished_is_asked_again_within_the_run(world: Ta
 
 
 @pytest.mark.parametrize("after", [False, True])
-async def test_a_copy_whose_end_is_unknown_keeps_its_objects_and_is_finished_by_the_next_run(
+async def test_a_copy_whose_outcome_is_unknown_keeps_its_objects_and_is_finished_by_the_next_run(
     world: TaskWorld, after: bool
 ) -> None:
     """Objects of a segment that may be finished are never deleted."""
@@ -137,7 +137,7 @@ async def test_a_copy_whose_end_is_unknown_keeps_its_objects_and_is_finished_by_
 
 
 @pytest.mark.parametrize("step", [DELETE_STARTED, DELETE_FINISHED])
-async def test_a_clean_up_that_fails_is_ended_later(
+async def test_failed_cleanup_is_completed_later(
     world: TaskWorld, step: RemoteLogSegmentState
 ) -> None:
     """Half-copies are retried until they are gone."""
@@ -168,7 +168,7 @@ async def test_objects_that_cannot_be_deleted_do_not_stop_the_copies(world: Task
     assert await world.nothing_dangles()
 
 
-async def test_a_run_cancelled_during_an_upload_is_taken_back_by_the_next_one(
+async def test_a_run_cancelled_during_an_upload_is_rolled_back_by_the_next_one(
     world: TaskWorld,
 ) -> None:
     """The run's deadline cancels it wherever it is."""
@@ -192,7 +192,7 @@ async def test_a_run_cancelled_during_an_upload_is_taken_back_by_the_next_one(
     assert await world.nothing_dangles()
 
 
-async def test_custom_metadata_that_is_too_large_takes_the_copy_back(world: TaskWorld) -> None:
+async def test_oversized_custom_metadata_rolls_back_copy(world: TaskWorld) -> None:
     log = world.leading()
     world.roll(log, 1)
 
@@ -207,7 +207,7 @@ async def test_custom_metadata_that_is_too_large_takes_the_copy_back(world: Task
     assert world.storage.segment_ids == frozenset()
 
 
-async def test_an_invalid_transition_while_taking_back_deletes_the_objects_anyway(
+async def test_an_invalid_transition_during_rollback_deletes_the_objects_anyway(
     world: TaskWorld,
 ) -> None:
     log: SimulatedLog = world.leading()
@@ -225,10 +225,10 @@ async def test_an_invalid_transition_while_taking_back_deletes_the_objects_anywa
     assert world.storage.segment_ids == frozenset()
 
 
-async def test_what_a_disabled_copy_left_open_is_ended_by_the_expiration(
+async def test_expiration_resolves_open_copy_after_copying_is_disabled(
     world: TaskWorld,
 ) -> None:
-    """Otherwise retention would stop at it for ever."""
+    """Otherwise retention would stop at it indefinitely."""
     log = world.leading()
     world.roll(log, 1)
     world.faults.inject(

@@ -1,4 +1,4 @@
-"""Copies while leadership moves, managers die, or partitions go (SR-16, SR-22)."""
+"""Copies while leadership moves, managers die, or partitions are deleted (SR-16, SR-22)."""
 
 from collections.abc import Callable
 
@@ -30,7 +30,7 @@ def to_state(state: RemoteLogSegmentState) -> Callable[..., bool]:
     return matches
 
 
-async def test_a_fenced_copy_is_taken_back_and_the_partition_waits_for_its_leader(
+async def test_a_fenced_copy_is_rolled_back_and_the_partition_waits_for_its_leader(
     world: TaskWorld,
 ) -> None:
     """SR-22: a zombie leader cannot finish a copy; its objects go."""
@@ -57,10 +57,10 @@ async def test_a_fenced_copy_is_taken_back_and_the_partition_waits_for_its_leade
     assert await world.finished() == [(0, 99), (100, 199)]
 
 
-async def test_a_fence_after_a_finished_that_went_through_keeps_the_segment(
+async def test_fencing_after_successful_commit_keeps_segment(
     world: TaskWorld,
 ) -> None:
-    """The history decides what an attempt without answer did."""
+    """The history shows the outcome of an attempt whose response was lost."""
     log = world.leading()
     world.roll(log, 1)
     world.faults.inject(
@@ -93,7 +93,7 @@ async def test_copies_in_flight_complete_when_leadership_moves(world: TaskWorld)
 
 
 @pytest.mark.parametrize("epoch", [0, 1], ids=["manager killed", "broker killed too"])
-async def test_a_copy_left_by_a_dead_manager_goes_with_the_next_run(
+async def test_a_copy_left_by_a_dead_manager_is_deleted_by_the_next_run(
     world: TaskWorld, epoch: int
 ) -> None:
     """Kill -9 during a copy leaves no orphan behind the next run of the tasks."""
@@ -116,10 +116,12 @@ async def test_a_copy_left_by_a_dead_manager_goes_with_the_next_run(
     assert await world.nothing_dangles()
 
 
-async def test_a_manager_whose_copy_is_taken_back_by_another_loses_that_copy_only(
+async def test_a_manager_whose_copy_is_rolled_back_by_another_loses_that_copy_only(
     world: TaskWorld,
 ) -> None:
-    """Two managers on one partition by accident: the copy of the first is refused, its objects go, nothing else is harmed."""
+    """Two managers on one partition by accident: the copy of the first is refused, its objects are
+    deleted, nothing else is harmed.
+    """
     log = world.leading()
     world.roll(log, 1)
     first = world.copy_task
@@ -154,7 +156,7 @@ async def test_a_partition_deleted_during_a_copy_leaves_no_objects(world: TaskWo
     assert world.storage.segment_ids == frozenset()
 
 
-async def test_a_broker_that_does_not_lead_is_not_worked_for(world: TaskWorld) -> None:
+async def test_nothing_is_copied_for_non_leader(world: TaskWorld) -> None:
     """An announcement that comes before the broker's own view is only early: the next run tries again."""
     log = world.leading(epoch=1)
     world.roll(log, 1)

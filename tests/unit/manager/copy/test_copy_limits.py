@@ -1,4 +1,4 @@
-"""What keeps copies back: quota, settings, offsets that contradict each other (SR-16, SR-20)."""
+"""Limits on copying: quota, settings and offset constraints (SR-16, SR-20)."""
 
 import pytest
 from aquifer_core.backoff import Backoff
@@ -64,7 +64,7 @@ def tips(count: int) -> list[TaskKey]:
     return [TaskKey(partition(number=number), TaskType.COPY) for number in range(count)]
 
 
-async def test_turns_come_in_the_order_in_which_they_were_asked_for() -> None:
+async def test_quota_turns_are_fifo() -> None:
     clock = HastyClock()
     turns = CopyThrottle(
         ByteQuota(100, reason=ErrorReason.COPY_QUOTA, clock=clock, window_s=1.0), clock=clock
@@ -79,7 +79,7 @@ async def test_turns_come_in_the_order_in_which_they_were_asked_for() -> None:
     assert turns.wait_s(keys[1], 300) == pytest.approx(8.51), "the next turn is the last one"
 
 
-async def test_a_turn_that_is_not_used_is_given_back() -> None:
+async def test_unused_turn_is_refunded() -> None:
     clock = HastyClock()
     turns = CopyThrottle(
         ByteQuota(100, reason=ErrorReason.COPY_QUOTA, clock=clock, window_s=1.0), clock=clock
@@ -91,8 +91,8 @@ async def test_a_turn_that_is_not_used_is_given_back() -> None:
     assert turns.wait_s(last, 100) == 0.0
 
 
-async def test_whoever_waits_for_the_quota_holds_no_place(world: TaskWorld) -> None:
-    """Its place at the broker and its slot of the lane are free for others, and `why` tells what it waits for."""
+async def test_task_waiting_for_quota_holds_no_slot(world: TaskWorld) -> None:
+    """Its upload slot and lane slot are free for others, and `why` reports the wait."""
     world.copy_bytes_per_second = 10
     world.restart()
     log = world.leading()

@@ -1,4 +1,4 @@
-"""A partition that is far behind uses what others leave, and takes nothing from them (SR-18)."""
+"""A lagging partition uses spare capacity without starving others (SR-18)."""
 
 import asyncio
 from collections import Counter
@@ -34,7 +34,7 @@ AT_ONCE = 3
 
 
 class Rounds:
-    """A manager's parts over one broker whose uploads end all together, when told to."""
+    """A manager over one broker whose uploads complete together, on request."""
 
     def __init__(self, **settings: int) -> None:
         self.clock = SteppedClock()
@@ -108,7 +108,7 @@ async def until(condition: Callable[[], bool]) -> None:
 async def test_a_partition_far_behind_does_not_starve_twenty_others(
     slots: int, per_broker: int
 ) -> None:
-    """It has several uploads while nobody else waits, one like everybody while others do, and several again."""
+    """It gets several uploads only while no other partition is waiting."""
     places = min(slots, per_broker)
     async with rounds(thread_pool_size=slots, copy_runs_per_broker=per_broker) as world:
         world.announce(BEHIND, 100)
@@ -139,8 +139,8 @@ async def test_a_partition_far_behind_does_not_starve_twenty_others(
     assert world.done[BEHIND] == 100
 
 
-async def test_whoever_comes_late_gets_the_next_place_that_is_free() -> None:
-    """All places are taken by further uploads of one partition; another one waits for a single upload."""
+async def test_late_partition_gets_next_free_slot() -> None:
+    """All slots are taken by further uploads of one partition; another one waits for a single upload."""
     async with rounds(thread_pool_size=3, copy_runs_per_broker=3) as world:
         world.announce(BEHIND, 100)
         await until(lambda: world.under_way()[BEHIND] == 3)

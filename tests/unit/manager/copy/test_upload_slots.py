@@ -1,4 +1,4 @@
-"""Uploads of one broker have so many places, and one that stands still lends its slot of the lane (SR-18)."""
+"""Uploads are limited per broker, and a stalled one lends its lane slot (SR-18)."""
 
 import asyncio
 from collections import Counter
@@ -18,7 +18,7 @@ LANE = 4
 
 
 class Uploads:
-    """Copy runs of a few brokers: those of `frozen` brokers send nothing until they are let go."""
+    """Copy runs of a few brokers: those of `frozen` brokers send nothing until they are released."""
 
     def __init__(self, clock: Clock, *, per_broker: int) -> None:
         self.slots = UploadSlots(
@@ -91,7 +91,7 @@ async def test_copies_of_a_frozen_broker_do_not_hold_all_slots() -> None:
     async with scheduling(clock, uploads) as scheduler:
         for key in (*keys("frozen", 20), *keys("well", 20)):
             scheduler.add(key)
-        # Three of the four slots hang; the fourth serves everybody else.
+        # Three of the four slots hang; the fourth serves the other brokers.
         await until(lambda: uploads.done["well"] == 20)
         assert uploads.most["frozen"] == 3
         assert uploads.done["frozen"] == 0
@@ -100,7 +100,7 @@ async def test_copies_of_a_frozen_broker_do_not_hold_all_slots() -> None:
         assert uploads.most["frozen"] == 3
 
 
-async def test_a_lane_full_of_uploads_that_stand_still_serves_others_after_a_moment() -> None:
+async def test_lane_full_of_stalled_uploads_serves_others() -> None:
     clock = SteppedClock()
     uploads = Uploads(clock, per_broker=LANE)
     uploads.frozen.add("frozen")
@@ -119,7 +119,7 @@ async def test_a_lane_full_of_uploads_that_stand_still_serves_others_after_a_mom
         assert uploads.slots.stalled() == 0
 
 
-async def test_an_upload_that_moves_again_takes_its_slot_back() -> None:
+async def test_resumed_upload_reclaims_its_slot() -> None:
     clock = SteppedClock()
     slots = UploadSlots(per_broker=1, stalled_after_s=STALLED_AFTER_S, clock=clock)
     changes: list[int] = []
@@ -140,7 +140,7 @@ async def test_an_upload_that_moves_again_takes_its_slot_back() -> None:
     assert changes == [1, 0, 1, 0]
 
 
-async def test_a_run_that_is_asked_for_waits_for_a_place_and_answers_its_own_result() -> None:
+async def test_requested_run_waits_for_slot_and_returns_own_result() -> None:
     clock = SteppedClock()
     uploads = Uploads(clock, per_broker=1)
     uploads.frozen.add("frozen")
@@ -161,7 +161,7 @@ async def test_a_run_that_is_asked_for_waits_for_a_place_and_answers_its_own_res
         assert not state.deferred
 
 
-async def test_a_further_place_is_given_only_while_nobody_waits_for_one() -> None:
+async def test_extra_slot_is_granted_only_without_waiters() -> None:
     clock = SteppedClock()
     slots = UploadSlots(per_broker=3, stalled_after_s=STALLED_AFTER_S, clock=clock)
     called: list[TaskKey] = []

@@ -1,4 +1,4 @@
-"""Why a segment is still local, not yet deleted or unreadable: each answer from a state that is really so."""
+"""Why a segment is still local, not yet deleted or unreadable: each reason is derived from real state."""
 
 from contextlib import suppress
 from dataclasses import replace
@@ -45,7 +45,7 @@ def rolled(world: TaskWorld, count: int = 3, **config: Any) -> SimulatedLog:
     return log
 
 
-def test_the_contract_has_the_same_answers() -> None:
+def test_reasons_match_the_proto() -> None:
     names = {name.removeprefix("WHY_REASON_") for name, _ in pb.WhyReason.items()} - {"UNSPECIFIED"}
     assert names == {each.value for each in WhyReason}
     questions = {name: value for name, value in pb.WhyQuestion.items() if value}
@@ -71,7 +71,7 @@ async def test_only_rolled_and_stable_segments_are_copied(world: TaskWorld) -> N
         ({"remote_log_copy_disable": True}, WhyReason.COPY_DISABLED),
     ],
 )
-async def test_a_topic_may_not_be_copied(
+async def test_topic_settings_prevent_copying(
     world: TaskWorld, config: dict[str, bool], expected: WhyReason
 ) -> None:
     rolled(world, **config)
@@ -90,7 +90,7 @@ async def test_a_copy_waits_for_its_turn(world: TaskWorld) -> None:
     assert await reason(world, LOCAL, 10) is WhyReason.LEADER_FENCED
 
 
-async def test_a_copy_that_fails_says_since_when_and_how(world: TaskWorld) -> None:
+async def test_failing_copy_reports_duration_and_error(world: TaskWorld) -> None:
     rolled(world)
     world.broker.faults.inject("copy_segment", Fault(times=100))
     async with world.scheduler:
@@ -108,7 +108,7 @@ async def test_a_copy_that_fails_says_since_when_and_how(world: TaskWorld) -> No
     assert answer.for_ms >= 60_000
 
 
-async def test_a_copy_under_way_and_one_that_is_not_confirmed(world: TaskWorld) -> None:
+async def test_copy_in_flight_and_unconfirmed_copy(world: TaskWorld) -> None:
     rolled(world)
     seen: list[WhyReason] = []
     upload = world.broker.upload
@@ -132,7 +132,7 @@ async def test_a_copy_under_way_and_one_that_is_not_confirmed(world: TaskWorld) 
 
 
 @pytest.mark.parametrize("trouble", ["metadata is down", "paused"])
-async def test_a_copy_under_way_is_seen_whatever_else_is_so(world: TaskWorld, trouble: str) -> None:
+async def test_copy_in_flight_takes_precedence(world: TaskWorld, trouble: str) -> None:
     rolled(world)
     world.scheduler.add(COPY)
     seen: list[WhyReason] = []
@@ -157,7 +157,7 @@ async def test_a_copy_under_way_is_seen_whatever_else_is_so(world: TaskWorld, tr
     assert set(seen) == {WhyReason.COPYING}
 
 
-async def test_what_is_remote_is_kept_by_local_retention(world: TaskWorld) -> None:
+async def test_remote_segment_is_kept_by_local_retention(world: TaskWorld) -> None:
     log = rolled(world, local_retention_ms=1000, local_retention_bytes=-1)
     await world.copy()
     log.highest_remote_offset = -1
@@ -174,7 +174,7 @@ async def test_what_is_remote_is_kept_by_local_retention(world: TaskWorld) -> No
     assert await reason(world, LOCAL, 210) is WhyReason.LOCAL_RETENTION_NOT_REACHED
 
 
-async def test_a_leader_that_is_not_there(world: TaskWorld) -> None:
+async def test_missing_leader(world: TaskWorld) -> None:
     for question in (LOCAL, READ):
         assert await reason(world, question, 10) is WhyReason.LEADER_UNKNOWN
     log = rolled(world)
@@ -208,7 +208,7 @@ async def test_retention_that_has_not_been_reached(world: TaskWorld) -> None:
 
 
 async def test_retention_stops_at_an_older_segment_that_stays(world: TaskWorld) -> None:
-    """A producer's clock was in the future once: whoever waits for what came later is told so (SR-10)."""
+    """A future timestamp delays the deletion of later segments, and the explanation names it (SR-10)."""
     log = world.leading(config=TopicConfig(retention_ms=1000))
     world.roll(log, 1, timestamp_ms=START_MS + 10**9)
     world.roll(log, 2)
@@ -233,7 +233,7 @@ async def test_an_unknown_newest_record_is_not_decades_old(world: TaskWorld) -> 
     assert " 60000 ms" in answer.text
 
 
-async def test_what_a_plan_has_no_room_for_is_due_as_well(world: TaskWorld) -> None:
+async def test_segments_beyond_plan_limit_are_also_due(world: TaskWorld) -> None:
     """Metadata names the first few thousand of a large backlog."""
     rolled(world, retention_ms=0)
     await world.copy()
@@ -250,7 +250,7 @@ async def test_what_a_plan_has_no_room_for_is_due_as_well(world: TaskWorld) -> N
     ] * 2
 
 
-async def test_a_topic_that_is_no_longer_tiered_loses_what_is_remote(world: TaskWorld) -> None:
+async def test_untiered_topic_reports_remote_deletion(world: TaskWorld) -> None:
     """It may be another manager that does it."""
     rolled(world, retention_ms=0)
     await world.copy()
@@ -260,9 +260,7 @@ async def test_a_topic_that_is_no_longer_tiered_loses_what_is_remote(world: Task
 
 
 @pytest.mark.parametrize("state", ["deletion begun", "copy abandoned"])
-async def test_what_only_a_run_can_end_says_what_keeps_runs_from_coming(
-    world: TaskWorld, state: str
-) -> None:
+async def test_pending_work_reports_why_runs_are_blocked(world: TaskWorld, state: str) -> None:
     rolled(world, retention_ms=0)
     if state == "deletion begun":
         await world.copy()
@@ -300,7 +298,7 @@ async def test_a_deletion_that_fails(world: TaskWorld) -> None:
     assert await reason(world, REMOTE, 10) is WhyReason.DELETION_PENDING
 
 
-async def test_a_copy_that_nobody_works_on_goes_by_its_age(world: TaskWorld) -> None:
+async def test_dangling_copy_is_deleted_by_age(world: TaskWorld) -> None:
     log = rolled(world)
     dangling = RemoteLogSegmentMetadata(
         segment_id=RemoteLogSegmentId.generate(TIP),
@@ -327,7 +325,7 @@ async def test_a_partition_that_is_being_deleted(world: TaskWorld) -> None:
     assert await reason(world, REMOTE, 10) is WhyReason.PARTITION_DELETION
 
 
-async def test_reading_is_tried_out(world: TaskWorld) -> None:
+async def test_readability_is_checked_by_a_test_read(world: TaskWorld) -> None:
     """SR-19."""
     log = rolled(world)
     await world.copy()
@@ -359,7 +357,7 @@ async def test_reading_is_tried_out(world: TaskWorld) -> None:
     assert await reason(world, READ, 10) is WhyReason.BELOW_LOG_START
 
 
-async def test_a_hole_and_a_segment_that_goes_are_told_apart(world: TaskWorld) -> None:
+async def test_gap_and_deleting_segment_are_distinguished(world: TaskWorld) -> None:
     log = rolled(world, retention_ms=0)
     await world.copy()
     world.storage.fail("delete_log_segment_data", *[RemoteStorageUnavailableError("down")] * 9)

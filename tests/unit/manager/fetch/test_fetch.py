@@ -40,7 +40,7 @@ async def test_whole_batches_from_the_one_that_holds_the_offset(reads: Reads) ->
     assert plan.segment == segment
 
 
-async def test_a_first_batch_larger_than_allowed_comes_alone_or_not_at_all(reads: Reads) -> None:
+async def test_oversized_first_batch_is_returned_alone_or_not_at_all(reads: Reads) -> None:
     """KAFKA-19795."""
     segment = await reads.put(batch(0, value=b"x" * 1000), batch(1))
     _, data = await reads.fetch(0, max_bytes=10)
@@ -50,7 +50,7 @@ async def test_a_first_batch_larger_than_allowed_comes_alone_or_not_at_all(reads
 
 
 @pytest.mark.parametrize("min_one_batch", [True, False])
-async def test_a_hole_at_the_segments_end_leads_to_the_next_segment(
+async def test_a_gap_at_the_segments_end_leads_to_the_next_segment(
     reads: Reads, min_one_batch: bool
 ) -> None:
     """KAFKA-15388: the epoch of the next offset comes from the lineage."""
@@ -62,7 +62,7 @@ async def test_a_hole_at_the_segments_end_leads_to_the_next_segment(
     assert data == batch(10, 2, epoch=1)
 
 
-async def test_a_hole_with_nothing_remote_behind_it_says_so(reads: Reads) -> None:
+async def test_gap_at_remote_end_gives_empty_plan(reads: Reads) -> None:
     await reads.put(batch(0, 3), end_offset=9)
     plan, data = await reads.fetch(5)
     assert (plan.segment, plan.fetch_offset, data) == (None, 10, b"")
@@ -77,7 +77,7 @@ async def test_an_offset_that_is_not_remote_is_out_of_range(reads: Reads) -> Non
 
 
 @pytest.mark.parametrize("changes", [{"max_bytes": 0}, {"fetch_offset": -1}])
-async def test_senseless_requests_are_refused(reads: Reads, changes: dict[str, int]) -> None:
+async def test_invalid_requests_are_rejected(reads: Reads, changes: dict[str, int]) -> None:
     with pytest.raises(InvalidRequestError):
         await reads.service.plan(request(0, **changes), 1.0)
 
@@ -93,7 +93,7 @@ async def test_sequential_reads_ask_metadata_once(reads: Reads) -> None:
     assert reads.metadata.lookups == 3
 
 
-async def test_failures_of_the_store_are_retried_until_it_answers(reads: Reads) -> None:
+async def test_failures_of_the_store_are_retried_until_it_recovers(reads: Reads) -> None:
     """SR-19: 100 ms, doubling."""
     await reads.put(batch(0))
     reads.storage.fail("fetch_records", DOWN, DOWN, DOWN)
@@ -103,8 +103,8 @@ async def test_failures_of_the_store_are_retried_until_it_answers(reads: Reads) 
     assert reads.clock.monotonic_s() - before_s == pytest.approx(0.1 + 0.2 + 0.4)
 
 
-async def test_failures_end_with_the_store_s_error_when_time_is_up(reads: Reads) -> None:
-    """SR-19: until the caller's deadline; the answer is what went wrong, not that time was up."""
+async def test_deadline_surfaces_the_store_error(reads: Reads) -> None:
+    """SR-19: retried until the caller's deadline, then the cause is reported instead of a timeout."""
     await reads.put(batch(0))
     reads.storage.fail("fetch_records", *[DOWN] * 100)
     with pytest.raises(RemoteStorageUnavailableError, match="store down"):
@@ -129,7 +129,7 @@ class BreakingStorage(InMemoryRemoteStorageManager):
 
 
 @pytest.mark.parametrize("pieces", [0, 1, 2])
-async def test_a_read_that_breaks_off_goes_on_where_it_was(pieces: int) -> None:
+async def test_interrupted_read_resumes(pieces: int) -> None:
     reads = Reads(storage=BreakingStorage(pieces))
     await reads.put(batch(0), batch(1), batch(2))
     _, data = await reads.fetch(0)
@@ -144,10 +144,10 @@ async def test_damaged_data_is_not_retried(reads: Reads) -> None:
     assert reads.storage.calls.count("fetch_records") == 1
 
 
-async def test_a_segment_deleted_meanwhile_is_not_found_after_one_fresh_look_up(
+async def test_a_segment_deleted_meanwhile_is_not_found_after_one_fresh_lookup(
     reads: Reads,
 ) -> None:
-    """SR-23: never an empty answer."""
+    """SR-23: never an empty response."""
     segment = await reads.put(*(batch(n) for n in range(10)))
     await reads.fetch(0)
     await reads.delete(segment)
@@ -167,7 +167,7 @@ async def test_another_copy_of_a_deleted_segment_is_read_instead(reads: Reads) -
 
 
 async def test_a_full_reader_queue_refuses_at_once(reads: Reads) -> None:
-    """SR-9: with a delay after which to come back."""
+    """SR-9: with a retry delay."""
     reads = Reads(readers=1, max_pending=1)
     await reads.put(batch(0))
     started, release = asyncio.Event(), asyncio.Event()
@@ -194,7 +194,7 @@ async def test_a_full_reader_queue_refuses_at_once(reads: Reads) -> None:
     assert (reads.pool.active, reads.pool.pending, reads.pool.refused) == (0, 0, 2)
 
 
-async def test_a_reader_given_up_frees_its_place(reads: Reads) -> None:
+async def test_cancelled_reader_frees_its_slot(reads: Reads) -> None:
     reads = Reads(readers=1, max_pending=1)
     await reads.put(batch(0), batch(1))
     async with aclosing(reads.service.fetch(request(0), 5.0)) as pieces:
@@ -204,7 +204,7 @@ async def test_a_reader_given_up_frees_its_place(reads: Reads) -> None:
     assert (await reads.fetch(0))[1]
 
 
-async def test_a_spent_fetch_quota_says_when_to_come_back() -> None:
+async def test_exhausted_fetch_quota_gives_retry_delay() -> None:
     """KIP-956: what was read is charged, not what was allowed."""
     reads = Reads(bytes_per_second=100)
     await reads.put(batch(0, value=b"x" * 300), batch(1))
@@ -266,7 +266,7 @@ async def test_no_index_is_read_where_no_segment_has_a_transaction_index(reads: 
     assert "fetch_index" not in reads.storage.calls
 
 
-async def test_a_plan_near_the_end_names_what_follows_and_what_was_aborted(reads: Reads) -> None:
+async def test_plan_near_end_has_next_segment_and_aborted_transactions(reads: Reads) -> None:
     await reads.put(*(batch(n) for n in range(10)))
     following = await reads.put(batch(10), aborted=[aborted(8, 10, 11)])
     plan = await reads.service.plan(committed(9), 30.0)
@@ -347,7 +347,7 @@ async def test_aborted_transactions_are_searched_while_the_store_reads() -> None
     assert [entry.first_offset for entry in plan.aborted] == [0]
 
 
-async def test_storage_is_told_which_segment_follows_near_the_end() -> None:
+async def test_storage_gets_next_segment_hint_near_end() -> None:
     storage = MeetingStorage()
     storage.searched.set()
     reads = Reads(storage=storage)

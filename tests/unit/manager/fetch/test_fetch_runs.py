@@ -20,7 +20,7 @@ async def plan(reads: Reads, wanted: FetchRequest) -> FetchPlan:
     return await reads.service.plan(wanted, 30.0)
 
 
-async def test_one_question_to_metadata_plans_many_reads(reads: Reads) -> None:
+async def test_one_metadata_request_plans_many_reads(reads: Reads) -> None:
     segments = [await reads.put(*(batch(base + n) for n in range(10))) for base in range(0, 40, 10)]
     for wanted in (request(5, reach_bytes=FAR), committed(5, reach_bytes=FAR)):
         found = await plan(reads, wanted)
@@ -33,7 +33,7 @@ async def test_one_question_to_metadata_plans_many_reads(reads: Reads) -> None:
     assert "fetch_index" not in reads.storage.calls
 
 
-async def test_storage_is_told_what_follows_once_a_reader_nears_the_end(reads: Reads) -> None:
+async def test_storage_gets_next_segment_hint_as_reader_nears_end(reads: Reads) -> None:
     await reads.put(*(batch(n) for n in range(10)))
     second = await reads.put(batch(10), aborted=[aborted(10, 10, 11)])
     for wanted in (request(8, reach_bytes=FAR), committed(8, reach_bytes=FAR)):
@@ -49,7 +49,7 @@ async def test_a_plan_reaches_as_far_as_asked(reads: Reads) -> None:
 
 
 @pytest.mark.parametrize("epoch", [0, 1])
-async def test_where_anything_may_have_been_aborted_each_committed_read_is_planned(
+async def test_committed_reads_with_possible_aborts_are_planned_individually(
     reads: Reads, epoch: int
 ) -> None:
     """The marker of a transaction may be far behind, in another leader epoch."""
@@ -81,7 +81,7 @@ async def test_transactions_before_the_segment_do_not_matter(reads: Reads) -> No
 
 
 async def test_under_a_quota_every_read_is_planned() -> None:
-    """KIP-956: a reader must come by to be counted."""
+    """KIP-956: only reads that the manager plans can be counted."""
     reads = Reads(bytes_per_second=1 << 30)
     await reads.put(batch(0))
     await reads.put(batch(1))
@@ -97,7 +97,7 @@ async def test_an_offset_that_is_not_remote_has_no_plan(reads: Reads) -> None:
         await plan(reads, request(1, reach_bytes=FAR, fresh=True))
 
 
-async def test_a_segment_deleted_while_its_index_is_read_is_planned_anew(reads: Reads) -> None:
+async def test_a_segment_deleted_while_its_index_is_read_is_replanned(reads: Reads) -> None:
     first = await reads.put(batch(0), aborted=[aborted(0, 0, 1)])
     second = await reads.put(batch(0), aborted=[aborted(0, 0, 1)])
     await reads.storage.delete_log_segment_data(second)
@@ -107,7 +107,7 @@ async def test_a_segment_deleted_while_its_index_is_read_is_planned_anew(reads: 
     assert reads.metadata.run_lookups == 2
 
 
-async def test_a_fresh_plan_does_not_name_what_is_remembered(reads: Reads) -> None:
+async def test_fresh_plan_bypasses_cache(reads: Reads) -> None:
     first = await reads.put(batch(0))
     assert (await plan(reads, request(0))).segment == first
     await reads.delete(first)
@@ -117,14 +117,14 @@ async def test_a_fresh_plan_does_not_name_what_is_remembered(reads: Reads) -> No
 
 
 class OldMetadata(CountingMetadata):
-    """Of a version that has no runs."""
+    """A metadata version without segment runs."""
 
     async def segment_run(self, *args: object) -> SegmentRun:
         self.run_lookups += 1
         raise RunsUnsupportedError("no runs yet")
 
 
-async def test_metadata_without_runs_is_asked_the_other_questions() -> None:
+async def test_metadata_without_runs_falls_back_to_lookups() -> None:
     reads = Reads(metadata=OldMetadata())
     await reads.put(*(batch(n) for n in range(10)))
     await reads.put(*(batch(10 + n) for n in range(10)), aborted=[aborted(3, 10, 11)])

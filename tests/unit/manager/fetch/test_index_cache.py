@@ -63,7 +63,7 @@ async def test_an_index_is_fetched_once_and_survives_a_restart(
     assert files(tmp_path)[0].name == f"{0:020d}_{metadata.segment_id.id}.index"
 
 
-async def test_many_who_ask_at_once_share_one_fetch(
+async def test_concurrent_callers_share_one_fetch(
     storage: InMemoryRemoteStorageManager, tmp_path: Path
 ) -> None:
     metadata = await stored(storage)
@@ -115,7 +115,7 @@ async def test_a_file_that_cannot_be_read_is_fetched_again(
             assert await cache.index(metadata, IndexType.OFFSET) == first
 
 
-async def test_what_could_not_be_kept_takes_up_no_room(
+async def test_failed_write_leaves_no_file(
     storage: InMemoryRemoteStorageManager, tmp_path: Path
 ) -> None:
     """A full disk would stay full of half-written files that no bound counts."""
@@ -142,7 +142,7 @@ async def test_a_file_that_cannot_be_evicted_does_not_keep_others_from_being_rea
         assert len(cache) == 1
 
 
-async def test_failures_are_not_remembered(
+async def test_failures_are_not_cached(
     storage: InMemoryRemoteStorageManager, tmp_path: Path
 ) -> None:
     """One failed load does not poison the cache."""
@@ -155,7 +155,7 @@ async def test_failures_are_not_remembered(
 
 
 @pytest.mark.parametrize("limit", [{"max_bytes": 3 * OFFSET_INDEX_FILE_BYTES}, {"max_entries": 3}])
-async def test_the_least_recently_used_go_first(
+async def test_least_recently_used_are_evicted_first(
     storage: InMemoryRemoteStorageManager, tmp_path: Path, limit: dict[str, int]
 ) -> None:
     """SR-34: bounded in bytes and in entries."""
@@ -174,7 +174,7 @@ async def test_the_least_recently_used_go_first(
     assert len(files(tmp_path)) == 3
 
 
-async def test_an_index_larger_than_the_cache_is_still_answered(
+async def test_an_index_larger_than_the_cache_is_still_returned(
     storage: InMemoryRemoteStorageManager, tmp_path: Path
 ) -> None:
     metadata = await stored(storage)
@@ -204,7 +204,7 @@ async def test_a_missing_segment_is_not_an_empty_index(
 
 
 class DamagedStorage(InMemoryRemoteStorageManager):
-    """Gives out indexes cut short."""
+    """Returns truncated indexes."""
 
     async def fetch_index(self, metadata: RemoteLogSegmentMetadata, index_type: IndexType) -> bytes:
         return (await super().fetch_index(metadata, index_type))[:-3]
@@ -225,7 +225,7 @@ async def test_an_index_damaged_in_the_store_is_refused_and_not_kept(
     assert files(tmp_path) == []
 
 
-async def test_a_load_goes_on_when_the_one_who_asked_gives_up(
+async def test_load_continues_after_caller_is_cancelled(
     storage: InMemoryRemoteStorageManager, tmp_path: Path
 ) -> None:
     metadata = await stored(storage)
@@ -240,7 +240,7 @@ async def test_a_load_goes_on_when_the_one_who_asked_gives_up(
     assert storage.calls.count("fetch_index") == 1
 
 
-async def test_what_an_earlier_process_left_half_written_goes(
+async def test_partial_files_are_removed_at_start(
     storage: InMemoryRemoteStorageManager, tmp_path: Path
 ) -> None:
     directory = tmp_path / "remote-log-index-cache"

@@ -101,7 +101,7 @@ async def test_the_first_record_at_or_after_the_timestamp(
     ]
 
 
-async def test_a_batch_that_would_fill_the_memory_is_not_opened(searches: Searches) -> None:
+async def test_decompression_bomb_is_not_expanded(searches: Searches) -> None:
     """A few kilobytes from any producer may grow to gigabytes; its first offset is close enough."""
     frame = bytes(cramjam.zstd.compress(bytes(64 << 20)))
     records = [Record(offset=5 + n, timestamp_ms=TS + n, value=b"v") for n in range(3)]

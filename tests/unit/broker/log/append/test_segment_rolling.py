@@ -5,7 +5,7 @@ from fixtures.broker_logs import NOW_MS, LogWorkshop, batches_of, client_batch
 
 
 async def test_indexes_follow_kafkas_rules(workshop: LogWorkshop) -> None:
-    """No entry for the first batch; an entry once more bytes than the interval lie behind the last one."""
+    """No entry for the first batch; an entry once more bytes than the interval follow the last one."""
     batch = client_batch(2, value=b"x" * 100)
     size = len(batch)
     log = await workshop.open(LogConfig(index_interval_bytes=2 * size))

@@ -1,4 +1,4 @@
-"""A disk that fails while somebody gives up waiting for it has failed all the same."""
+"""A disk failure is detected even if the waiting caller was cancelled."""
 
 import asyncio
 import errno
@@ -14,7 +14,7 @@ from fixtures.held_disk import HeldCall
 async def flushing(
     workshop: LogWorkshop, monkeypatch: pytest.MonkeyPatch, failure: OSError
 ) -> tuple[PartitionLog, HeldCall, "asyncio.Task[None]"]:
-    """A log with a record whose flush has begun and will fail once it is let go."""
+    """A log with a record whose flush has begun and will fail once it is released."""
     log = await workshop.open()
     await log.append(client_batch(), leader_epoch=0)
     held = HeldCall(monkeypatch, "fdatasync", lambda path: path.endswith(".log"), error=failure)
@@ -26,7 +26,9 @@ async def flushing(
 async def test_a_failed_flush_that_was_cancelled_takes_the_dir_offline(
     workshop: LogWorkshop, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The kernel tells of a failed write once: the next flush would succeed, and move the recovery point past what is lost."""
+    """The kernel reports a failed write once: the next flush would succeed, and move the recovery
+    point past what is lost.
+    """
     failure = OSError(errno.EIO, "Input/output error")
     log, held, flush = await flushing(workshop, monkeypatch, failure)
 
@@ -41,7 +43,7 @@ async def test_a_failed_flush_that_was_cancelled_takes_the_dir_offline(
     assert log.recovery_point == 0
 
 
-async def test_a_failure_on_files_of_a_log_that_is_gone_is_nobodys(
+async def test_failure_on_deleted_log_is_ignored(
     workshop: LogWorkshop, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     failure = FileNotFoundError(errno.ENOENT, "No such file")
@@ -60,7 +62,7 @@ async def test_a_failure_on_files_of_a_log_that_is_gone_is_nobodys(
         await log.flush()
 
 
-async def test_a_flush_without_a_free_file_that_was_cancelled_is_no_failure_of_the_disk(
+async def test_cancelled_flush_without_descriptors_keeps_dir_online(
     workshop: LogWorkshop, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     failure = OSError(errno.EMFILE, "Too many open files")

@@ -164,7 +164,7 @@ async def test_deleting_a_log_ends_its_move(manager: LogManager, dirs: tuple[Pat
     assert again.log_end_offset == 0
 
 
-async def test_a_log_that_may_lack_records_says_so_in_its_new_log_dir(
+async def test_remote_check_marker_moves_with_the_log(
     manager: LogManager, dirs: tuple[Path, Path]
 ) -> None:
     first, second = dirs

@@ -1,4 +1,4 @@
-"""A log dir that is missing is not an empty one: what it may hold is refused until it is back, or given up by name."""
+"""Partitions that may be in a missing log dir are unavailable until it returns or is declared lost."""
 
 import shutil
 from collections.abc import Callable
@@ -66,7 +66,7 @@ def remount(log_dir: Path) -> None:
 
 
 def damage(name: str) -> Callable[[Path], None]:
-    """Make a file that says what the dir is unreadable."""
+    """Corrupt one of the dir's identity files."""
 
     def garble(log_dir: Path) -> None:
         shutil.copy(log_dir / name, log_dir.with_name("whole"))
@@ -96,7 +96,7 @@ def repair(name: str) -> Callable[[Path], None]:
     ],
 )
 @pytest.mark.parametrize("tiered", [False, True])
-async def test_what_a_missing_dir_may_hold_is_refused_until_it_is_back(
+async def test_partitions_of_missing_dir_are_unavailable_until_it_returns(
     dirs: tuple[Path, Path],
     hide: Callable[[Path], None],
     bring_back: Callable[[Path], None],
@@ -135,7 +135,7 @@ async def test_a_dir_taken_out_of_the_configuration_is_missing(dirs: tuple[Path,
         await manager.open_log(partition(1))
 
 
-async def test_a_dir_is_known_again_under_another_path(dirs: tuple[Path, Path]) -> None:
+async def test_dir_is_recognised_under_another_path(dirs: tuple[Path, Path]) -> None:
     first, second = dirs
     elsewhere = first.with_name("c")
     first.rename(elsewhere)
@@ -145,7 +145,7 @@ async def test_a_dir_is_known_again_under_another_path(dirs: tuple[Path, Path]) 
         assert (await manager.open_log(partition(9))).log_end_offset == 0
 
 
-async def test_a_dir_nobody_has_seen_may_hold_anything_that_is_not_new(tmp_path: Path) -> None:
+async def test_unseen_dir_blocks_all_but_new_partitions(tmp_path: Path) -> None:
     blocked = tmp_path / "blocked"
     blocked.write_text("a file where a directory should be")
     async with manager_of(blocked, tmp_path / "b") as manager:
@@ -159,10 +159,10 @@ async def test_a_dir_nobody_has_seen_may_hold_anything_that_is_not_new(tmp_path:
             pass
 
 
-async def test_what_a_dir_held_that_was_given_up_goes_on_without_it(
+async def test_partitions_resume_after_dir_is_declared_lost(
     dirs: tuple[Path, Path],
 ) -> None:
-    """Its path may be that of a new disk; once given up it is not taken back, whatever is in it."""
+    """A new disk may reuse its path; the lost dir itself is never accepted again."""
     first, second = dirs
     lost = id_of(first)
     unmount(first)
@@ -183,7 +183,7 @@ async def test_what_a_dir_held_that_was_given_up_goes_on_without_it(
     assert (old / "events-0").exists()
 
 
-async def test_a_disk_that_was_given_up_may_stay_broken(dirs: tuple[Path, Path]) -> None:
+async def test_lost_disk_may_stay_broken(dirs: tuple[Path, Path]) -> None:
     first, second = dirs
     lost = id_of(first)
     block(first)
@@ -192,7 +192,7 @@ async def test_a_disk_that_was_given_up_may_stay_broken(dirs: tuple[Path, Path])
             assert (await manager.open_log(partition(0))).directory.parent == second
 
 
-async def test_a_dir_that_can_be_used_cannot_be_given_up(dirs: tuple[Path, Path]) -> None:
+async def test_usable_dir_cannot_be_declared_lost(dirs: tuple[Path, Path]) -> None:
     with pytest.raises(
         InvalidConfigurationError, match=r"aquifer\.lost\.log\.dirs=.*remove the id"
     ):
@@ -230,10 +230,10 @@ async def test_a_partition_in_two_dirs_is_refused_with_both_named(
         assert (await manager.open_log(partition(0))).log_end_offset == 5
 
 
-async def test_of_two_dirs_with_a_partition_the_one_of_the_topic_counts(
+async def test_duplicate_partition_is_resolved_by_topic_id(
     dirs: tuple[Path, Path],
 ) -> None:
-    """The other is of an earlier topic of that name, deleted while its dir was away, and longer."""
+    """The other is of an earlier topic of that name, deleted while its dir was missing, and longer."""
     first, second = dirs
     block(first)
     async with manager_of(first, second) as manager:
@@ -248,7 +248,7 @@ async def test_of_two_dirs_with_a_partition_the_one_of_the_topic_counts(
     assert len(list(first.glob("events-0.*-stray"))) == 1
 
 
-async def test_copies_that_nobody_is_assigned_are_all_put_aside(dirs: tuple[Path, Path]) -> None:
+async def test_unassigned_copies_are_set_aside(dirs: tuple[Path, Path]) -> None:
     first, second = dirs
     shutil.copytree(first / "events-0", second / "events-0")
     async with manager_of(first, second) as manager:
@@ -276,7 +276,7 @@ async def moved(dirs: tuple[Path, Path], more: int) -> Path:
 
 
 @pytest.mark.parametrize("more", [0, 3])
-async def test_after_a_crash_at_the_end_of_a_move_the_log_goes_on_in_its_new_dir(
+async def test_after_a_crash_at_the_end_of_a_move_the_log_continues_in_its_new_dir(
     dirs: tuple[Path, Path], more: int
 ) -> None:
     first, second = dirs
@@ -292,8 +292,8 @@ async def test_after_a_crash_at_the_end_of_a_move_the_log_goes_on_in_its_new_dir
     assert len(list(first.glob("events-0.*-stray"))) == 1
 
 
-async def test_a_copy_that_a_failed_move_has_left_does_not_count(dirs: tuple[Path, Path]) -> None:
-    """The log went on where it was."""
+async def test_leftover_of_failed_move_is_ignored(dirs: tuple[Path, Path]) -> None:
+    """The log continued in its original dir."""
     first, second = dirs
     old = await moved(dirs, 0)
     (second / "events-0").rename(first.parent / "copy")
@@ -329,7 +329,7 @@ async def test_the_old_dir_of_a_move_does_not_serve_while_the_new_one_is_missing
         assert len(await read_values(log)) == 8
 
 
-async def test_a_topic_made_anew_does_not_wait_for_the_failed_dir_of_the_old_one(
+async def test_recreated_topic_does_not_wait_for_the_failed_dir_of_the_old_one(
     dirs: tuple[Path, Path],
 ) -> None:
     first, second = dirs
@@ -349,11 +349,11 @@ async def test_a_topic_made_anew_does_not_wait_for_the_failed_dir_of_the_old_one
 @pytest.mark.parametrize(
     "content", [b"", b"{}", b"[]", b'{"version": 2}', b'{"version":1,"dirs":{"x":"y"}}']
 )
-def test_a_damaged_list_of_dirs_is_told_from_none(content: bytes) -> None:
+def test_corrupt_dir_list_differs_from_missing_one(content: bytes) -> None:
     with pytest.raises(CorruptIndexError):
         KnownDirs.parse(content)
 
 
-def test_a_list_of_dirs_is_read_as_it_was_written() -> None:
+def test_dir_list_round_trips() -> None:
     known = KnownDirs(paths={TOPIC_ID: "/a", OTHER_ID: "/b,c"}, given_up=frozenset({OTHER_ID}))
     assert KnownDirs.parse(known.format()) == known

@@ -1,4 +1,4 @@
-"""What happens to a log while it is moved to another log dir: it is not lost, and no disk is blamed for it."""
+"""Changes during a move between log dirs are kept, and take no dir offline."""
 
 import asyncio
 import os
@@ -52,7 +52,7 @@ def _end_of_copy(monkeypatch: pytest.MonkeyPatch) -> HeldCall:
     return HeldCall(monkeypatch, "fsync", lambda path: "-future/leader-epoch" in path)
 
 
-async def test_what_changes_at_the_end_of_a_move_is_not_undone_by_it(
+async def test_changes_at_end_of_move_are_kept(
     manager: LogManager, dirs: tuple[Path, Path], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Records deleted by a client, and the topic's configuration."""
@@ -75,7 +75,7 @@ async def test_what_changes_at_the_end_of_a_move_is_not_undone_by_it(
     assert (log.directory / "leader-epoch-checkpoint").read_text().splitlines()[2] == "0 30"
 
 
-async def test_a_producer_may_repeat_what_it_sent_before_a_move(
+async def test_duplicates_are_detected_after_a_move(
     manager: LogManager, dirs: tuple[Path, Path]
 ) -> None:
     """Any of its last five batches, also those below the last roll."""
@@ -92,7 +92,7 @@ async def test_a_producer_may_repeat_what_it_sent_before_a_move(
     assert [answer.duplicate for answer in answers] == [True, True, True]
 
 
-async def test_a_flush_that_waits_for_the_end_of_a_move_blames_no_disk(
+async def test_flush_during_move_keeps_dirs_online(
     manager: LogManager, dirs: tuple[Path, Path], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     log = await manager.open_log(_TIP, _CONFIG, log_dir=dirs[0])
@@ -114,7 +114,7 @@ async def test_a_flush_that_waits_for_the_end_of_a_move_blames_no_disk(
     assert "3 5" in (dirs[1] / "events-0" / "leader-epoch-checkpoint").read_text()
 
 
-async def test_retention_during_a_move_blames_no_disk_and_does_not_end_the_move(
+async def test_retention_during_move_keeps_dirs_online_and_move_running(
     manager: LogManager, dirs: tuple[Path, Path], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     log = await manager.open_log(_TIP, _CONFIG, log_dir=dirs[0])
@@ -136,7 +136,7 @@ async def test_retention_during_a_move_blames_no_disk_and_does_not_end_the_move(
     assert await read_values(log) == [(60, b"60")]
 
 
-async def test_a_file_that_is_lost_where_a_log_was_does_not_blame_the_dir_it_moves_to(
+async def test_lost_source_file_keeps_target_dir_online(
     dirs: tuple[Path, Path],
 ) -> None:
     async with LogManager(dirs, broker_id=1, cluster_id="cluster") as manager:
@@ -184,7 +184,7 @@ async def test_a_move_that_waits_for_the_deletion_of_its_log_is_refused(
 
 
 @pytest.mark.parametrize("meanwhile", ["a move", "retention"])
-async def test_a_look_up_by_time_goes_on_when_the_log_changes_meanwhile(
+async def test_timestamp_lookup_survives_concurrent_log_change(
     manager: LogManager, dirs: tuple[Path, Path], monkeypatch: pytest.MonkeyPatch, meanwhile: str
 ) -> None:
     log = await manager.open_log(_TIP, replace(_CONFIG, index_interval_bytes=0), log_dir=dirs[0])
@@ -219,13 +219,13 @@ def _overstated(batch: bytes, max_timestamp_ms: int) -> bytes:
     return bytes(copy)
 
 
-async def test_a_crash_while_a_move_is_given_up_at_its_end_leaves_one_log(
+async def test_crash_during_move_rollback_leaves_one_log(
     manager: LogManager,
     dirs: tuple[Path, Path],
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Half of the copy under the log's own name was taken for the log, or for one of two that nobody can choose between."""
+    """A partial copy under the final name would be mistaken for the log, or be an unresolvable duplicate."""
     log = await manager.open_log(_TIP, _CONFIG, log_dir=dirs[0])
     await _append(log, 60)
     held = HeldCall(monkeypatch, "pread", lambda path: "/b/events-0/" in path)

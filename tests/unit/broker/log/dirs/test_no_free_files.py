@@ -1,4 +1,4 @@
-"""A process that may open no more files: what needs one fails for now, and no log dir is given up for it."""
+"""Descriptor exhaustion fails operations temporarily and keeps log dirs online."""
 
 import subprocess
 import sys
@@ -155,8 +155,8 @@ async def MEANWHILE(logs, log, appended):
 
 
 @pytest.mark.parametrize("what", _WORK)
-def test_a_broker_without_a_free_file_that(tmp_path: Path, what: str) -> None:
-    """Goes on when there is one again, with everything that it has confirmed, and nothing else."""
+def test_broker_recovers_from_descriptor_exhaustion(tmp_path: Path, what: str) -> None:
+    """It resumes with exactly the acknowledged records."""
     done = subprocess.run(
         [sys.executable, "-c", f"{_FRAME}{_WORK[what]}\nasyncio.run(main())", str(tmp_path)],
         capture_output=True,

@@ -1,4 +1,4 @@
-"""A topic that is deleted and made again under its name is a new log, also after a crash at the wrong moment."""
+"""A recreated topic gets a new log, even after an ill-timed crash."""
 
 import asyncio
 import shutil
@@ -46,7 +46,7 @@ async def test_the_new_log_keeps_its_records_when_the_broker_crashes_before_the_
         assert await read_values(log) == [(number, b"%d" % number) for number in range(10)]
 
 
-async def test_a_log_made_after_a_crash_does_not_begin_where_a_deleted_one_did(
+async def test_new_log_after_crash_ignores_deleted_logs_start(
     tmp_path: Path,
 ) -> None:
     async with _manager(tmp_path / "a") as manager:
@@ -64,10 +64,10 @@ async def test_a_log_made_after_a_crash_does_not_begin_where_a_deleted_one_did(
         assert (await log.append(client_batch(), leader_epoch=0)).first_offset == 0
 
 
-async def test_a_log_that_comes_back_to_a_dir_does_not_get_what_the_dir_remembers(
+async def test_recreated_log_ignores_stale_checkpoints(
     tmp_path: Path,
 ) -> None:
-    """It was moved away, then deleted and made anew where it was first."""
+    """It was moved, deleted, and recreated in its first dir."""
     first, second = tmp_path / "a", tmp_path / "b"
     async with _manager(first, second) as manager:
         old = await manager.open_log(_OLD, _CONFIG, log_dir=first)
@@ -86,8 +86,8 @@ async def test_a_log_that_comes_back_to_a_dir_does_not_get_what_the_dir_remember
         assert (log.log_start_offset, log.log_end_offset) == (0, 3)
 
 
-async def test_checkpoints_may_be_written_by_several_at_once(tmp_path: Path) -> None:
-    """By the clock, and at the end of a move: they would share temporary files, and the dir went offline."""
+async def test_concurrent_checkpoint_writes_are_safe(tmp_path: Path) -> None:
+    """The periodic write and a finishing move would share temporary files and take the dir offline."""
     async with _manager(tmp_path) as manager:
         log = await manager.open_log(_OLD, _CONFIG)
         await log.append(client_batch(50), leader_epoch=0)

@@ -33,7 +33,7 @@ async def _end(
     return await log.append(marker, leader_epoch=0, origin=AppendOrigin.COORDINATOR)
 
 
-async def test_a_repeated_batch_is_answered_with_its_first_offsets(workshop: LogWorkshop) -> None:
+async def test_duplicate_batch_returns_original_offsets(workshop: LogWorkshop) -> None:
     log = await workshop.open()
     first = [await _send(log, sequence, 10) for sequence in range(0, 50, 10)]
 
@@ -206,7 +206,7 @@ async def test_a_plain_batch_inside_a_transaction_is_refused(workshop: LogWorksh
         await _send(log, 1)
 
 
-async def test_silent_producers_are_forgotten_unless_a_transaction_is_open(
+async def test_idle_producers_expire_unless_a_transaction_is_open(
     workshop: LogWorkshop,
 ) -> None:
     log = await workshop.open()
@@ -219,7 +219,7 @@ async def test_silent_producers_are_forgotten_unless_a_transaction_is_open(
     assert [each.producer_id for each in log.active_producers()] == [2]
 
 
-async def test_truncation_takes_producer_state_back(workshop: LogWorkshop) -> None:
+async def test_truncation_rolls_back_producer_state(workshop: LogWorkshop) -> None:
     log = await workshop.open()
     for sequence in range(4):
         await _send(log, sequence)

@@ -1,4 +1,4 @@
-"""A crash while a log is loaded after a crash, and what a crash leaves of a log start: nothing is hidden or forgotten."""
+"""Crashes during log recovery, and after a change of the log start."""
 
 import shutil
 from dataclasses import replace
@@ -17,10 +17,10 @@ async def _fill(log: PartitionLog, count: int = 30) -> None:
         await log.append(client_batch(value=b"%d" % number), leader_epoch=number // 20)
 
 
-async def test_a_crash_while_segments_are_dropped_is_no_reason_to_forget_what_they_may_have_been(
+async def test_crash_while_dropping_segments_keeps_remote_check(
     workshop: LogWorkshop, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Remote storage may have the segments that recovery takes away; after the crash nothing else tells of them."""
+    """Remote storage may have the dropped segments, and only the marker records that."""
     log = await workshop.open(_CONFIG)
     await _fill(log)
     await log.flush()

@@ -1,4 +1,4 @@
-"""Damage on a disk that nobody has noticed at the last shutdown: a log is loaded all the same, up to where it is sound."""
+"""A log with undetected corruption still loads, up to its last valid batch."""
 
 from pathlib import Path
 
@@ -23,10 +23,10 @@ def _log_files(log: PartitionLog) -> list[Path]:
 
 
 @pytest.mark.parametrize("damage", ["cut short", "a bad header"])
-async def test_a_damaged_end_is_cut_off_also_after_a_clean_shutdown(
+async def test_corrupt_tail_is_truncated_even_after_clean_shutdown(
     workshop: LogWorkshop, damage: str
 ) -> None:
-    """What is appended next would be behind bytes that nobody can read over."""
+    """Otherwise new records would follow unreadable bytes."""
     log = await workshop.open(_CONFIG)
     await _fill(log)
     values = await read_values(log)
@@ -47,7 +47,7 @@ async def test_a_damaged_end_is_cut_off_also_after_a_clean_shutdown(
     assert await read_values(again) == [*values[:-1], (39, b"new")]
 
 
-async def test_damage_in_the_middle_does_not_keep_a_log_from_being_loaded(
+async def test_log_with_corrupt_middle_still_loads(
     workshop: LogWorkshop,
 ) -> None:
     """Not even when the producers' state has to be found again from the damaged segment."""
@@ -69,10 +69,10 @@ async def test_damage_in_the_middle_does_not_keep_a_log_from_being_loaded(
     assert (await again.append(following, leader_epoch=1)).first_offset == 40
 
 
-async def test_a_lost_index_does_not_cost_the_segments_behind_a_damaged_one(
+async def test_lost_index_keeps_segments_after_corrupt_one(
     workshop: LogWorkshop,
 ) -> None:
-    """They were closed well: only after a crash what follows damage may never have been written."""
+    """They were closed cleanly; only after a crash can data past the corruption be unwritten."""
     log = await workshop.open(_CONFIG)
     await _fill(log)
     await log.close()
@@ -89,7 +89,7 @@ async def test_a_lost_index_does_not_cost_the_segments_behind_a_damaged_one(
     assert offsets == [*range(4), *range(int(second.stem), 40)]
 
 
-async def test_an_offset_that_cannot_be_right_is_not_taken_after_a_crash(
+async def test_impossible_offset_is_rejected_in_recovery(
     workshop: LogWorkshop,
 ) -> None:
     """Offsets are outside the checksum of a batch."""

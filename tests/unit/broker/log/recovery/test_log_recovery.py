@@ -25,7 +25,7 @@ def _files(directory: Path, *suffixes: str) -> dict[str, bytes]:
     }
 
 
-async def test_a_clean_log_comes_back_as_it_was(workshop: LogWorkshop) -> None:
+async def test_clean_log_reloads_unchanged(workshop: LogWorkshop) -> None:
     log = await workshop.open(_CONFIG)
     await _fill(log)
     values, offsets = await read_values(log), log.offsets
@@ -87,7 +87,7 @@ async def test_the_leader_epochs_of_unflushed_records_are_found_in_the_batches(
 async def test_a_lost_leader_epoch_checkpoint_is_rebuilt_from_the_batches(
     workshop: LogWorkshop, damage: str
 ) -> None:
-    """From their headers alone: a log that was closed well is not recovered for it."""
+    """Only headers are read; a cleanly closed log needs no recovery."""
     log = await workshop.open(_CONFIG)
     await _fill(log)
     await log.close()
@@ -108,7 +108,7 @@ async def test_a_lost_leader_epoch_checkpoint_is_rebuilt_from_the_batches(
     assert _files(log.directory, ".log", ".index", ".timeindex", ".snapshot") == before
 
 
-async def test_a_tiered_log_without_its_older_epochs_says_so_until_it_has_them(
+async def test_tiered_log_reports_missing_epochs_until_completed(
     workshop: LogWorkshop,
 ) -> None:
     config = LogConfig(remote_storage_enable=True)
@@ -133,10 +133,10 @@ async def test_a_tiered_log_without_its_older_epochs_says_so_until_it_has_them(
     assert not last.lacks_leader_epochs
 
 
-async def test_a_tiered_log_that_is_begun_anew_may_lack_records_until_they_are_confirmed(
+async def test_new_tiered_log_needs_remote_check_until_confirmed(
     workshop: LogWorkshop,
 ) -> None:
-    """A crash before that changes nothing; without tiering nobody has them."""
+    """The flag survives a crash; an untiered log has nothing to check."""
     config = LogConfig(remote_storage_enable=True)
     assert not (await workshop.open(LogConfig(), name="plain-0")).may_lack_records
     assert (await workshop.open(config)).may_lack_records
@@ -160,7 +160,7 @@ async def test_a_tiered_log_that_is_begun_anew_may_lack_records_until_they_are_c
 async def test_a_tiered_log_that_loses_rolled_segments_to_damage_may_lack_records(
     workshop: LogWorkshop,
 ) -> None:
-    """A torn end does not count: what is not rolled is not remote."""
+    """A torn tail does not count, because the active segment is never remote."""
     config = replace(_CONFIG, remote_storage_enable=True)
     log = await workshop.open(config)
     await log.confirm_records()
@@ -174,7 +174,7 @@ async def test_a_tiered_log_that_loses_rolled_segments_to_damage_may_lack_record
     assert (await workshop.open(config)).may_lack_records
 
 
-async def test_damage_in_a_middle_segment_drops_everything_behind_it(workshop: LogWorkshop) -> None:
+async def test_corrupt_middle_segment_drops_later_segments(workshop: LogWorkshop) -> None:
     log = await workshop.open(_CONFIG)
     await _fill(log)
     values = await read_values(log)
@@ -245,7 +245,7 @@ async def test_a_tiered_log_keeps_a_start_below_its_local_segments(workshop: Log
     assert (untiered.log_start_offset, untiered.local_log_start_offset) == (500, 500)
 
 
-async def test_a_log_that_ends_below_its_start_begins_anew_there(workshop: LogWorkshop) -> None:
+async def test_a_log_that_ends_below_its_start_restarts_there(workshop: LogWorkshop) -> None:
     log = await workshop.open()
     await log.append(client_batch(3), leader_epoch=0)
     await log.close()

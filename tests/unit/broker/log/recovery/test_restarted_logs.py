@@ -1,4 +1,4 @@
-"""A log that goes on behind remote storage: all that belongs to it is there with it, or it is restored again (Kafka's TierStateMachine)."""
+"""Restoring a log from remote storage is atomic (Kafka's TierStateMachine)."""
 
 import asyncio
 import shutil
@@ -40,7 +40,7 @@ async def _is_whole(log: PartitionLog) -> bool:
     )
 
 
-async def test_a_power_cut_after_the_restoration_takes_nothing_of_it(
+async def test_restored_log_survives_power_failure(
     workshop: LogWorkshop,
 ) -> None:
     leader = await _leader(workshop)

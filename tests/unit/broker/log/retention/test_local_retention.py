@@ -81,7 +81,7 @@ def test_retention_by_size_never_cuts_below_the_limit(retention_bytes: int, expe
 @pytest.mark.parametrize(
     ("start", "expected"), [(0, 0), (99, 0), (100, 1), (299, 2), (300, 3), (350, 3)]
 )
-def test_segments_wholly_below_the_start_go(start: int, expected: int) -> None:
+def test_segments_wholly_below_the_start_are_deleted(start: int, expected: int) -> None:
     found = _decide(
         RetentionReason.LOG_START_OFFSET,
         start_offset=start,
@@ -100,10 +100,10 @@ def test_segments_wholly_below_the_start_go(start: int, expected: int) -> None:
         (RetentionReason.TIME, {"retention_ms": 400}),
     ],
 )
-def test_nothing_behind_the_first_segment_that_stays_is_looked_at(
+def test_scan_stops_at_first_retained_segment(
     reason: RetentionReason, limits: dict[str, object]
 ) -> None:
-    """Else a log of ten thousand segments would cost each pass so much more, and a pass follows copies."""
+    """A pass follows every copy, so it must stay cheap on a log with ten thousand segments."""
 
     def until_one_stays() -> Iterator[SegmentSummary]:
         yield from _SEGMENTS[:2]
@@ -162,7 +162,7 @@ async def test_when_everything_expires_a_new_segment_takes_over(workshop: LogWor
     assert (await log.append(client_batch(), leader_epoch=6)).first_offset == 60
 
 
-async def test_with_tiering_only_copied_segments_go_and_the_log_start_stays(
+async def test_with_tiering_only_copied_segments_are_deleted_and_the_log_start_stays(
     workshop: LogWorkshop,
 ) -> None:
     """SR-21"""
@@ -210,7 +210,7 @@ async def test_deleted_records_free_their_segments_also_before_they_were_copied(
     assert log.local_log_start_offset == 25
 
 
-async def test_a_copy_under_way_still_reads_a_segment_that_retention_deletes(
+async def test_a_copy_in_flight_still_reads_a_segment_that_retention_deletes(
     workshop: LogWorkshop,
 ) -> None:
     log = await _filled(workshop, LogConfig(retention_ms=1))

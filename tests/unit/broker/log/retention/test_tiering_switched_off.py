@@ -1,10 +1,10 @@
-"""What a local log remembers of remote storage when the tiering of its topic ends and begins again (KIP-405)."""
+"""Disabling and re-enabling tiering resets the log's remote state (KIP-405)."""
 
 from aquifer_broker.log.config import LogConfig
 from fixtures.broker_logs import LogWorkshop, client_batch
 
 
-async def test_what_was_remote_before_tiering_ended_is_not_taken_for_remote_afterwards(
+async def test_highest_remote_offset_resets_when_tiering_is_disabled(
     workshop: LogWorkshop,
 ) -> None:
     """The remote data was deleted with the end of tiering, so the local segments are the only ones."""

@@ -1,4 +1,4 @@
-"""What is offered for copying to remote storage would survive a power cut here (decision 27)."""
+"""Only flushed segments are offered for copying (decision 27)."""
 
 import os
 from pathlib import Path
@@ -40,7 +40,7 @@ async def test_a_rolled_segment_is_offered_once_it_is_on_the_disk(
         assert log.copyable_segments() == log.rolled_segments()
 
 
-async def test_what_a_crash_has_left_unflushed_is_offered_soon_after_the_start(
+async def test_segments_unflushed_by_crash_are_offered_after_start(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with _manager(tmp_path) as manager:
@@ -62,7 +62,7 @@ async def test_what_a_crash_has_left_unflushed_is_offered_soon_after_the_start(
 async def test_segments_reach_the_disk_in_their_order(
     workshop: LogWorkshop, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A power cut during the flush of a shutdown left a hole: later records were there, earlier ones were not."""
+    """Otherwise a power failure during the final flush could leave a gap."""
     order: list[str] = []
     fdatasync = os.fdatasync
 
@@ -74,7 +74,7 @@ async def test_segments_reach_the_disk_in_their_order(
     for _ in range(5):
         await log.append(client_batch(), leader_epoch=0)
     await log.flush()
-    # Nothing that an index has to tell.
+    # Needs no index entries.
     await log.append(client_batch(), leader_epoch=0)
     await log.roll_active()
     await log.append(client_batch(), leader_epoch=0)

@@ -1,4 +1,4 @@
-"""What is left to do on the disk for segments that are gone touches nothing that came after them."""
+"""Delayed deletion of old segments does not touch newer files."""
 
 from pathlib import Path
 

@@ -38,7 +38,7 @@ async def test_reads_are_the_same_whether_the_page_cache_has_them_or_not(
     assert bytes(await file.read(position, size)) == _CONTENT[position : position + size]
 
 
-async def test_a_file_system_that_cannot_tell_is_read_plainly(file: LogFile) -> None:
+async def test_read_falls_back_without_nowait_support(file: LogFile) -> None:
     LogFile._nowait_supported = False
     try:
         assert bytes(await file.read(10, 20)) == _CONTENT[10:30]
@@ -53,7 +53,7 @@ def test_many_pieces_are_one_append(file: LogFile) -> None:
     assert file.read_now(len(_CONTENT), 10_000) == b"".join(pieces)
 
 
-def test_a_pinned_file_stays_readable_until_the_last_pin_goes(file: LogFile) -> None:
+def test_a_pinned_file_stays_readable_until_the_last_pin_is_released(file: LogFile) -> None:
     with file.pinned() as outer:
         with file.pinned() as inner:
             file.close()

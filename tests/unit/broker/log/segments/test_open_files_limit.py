@@ -26,7 +26,7 @@ asyncio.run(main())
 """
 
 
-def test_a_broker_is_not_bound_by_the_limit_that_shells_begin_with(tmp_path: Path) -> None:
+def test_broker_raises_soft_open_files_limit(tmp_path: Path) -> None:
     """Each log holds a file open; without one more, the disk seems to fail and the log dir goes offline."""
     assert resource.getrlimit(resource.RLIMIT_NOFILE)[1] > 200, "the test needs a higher hard limit"
 

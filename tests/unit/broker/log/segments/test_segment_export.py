@@ -65,7 +65,7 @@ async def test_neither_the_active_segment_nor_a_wrong_offset_can_be_copied(
             pass
 
 
-async def test_a_follower_starts_from_what_remote_storage_knows(workshop: LogWorkshop) -> None:
+async def test_follower_starts_from_remote_state(workshop: LogWorkshop) -> None:
     leader = await workshop.open(name="leader-0")
     await leader.append(client_batch(10, producer_id=7, epoch=2, sequence=0), leader_epoch=3)
     await leader.roll_active()
@@ -91,7 +91,7 @@ async def test_a_follower_starts_from_what_remote_storage_knows(workshop: LogWor
 
 
 @pytest.mark.parametrize("clean", [True, False])
-async def test_nothing_is_saved_at_the_very_beginning(workshop: LogWorkshop, clean: bool) -> None:
+async def test_no_snapshot_at_offset_zero(workshop: LogWorkshop, clean: bool) -> None:
     """As with Kafka: there are no producers before offset 0."""
     log = await workshop.open(clean=clean)
     assert list(log.directory.glob("*.snapshot")) == []
@@ -100,10 +100,10 @@ async def test_nothing_is_saved_at_the_very_beginning(workshop: LogWorkshop, cle
     assert not (again.directory / f"{0:020d}.snapshot").exists()
 
 
-async def test_a_power_cut_that_took_the_last_snapshot_does_not_take_it_from_the_copy(
+async def test_copy_has_snapshot_after_power_failure_lost_it(
     workshop: LogWorkshop,
 ) -> None:
-    """A shutdown does not wait for snapshots to be on the disk; a log restored from the copy knew no producer."""
+    """Shutdown does not fsync snapshots, and a log restored without one has no producer state."""
     log = await workshop.open()
     await log.append(client_batch(10, producer_id=7, epoch=0, sequence=0), leader_epoch=0)
     await log.roll_active()

@@ -76,7 +76,7 @@ async def test_the_record_with_the_largest_timestamp_is_found(workshop: LogWorks
     assert (found.offset, found.timestamp_ms) == (1, NOW_MS + 50)
 
 
-async def test_a_batch_that_would_fill_the_memory_is_not_opened(workshop: LogWorkshop) -> None:
+async def test_decompression_bomb_is_not_expanded(workshop: LogWorkshop) -> None:
     """Such a batch can be in a log from the first release; the search returns its first offset."""
     frame = bytes(cramjam.zstd.compress(bytes(64 << 20)))
     records = [Record(offset=index, timestamp_ms=NOW_MS + index, value=b"v") for index in range(3)]

@@ -52,7 +52,7 @@ async def _rolled(workshop: LogWorkshop) -> tuple[PartitionLog, RemoteLogSegment
     return log, metadata
 
 
-async def test_an_upload_tells_its_progress_and_then_its_result(workshop: LogWorkshop) -> None:
+async def test_an_upload_reports_its_progress_and_then_its_result(workshop: LogWorkshop) -> None:
     log, metadata = await _rolled(workshop)
     storage = _Blocked()
     steps: list[int | CopyResult] = []
@@ -65,7 +65,7 @@ async def test_an_upload_tells_its_progress_and_then_its_result(workshop: LogWor
     assert isinstance(steps[-1], CopyResult)
 
 
-async def test_giving_an_upload_up_cancels_it(workshop: LogWorkshop) -> None:
+async def test_closing_upload_cancels_it(workshop: LogWorkshop) -> None:
     log, metadata = await _rolled(workshop)
     storage = _Blocked()
     async with (
@@ -77,7 +77,7 @@ async def test_giving_an_upload_up_cancels_it(workshop: LogWorkshop) -> None:
     assert storage.cancelled
 
 
-async def test_a_failed_upload_fails_whoever_asked(workshop: LogWorkshop) -> None:
+async def test_upload_failure_propagates_to_caller(workshop: LogWorkshop) -> None:
     log, metadata = await _rolled(workshop)
     storage = _Blocked()
     storage.error = RemoteStorageUnavailableError("away")

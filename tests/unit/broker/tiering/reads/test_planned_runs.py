@@ -1,4 +1,4 @@
-"""Which reads may go by an earlier plan."""
+"""Reuse of fetch plans."""
 
 from dataclasses import replace
 
@@ -13,7 +13,7 @@ MIB = 1 << 20
 
 
 class Clock:
-    """Stands until it is set."""
+    """A manual clock."""
 
     now_s = 0.0
 
@@ -84,9 +84,7 @@ def test_of_overlapping_segments_the_one_that_reaches_furthest_serves(runs: Plan
     assert [plan.segment for plan in plans if plan is not None] == [first, second]
 
 
-def test_a_plan_is_used_for_a_few_seconds_from_the_question_on(
-    runs: PlannedRuns, clock: Clock
-) -> None:
+def test_plan_expires_seconds_after_its_request(runs: PlannedRuns, clock: Clock) -> None:
     keep(runs, fetch(10), segment(10))
     clock.now_s = 4.9
     assert runs.plan(fetch(11)) is not None
@@ -94,10 +92,10 @@ def test_a_plan_is_used_for_a_few_seconds_from_the_question_on(
     assert runs.plan(fetch(11)) is None
 
 
-def test_the_end_of_a_plan_is_planned_anew_where_the_remote_log_may_go_on(
+def test_end_of_plan_is_replanned_if_more_may_follow(
     runs: PlannedRuns,
 ) -> None:
-    """So that storage can read ahead across the border."""
+    """So that storage can read ahead across the boundary."""
     keep(runs, fetch(10, 8 * MIB), segment(10, 64 * MIB))
     assert runs.plan(fetch(12, 8 * MIB)) is not None
     assert runs.plan(fetch(19, 8 * MIB)) is None
@@ -105,7 +103,7 @@ def test_the_end_of_a_plan_is_planned_anew_where_the_remote_log_may_go_on(
     assert runs.plan(fetch(19, 8 * MIB)) is not None
 
 
-def test_what_other_readers_were_told_is_kept_and_the_oldest_given_up(runs: PlannedRuns) -> None:
+def test_plans_of_other_readers_are_kept_and_oldest_evicted(runs: PlannedRuns) -> None:
     for start in (10, 30, 50, 70):
         keep(runs, fetch(start), segment(start))
     assert runs.plan(fetch(15)) is not None
@@ -126,7 +124,7 @@ def test_what_other_readers_were_told_is_kept_and_the_oldest_given_up(runs: Plan
     ],
     ids=["epoch", "lineage", "local-log-start", "partition"],
 )
-def test_a_reader_in_other_circumstances_is_not_served(
+def test_plan_is_not_reused_for_different_parameters(
     runs: PlannedRuns, changes: dict[str, object]
 ) -> None:
     keep(runs, fetch(10), segment(10))

@@ -28,7 +28,7 @@ def _lower(limit: ReadLimit, windows: int = 10) -> None:
         limit.seen(_window(5))
 
 
-def test_lateness_halves_what_is_in_use_down_to_one(limit: ReadLimit) -> None:
+def test_loop_delay_halves_limit_down_to_one(limit: ReadLimit) -> None:
     seen = []
     for _ in range(5):
         limit.seen(_window(2.1))
@@ -37,14 +37,14 @@ def test_lateness_halves_what_is_in_use_down_to_one(limit: ReadLimit) -> None:
     assert seen == [4, 2, 1, 1, 1]
 
 
-def test_a_limit_below_what_is_in_use_is_halved_itself(limit: ReadLimit) -> None:
+def test_limit_below_usage_is_halved(limit: ReadLimit) -> None:
     limit.seen(_window(5, reads=50))
     assert limit.value == 25
     limit.seen(_window(5, reads=40))
     assert limit.value == 12
 
 
-def test_a_second_in_time_raises_the_limit_by_one_up_to_the_most() -> None:
+def test_second_without_delay_raises_limit_up_to_maximum() -> None:
     limit = ReadLimit(most=3, target_s=_TARGET_S)
     _lower(limit)
     seen = []
@@ -57,7 +57,7 @@ def test_a_second_in_time_raises_the_limit_by_one_up_to_the_most() -> None:
     assert not limit.lowered
 
 
-def test_lateness_begins_the_second_anew(limit: ReadLimit) -> None:
+def test_delay_restarts_the_increase_timer(limit: ReadLimit) -> None:
     _lower(limit)
     for _ in range(3):
         for _ in range(_SECOND - 1):
@@ -88,7 +88,7 @@ def test_one_wake_up_of_ten_may_be_late(limit: ReadLimit) -> None:
     assert limit.lowered
 
 
-def test_nothing_seen_and_nothing_in_use_is_not_late(limit: ReadLimit) -> None:
+def test_idle_window_is_not_late(limit: ReadLimit) -> None:
     for _ in range(20):
         limit.seen(_window(samples=0))
         limit.seen(_window(5, reads=0))
@@ -96,8 +96,8 @@ def test_nothing_seen_and_nothing_in_use_is_not_late(limit: ReadLimit) -> None:
     assert not limit.lowered
 
 
-def test_reads_that_bring_little_are_not_what_makes_the_loop_late(limit: ReadLimit) -> None:
-    """A distant or slow store: its readers would be held up for nothing."""
+def test_low_throughput_reads_are_not_throttled(limit: ReadLimit) -> None:
+    """Readers of a distant or slow store would be throttled needlessly."""
     little = int(_WINDOW_S * (4 << 20))
     for _ in range(20):
         limit.seen(_window(20, brought_bytes=little))

@@ -20,7 +20,7 @@ class _Limit:
 async def _waiting(
     group: asyncio.TaskGroup, places: ReadPermits, reader: Hashable, order: list[Permit]
 ) -> tuple[Permit, asyncio.Task[None]]:
-    """A place that is asked for and not there yet; once it is, it is noted in `order`."""
+    """Requests a permit, and records in `order` when it is granted."""
     place = places.place(reader)
 
     async def take() -> None:
@@ -37,7 +37,7 @@ def _is_longer(order: list[Permit], before: int) -> bool:
     return len(order) > before
 
 
-async def test_without_a_limit_nobody_waits() -> None:
+async def test_no_waiting_without_a_limit() -> None:
     places = ReadPermits()
     for _ in range(1000):
         await places.place("reader").take()
@@ -45,7 +45,7 @@ async def test_without_a_limit_nobody_waits() -> None:
     assert places.used == 1000
 
 
-async def test_readers_take_turns_and_reads_of_one_come_in_order() -> None:
+async def test_permits_are_round_robin_and_fifo_per_reader() -> None:
     places = ReadPermits(_Limit(1), linger_s=_LONG_S)
     order: list[Permit] = []
     async with asyncio.TaskGroup() as group:
@@ -64,7 +64,7 @@ async def test_readers_take_turns_and_reads_of_one_come_in_order() -> None:
     assert places.waiting == 0
 
 
-async def test_a_raised_limit_lets_in_who_waits_and_a_lowered_one_takes_nothing_away() -> None:
+async def test_raised_limit_admits_waiters_and_lowered_one_revokes_nothing() -> None:
     limit = _Limit(1)
     places = ReadPermits(limit, linger_s=_LONG_S)
     order: list[Permit] = []
@@ -87,7 +87,7 @@ async def test_a_raised_limit_lets_in_who_waits_and_a_lowered_one_takes_nothing_
     assert order == asked
 
 
-async def test_a_place_is_given_back_once() -> None:
+async def test_permit_release_is_idempotent() -> None:
     places = ReadPermits(_Limit(2), linger_s=_LONG_S)
     first, second = places.place("a"), places.place("b")
     await first.take()
@@ -101,7 +101,7 @@ async def test_a_place_is_given_back_once() -> None:
     assert places.used == 1
 
 
-async def test_who_stops_waiting_leaves_nothing_behind() -> None:
+async def test_cancelled_waiter_leaves_no_state() -> None:
     places = ReadPermits(_Limit(1), linger_s=_LONG_S)
     order: list[Permit] = []
     async with asyncio.TaskGroup() as group:
@@ -120,7 +120,7 @@ async def test_who_stops_waiting_leaves_nothing_behind() -> None:
     assert places.used == 1
 
 
-async def test_a_place_given_to_who_is_cancelled_in_the_same_pass_goes_on_to_the_next() -> None:
+async def test_permit_of_cancelled_waiter_passes_to_next() -> None:
     places = ReadPermits(_Limit(1), linger_s=_LONG_S)
     order: list[Permit] = []
     async with asyncio.TaskGroup() as group:
@@ -135,7 +135,7 @@ async def test_a_place_given_to_who_is_cancelled_in_the_same_pass_goes_on_to_the
     assert places.used == 1
 
 
-async def test_a_reader_that_does_not_come_loses_its_place_to_another() -> None:
+async def test_idle_reader_loses_its_permit() -> None:
     places = ReadPermits(_Limit(1), linger_s=0.01)
     idle = places.place("a")
     await idle.take()
@@ -149,7 +149,7 @@ async def test_a_reader_that_does_not_come_loses_its_place_to_another() -> None:
     assert places.used == 1
 
 
-async def test_a_place_is_held_while_nothing_has_come() -> None:
+async def test_permit_is_held_while_read_is_in_flight() -> None:
     places = ReadPermits(_Limit(1), linger_s=0.0)
     reading = places.place("a")
     await reading.take()
@@ -161,7 +161,7 @@ async def test_a_place_is_held_while_nothing_has_come() -> None:
     assert places.waiting == 0
 
 
-async def test_the_most_in_use_is_that_since_the_last_look() -> None:
+async def test_peak_usage_resets() -> None:
     taken: list[int] = []
     places = ReadPermits(on_used=lambda: taken.append(1))
     held = [places.place("a") for _ in range(3)]

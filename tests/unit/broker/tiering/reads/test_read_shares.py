@@ -1,4 +1,4 @@
-"""What can be read remotely at once is shared out between readers."""
+"""Readers share the remote read capacity fairly."""
 
 import random
 from collections import Counter
@@ -10,7 +10,7 @@ _MAX_READS = 100
 
 
 def _fill(shares: ReadShares, reader: str, size_bytes: int = 1) -> int:
-    """Takes as much as a reader gets: so many reads."""
+    """Takes reads until the reader has its share; returns their number."""
     taken = 0
     while not shares.is_full(size_bytes) and not shares.has_its_share(reader):
         shares.take(reader, size_bytes)
@@ -18,7 +18,7 @@ def _fill(shares: ReadShares, reader: str, size_bytes: int = 1) -> int:
     return taken
 
 
-def test_one_reader_alone_leaves_a_fifth_to_those_who_come() -> None:
+def test_single_reader_leaves_a_fifth_free() -> None:
     shares = ReadShares(max_reads=_MAX_READS, budget_bytes=1 << 30)
 
     assert _fill(shares, "greedy") == 80
@@ -35,8 +35,8 @@ def test_bytes_are_shared_out_as_reads_are() -> None:
 
 
 @pytest.mark.parametrize("readers", [2, 5, 10])
-def test_readers_that_always_want_more_end_up_even(readers: int) -> None:
-    """One has its fill before the others come; whichever read ends next, and whoever asks first, they get even."""
+def test_greedy_readers_converge_to_equal_shares(readers: int) -> None:
+    """One starts with its full share; they converge in any order of completions and requests."""
     shares = ReadShares(max_reads=_MAX_READS, budget_bytes=1 << 30)
     names = [f"reader {number}" for number in range(readers)]
     chance = random.Random(1)
@@ -53,7 +53,7 @@ def test_readers_that_always_want_more_end_up_even(readers: int) -> None:
     assert all(abs(seen[name] - even) < even / 4 for name in names)
 
 
-def test_who_has_nothing_gets_a_read_while_there_is_room() -> None:
+def test_new_reader_is_admitted_while_there_is_capacity() -> None:
     shares = ReadShares(max_reads=4, budget_bytes=100)
     for name in ("a", "b", "c"):
         shares.take(name, 1)
@@ -62,7 +62,7 @@ def test_who_has_nothing_gets_a_read_while_there_is_room() -> None:
     assert not shares.has_its_share("d")
 
 
-def test_a_single_read_may_be_larger_than_everything() -> None:
+def test_single_read_may_exceed_total_capacity() -> None:
     shares = ReadShares(max_reads=4, budget_bytes=100)
 
     assert not shares.is_full(1000)

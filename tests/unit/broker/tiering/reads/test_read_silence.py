@@ -14,7 +14,7 @@ EVENTS, OTHERS = partition_of("events"), partition_of("others")
 
 
 class Watch:
-    """A silence on a clock of its own."""
+    """A stall detector with a manual clock."""
 
     def __init__(self) -> None:
         self.now = 1000.0
@@ -26,7 +26,7 @@ def watch() -> Watch:
     return Watch()
 
 
-def test_a_read_is_waited_for_until_it_has_been_silent_for_long(watch: Watch) -> None:
+def test_read_stalls_only_after_timeout(watch: Watch) -> None:
     assert not watch.silence.is_stalled(EVENTS)
     watch.silence.begun(EVENTS)
     watch.now += 4.9
@@ -37,7 +37,7 @@ def test_a_read_is_waited_for_until_it_has_been_silent_for_long(watch: Watch) ->
     assert not watch.silence.is_stalled(EVENTS)
 
 
-def test_reads_that_are_answered_one_after_the_other_are_never_silent(watch: Watch) -> None:
+def test_steady_responses_never_stall(watch: Watch) -> None:
     """A slow store is not a dead one."""
     watch.silence.begun(EVENTS)
     for _ in range(5):
@@ -57,9 +57,7 @@ def test_reads_that_are_answered_one_after_the_other_are_never_silent(watch: Wat
     ],
     ids=repr,
 )
-def test_a_failure_without_an_answer_does_not_end_the_silence(
-    watch: Watch, error: BaseException
-) -> None:
+def test_failure_without_response_does_not_end_stall(watch: Watch, error: BaseException) -> None:
     watch.silence.begun(EVENTS)
     watch.now += 6.0
     watch.silence.ended(EVENTS, error)
@@ -71,14 +69,14 @@ def test_a_failure_without_an_answer_does_not_end_the_silence(
     assert not watch.silence.is_stalled(EVENTS)
 
 
-def test_a_store_that_answers_nobody_keeps_a_new_reader_waiting_no_longer(watch: Watch) -> None:
+def test_global_stall_applies_to_new_readers(watch: Watch) -> None:
     watch.silence.begun(EVENTS)
     watch.now += 6.0
     watch.silence.begun(OTHERS)
     assert watch.silence.is_stalled(OTHERS)
 
 
-def test_a_partition_that_is_answered_says_nothing_of_another_one(watch: Watch) -> None:
+def test_partitions_stall_independently(watch: Watch) -> None:
     """As with one of several storage services that hangs."""
     watch.silence.begun(EVENTS)
     for _ in range(3):

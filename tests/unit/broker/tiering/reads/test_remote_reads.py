@@ -95,9 +95,7 @@ async def _give_up(reading: Awaitable[ReadRecords]) -> None:
             await reading
 
 
-async def test_a_read_that_its_caller_gave_up_serves_the_next_caller(
-    path: _Path, make: Make
-) -> None:
+async def test_abandoned_read_serves_next_caller(path: _Path, make: Make) -> None:
     """SR-19"""
     reads = make()
     await _give_up(reads.read(_fetch(5)))
@@ -112,7 +110,7 @@ async def test_a_read_that_its_caller_gave_up_serves_the_next_caller(
     assert path.started == [5, 5]
 
 
-async def test_equal_reads_share_one(path: _Path, make: Make) -> None:
+async def test_identical_reads_are_shared(path: _Path, make: Make) -> None:
     reads = make()
     async with asyncio.TaskGroup() as group:
         tasks = [group.create_task(reads.read(_fetch(5))) for _ in range(3)]
@@ -124,9 +122,7 @@ async def test_equal_reads_share_one(path: _Path, make: Make) -> None:
     assert [_offsets(task.result()) for task in tasks] == [[5]] * 3
 
 
-async def test_more_reads_than_allowed_are_refused_with_a_time_to_come_back(
-    path: _Path, make: Make
-) -> None:
+async def test_excess_reads_are_rejected_with_retry_delay(path: _Path, make: Make) -> None:
     """SR-9"""
     reads = make(max_reads=2)
     await _give_up(reads.read(_fetch(1)))
@@ -139,9 +135,7 @@ async def test_more_reads_than_allowed_are_refused_with_a_time_to_come_back(
     assert refused.value.retry_after_ms
 
 
-async def test_bytes_under_way_are_bounded_and_kept_results_make_room(
-    path: _Path, make: Make
-) -> None:
+async def test_bytes_in_flight_are_bounded_and_results_evicted(path: _Path, make: Make) -> None:
     reads = make(budget_bytes=2 * len(_BATCH) + 1)
     await _give_up(reads.read(_fetch(1)))
     await _give_up(reads.read(_fetch(2)))
@@ -159,7 +153,7 @@ async def test_a_single_read_may_exceed_the_budget(path: _Path, make: Make) -> N
     assert _offsets(await make(budget_bytes=10).read(_fetch(1))) == [1]
 
 
-async def test_a_failure_is_told_to_whoever_waits_and_never_kept(path: _Path, make: Make) -> None:
+async def test_failure_reaches_waiters_and_is_not_cached(path: _Path, make: Make) -> None:
     reads = make()
     path.error = RemoteStorageUnavailableError("away")
     path.go.set()
@@ -171,10 +165,10 @@ async def test_a_failure_is_told_to_whoever_waits_and_never_kept(path: _Path, ma
 
 
 @pytest.mark.parametrize("offset", [5, 6])
-async def test_who_comes_just_after_a_failure_is_not_told_of_it(
+async def test_new_caller_does_not_see_previous_failure(
     path: _Path, make: Make, offset: int
 ) -> None:
-    """It was that of another read, of whatever partition."""
+    """The failure belongs to another read, possibly of another partition."""
     reads = make()
     path.error, path.fails_once = RemoteStorageUnavailableError("the store is away"), True
     failing = asyncio.create_task(reads.read(_fetch(5)))
@@ -190,7 +184,7 @@ async def test_who_comes_just_after_a_failure_is_not_told_of_it(
         failing.result()
 
 
-async def test_a_failure_after_everybody_left_is_forgotten(path: _Path, make: Make) -> None:
+async def test_failure_without_waiters_is_dropped(path: _Path, make: Make) -> None:
     reads = make()
     await _give_up(reads.read(_fetch(1)))
     path.error = RemoteStorageUnavailableError("away")
@@ -201,12 +195,12 @@ async def test_a_failure_after_everybody_left_is_forgotten(path: _Path, make: Ma
     assert _offsets(await reads.read(_fetch(1))) == [1]
 
 
-async def test_a_read_without_end_is_ended(path: _Path, make: Make) -> None:
+async def test_hanging_read_times_out(path: _Path, make: Make) -> None:
     with pytest.raises(DeadlineExceededError):
         await make(deadline_s=0.02).read(_fetch(1))
 
 
-async def test_closing_ends_reads_under_way(path: _Path, make: Make) -> None:
+async def test_close_cancels_reads_in_flight(path: _Path, make: Make) -> None:
     reads = make()
     await _give_up(reads.read(_fetch(1)))
     await reads.close()
@@ -220,15 +214,13 @@ _SIZE = len(_BATCH)
 
 
 async def _read_on(reads: RemoteReads, path: _Path, until: int) -> None:
-    """Reads batch by batch, every time when the reads under way are done."""
+    """Reads batch by batch, waiting for reads in flight each time."""
     for offset in range(until):
         assert _offsets(await reads.read(_fetch(offset))) == [offset]
         await eventually(lambda: reads.running == 0)
 
 
-async def test_a_reader_that_reads_on_is_read_ahead_of_in_growing_steps(
-    path: _Path, make: Make
-) -> None:
+async def test_read_ahead_grows_for_sequential_reader(path: _Path, make: Make) -> None:
     path.go.set()
     await _read_on(make(read_ahead_bytes=16 * _SIZE), path, 60)
 
@@ -244,7 +236,7 @@ async def test_without_reading_ahead_each_fetch_is_one_read(path: _Path, make: M
     assert path.started == list(range(10))
 
 
-async def test_a_reader_that_jumps_is_read_what_it_asks_for(path: _Path, make: Make) -> None:
+async def test_seeking_reader_gets_no_read_ahead(path: _Path, make: Make) -> None:
     path.go.set()
     reads = make(read_ahead_bytes=16 * _SIZE)
     for offset in (0, 300, 20, 700):
@@ -255,9 +247,7 @@ async def test_a_reader_that_jumps_is_read_what_it_asks_for(path: _Path, make: M
     assert [request.max_bytes for request in demanded] == [_SIZE] * 4
 
 
-async def test_reading_ahead_ends_with_what_is_remote_and_follows_the_lineage(
-    path: _Path, make: Make
-) -> None:
+async def test_read_ahead_stops_at_remote_end_and_follows_lineage(path: _Path, make: Make) -> None:
     path.go.set()
     reads = make(read_ahead_bytes=16 * _SIZE)
     offset = 480
@@ -279,10 +269,8 @@ async def test_reading_ahead_takes_half_of_the_budget_at_most(path: _Path, make:
     assert max(request.max_bytes for request in path.requests) == _SIZE
 
 
-async def test_a_read_may_bring_the_rest_of_a_segment_where_there_is_plenty_of_room(
-    path: _Path, make: Make
-) -> None:
-    """What it may bring counts towards the budget from the start on."""
+async def test_read_extends_to_segment_end_if_budget_allows(path: _Path, make: Make) -> None:
+    """Its maximum size counts toward the budget from the start."""
     path.go.set()
     reads = make(read_ahead_bytes=2 * _SIZE, budget_bytes=7 * _SIZE)
     await reads.read(_fetch(0))
@@ -293,7 +281,7 @@ async def test_a_read_may_bring_the_rest_of_a_segment_where_there_is_plenty_of_r
     assert (asked[0], asked[700], asked[900]) == (2, 1, 1)
 
 
-async def test_a_failed_read_ahead_is_read_again_in_small(path: _Path, make: Make) -> None:
+async def test_failed_read_ahead_is_retried_at_minimum_size(path: _Path, make: Make) -> None:
     path.go.set()
     reads = make(read_ahead_bytes=16 * _SIZE)
     await reads.read(_fetch(0))
@@ -309,9 +297,7 @@ async def test_a_failed_read_ahead_is_read_again_in_small(path: _Path, make: Mak
     assert _fetch(5) in path.requests
 
 
-async def test_what_was_read_is_of_no_use_once_the_local_log_begins_later(
-    path: _Path, make: Make
-) -> None:
+async def test_result_is_invalid_after_local_log_start_moves(path: _Path, make: Make) -> None:
     """An abort marker may have become remote since."""
     path.go.set()
     reads = make(read_ahead_bytes=16 * _SIZE)
@@ -323,10 +309,8 @@ async def test_what_was_read_is_of_no_use_once_the_local_log_begins_later(
     assert path.requests[before].local_log_start_offset == _REMOTE_END + 5
 
 
-async def test_a_reader_of_very_much_does_not_keep_another_from_reading(
-    path: _Path, make: Make
-) -> None:
-    """The first to come would have every read."""
+async def test_greedy_reader_does_not_starve_another(path: _Path, make: Make) -> None:
+    """Otherwise the first reader would take every slot."""
     reads = make(max_reads=10)
     greedy, other = object(), object()
     async with asyncio.TaskGroup() as group:
@@ -343,9 +327,7 @@ async def test_a_reader_of_very_much_does_not_keep_another_from_reading(
     assert sum(task.result() is not None for task in asked) == 8
 
 
-async def test_room_is_made_of_what_is_kept_for_the_same_reader_first(
-    path: _Path, make: Make
-) -> None:
+async def test_own_results_are_evicted_first(path: _Path, make: Make) -> None:
     reads = make(max_reads=4)
     other, greedy = object(), object()
     await _give_up(reads.read(_fetch(10), other))
@@ -361,7 +343,7 @@ async def test_room_is_made_of_what_is_kept_for_the_same_reader_first(
 
 
 def _one_at_a_time() -> ReadBackpressure:
-    """There is hot traffic, and place for a single read."""
+    """Hot traffic, and a limit of one read."""
     hot = HotTraffic(lambda: 0.0)
     hot.seen()
     one = ReadBackpressure(target_s=1.0, most_reads=1, hot=hot)
@@ -369,7 +351,7 @@ def _one_at_a_time() -> ReadBackpressure:
     return one
 
 
-async def test_a_read_that_waits_for_its_place_outlives_its_caller_and_serves_the_next(
+async def test_a_read_that_waits_for_a_permit_outlives_its_caller_and_serves_the_next(
     path: _Path, make: Make
 ) -> None:
     """SR-19"""
@@ -388,7 +370,7 @@ async def test_a_read_that_waits_for_its_place_outlives_its_caller_and_serves_th
     assert one.places.used == 0
 
 
-async def test_a_place_is_kept_until_the_last_part_is_taken(path: _Path, make: Make) -> None:
+async def test_a_permit_is_kept_until_the_last_part_is_taken(path: _Path, make: Make) -> None:
     one = _one_at_a_time()
     reads = make(read_yield=one, read_ahead_bytes=4 * _SIZE)
     path.go.set()
@@ -417,9 +399,7 @@ async def test_a_reader_of_several_partitions_does_not_wait_for_itself(
         assert _offsets(await reads.read(_fetch(100), "a")) == [100]
 
 
-async def test_a_failed_read_leaves_its_place_and_closing_leaves_nobody_waiting(
-    path: _Path, make: Make
-) -> None:
+async def test_failure_releases_permit_and_close_wakes_waiters(path: _Path, make: Make) -> None:
     one = _one_at_a_time()
     reads = make(read_yield=one)
     path.error = RemoteStorageUnavailableError("away")

@@ -104,7 +104,7 @@ Index(
     postgresql_where=remote_log_segment_epoch.c.referenced,
     postgresql_include=["end_offset", "segment_id"],
 )
-# Most topics have no transactions: of them nothing is in it, and that nothing was aborted is seen at once.
+# Empty for topics without transactions, so checking them for aborts is cheap.
 Index(
     "remote_log_segment_epoch_with_transactions",
     remote_log_segment_epoch.c.topic_id,
@@ -113,7 +113,7 @@ Index(
     remote_log_segment_epoch.c.start_offset,
     postgresql_where=text("referenced AND NOT txn_index_empty"),
 )
-# What a larger copy displaced; nearly always empty.
+# Copies covered by a larger one; nearly always empty.
 Index(
     "remote_log_segment_epoch_displaced",
     remote_log_segment_epoch.c.topic_id,
@@ -326,7 +326,7 @@ task_pause = Table(
     "task_pause",
     metadata,
     Column("topic", Text, primary_key=True),
-    # Of whole topics the zero id and the partition -1.
+    # A whole topic uses the zero id and partition -1.
     Column("topic_id", Uuid, primary_key=True),
     Column("partition", Integer, primary_key=True, autoincrement=False),
     Column("since_ms", BigInteger, nullable=False),
