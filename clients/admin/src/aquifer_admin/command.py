@@ -76,6 +76,10 @@ _SHARED: dict[str, tuple[Any, Any]] = {
         None,
     ),
     "tls_key": (_file("--tls-key", "AQUIFER_ADMIN_TLS_KEY", "Private key for mTLS."), None),
+    "token_file": (
+        _file("--token-file", "AQUIFER_ADMIN_TOKEN_FILE", "File with a bearer token; needs TLS."),
+        None,
+    ),
 }
 
 
@@ -131,10 +135,13 @@ def _connection_options(given: dict[str, Any]) -> ConnectionOptions:
     if (certificate is None) is not (key is None):
         raise typer.BadParameter("--tls-certificate and --tls-key must be used together")
     files = {"ca_file": given["tls_ca"], "certificate_file": certificate, "key_file": key}
+    if given["token_file"] and not any(files.values()):
+        raise typer.BadParameter("--token-file needs --tls-ca: a token is never sent in plaintext")
     return ConnectionOptions(
         **{role.value: _parse_addresses(role, given[role.value]) for role in _DEFAULTS},
         timeout_s=given["timeout_s"],
         tls=TlsClientSettings(**files) if any(files.values()) else None,
+        token_file=given["token_file"],
     )
 
 

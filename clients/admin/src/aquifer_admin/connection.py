@@ -1,9 +1,11 @@
 """Connections to the services, with per-call deadlines and errors that name the service."""
 
+import re
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import AsyncExitStack, aclosing
 from dataclasses import dataclass
 from enum import StrEnum
+from pathlib import Path
 from typing import Self, TypeVar
 
 import grpc.aio
@@ -14,6 +16,11 @@ from aquifer_rpc.settings import GrpcClientSettings, TlsClientSettings
 
 Req = TypeVar("Req")
 Res = TypeVar("Res")
+
+_HANDSHAKE_FAILED = re.compile(
+    r"failed to connect.*(Socket closed|reset by peer|End of TCP|(SSL|TLS) handshake|name .* not in peer)",
+    re.I,
+)
 
 
 class Role(StrEnum):
@@ -43,6 +50,7 @@ class ConnectionOptions:
     storage: tuple[str, ...]
     timeout_s: float
     tls: TlsClientSettings | None = None
+    token_file: Path | None = None
 
     def addresses(self, role: Role) -> tuple[str, ...]:
         """Replicas of a service."""
@@ -118,6 +126,8 @@ class Peer:
         """The same error with service, address and remedy in its text."""
         text = cause(error)
         remedy = self._remedies().get(error.reason)
+        if error.reason is ErrorReason.PEER_UNAVAILABLE and _HANDSHAKE_FAILED.search(error.message):
+            remedy = "if it is running, check --tls-ca, --tls-certificate and --tls-key"
         where = f"{self.name} at {self.address}"
         return type(error)(
             f"{where}: {text}" + (f"; {remedy}" if remedy else ""),
@@ -134,6 +144,7 @@ class Peer:
             ErrorReason.DEADLINE_EXCEEDED: "increase --timeout",
             ErrorReason.NOT_READY: "it is starting or stopping; see `aquifer status`",
             ErrorReason.CONCURRENT_UPDATE: "a concurrent change interfered; run the command again",
+            ErrorReason.UNAUTHENTICATED: "check --token-file or --tls-certificate",
             ErrorReason.INTERNAL: "see its log for details",
         }
 
@@ -173,7 +184,11 @@ class Session:
         return self._peers[key]
 
     def _client_settings(self) -> GrpcClientSettings:
-        return GrpcClientSettings(tls=self.options.tls, deadline_s=self.options.timeout_s)
+        return GrpcClientSettings(
+            tls=self.options.tls,
+            token_file=self.options.token_file,
+            deadline_s=self.options.timeout_s,
+        )
 
 
 def cause(error: AquiferError) -> str:

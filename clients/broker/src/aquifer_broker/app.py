@@ -12,7 +12,6 @@ from aquifer_core.ids import KafkaUuid
 from aquifer_core.transactions import TRANSACTIONS_FEATURE
 from aquifer_rpc.channel import connect
 from aquifer_rpc.process.supervised import SupervisedLoop
-from aquifer_rpc.settings import GrpcClientSettings
 
 from aquifer_broker.cluster.hosted_partitions import HostedPartitions
 from aquifer_broker.cluster.isr_updater import IsrUpdater
@@ -25,7 +24,7 @@ from aquifer_broker.cluster.replica_reporter import ReplicaReporter
 from aquifer_broker.cluster.view import ClusterChange, ClusterView
 from aquifer_broker.config.broker_config import BrokerConfig
 from aquifer_broker.config.plugins import Plugins, check_plugins
-from aquifer_broker.config.suite_tls import client_tls
+from aquifer_broker.config.suite_tls import client_settings
 from aquifer_broker.coordination.group_configs import GroupConfigs
 from aquifer_broker.coordination.group_values import GroupSettings
 from aquifer_broker.coordination.heartbeat.coordinator import UnifiedCoordinator
@@ -175,7 +174,7 @@ class BrokerNode:
     async def _connect(self, starting: AsyncExitStack) -> ClusterMetadata:
         if self._metadata is not None:
             return self._metadata
-        settings = GrpcClientSettings(tls=client_tls(self.config.values))
+        settings = client_settings(self.config.values)
         channel = await starting.enter_async_context(
             connect(self.config.metadata_endpoints, settings=settings)
         )

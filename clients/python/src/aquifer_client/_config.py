@@ -18,6 +18,7 @@ _TLS_CA: Final = "tls.ca.file"
 _TLS_CERTIFICATE: Final = "tls.certificate.file"
 _TLS_KEY: Final = "tls.key.file"
 _TLS_NAME: Final = "tls.server.name"
+_TOKEN: Final = "token.file"
 _KNOWN: Final = frozenset(
     {
         _ENDPOINTS,
@@ -28,6 +29,7 @@ _KNOWN: Final = frozenset(
         _TLS_CERTIFICATE,
         _TLS_KEY,
         _TLS_NAME,
+        _TOKEN,
     }
 )
 _MAX_INT32: Final = 2**31 - 1
@@ -46,6 +48,7 @@ class RemoteRoleConfig:
         stream_deadline_s: `stream.deadline.ms` (600000), for segment transfers.
         max_attempts: `max.attempts` (5), per call, including the first.
         tls: `tls.ca.file`, `tls.certificate.file`, `tls.key.file`, `tls.server.name`; plaintext without any.
+        token_file: `token.file`, with the bearer token to send; requires TLS.
     """
 
     endpoints: tuple[str, ...]
@@ -53,6 +56,7 @@ class RemoteRoleConfig:
     stream_deadline_s: float
     max_attempts: int
     tls: TlsClientSettings | None
+    token_file: Path | None = None
 
     @classmethod
     def parse(cls, configs: Mapping[str, str]) -> "RemoteRoleConfig":
@@ -81,12 +85,16 @@ class RemoteRoleConfig:
             / 1000,
             max_attempts=_positive(configs, _MAX_ATTEMPTS, 5),
             tls=_tls(configs),
+            token_file=_path(configs, _TOKEN),
         )
 
     def client_settings(self) -> GrpcClientSettings:
         """Settings of the channel."""
         return GrpcClientSettings(
-            tls=self.tls, deadline_s=self.deadline_s, max_attempts=self.max_attempts
+            tls=self.tls,
+            token_file=self.token_file,
+            deadline_s=self.deadline_s,
+            max_attempts=self.max_attempts,
         )
 
 

@@ -8,7 +8,9 @@ from typing import Any, Final
 
 import grpc
 import grpc.aio
+from aquifer_core.errors import InvalidConfigurationError
 
+from aquifer_rpc.auth.tokens import TokenFile, shared_token_file
 from aquifer_rpc.client.calls import Method
 from aquifer_rpc.client.resolver import Resolver
 from aquifer_rpc.client.retry import RetryPolicy
@@ -39,6 +41,13 @@ def connect(
     return Channel(targets, settings or GrpcClientSettings())
 
 
+def check_credentials(settings: GrpcClientSettings) -> None:
+    """Raises the `InvalidConfigurationError` that a later `connect` would raise."""
+    _token_file(settings)
+    if settings.tls is not None:
+        client_files(settings.tls)
+
+
 class Channel(grpc.aio.Channel):
     """A channel whose stubs have deadlines, retries, traces and the errors of `aquifer_core`.
 
@@ -53,6 +62,7 @@ class Channel(grpc.aio.Channel):
 
     def __init__(self, targets: Sequence[str], settings: GrpcClientSettings) -> None:
         self._settings = settings
+        self._token = _token_file(settings)
         self._resolver = Resolver(targets, settings, partial(_raw_channel, settings))
         self._endpoints = self._resolver.endpoints
         self._policy = RetryPolicy.of(settings)
@@ -124,10 +134,21 @@ class Channel(grpc.aio.Channel):
             bind=lambda channel: getattr(channel, shape)(method, *args, **kwargs),
             resolver=self._resolver,
             policy=self._policy,
+            token=self._token,
             default_deadline_s=self._settings.deadline_s,
             request_streaming=request == "stream",
             response_streaming=response == "stream",
         )
+
+
+def _token_file(settings: GrpcClientSettings) -> TokenFile | None:
+    if settings.token_file is None:
+        return None
+    if settings.tls is None:
+        raise InvalidConfigurationError(
+            f"the token in {settings.token_file} is never sent in plaintext; also set a TLS CA file"
+        )
+    return shared_token_file(settings.token_file, settings.tls.reload_interval_s)
 
 
 def _raw_channel(

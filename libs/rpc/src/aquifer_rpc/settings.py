@@ -13,6 +13,7 @@ from pydantic_settings import BaseSettings, SettingsConfigDict
 from aquifer_rpc.process.environment import NESTED_DELIMITER, load_settings
 
 __all__ = [
+    "AuthSettings",
     "Group",
     "GrpcClientSettings",
     "GrpcServerSettings",
@@ -63,6 +64,17 @@ class TlsClientSettings(Group):
     """Minimum interval between checks for changed TLS files; calls trigger the check."""
 
 
+class AuthSettings(Group):
+    """Authentication and authorization of callers."""
+
+    identities_file: Path
+    """Lines of `NAME ROLE CREDENTIAL`. Enables authorization and the audit log; requires TLS."""
+    enforce: bool = True
+    """False audits calls that would be refused, but serves them."""
+    reload_interval_s: PositiveFloat = 5.0
+    """Interval between reads of the identities file."""
+
+
 class GrpcServerSettings(Group):
     """gRPC server settings."""
 
@@ -70,6 +82,10 @@ class GrpcServerSettings(Group):
     """Address as host:port; port 0 takes a free one."""
     tls: TlsServerSettings | None = None
     """Unset: plaintext."""
+    auth: AuthSettings | None = None
+    """Unset: every caller may call every RPC."""
+    plaintext_listen: str | None = None
+    """A second address, without TLS, for use while clients move to TLS. Not allowed once authorization is enforced."""
     max_message_bytes: PositiveInt = 4 * MEBIBYTE
     """Largest message received or sent."""
     stream_window_bytes: PositiveInt = 4 * MEBIBYTE
@@ -109,6 +125,8 @@ class GrpcClientSettings(Group):
 
     tls: TlsClientSettings | None = None
     """Unset: plaintext."""
+    token_file: Path | None = None
+    """File with the bearer token to send; requires TLS, and is reloaded like the TLS files."""
     max_message_bytes: PositiveInt = 4 * MEBIBYTE
     """Largest message received or sent."""
     stream_window_bytes: PositiveInt = 4 * MEBIBYTE

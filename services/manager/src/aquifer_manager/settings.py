@@ -50,6 +50,8 @@ class ManagerSettings(ServiceSettings):
     """`remote.log.metadata.manager.class.name` and `remote.log.metadata.*`."""
     broker_client: GrpcClientSettings = GrpcClientSettings(max_attempts=2)
     """Client settings for the brokers' BrokerLogService."""
+    broker_plaintext_ports: tuple[int, ...] = ()
+    """JSON list of ports on which BrokerLogService is called without TLS or a token, while brokers move to TLS."""
     data_dir: Path = Path("/var/lib/aquifer/manager")
     """Directory of the index cache and local remote indexes; rebuilt from the store if lost."""
 

@@ -92,7 +92,7 @@ class BrokerConfig:
         _check_groups(values)
         check_group_configs({}, values)
         _check_remote(values)
-        check_tls(values)
+        check_tls(values, properties)
         listeners = _broker_listeners("listeners", values)
         return cls(
             node_id=values["node.id"],

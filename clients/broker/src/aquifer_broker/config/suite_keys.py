@@ -52,6 +52,31 @@ SUITE_DEFINITIONS: Final = (
         "Name expected in the services' certificates; defaults to the endpoint's host.",
     ),
     define(
+        "aquifer.tls.client.auth",
+        _S,
+        "required",
+        "Whether BrokerLogService requires client certificates; with `none`, callers send tokens.",
+        validator=one_of("required", "none"),
+    ),
+    define(
+        "aquifer.token.file",
+        _S,
+        None,
+        "File with the bearer token that this broker sends to the services.",
+    ),
+    define(
+        "aquifer.auth.identities.file",
+        _S,
+        None,
+        "Lines of `NAME ROLE CREDENTIAL`. Enables authorization and the audit log on BrokerLogService.",
+    ),
+    define(
+        "aquifer.auth.enforce",
+        ConfigType.BOOLEAN,
+        True,
+        "False audits BrokerLogService calls that would be refused, but serves them.",
+    ),
+    define(
         "aquifer.lost.log.dirs",
         _LIST,
         (),

@@ -1,26 +1,55 @@
-"""TLS between the broker and the services, from the `aquifer.tls.*` keys."""
+"""TLS and credentials of gRPC calls between the broker and the services."""
 
-from collections.abc import Mapping
+import difflib
+from collections.abc import Collection, Mapping
 from pathlib import Path
 from typing import Any, Final
 
 from aquifer_core.config.definitions import refusal
-from aquifer_rpc.settings import TlsClientSettings, TlsServerSettings
+from aquifer_core.errors import InvalidConfigurationError
+from aquifer_rpc.settings import (
+    AuthSettings,
+    GrpcClientSettings,
+    GrpcServerSettings,
+    TlsClientSettings,
+    TlsServerSettings,
+)
 
 _PREFIX: Final = "aquifer."
 _CA: Final = "aquifer.tls.ca.file"
 _CERTIFICATE: Final = "aquifer.tls.certificate.file"
 _KEY: Final = "aquifer.tls.key.file"
 _NAME: Final = "aquifer.tls.server.name"
+_CLIENT_AUTH: Final = "aquifer.tls.client.auth"
+_TOKEN: Final = "aquifer.token.file"
+_IDENTITIES: Final = "aquifer.auth.identities.file"
+_ENFORCE: Final = "aquifer.auth.enforce"
+_SECURITY_PREFIXES: Final = ("aquifer.tls", "aquifer.token", "aquifer.auth")
 
 
-def check_tls(values: Mapping[str, Any]) -> None:
-    """Checks that what was given is enough.
+def check_tls(values: Mapping[str, Any], given: Collection[str]) -> None:
+    """Checks that the given keys can take effect.
 
     Raises:
-        InvalidConfigurationError: a key needs another one.
+        InvalidConfigurationError: a security key is unknown or needs another one.
     """
-    needed = {_CERTIFICATE: (_KEY, _CA), _KEY: (_CERTIFICATE,), _NAME: (_CA,)}
+    _refuse_unknown_keys(values, given)
+    if not values[_IDENTITIES]:
+        if _IDENTITIES in given:
+            raise refusal(_IDENTITIES, "", "name a file, or remove the key")
+        if _ENFORCE in given:
+            raise refusal(_ENFORCE, str(values[_ENFORCE]).lower(), f"also set {_IDENTITIES}")
+        if values[_CLIENT_AUTH] == "none":
+            raise refusal(_CLIENT_AUTH, "none", f"also set {_IDENTITIES}")
+    if _CLIENT_AUTH in given and not values[_CERTIFICATE]:
+        raise refusal(_CLIENT_AUTH, values[_CLIENT_AUTH], f"also set {_CERTIFICATE}")
+    needed = {
+        _CERTIFICATE: (_KEY, _CA),
+        _KEY: (_CERTIFICATE,),
+        _NAME: (_CA,),
+        _TOKEN: (_CA,),
+        _IDENTITIES: (_CERTIFICATE,),
+    }
     for key, others in needed.items():
         for other in others:
             if values[key] and not values[other]:
@@ -39,24 +68,41 @@ def client_tls(values: Mapping[str, Any]) -> TlsClientSettings | None:
     )
 
 
-def server_tls(values: Mapping[str, Any]) -> TlsServerSettings | None:
-    """TLS settings of BrokerLogService, or None. It modifies logs, so client certificates are required."""
-    if not values[_CERTIFICATE]:
-        return None
-    return TlsServerSettings(
-        certificate_file=Path(values[_CERTIFICATE]),
-        key_file=Path(values[_KEY]),
-        client_ca_file=Path(values[_CA]),
-    )
+def client_settings(values: Mapping[str, Any]) -> GrpcClientSettings:
+    """Settings of a channel to a service."""
+    return GrpcClientSettings(tls=client_tls(values), token_file=_path(values[_TOKEN]))
+
+
+def server_settings(values: Mapping[str, Any], listen: str) -> GrpcServerSettings:
+    """Settings of BrokerLogService."""
+    tls = auth = None
+    if values[_CERTIFICATE]:
+        tls = TlsServerSettings(
+            certificate_file=Path(values[_CERTIFICATE]),
+            key_file=Path(values[_KEY]),
+            client_ca_file=None if values[_CLIENT_AUTH] == "none" else Path(values[_CA]),
+        )
+    if values[_IDENTITIES]:
+        auth = AuthSettings(identities_file=Path(values[_IDENTITIES]), enforce=values[_ENFORCE])
+    return GrpcServerSettings(listen=listen, tls=tls, auth=auth)
 
 
 def role_tls(values: Mapping[str, Any]) -> dict[str, str]:
-    """The same TLS settings as gRPC plugin properties, without the prefix."""
+    """The TLS settings and the token file as gRPC plugin properties, without the prefix."""
     return {
         key.removeprefix(_PREFIX): values[key]
-        for key in (_CA, _CERTIFICATE, _KEY, _NAME)
+        for key in (_CA, _CERTIFICATE, _KEY, _NAME, _TOKEN)
         if values[key]
     }
+
+
+def _refuse_unknown_keys(values: Mapping[str, Any], given: Collection[str]) -> None:
+    for key in given:
+        if key.lower().startswith(_SECURITY_PREFIXES) and key not in values:
+            closest = difflib.get_close_matches(key.lower(), values, n=1, cutoff=0)[0]
+            raise InvalidConfigurationError(
+                f"{key} is not a setting; did you mean {closest}?", metadata={"key": key}
+            )
 
 
 def _path(text: str | None) -> Path | None:

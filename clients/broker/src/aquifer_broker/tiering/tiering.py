@@ -13,7 +13,6 @@ from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.ports import RemoteLogMetadataManager, RemoteStorageManager
 from aquifer_rpc.channel import connect
 from aquifer_rpc.server.lifecycle import GrpcServer
-from aquifer_rpc.settings import GrpcClientSettings, GrpcServerSettings
 
 from aquifer_broker.cluster.hosted_partitions import HostedPartitions, LeadershipListener
 from aquifer_broker.config.broker_config import BrokerConfig
@@ -23,7 +22,7 @@ from aquifer_broker.config.remote_keys import (
     METADATA_PREFIX,
     STORAGE_PREFIX,
 )
-from aquifer_broker.config.suite_tls import client_tls, role_tls, server_tls
+from aquifer_broker.config.suite_tls import client_settings, role_tls, server_settings
 from aquifer_broker.diskless.components import DisklessComponents
 from aquifer_broker.diskless.store import connect_store
 from aquifer_broker.handlers.hot_traffic import HotTraffic
@@ -182,7 +181,7 @@ class TieringComponents:
         metadata = self._metadata_class()
         starting.push_async_callback(metadata.close)
         await metadata.configure(self._metadata_properties())
-        settings = GrpcClientSettings(tls=client_tls(config.values))
+        settings = client_settings(config.values)
         channel = await starting.enter_async_context(
             connect(config.manager_endpoints, settings=settings)
         )
@@ -247,10 +246,11 @@ class TieringComponents:
         return properties
 
     def _with_tls(self, properties: dict[str, str]) -> dict[str, str]:
-        """Apply the shared TLS settings unless the plugin has its own."""
+        """Apply the shared TLS settings and token, each unless the plugin has its own."""
+        shared = role_tls(self._config.values)
         if any(key.startswith("tls.") for key in properties):
-            return properties
-        return properties | role_tls(self._config.values)
+            shared = {key: value for key, value in shared.items() if not key.startswith("tls.")}
+        return shared | properties
 
     def _fetch_path(self, manager: ManagerClient, storage: RemoteStorageManager) -> FetchPath:
         if self._config.values["aquifer.remote.fetch.path"] == "direct":
@@ -259,7 +259,7 @@ class TieringComponents:
 
     def _broker_log_server(self, logs: BrokerLogs) -> GrpcServer:
         values = self._config.values
-        settings = GrpcServerSettings(listen=values[_LISTENER_KEY], tls=server_tls(values))
+        settings = server_settings(values, values[_LISTENER_KEY])
         server = GrpcServer(settings, name="broker log")
         server.add(add_BrokerLogServiceServicer_to_server, BrokerLogServicer(logs))
         return server

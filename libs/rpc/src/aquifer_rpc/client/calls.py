@@ -10,6 +10,7 @@ from weakref import WeakKeyDictionary
 import grpc
 import grpc.aio
 
+from aquifer_rpc.auth.tokens import TokenFile
 from aquifer_rpc.client.attempts import CALL_FAILURES, Attempts, CallOptions
 from aquifer_rpc.client.call_record import CallRecord
 from aquifer_rpc.client.endpoints import Endpoint
@@ -108,6 +109,7 @@ class Method:
     bound: WeakKeyDictionary[Endpoint, Any] = field(default_factory=WeakKeyDictionary)
     resolver: Resolver
     policy: RetryPolicy
+    token: TokenFile | None
     default_deadline_s: float
     request_streaming: bool
     response_streaming: bool
@@ -206,7 +208,8 @@ class Method:
         inner = self.bound.get(endpoint)
         if inner is None:
             inner = self.bound[endpoint] = self.bind(endpoint.channel)
-        call = inner(*request, timeout=timeout_s, metadata=record.metadata)
+        credentials = () if self.token is None else (self.token.header(),)
+        call = inner(*request, timeout=timeout_s, metadata=record.metadata + credentials)
         endpoint.track(call)
         return call
 

@@ -14,6 +14,8 @@ from aquifer_core.errors import InvalidConfigurationError
 from grpc_health.v1 import health, health_pb2_grpc
 from grpc_reflection.v1alpha import reflection, reflection_pb2_grpc
 
+from aquifer_rpc.auth.authorizer import Authorizer
+from aquifer_rpc.auth.exposure import is_exposed
 from aquifer_rpc.flow_control import window_options
 from aquifer_rpc.process.supervised import SupervisedLoop
 from aquifer_rpc.server.health import Probe, Readiness
@@ -31,12 +33,17 @@ _BUILT_IN_ENDLESS: Final = frozenset(
     }
 )
 _SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
+_UNAUTHENTICATED_LIMITS: Final = (
+    ("grpc.server_handshake_timeout_ms", 10_000),
+    ("grpc.max_connection_idle_ms", 120_000),
+    ("grpc.absolute_max_metadata_size", 16 * 1024),
+)
 
 ServicerT = TypeVar("ServicerT")
 
 
 class GrpcServer:
-    """A server with health, reflection, deadlines, error codec, telemetry and draining.
+    """A server with authorization, health, reflection, deadlines, error codec, telemetry and draining.
 
     Use::
 
@@ -69,10 +76,12 @@ class GrpcServer:
         self.port = 0
         self._settings = settings
         self._name = name
+        self._authorizer = _authorizer(settings)
         self._methods = ServedMethods(
             settings,
             endless_methods=_BUILT_IN_ENDLESS | frozenset(endless_methods),
             decoders=decoders or {},
+            authorizer=self._authorizer,
         )
         self._readiness = Readiness(probes or {}, probe_deadline_s=settings.probe_deadline_s)
         self._tls_files: TlsFiles | None = None
@@ -111,6 +120,8 @@ class GrpcServer:
             )
         )
         await self._watch_tls_files()
+        await self._watch_identities()
+        self._warn_if_exposed()
         logger.info("server_started", server=self._name, port=self.port)
         return self
 
@@ -161,18 +172,40 @@ class GrpcServer:
             )
 
     def _bind(self, server: grpc.aio.Server) -> int:
-        listen = self._settings.listen
-        if self._settings.tls is not None:
-            self._tls_files = server_files(self._settings.tls)
-        try:
-            if self._tls_files is None:
-                return server.add_insecure_port(listen)
-            return server.add_secure_port(listen, server_credentials(self._tls_files))
-        except RuntimeError as error:
-            raise InvalidConfigurationError(
-                f"cannot listen on {listen}: choose a free address of this host",
-                metadata={"key": "grpc.listen"},
-            ) from error
+        settings = self._settings
+        credentials = None
+        if settings.tls is not None:
+            self._tls_files = server_files(settings.tls)
+            credentials = server_credentials(self._tls_files)
+        if settings.plaintext_listen:
+            _check_plaintext_listener(settings)
+            _add_port(server, settings.plaintext_listen, None, "grpc.plaintext_listen")
+        return _add_port(server, settings.listen, credentials, "grpc.listen")
+
+    def _warn_if_exposed(self) -> None:
+        settings = self._settings
+        if settings.auth is not None and settings.auth.enforce:
+            return
+        for listen in (settings.listen, settings.plaintext_listen):
+            if listen and is_exposed(listen):
+                logger.warning(
+                    "listening_without_authorization",
+                    server=self._name,
+                    listen=listen,
+                    risk="any caller that can connect may read and delete data; see docs/security.md",
+                )
+
+    async def _watch_identities(self) -> None:
+        if self._authorizer is not None:
+            interval_s = self._authorizer.settings.reload_interval_s
+            loop = SupervisedLoop(
+                f"{self._name} identities",
+                self._authorizer.reload,
+                interval_s=interval_s,
+                backoff_min_s=interval_s,
+                backoff_max_s=interval_s,
+            )
+            await self._stack.enter_async_context(loop)
 
     async def _watch_tls_files(self) -> None:
         tls, files = self._settings.tls, self._tls_files
@@ -185,6 +218,44 @@ class GrpcServer:
         await self._stack.enter_async_context(
             SupervisedLoop(f"{self._name} TLS files", look, interval_s=tls.reload_interval_s)
         )
+
+
+def _authorizer(settings: GrpcServerSettings) -> Authorizer | None:
+    if settings.auth is None:
+        return None
+    if settings.tls is None:
+        raise InvalidConfigurationError(
+            "GRPC__AUTH__IDENTITIES_FILE requires TLS; set GRPC__TLS__CERTIFICATE_FILE and GRPC__TLS__KEY_FILE",
+            metadata={"key": "grpc.auth"},
+        )
+    return Authorizer(settings.auth, verifies_certificates=settings.tls.client_ca_file is not None)
+
+
+def _check_plaintext_listener(settings: GrpcServerSettings) -> None:
+    if settings.tls is None:
+        problem = "requires TLS on GRPC__LISTEN; remove it or set GRPC__TLS__CERTIFICATE_FILE"
+    elif settings.auth is not None and settings.auth.enforce:
+        problem = "cannot authenticate callers; remove it or set GRPC__AUTH__ENFORCE=false"
+    elif settings.plaintext_listen == settings.listen:
+        problem = "equals GRPC__LISTEN; choose another port"
+    else:
+        return
+    raise InvalidConfigurationError(
+        f"GRPC__PLAINTEXT_LISTEN {problem}", metadata={"key": "grpc.plaintext_listen"}
+    )
+
+
+def _add_port(
+    server: grpc.aio.Server, listen: str, credentials: grpc.ServerCredentials | None, key: str
+) -> int:
+    try:
+        if credentials is None:
+            return server.add_insecure_port(listen)
+        return server.add_secure_port(listen, credentials)
+    except RuntimeError as error:
+        raise InvalidConfigurationError(
+            f"cannot listen on {listen}: choose a free address of this host", metadata={"key": key}
+        ) from error
 
 
 async def _signal_received() -> None:
@@ -214,6 +285,7 @@ def _options(settings: GrpcServerSettings) -> list[tuple[str, int]]:
         ("grpc.keepalive_timeout_ms", int(settings.keepalive_timeout_s * 1000)),
         ("grpc.keepalive_permit_without_calls", 1),
         *_connection_age(settings),
+        *(() if settings.auth is None else _UNAUTHENTICATED_LIMITS),
         (
             "grpc.http2.min_ping_interval_without_data_ms",
             int(settings.min_ping_interval_s * 1000),

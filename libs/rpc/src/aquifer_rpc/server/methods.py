@@ -1,4 +1,4 @@
-"""Wraps RPC handlers with deadlines, error mapping, request ids and telemetry.
+"""Wraps RPC handlers with authorization, deadlines, error mapping, request ids and telemetry.
 
 A streaming handler is driven here with `context.write`, not handed to gRPC as a generator: so a
 deadline that passes while a message is being written, and a failure after the first message, are
@@ -14,19 +14,34 @@ from typing import Any, Final, TypeAlias
 
 import grpc
 import grpc.aio
-from aquifer_core.errors import DeadlineExceededError, ErrorReason, RemoteStorageUnavailableError
+from aquifer_core.errors import (
+    DeadlineExceededError,
+    ErrorReason,
+    InvalidRequestError,
+    RemoteStorageUnavailableError,
+)
+from google.protobuf.message import DecodeError
 
+from aquifer_rpc.auth.authorizer import Authorizer, CallAccess
 from aquifer_rpc.server.rpc_record import RpcRecord
 from aquifer_rpc.settings import GrpcServerSettings
 from aquifer_rpc.telemetry.code_location import innermost_frame
 
 _RESERVE_SHARE: Final = 0.05
 _CANCELLATION_S: Final = 5.0
+_PUBLIC_REQUEST_S: Final = 10.0
+_PUBLIC_REQUEST_BYTES: Final = 1024
+_HANDLER_FACTORIES: Final[Mapping[tuple[bool, bool], Any]] = {
+    (False, False): grpc.unary_unary_rpc_method_handler,
+    (False, True): grpc.unary_stream_rpc_method_handler,
+    (True, False): grpc.stream_unary_rpc_method_handler,
+    (True, True): grpc.stream_stream_rpc_method_handler,
+}
 
 # In quotes: the classes are generic in their stubs only.
 Context: TypeAlias = "grpc.aio.ServicerContext[Any, Any]"
 Handler: TypeAlias = "grpc.RpcMethodHandler[Any, Any]"
-Behavior: TypeAlias = Callable[[Any, Context], Awaitable[Any]]
+Behavior: TypeAlias = Callable[[Any, Context, CallAccess | None], Awaitable[Any]]
 Decoder: TypeAlias = Callable[[bytes], Any]
 
 
@@ -43,10 +58,12 @@ class ServedMethods(grpc.GenericRpcHandler):
         *,
         endless_methods: frozenset[str],
         decoders: Mapping[str, Decoder],
+        authorizer: Authorizer | None,
     ) -> None:
         self.service_names: list[str] = []
         self._settings = settings
         self._decoders = decoders
+        self._authorizer = authorizer
         self._endless_methods = endless_methods
         self._watches: set[asyncio.Timeout] = set()
         self._added: list[grpc.GenericRpcHandler] = []
@@ -89,25 +106,17 @@ class ServedMethods(grpc.GenericRpcHandler):
     def _unary(self, method: str, handler: Handler) -> Handler:
         streams = handler.request_streaming
         behavior: Any = handler.stream_unary if streams else handler.unary_unary
-        make: Any = (
-            grpc.stream_unary_rpc_method_handler if streams else grpc.unary_unary_rpc_method_handler
-        )
 
-        async def serve(request: Any, context: Context) -> Any:
-            return await self._serve(method, context, behavior, request)
+        def call(request: Any, context: Context, _access: CallAccess | None) -> Any:
+            return behavior(request, context)
 
-        return self._rebuilt(make, serve, method, handler)
+        return self._rebuilt(call, method, handler)
 
     def _streaming(self, method: str, handler: Handler) -> Handler:
         streams = handler.request_streaming
         behavior: Any = handler.stream_stream if streams else handler.unary_stream
-        make: Any = (
-            grpc.stream_stream_rpc_method_handler
-            if streams
-            else grpc.unary_stream_rpc_method_handler
-        )
 
-        async def drive(request: Any, context: Context) -> None:
+        async def drive(request: Any, context: Context, access: CallAccess | None) -> None:
             answers = behavior(request, context)
             if not hasattr(answers, "__aiter__"):
                 await answers
@@ -117,24 +126,27 @@ class ServedMethods(grpc.GenericRpcHandler):
                 if hasattr(answers, "aclose"):
                     await stack.enter_async_context(aclosing(answers))
                 async for answer in answers:
+                    if access is not None:
+                        access.check()  # a revoked credential ends its open streams
                     try:
-                        await write(answer)
+                        await write(answer if access is None else access.visible(answer))
                     except grpc.aio.InternalError:
                         # The write failed because the caller disconnected; the cancellation follows
                         # shortly.
                         await asyncio.sleep(_CANCELLATION_S)
                         raise
 
-        async def serve(request: Any, context: Context) -> None:
-            await self._serve(method, context, drive, request)
-
-        return self._rebuilt(make, serve, method, handler)
+        return self._rebuilt(drive, method, handler)
 
     # Coroutines where context managers would read better: this is on the path of every RPC, and generators are slow.
     async def _serve(self, method: str, context: Context, behavior: Behavior, request: Any) -> Any:
         with RpcRecord(method, context) as record:
+            authorizer = self._authorizer
+            access = None if authorizer is None else CallAccess(authorizer, method, context)
             try:
-                return await self._within_deadline(method, context, behavior, request)
+                if access is not None:
+                    access.check()
+                return await self._within_deadline(method, context, behavior, request, access)
             except grpc.aio.AbortError:
                 record.aborted(context)
                 raise
@@ -146,9 +158,17 @@ class ServedMethods(grpc.GenericRpcHandler):
                 await record.fail(error, context)
             except Exception as error:
                 await record.fail(error, context)
+            finally:
+                if access is not None:
+                    access.finish(record.code.name)
 
     async def _within_deadline(
-        self, method: str, context: Context, behavior: Behavior, request: Any
+        self,
+        method: str,
+        context: Context,
+        behavior: Behavior,
+        request: Any,
+        access: CallAccess | None,
     ) -> Any:
         endless = method in self._endless_methods
         remaining_s = context.time_remaining()
@@ -161,7 +181,7 @@ class ServedMethods(grpc.GenericRpcHandler):
             self._watches.add(timeout)
         try:
             async with timeout:
-                return await behavior(request, context)
+                return await behavior(request, context, access)
         except TimeoutError as error:
             if not timeout.expired():
                 raise
@@ -177,15 +197,53 @@ class ServedMethods(grpc.GenericRpcHandler):
             raise DeadlineExceededError(text)
         return given_s - min(self._settings.deadline_reserve_s, given_s * _RESERVE_SHARE)
 
-    def _rebuilt(
-        self, make: Any, serve: Callable[..., Awaitable[Any]], method: str, handler: Handler
-    ) -> Handler:
+    def _rebuilt(self, behavior: Behavior, method: str, handler: Handler) -> Handler:
+        streams = handler.request_streaming
+        if self._authorizer is not None and not streams:
+            behavior, streams = _with_deferred_request(behavior), True
+
+        async def serve(request: Any, context: Context) -> Any:
+            return await self._serve(method, context, behavior, request)
+
+        make = _HANDLER_FACTORIES[streams, handler.response_streaming]
         made: Handler = make(
             serve,
             request_deserializer=self._decoders.get(method, handler.request_deserializer),
             response_serializer=_unless_encoded(handler.response_serializer),
         )
         return made
+
+
+def _with_deferred_request(behavior: Behavior) -> Behavior:
+    """Serves a single request as a stream, which is the same on the wire.
+
+    gRPC would otherwise wait for the request and decode it before the caller is authorized.
+    """
+
+    async def read_then_call(_stream: Any, context: Context, access: CallAccess | None) -> Any:
+        assert access is not None
+        try:
+            request = await (_public_request(context) if access.rule.public else context.read())
+        except DecodeError:
+            raise InvalidRequestError("the request is not a valid message of this RPC") from None
+        if request is grpc.aio.EOF:
+            raise InvalidRequestError("the call has no request")
+        access.request = request
+        response = await behavior(request, context, access)
+        return None if response is None else access.visible(response)
+
+    return read_then_call
+
+
+async def _public_request(context: Context) -> Any:
+    try:
+        async with asyncio.timeout(_PUBLIC_REQUEST_S):
+            request: Any = await context.read()
+    except TimeoutError:
+        raise DeadlineExceededError(f"no request within {_PUBLIC_REQUEST_S:g} s") from None
+    if request is not grpc.aio.EOF and request.ByteSize() > _PUBLIC_REQUEST_BYTES:
+        raise InvalidRequestError(f"the request exceeds {_PUBLIC_REQUEST_BYTES} bytes")
+    return request
 
 
 def _unless_encoded(serialize: Callable[[Any], bytes] | None) -> Callable[[Any], bytes]:

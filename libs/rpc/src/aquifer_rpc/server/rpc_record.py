@@ -90,7 +90,7 @@ class RpcRecord:
         self._method = method
         self._names = _names(method)
         self._peer = context.peer()
-        self._code = StatusCode.OK
+        self.code = StatusCode.OK
         self._reason: ErrorReason | None = None
         self._error: BaseException | None = None
         self.request_id = incoming_request_id(metadata)
@@ -124,7 +124,7 @@ class RpcRecord:
         _IN_FLIGHT.add(-1, self._names.dimension)
         _DURATION.record(
             duration_s,
-            {semconv.RPC_METHOD.key: self._method, semconv.RPC_CODE_NAME.key: self._code.name},
+            {semconv.RPC_METHOD.key: self._method, semconv.RPC_CODE_NAME.key: self.code.name},
         )
         self._log(duration_s)
         self._end_span()
@@ -140,30 +140,30 @@ class RpcRecord:
         """
         status = to_status(error, self.request_id)
         self._error = error
-        self._code = _code(status.code)
+        self.code = _code(status.code)
         self._reason = error.reason if isinstance(error, AquiferError) else ErrorReason.INTERNAL
         details = status.SerializeToString()
         trailers = ((REQUEST_ID_KEY, self.request_id), (STATUS_DETAILS_KEY, details))
         try:
-            await context.abort(self._code, status.message, trailers)
+            await context.abort(self.code, status.message, trailers)
         except grpc.aio.InternalError as failure:
             raise asyncio.CancelledError(str(failure)) from error
 
     def aborted(self, context: grpc.aio.ServicerContext[Any, Any]) -> None:
         """Records that the handler set a bare status itself (health, reflection)."""
-        self._code = _code(context.code())
+        self.code = _code(context.code())
 
     def cancelled(self) -> None:
         """Records that the caller disconnected or the server stopped."""
-        self._code = StatusCode.CANCELLED
+        self.code = StatusCode.CANCELLED
 
     def _log(self, duration_s: float) -> None:
-        level = _LEVELS.get(self._code, logging.INFO)
-        if self._code is StatusCode.OK and self._names.quiet:
+        level = _LEVELS.get(self.code, logging.INFO)
+        if self.code is StatusCode.OK and self._names.quiet:
             level = logging.DEBUG
         fields: dict[str, Any] = {
             "method": self._method,
-            "code": self._code.name,
+            "code": self.code.name,
             "duration_ms": round(duration_s * 1000, 3),
             "peer": self._peer,
             "request_id": self.request_id,
@@ -178,11 +178,11 @@ class RpcRecord:
 
     def _end_span(self) -> None:
         if self._span.is_recording():
-            self._span.set_attribute(semconv.RPC_CODE.key, self._code.value[0])
+            self._span.set_attribute(semconv.RPC_CODE.key, self.code.value[0])
             if self._reason is not None:
                 self._span.set_attribute(semconv.ERROR_REASON.key, self._reason.value)
-            if self._code in _SERVER_FAULTS:
-                self._span.set_status(trace.StatusCode.ERROR, self._code.name)
+            if self.code in _SERVER_FAULTS:
+                self._span.set_status(trace.StatusCode.ERROR, self.code.name)
             if self._error is not None and not isinstance(self._error, AquiferError):
                 self._span.record_exception(self._error)
         self._span.end()

@@ -19,7 +19,7 @@ from aquifer_core.leader_epoch import LeaderEpochEntry
 from aquifer_core.segment import CopyResult, RemoteLogSegmentMetadata
 from aquifer_core.wal import WalReport
 from aquifer_rpc import convert, wal_convert
-from aquifer_rpc.channel import Channel, connect
+from aquifer_rpc.channel import Channel, check_credentials, connect
 from aquifer_rpc.client.calls import call_stream, call_unary
 from aquifer_rpc.settings import GrpcClientSettings
 
@@ -193,8 +193,11 @@ class GrpcBrokerConnections:
         call_timeout_s: float,
         copy_timeout_s: float,
         copy_stall_timeout_s: float,
+        plaintext_ports: Sequence[int] = (),
     ) -> None:
+        check_credentials(settings)
         self._settings = settings
+        self._plaintext_suffixes = tuple(f":{port}" for port in plaintext_ports)
         self._call_timeout_s = call_timeout_s
         self._copy_timeout_s = copy_timeout_s
         self._copy_stall_timeout_s = copy_stall_timeout_s
@@ -204,8 +207,11 @@ class GrpcBrokerConnections:
         """See `BrokerConnections`."""
         logs = self._logs.get(address)
         if logs is None:
+            settings = self._settings
+            if address.endswith(self._plaintext_suffixes):
+                settings = settings.model_copy(update={"tls": None, "token_file": None})
             logs = self._logs[address] = GrpcBrokerLogs(
-                connect(address, settings=self._settings),
+                connect(address, settings=settings),
                 call_timeout_s=self._call_timeout_s,
                 copy_timeout_s=self._copy_timeout_s,
                 copy_stall_timeout_s=self._copy_stall_timeout_s,

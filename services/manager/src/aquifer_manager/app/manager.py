@@ -140,6 +140,7 @@ class Manager:
         metadata = self._metadata or await _metadata(settings, stack)
         brokers = GrpcBrokerConnections(
             settings.broker_client,
+            plaintext_ports=settings.broker_plaintext_ports,
             call_timeout_s=settings.broker_call_timeout_ms / 1000,
             copy_timeout_s=settings.copy_timeout_ms / 1000,
             copy_stall_timeout_s=settings.copy_stall_timeout_ms / 1000,

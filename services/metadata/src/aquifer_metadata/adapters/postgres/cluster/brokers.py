@@ -209,7 +209,7 @@ def _refuse_older(found: Row[Any], said: BrokerInfo) -> None:
     older = said.incarnation in found.replaced_incarnations
     if older and found.alive and found.lease_is_live:
         raise PreconditionError(
-            f"broker {said.broker_id} has been taken over by incarnation {found.incarnation}",
+            f"broker {said.broker_id} has been taken over by a newer process",
             reason=ErrorReason.STALE_BROKER_EPOCH,
             metadata={"brokerId": str(said.broker_id)},
         )

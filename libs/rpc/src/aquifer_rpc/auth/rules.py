@@ -1,0 +1,224 @@
+"""The roles that may call each RPC. An RPC without a rule is denied to every caller."""
+
+import copy
+from collections.abc import Callable, Mapping
+from dataclasses import KW_ONLY, dataclass
+from typing import Any, Final
+
+from aquifer_rpc.auth.identities import Role
+
+
+@dataclass(frozen=True, slots=True)
+class Rule:
+    """Access to one RPC.
+
+    Attributes:
+        roles: may call it.
+        public: needs no credentials.
+        audited: allowed calls are audited too, not only refusals.
+        redact: returns a response without the secrets that only brokers may read.
+    """
+
+    roles: frozenset[Role]
+    _: KW_ONLY
+    public: bool = False
+    audited: bool = False
+    redact: Callable[[Any], Any] | None = None
+
+
+def _without_incarnations(response: Any) -> Any:
+    """Brokers prove their identity to each other with their incarnation."""
+    if response.snapshot.brokers or response.delta.brokers:
+        response = copy.deepcopy(response)
+        for broker in (*response.snapshot.brokers, *response.delta.brokers):
+            broker.ClearField("incarnation")
+    return response
+
+
+_BROKER: Final = frozenset({Role.BROKER})
+_MANAGER: Final = frozenset({Role.MANAGER})
+_OPERATOR: Final = frozenset({Role.OPERATOR})
+_VIEWER: Final = frozenset({Role.VIEWER})
+_ANY: Final = frozenset(Role)
+
+_SERVICES: Final = {
+    "grpc.health.v1.Health": {
+        "Check": Rule(_ANY, public=True),
+        "Watch": Rule(_ANY),
+    },
+    "grpc.reflection.v1alpha.ServerReflection": {
+        "ServerReflectionInfo": Rule(_ANY),
+    },
+    "aquifer.storage.v1.RemoteStorageService": {
+        "CopyLogSegmentData": Rule(_BROKER),
+        "FetchLogSegment": Rule(_BROKER | _MANAGER | _OPERATOR),
+        "FetchRecords": Rule(_BROKER | _MANAGER | _OPERATOR),
+        "FetchIndex": Rule(_BROKER | _MANAGER | _OPERATOR),
+        "DeleteLogSegmentData": Rule(_BROKER | _MANAGER | _OPERATOR, audited=True),
+        "DescribeSegment": Rule(_ANY),
+        "VerifySegment": Rule(_MANAGER | _OPERATOR),
+        "ListStoredSegments": Rule(_MANAGER | _OPERATOR | _VIEWER),
+        "RewrapSegment": Rule(_OPERATOR, audited=True),
+        "WarmSegment": Rule(_OPERATOR, audited=True),
+        "CheckStore": Rule(_OPERATOR, audited=True),
+        "GetCapabilities": Rule(_ANY),
+        "ListKeyReferences": Rule(_OPERATOR | _VIEWER),
+    },
+    "aquifer.storage.v1.WalStorageService": {
+        "PutWalFile": Rule(_BROKER),
+        "ReadWalFile": Rule(_BROKER | _OPERATOR),
+        "ScanWalFiles": Rule(_MANAGER | _OPERATOR | _VIEWER),
+        "DescribeWalFile": Rule(_ANY),
+        "DeleteWalFiles": Rule(_MANAGER, audited=True),
+        "RewrapWalFiles": Rule(_OPERATOR, audited=True),
+    },
+    "aquifer.storage.v1.ClusterManifestService": {
+        "PutManifest": Rule(_MANAGER),
+        "ListManifests": Rule(_MANAGER | _OPERATOR | _VIEWER),
+        # Returns SCRAM verifiers.
+        "GetManifest": Rule(_OPERATOR, audited=True),
+    },
+    "aquifer.metadata.v1.RemoteLogMetadataService": {
+        "AddRemoteLogSegmentMetadata": Rule(_BROKER | _MANAGER | _OPERATOR, audited=True),
+        "UpdateRemoteLogSegmentMetadata": Rule(_BROKER | _MANAGER | _OPERATOR, audited=True),
+        "GetRemoteLogSegmentMetadata": Rule(_ANY),
+        "GetHighestOffsetForEpoch": Rule(_ANY),
+        "PutRemotePartitionDeleteMetadata": Rule(_BROKER | _MANAGER | _OPERATOR, audited=True),
+        "ListPartitionDeletions": Rule(_ANY),
+        "ListRemoteLogSegments": Rule(_ANY),
+        "GetRemoteLogSize": Rule(_ANY),
+        "GetNextSegmentWithTxnIndex": Rule(_ANY),
+        "GetSegmentRun": Rule(_ANY),
+        "FindSegmentForTimestamp": Rule(_ANY),
+        "OnPartitionLeadershipChanges": Rule(_BROKER | _MANAGER),
+        "OnStopPartitions": Rule(_BROKER | _MANAGER),
+        "IsReady": Rule(_BROKER | _MANAGER),
+        "GetEarliestLogOffset": Rule(_ANY),
+        "UpdateEarliestLogOffset": Rule(_MANAGER | _OPERATOR, audited=True),
+        "ListRetentionCandidates": Rule(_ANY),
+        "SummarizePartitions": Rule(_ANY),
+        "WatchPartition": Rule(_ANY),
+        "GetSegmentHistory": Rule(_ANY),
+        "ListRemoteLogSegmentsAt": Rule(_ANY),
+        "UpdateTaskPauses": Rule(_MANAGER | _OPERATOR, audited=True),
+        "ListTaskPauses": Rule(_ANY),
+    },
+    "aquifer.metadata.v1.RemoteStoreService": {
+        "GetStoreBinding": Rule(_ANY),
+        "PutStoreBinding": Rule(_MANAGER | _OPERATOR, audited=True),
+        "SampleSegments": Rule(_ANY),
+        "ListStalledDeletions": Rule(_ANY),
+        "ListRemotePartitions": Rule(_ANY),
+    },
+    "aquifer.metadata.v1.WalMetadataService": {
+        "AddWalFile": Rule(_MANAGER),
+        "DescribeWal": Rule(_ANY),
+        "ListWalFiles": Rule(_ANY),
+        "ListWalPins": Rule(_ANY),
+        "ApplyWalReport": Rule(_MANAGER),
+        "ReleaseWalTopic": Rule(_OPERATOR, audited=True),
+        "RemoveWalFiles": Rule(_MANAGER, audited=True),
+    },
+    "aquifer.metadata.v1.ClusterMetadataService": {
+        "RegisterBroker": Rule(_BROKER, audited=True),
+        "Heartbeat": Rule(_BROKER),
+        "UnregisterBroker": Rule(_BROKER, audited=True),
+        "CreateTopics": Rule(_BROKER | _OPERATOR, audited=True),
+        "DeleteTopics": Rule(_BROKER | _OPERATOR, audited=True),
+        "CreatePartitions": Rule(_BROKER | _OPERATOR, audited=True),
+        "AlterConfigs": Rule(_BROKER | _OPERATOR, audited=True),
+        "DescribeConfigs": Rule(_ANY),
+        "AlterPartition": Rule(_BROKER),
+        "AlterPartitions": Rule(_BROKER),
+        "ReportReplicas": Rule(_BROKER),
+        "ElectLeaders": Rule(_BROKER | _OPERATOR, audited=True),
+        "ReassignPartitions": Rule(_BROKER | _OPERATOR, audited=True),
+        "WatchClusterMetadata": Rule(_ANY, redact=_without_incarnations),
+        "AllocateProducerIds": Rule(_BROKER),
+        "CommitOffsets": Rule(_BROKER),
+        "FetchOffsets": Rule(_BROKER | _OPERATOR | _VIEWER),
+        "DeleteOffsets": Rule(_BROKER | _OPERATOR, audited=True),
+        "ListGroups": Rule(_BROKER | _OPERATOR | _VIEWER),
+        "GetTransactionState": Rule(_BROKER),
+        "PutTransactionState": Rule(_BROKER),
+    },
+    "aquifer.metadata.v1.GroupStateService": {
+        "ListGroupStates": Rule(_BROKER),
+        "GetGroupState": Rule(_BROKER),
+        "PutGroupState": Rule(_BROKER),
+        "ListShareStates": Rule(_BROKER),
+        "ResetShareStates": Rule(_BROKER, audited=True),
+        "ClaimShareState": Rule(_BROKER),
+        "WriteShareState": Rule(_BROKER),
+    },
+    "aquifer.metadata.v1.TransactionService": {
+        "AcquireTransaction": Rule(_BROKER),
+        "GetTransaction": Rule(_BROKER),
+        "PutTransaction": Rule(_BROKER),
+        "ListTransactions": Rule(_BROKER),
+        "ExpireTransactions": Rule(_BROKER),
+        "StageOffsets": Rule(_BROKER),
+        "ListPendingOffsets": Rule(_BROKER),
+    },
+    "aquifer.metadata.v1.ClusterRecoveryService": {
+        "DescribeRecovery": Rule(_ANY),
+        # Returns SCRAM verifiers.
+        "ExportManifest": Rule(_MANAGER),
+        "RestoreCluster": Rule(_OPERATOR, audited=True),
+        "ReportLocalLogs": Rule(_BROKER),
+    },
+    "aquifer.metadata.v1.MetadataTopicService": {
+        "DescribeMetadataTopic": Rule(_ANY),
+        "CreateMetadataTopic": Rule(_BROKER, audited=True),
+        "ActivateMetadataTopic": Rule(_BROKER | _MANAGER, audited=True),
+        "GetPartitionDeletion": Rule(_ANY),
+        "ListClusterPartitions": Rule(_OPERATOR | _VIEWER),
+        "BeginMetadataExport": Rule(_OPERATOR, audited=True),
+        "ReplacePartitionMetadata": Rule(_OPERATOR, audited=True),
+        "SetMetadataTopicState": Rule(_OPERATOR, audited=True),
+    },
+    "aquifer.metadata.v1.AccessControlService": {
+        # Returns SCRAM verifiers.
+        "SyncAccessControl": Rule(_BROKER),
+        "CreateAcls": Rule(_BROKER, audited=True),
+        "DeleteAcls": Rule(_BROKER, audited=True),
+        "AlterScramCredentials": Rule(_BROKER, audited=True),
+        "DescribeAccessControl": Rule(_OPERATOR | _VIEWER),
+        "ConfirmAccessControl": Rule(_OPERATOR, audited=True),
+    },
+    "aquifer.manager.v1.RemoteLogManagerService": {
+        "RegisterBroker": Rule(_BROKER),
+        "Heartbeat": Rule(_BROKER),
+        "OnLeadershipChange": Rule(_BROKER),
+        "OnTopicConfigChange": Rule(_BROKER),
+        "StopPartitions": Rule(_BROKER, audited=True),
+        "Fetch": Rule(_BROKER | _OPERATOR),
+        "PlanFetch": Rule(_BROKER | _OPERATOR),
+        "FindOffsetForTimestamp": Rule(_BROKER | _OPERATOR | _VIEWER),
+        "DeleteRecords": Rule(_BROKER, audited=True),
+        "DescribePartition": Rule(_ANY),
+        "ListPartitions": Rule(_ANY),
+        "WatchPartitions": Rule(_ANY),
+        "RunTask": Rule(_OPERATOR, audited=True),
+        "Explain": Rule(_OPERATOR | _VIEWER),
+        "PauseTasks": Rule(_OPERATOR, audited=True),
+        "ResumeTasks": Rule(_OPERATOR, audited=True),
+    },
+    "aquifer.manager.v1.WalManagerService": {
+        "RegisterWalFile": Rule(_BROKER),
+    },
+    "aquifer.broker.v1.BrokerLogService": {
+        "DescribeLogs": Rule(_MANAGER | _OPERATOR | _VIEWER),
+        "CopySegment": Rule(_MANAGER),
+        "UpdateRemoteLogOffsets": Rule(_MANAGER, audited=True),
+        "RollSegment": Rule(_MANAGER),
+        "ReportWalReferences": Rule(_MANAGER),
+    },
+}
+
+RULES: Final[Mapping[str, Rule]] = {
+    f"/{service}/{method}": rule
+    for service, rules in _SERVICES.items()
+    for method, rule in rules.items()
+}
+DENIED: Final = Rule(frozenset())

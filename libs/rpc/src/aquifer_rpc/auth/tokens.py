@@ -1,0 +1,78 @@
+"""Bearer tokens: their syntax, and the file from which a client reads its own."""
+
+import re
+import time
+from functools import lru_cache
+from pathlib import Path
+from typing import Final
+
+import structlog
+from aquifer_core.config.text import decode_edited_text
+from aquifer_core.errors import InvalidConfigurationError
+
+logger = structlog.get_logger(__name__)
+
+AUTHORIZATION_KEY: Final = "authorization"
+TOKEN: Final = re.compile(r"[A-Za-z0-9._~+/-]{16,1024}={0,2}")
+"""RFC 6750's `b64token`, with limits on its length."""
+TOKEN_SYNTAX: Final = (
+    "16 to 1024 letters, digits or ._~+/- without quotes; generate one with `openssl rand -hex 32`"
+)
+
+_MAX_FILE_BYTES: Final = 1024 * 1024
+_COMMENT: Final = re.compile(r"(^|\s)#.*")
+
+
+def read_lines(path: Path) -> dict[int, str]:
+    """The lines of a credentials file by number, without comments and blank lines.
+
+    Raises:
+        InvalidConfigurationError: the file is unreadable, too large or not text.
+    """
+    try:
+        with path.open("rb") as file:
+            data = file.read(_MAX_FILE_BYTES + 1)
+        if len(data) > _MAX_FILE_BYTES:
+            raise InvalidConfigurationError(f"{path} is larger than the limit of 1 MiB")
+        text = decode_edited_text(data)
+    except OSError as error:
+        raise InvalidConfigurationError(
+            f"{path} cannot be read: {error.strerror}; specify a readable file"
+        ) from error
+    except ValueError:
+        raise InvalidConfigurationError(f"{path} is not text; save it as UTF-8") from None
+    lines = (_COMMENT.sub("", line).strip() for line in text.split("\n"))
+    return {number: line for number, line in enumerate(lines, start=1) if line}
+
+
+class TokenFile:
+    """A client's token. The last valid one stays in use while the file is invalid."""
+
+    def __init__(self, path: Path, interval_s: float) -> None:
+        """Reads the file; raises `InvalidConfigurationError` unless it holds one token."""
+        self._path = path
+        self._interval_s = interval_s
+        self._next_read_s = time.monotonic() + interval_s
+        self._header = self._read()
+
+    def header(self) -> tuple[str, str]:
+        """Metadata for a call; rereads the file at most once per interval."""
+        if (now_s := time.monotonic()) >= self._next_read_s:
+            self._next_read_s = now_s + self._interval_s
+            try:
+                self._header = self._read()
+            except InvalidConfigurationError as error:
+                logger.warning("token_file_refused", error=error.message)
+        return self._header
+
+    def _read(self) -> tuple[str, str]:
+        token = "\n".join(read_lines(self._path).values())
+        if not TOKEN.fullmatch(token):
+            raise InvalidConfigurationError(f"{self._path} must hold one token of {TOKEN_SYNTAX}")
+        return AUTHORIZATION_KEY, f"Bearer {token}"
+
+
+@lru_cache(64)
+def shared_token_file(path: Path, interval_s: float) -> TokenFile:
+    """One reader per process, so that a channel opened during a rewrite gets the previous token."""
+    return TokenFile(path, interval_s)
