@@ -76,7 +76,7 @@ class BytesLogSource:
 
     @property
     def size_bytes(self) -> int:
-        """What it says that its size is."""
+        """The declared size."""
         return len(self.data) if self.announced_bytes is None else self.announced_bytes
 
     async def chunks(self) -> AsyncIterator[bytes | memoryview]:

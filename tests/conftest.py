@@ -9,7 +9,7 @@ _FIXTURES = Path(__file__).parent / "fixtures"
 
 pytest_plugins = [f"fixtures.{path.stem}" for path in sorted(_FIXTURES.glob("*.py"))]
 
-# How long an example takes says something of the machine only.
+# An example's duration depends on the machine's load.
 settings.register_profile(
     "any machine", settings(), deadline=None, suppress_health_check=[HealthCheck.too_slow]
 )

@@ -10,7 +10,7 @@ from fixtures.steady_traffic import SteadyTraffic
 from fixtures.suite import CHAOS_GROUP, RunningSuite
 from fixtures.tiered_topic import MakeTopic
 
-# What the store wrote late is waited for at the end.
+# Late writes to the store are awaited at the end.
 pytestmark = [pytest.mark.xdist_group(CHAOS_GROUP), pytest.mark.timeout(420)]
 
 PROCESSES = ("broker-1", "storage", "manager", "metadata", "postgres", "s3")
@@ -22,7 +22,7 @@ KILLS = 2
 async def test_no_acknowledged_record_is_lost_doubled_or_changed(
     chaos_suite: RunningSuite, chaos_topics: MakeTopic, victims: tuple[str, ...]
 ) -> None:
-    """Whoever dies, clients go on by themselves, and what a crash left half done is cleaned up (SR-16, SR-36)."""
+    """Clients recover from any crash, and partial work is cleaned up (SR-16, SR-36)."""
     topic = await chaos_topics()
     with SteadyTraffic(chaos_suite.bootstrap, topic.name) as traffic:
         await eventually(lambda: traffic.progress() >= (300, 1), timeout_s=120)

@@ -20,7 +20,7 @@ pytestmark = pytest.mark.xdist_group(CHAOS_GROUP)
 
 
 async def actions(suite: RunningSuite, topic: TieredTopic) -> list[tuple[int, str]]:
-    """What a scrub of the partition finds: (start offset, finding)."""
+    """Findings of a scrub: (start offset, finding)."""
     request = pb.RunTaskRequest(
         topic_id_partition=convert.tip_to_pb(topic.tip()), type=pb.TASK_TYPE_SCRUB
     )
@@ -68,7 +68,7 @@ async def without_manifest(
 ) -> AsyncIterator[None]:
     """Remove the manifest for the time of the block.
 
-    Where the block takes long the rest is swept meanwhile, as garbage of a copy: all of it comes back.
+    A long block lets the sweep delete the other objects, so restore all of them.
     """
     client = suite.stack.s3.target.client(timeout_s=60)
     sound = {}
@@ -121,13 +121,13 @@ async def test_a_damaged_log_object_is_found_and_never_served(
 async def test_a_segment_that_the_store_does_not_know_is_missing(
     chaos_suite: RunningSuite, chaos_topics: MakeTopic
 ) -> None:
-    """Without its manifest a segment is not there."""
+    """Without its manifest a segment does not exist."""
     topic = await chaos_topics()
     await asyncio.to_thread(produce, chaos_suite.bootstrap, topic.name, records_of(200))
     await topic.until_cold()
     victim = (await topic.segments())[0]
     async with without_manifest(chaos_suite, victim):
-        # Another process than the one that wrote it, so that nobody remembers it.
+        # Use a new process, which has not cached it.
         await chaos_suite.restart("storage")
         assert await actions(chaos_suite, topic) == [(victim.start_offset, "missing")]
     await chaos_suite.restart("storage")

@@ -1,4 +1,4 @@
-"""A process that stands still for longer than its lease comes back without harm."""
+"""A process that is frozen beyond its lease resumes safely."""
 
 import asyncio
 from functools import partial
@@ -26,7 +26,7 @@ async def is_alive(suite: RunningSuite) -> bool:
 async def test_a_broker_frozen_beyond_its_lease_leads_again_in_a_higher_epoch(
     chaos_suite: RunningSuite, chaos_topics: MakeTopic
 ) -> None:
-    """Its leadership is taken away meanwhile; nothing acknowledged is lost, nothing is copied twice (SR-22)."""
+    """It loses leadership meanwhile; nothing acknowledged is lost, nothing is copied twice (SR-22)."""
     topic = await chaos_topics()
     epoch_before = (await topic.list_offset(-1))[0]
     with SteadyTraffic(chaos_suite.bootstrap, topic.name) as traffic:

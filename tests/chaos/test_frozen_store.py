@@ -15,7 +15,7 @@ pytestmark = pytest.mark.xdist_group(CHAOS_GROUP)
 async def test_readers_of_a_store_that_hangs_get_a_storage_error(
     chaos_suite: RunningSuite, chaos_topics: MakeTopic
 ) -> None:
-    """KAFKA_STORAGE_ERROR with every fetch once reads have been silent for long, until they are answered again (SR-19)."""
+    """Once reads have stalled, every fetch returns KAFKA_STORAGE_ERROR until they recover (SR-19)."""
     topic = await chaos_topics()
     acked = await asyncio.to_thread(produce, chaos_suite.bootstrap, topic.name, records_of(300))
     await topic.until_cold()

@@ -1,4 +1,4 @@
-"""Jobs that delete go on where a kill -9 had stopped them."""
+"""Deletions resume after kill -9."""
 
 import asyncio
 import shutil
@@ -14,10 +14,10 @@ PROCESSES = ("broker-1", "manager", "metadata", "storage")
 
 
 @pytest.mark.parametrize("process", PROCESSES)
-async def test_a_deleted_topic_leaves_nothing_whoever_dies_meanwhile(
+async def test_topic_deletion_survives_any_crash(
     chaos_suite: RunningSuite, chaos_topics: MakeTopic, process: str
 ) -> None:
-    """Deletion is a job that nobody forgets, wherever it was interrupted."""
+    """The deletion resumes wherever it was interrupted."""
     topic = await chaos_topics(2)
     for partition in range(2):
         await asyncio.to_thread(
@@ -30,10 +30,10 @@ async def test_a_deleted_topic_leaves_nothing_whoever_dies_meanwhile(
     await topic.until_gone()
 
 
-async def test_a_topic_deleted_without_a_manager_is_forgotten_by_nobody(
+async def test_topic_deleted_without_manager_is_cleaned_up_later(
     chaos_suite: RunningSuite, chaos_topics: MakeTopic
 ) -> None:
-    """Manager down, its disk lost, and the broker that was to tell it dies as well: metadata knows."""
+    """The manager is down and loses its disk, and the broker dies too; metadata has the deletion."""
     topic = await chaos_topics()
     await asyncio.to_thread(produce, chaos_suite.bootstrap, topic.name, records_of(600))
     await topic.until_cold()
@@ -47,10 +47,10 @@ async def test_a_topic_deleted_without_a_manager_is_forgotten_by_nobody(
 
 
 @pytest.mark.parametrize("process", ["manager", "broker-1"])
-async def test_expiration_goes_on_after_a_crash(
+async def test_expiration_resumes_after_a_crash(
     chaos_suite: RunningSuite, chaos_topics: MakeTopic, process: str
 ) -> None:
-    """Nothing that was marked for deletion stays, nothing else goes, the log start never moves back (SR-17)."""
+    """Exactly the marked segments are deleted, and the log start never decreases (SR-17)."""
     topic = await chaos_topics()
     acked = await asyncio.to_thread(produce, chaos_suite.bootstrap, topic.name, records_of(600))
     await topic.until_cold()

@@ -1,4 +1,4 @@
-"""The only disk of a partition is lost: the log goes on behind what is remote, and nothing remote is lost or hidden."""
+"""After a partition's only disk is lost, its log resumes after the remote data, all of which stays readable."""
 
 import asyncio
 import shutil
@@ -36,7 +36,7 @@ async def check(topic: TieredTopic, expected: Sequence[Record]) -> None:
     assert_same(consumed, list(expected))
 
 
-async def test_a_leader_with_an_empty_disk_goes_on_behind_the_last_remote_record(
+async def test_a_leader_with_an_empty_disk_resumes_after_the_last_remote_record(
     chaos_suite: RunningSuite, chaos_topics: MakeTopic
 ) -> None:
     """Killed, its whole log dir gone: consumers get all remote records, then the new ones (Kafka's TierStateMachine)."""
@@ -62,7 +62,7 @@ async def test_a_leader_with_an_empty_disk_goes_on_behind_the_last_remote_record
 async def test_a_leader_with_an_empty_disk_waits_for_remote_storage(
     chaos_suite: RunningSuite, chaos_topics: MakeTopic
 ) -> None:
-    """Until it can be asked clients are told to come back, and topics whose logs are intact are served."""
+    """Until then clients get a retriable error, and topics with intact logs are served."""
     lost, intact = await chaos_topics(), await chaos_topics()
     acked = await push(lost, 300, seed=0)
     before = await lost.until_cold()

@@ -1,4 +1,4 @@
-"""A broker that lost files it can make anew: nothing of the log is lost with them."""
+"""A broker that loses rebuildable files loses no records."""
 
 import asyncio
 from pathlib import Path
@@ -33,7 +33,7 @@ def lose(log: Path, patterns: tuple[str, ...]) -> int:
 
 
 @pytest.mark.parametrize("what", LOST)
-async def test_a_broker_without_files_it_can_make_anew_serves_both_tiers(
+async def test_broker_serves_both_tiers_after_losing_rebuildable_files(
     chaos_suite: RunningSuite, chaos_topics: MakeTopic, what: str
 ) -> None:
     """As FetchFromLeaderWithCorruptedCheckpointTest, and further."""

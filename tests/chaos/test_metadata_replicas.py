@@ -1,4 +1,6 @@
-"""Replicas of the metadata service are killed in the middle of writes: clients go on with the others, nothing is lost or doubled."""
+"""Replicas of the metadata service are killed in the middle of writes: clients fail over, nothing
+is lost or duplicated.
+"""
 
 import asyncio
 from contextlib import AsyncExitStack
@@ -22,7 +24,7 @@ WRITERS = 4
 
 @dataclass(slots=True)
 class Work:
-    """What several writers have been told is done, each for a partition of its own."""
+    """The acknowledged writes of several writers, each on its own partition."""
 
     acknowledged: dict[TopicIdPartition, list[RemoteLogSegmentMetadata]] = field(
         default_factory=dict
@@ -47,10 +49,10 @@ async def killed(service: Service) -> None:
     await service.process.wait()
 
 
-async def test_writes_go_on_through_the_death_of_every_replica_and_happen_once(
+async def test_writes_survive_replica_crashes_and_apply_once(
     metadata_dsn: str,
 ) -> None:
-    """An answer that was lost is repeated, and the repeat finds the write done or does it."""
+    """A request whose response was lost is retried idempotently."""
     settings = {"LOG__LEVEL": "error"}
     addresses = free_addresses(2)
     work = Work()

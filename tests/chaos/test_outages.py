@@ -1,4 +1,4 @@
-"""Something below the brokers does not answer: the hot part goes on, the cold part waits, and all is made up for."""
+"""During a dependency's outage, local traffic continues, and remote work waits and then catches up."""
 
 import asyncio
 import time
@@ -19,12 +19,12 @@ pytestmark = pytest.mark.xdist_group(CHAOS_GROUP)
 
 FAILURES: Final = "__remote_segments_to_be_deleted"
 TOLD_S: Final = 40.0
-"""By then a reader of the cold part is told that the store does not answer."""
+"""Time by which a cold reader gets a storage error."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Outage:
-    """What does not answer, and how: `down` refuses connections, `paused` accepts them and says nothing."""
+    """The failing dependency and mode: `down` refuses connections, `paused` accepts them and never responds."""
 
     process: str
     paused: bool = False
@@ -69,7 +69,7 @@ def produce_one_by_one(bootstrap: str, topic: str, count: int) -> list[Record]:
 
 
 async def cold_answers(topic: TieredTopic, until_s: float, *, told: bool) -> set[ErrorCode]:
-    """Fetch offset 0 again and again; the errors answered. With `told` until KAFKA_STORAGE_ERROR is among them."""
+    """Fetch offset 0 repeatedly and return the error codes; with `told`, until KAFKA_STORAGE_ERROR."""
     errors: set[ErrorCode] = set()
     deadline = time.monotonic() + until_s
     while time.monotonic() < deadline:
@@ -83,12 +83,12 @@ async def cold_answers(topic: TieredTopic, until_s: float, *, told: bool) -> set
 
 @pytest.mark.parametrize("outage", OUTAGES, ids=str)
 @pytest.mark.timeout(420)
-async def test_hot_goes_on_cold_is_told_and_all_is_made_up_for(
+async def test_outage_spares_local_traffic_and_tiering_catches_up(
     chaos_suite: RunningSuite, chaos_topics: MakeTopic, outage: Outage
 ) -> None:
     """Produce, local reads and topic creation do not notice; copying resumes by itself (SR-19, SR-36).
 
-    While only metadata is down, cold reads go on by the manager's local remote index (SR-33).
+    While only metadata is down, cold reads use the manager's local remote index (SR-33).
     """
     topic = await chaos_topics()
     acked = await asyncio.to_thread(produce, chaos_suite.bootstrap, topic.name, records_of(300))
@@ -125,7 +125,7 @@ async def test_hot_goes_on_cold_is_told_and_all_is_made_up_for(
     assert after.log_start == 0
 
 
-async def test_deletions_asked_for_while_the_store_is_down_are_done_when_it_is_back(
+async def test_deletions_during_store_outage_complete_afterwards(
     chaos_suite: RunningSuite, chaos_topics: MakeTopic
 ) -> None:
     """DeleteRecords and DeleteTopics do not wait for the store; what fails is published (SR-25, SR-35, SR-36)."""

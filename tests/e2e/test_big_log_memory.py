@@ -1,4 +1,4 @@
-"""A log much larger than the processes' memory budgets goes out and comes back in bounded memory."""
+"""A log much larger than the processes' memory budgets is tiered and read back in bounded memory."""
 
 import asyncio
 import hashlib
@@ -26,7 +26,7 @@ PEAK_GROWTH_BYTES: Final = {
     # Chunk cache and parts in upload have budgets of 256 MiB each.
     "storage": 600 * MIB,
 }
-"""What may come on top of the size before; below what the log would take, had it been kept."""
+"""Allowed growth, which is less than the size of the log."""
 
 
 class Peaks:
@@ -39,7 +39,7 @@ class Peaks:
         self.highest: Counter[str] = Counter(self.before)
 
     async def sample(self) -> None:
-        """Sample for ever."""
+        """Sample until cancelled."""
         while True:
             for name, process in self._processes.items():
                 self.highest[name] = max(self.highest[name], process.memory_info().rss)
@@ -110,7 +110,7 @@ def consume_big(bootstrap: str, topic: str) -> str:
     return digest.hexdigest()
 
 
-async def test_a_gibibyte_goes_out_and_comes_back_in_bounded_memory(
+async def test_a_gibibyte_round_trips_in_bounded_memory(
     suite: RunningSuite, topics: MakeTopic
 ) -> None:
     """Memory of every process is a budget, whatever the size of the log."""

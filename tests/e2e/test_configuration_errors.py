@@ -1,4 +1,4 @@
-"""A process that is configured wrongly says so in one line and ends with code 2."""
+"""A misconfigured process prints one line and exits with code 2."""
 
 import asyncio
 import json
@@ -150,7 +150,7 @@ async def test_a_manager_refuses_in_one_line(
         assert part in line
 
 
-async def test_a_plugin_is_told_every_property_of_its_prefix_untouched(
+async def test_plugin_receives_its_prefixed_properties_unchanged(
     suite: RunningSuite, tmp_path: Path
 ) -> None:
     """As strings, with broker id, cluster id and first log dir (SR-4, SR-5)."""

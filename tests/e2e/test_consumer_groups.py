@@ -21,7 +21,7 @@ Seen = list[tuple[int, int]]
 
 
 class Member:
-    """A member of a group that commits what it was given, after it was given it."""
+    """A group member that commits after consuming."""
 
     def __init__(self, bootstrap: str, group: str, topic: str) -> None:
         self.seen: Seen = []
@@ -79,7 +79,7 @@ async def fill(suite: RunningSuite, topic_name: str, partitions: int, count: int
 
 
 @pytest.mark.parametrize("restarted", ["client", "brokers", "metadata"])
-async def test_a_group_goes_on_in_the_cold_part_where_it_had_committed(
+async def test_group_resumes_at_committed_remote_offset(
     suite: RunningSuite, topics: MakeTopic, restarted: str
 ) -> None:
     """Across a restart of the client, of every broker, of the metadata service (SR-38)."""

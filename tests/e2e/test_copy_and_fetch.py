@@ -1,4 +1,4 @@
-"""What was produced is consumed as it was, whatever tier it lies in."""
+"""Records are consumed unchanged from either tier."""
 
 import asyncio
 import random
@@ -102,10 +102,10 @@ async def test_a_consumer_starts_at_any_offset(
         assert_same(consumed[: until - start], acked[start:until])
 
 
-async def test_a_reader_behind_passes_from_cold_to_hot_while_records_arrive(
+async def test_lagging_reader_crosses_from_remote_to_local_during_produce(
     suite: RunningSuite, topics: MakeTopic
 ) -> None:
-    """One consumer, one producer that goes on, and local retention between them."""
+    """One consumer, one producer that keeps writing, and local retention between them."""
     topic = await topics()
     first = await asyncio.to_thread(produce, suite.bootstrap, topic.name, records_of(300))
     await topic.until_cold()

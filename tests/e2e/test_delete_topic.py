@@ -34,10 +34,8 @@ async def test_the_bucket_has_nothing_of_a_deleted_topic(
     )
 
 
-async def test_a_topic_made_again_under_its_name_starts_anew(
-    suite: RunningSuite, topics: MakeTopic
-) -> None:
-    """Old segments belong to another topic id; nobody reads them as the new topic's."""
+async def test_recreated_topic_starts_empty(suite: RunningSuite, topics: MakeTopic) -> None:
+    """Old segments belong to another topic id; the new topic never serves them."""
     old = await topics()
     await asyncio.to_thread(produce, suite.bootstrap, old.name, records_of(300))
     await old.until_cold()
@@ -54,7 +52,7 @@ async def test_a_topic_made_again_under_its_name_starts_anew(
 async def test_a_topic_deleted_while_it_is_copied_leaves_nothing(
     suite: RunningSuite, topics: MakeTopic
 ) -> None:
-    """Copies under way end or are undone, and what they made goes with the rest."""
+    """Copies in flight finish or are rolled back, and their objects are deleted too."""
     topic = await topics()
     await asyncio.to_thread(produce, suite.bootstrap, topic.name, records_of(1000))
     await topic.delete()

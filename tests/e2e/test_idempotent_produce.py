@@ -1,4 +1,4 @@
-"""Idempotent producers: no record twice, whatever is repeated, also when their state lies in the cold part."""
+"""Idempotent producers never duplicate a record, even when their batches are only remote."""
 
 import asyncio
 import datetime
@@ -34,7 +34,7 @@ async def test_an_idempotent_producer_is_tiered_and_read_back(
 async def test_a_repeated_batch_is_known_although_it_is_cold_and_the_broker_restarted(
     suite: RunningSuite, topics: MakeTopic
 ) -> None:
-    """The answer is the first one's offset; a gap in sequences is refused (KIP-98)."""
+    """The response has the original offset; a gap in sequences is refused (KIP-98)."""
     topic = await topics()
     producer_id = await new_producer_id(topic)
     offsets = [await send(topic, producer_id, sequence) for sequence in range(3)]

@@ -1,4 +1,4 @@
-"""What brokers write to their disks is Apache Kafka's format, file by file."""
+"""Every file that brokers write is in Apache Kafka's format."""
 
 import asyncio
 from pathlib import Path
@@ -129,7 +129,7 @@ async def test_checkpoints_of_a_stopped_broker_are_as_kafka_writes_them(
 async def test_indexes_in_the_store_are_the_brokers_and_fit_the_stored_log(
     suite: RunningSuite, topics: MakeTopic
 ) -> None:
-    """As RemoteStorageManager gives them back (SR-13, SR-16)."""
+    """As RemoteStorageManager returns them (SR-13, SR-16)."""
     topic = await topics(index_interval_bytes="1")
     await asyncio.to_thread(
         produce, suite.bootstrap, topic.name, records_of(300), enable_idempotence=True

@@ -58,7 +58,7 @@ async def test_local_retention_by_time_rolls_copies_and_drops_even_the_active_se
     assert_same(await asyncio.to_thread(consume, suite.bootstrap, topic.name, end), acked)
 
 
-async def test_what_is_not_remote_stays_local_however_old(
+async def test_uncopied_segments_stay_local_however_old(
     suite: RunningSuite, topics: MakeTopic
 ) -> None:
     """While copying is paused the local log grows; afterwards it shrinks by itself (Kafka's UnifiedLog)."""

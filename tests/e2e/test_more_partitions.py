@@ -10,7 +10,7 @@ from fixtures.tiered_topic import MakeTopic
 pytestmark = pytest.mark.xdist_group(E2E_GROUP)
 
 
-async def test_new_partitions_are_tiered_and_old_ones_go_on(
+async def test_new_partitions_are_tiered_and_old_ones_continue(
     suite: RunningSuite, topics: MakeTopic
 ) -> None:
     """On every broker (PartitionsExpandTest)."""

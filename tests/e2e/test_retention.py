@@ -1,4 +1,4 @@
-"""Total retention: what expires is gone from both tiers, oldest first, and readers are told."""
+"""Total retention deletes from both tiers, oldest first, and readers get an error."""
 
 import asyncio
 import time
@@ -41,7 +41,7 @@ async def until_expired(topic: TieredTopic, *, least: int = 1) -> TierOffsets:
 async def test_retention_by_time_removes_expired_segments_from_the_store(
     suite: RunningSuite, topics: MakeTopic
 ) -> None:
-    """Segments whose newest record is too old go, the others stay (SR-17)."""
+    """Segments whose newest record is too old are deleted, the others stay (SR-17)."""
     topic = await topics()
     acked = await cold_log(suite, topic, old=300, new=300)
     before = await topic.segments()
@@ -58,7 +58,7 @@ async def test_retention_by_time_removes_expired_segments_from_the_store(
 
 
 async def test_retention_by_size_counts_both_tiers(suite: RunningSuite, topics: MakeTopic) -> None:
-    """The oldest go until what is left is no larger than `retention.bytes` (SR-11, SR-17)."""
+    """The oldest are deleted until the rest is no larger than `retention.bytes` (SR-11, SR-17)."""
     topic = await topics()
     await cold_log(suite, topic, old=0, new=600)
     limit = 5 * SMALL_SEGMENT_BYTES
@@ -93,10 +93,10 @@ async def test_remote_retention_overrides_the_total_one_and_either_breach_is_eno
     await eventually(lambda: not stored_objects(suite, topic.tip()), timeout_s=60)
 
 
-async def test_a_reader_of_what_expired_is_told_and_goes_on_at_the_log_start(
+async def test_reader_of_expired_offset_gets_out_of_range_and_resets(
     suite: RunningSuite, topics: MakeTopic
 ) -> None:
-    """OFFSET_OUT_OF_RANGE, not an empty answer and not an error that is retried for ever."""
+    """OFFSET_OUT_OF_RANGE, not an empty response or a retriable error."""
     topic = await topics()
     acked = await cold_log(suite, topic, old=300, new=300)
     await topic.alter(retention_ms=str(HOUR_MS))
@@ -109,7 +109,7 @@ async def test_a_reader_of_what_expired_is_told_and_goes_on_at_the_log_start(
     assert_same(consumed, acked[offsets.log_start :])
 
 
-async def test_expiry_of_everything_leaves_an_empty_log_that_goes_on(
+async def test_fully_expired_log_accepts_new_records(
     suite: RunningSuite, topics: MakeTopic
 ) -> None:
     """Offsets are never used again."""

@@ -1,4 +1,4 @@
-"""What an operator does when segments are lost, and asks when they are not where one expects them."""
+"""The operator's commands for repairing and explaining segments."""
 
 import asyncio
 
@@ -37,7 +37,7 @@ async def why(
 
 
 def lose(suite: RunningSuite, segment: RemoteLogSegmentMetadata) -> None:
-    """Somebody deletes a segment's objects behind everybody's back."""
+    """Delete a segment's objects directly from the store."""
     client = suite.stack.s3.target.client(timeout_s=60)
     for key in stored_objects(suite, segment.topic_id_partition):
         if str(segment.segment_id.id) in key:
@@ -66,9 +66,7 @@ async def test_a_segment_lost_in_the_store_comes_back_from_its_broker(
     assert_same(await asyncio.to_thread(consume, suite.bootstrap, topic.name, offsets.end), acked)
 
 
-async def test_why_says_where_a_record_is_and_what_keeps_it_there(
-    suite: RunningSuite, topics: MakeTopic
-) -> None:
+async def test_why_explains_location_of_a_record(suite: RunningSuite, topics: MakeTopic) -> None:
     topic = await topics()
     await asyncio.to_thread(produce, suite.bootstrap, topic.name, records_of(300))
     offsets = await topic.until_cold()

@@ -17,7 +17,7 @@ pytestmark = pytest.mark.xdist_group(E2E_GROUP)
 async def test_an_existing_topic_is_tiered_from_its_first_record(
     suite: RunningSuite, topics: MakeTopic
 ) -> None:
-    """What was there before is copied as well (EnableRemoteLogOnTopicTest)."""
+    """Existing records are copied as well (EnableRemoteLogOnTopicTest)."""
     topic = await topics(remote_storage_enable="false", local_retention_bytes="-2")
     acked = await asyncio.to_thread(produce, suite.bootstrap, topic.name, records_of(300))
     assert not stored_objects(suite, topic.tip())
@@ -29,10 +29,10 @@ async def test_an_existing_topic_is_tiered_from_its_first_record(
     assert_same(await asyncio.to_thread(consume, suite.bootstrap, topic.name, offsets.end), acked)
 
 
-async def test_copying_is_paused_and_goes_on_where_it_stopped(
+async def test_copying_is_paused_and_resumes_where_it_stopped(
     suite: RunningSuite, topics: MakeTopic
 ) -> None:
-    """With `remote.log.copy.disable` reads of the cold part go on, nothing new is copied (KIP-405)."""
+    """With `remote.log.copy.disable` reads of the cold part continue, nothing new is copied (KIP-405)."""
     topic = await topics()
     acked = await asyncio.to_thread(produce, suite.bootstrap, topic.name, records_of(300))
     before = await topic.until_cold()
@@ -75,7 +75,7 @@ async def test_tiering_ends_only_together_with_the_remote_data(
     assert_same(consumed, acked[before.local_start :])
 
 
-async def test_tiering_begins_anew_where_the_log_does_once_its_remote_data_is_gone(
+async def test_reenabled_tiering_starts_at_log_start(
     suite: RunningSuite, topics: MakeTopic
 ) -> None:
     """Under the same topic id, without a restart of anything (KIP-950)."""

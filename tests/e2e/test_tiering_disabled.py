@@ -94,7 +94,7 @@ async def create_topic(broker: PlainBroker, name: str, **configs: str) -> None:
 async def test_a_broker_at_its_defaults_has_no_trace_of_tiering(
     suite: RunningSuite, tmp_path: Path
 ) -> None:
-    """It works as ever, listens for Kafka only, talks to the metadata service only (SR-1, SR-37)."""
+    """It works normally, listens for Kafka only, talks to the metadata service only (SR-1, SR-37)."""
     name = f"plain-{os.getpid()}"
     async with plain_broker(suite, tmp_path) as broker:
         await create_topic(broker, name, segment_bytes="65536")

@@ -1,4 +1,4 @@
-"""docker-compose.yml as data: what it names exists, and the processes will understand it."""
+"""Static checks of docker-compose.yml: references exist and settings are valid."""
 
 import re
 from pathlib import Path
@@ -136,13 +136,13 @@ def test_no_secret_is_put_into_an_address(name: str) -> None:
 
 @every_service
 def test_logs_do_not_fill_the_disk(name: str) -> None:
-    """Docker itself keeps every line for ever."""
+    """Docker itself keeps every line by default."""
     service = SERVICES[name]
     if service.get("profiles") != ["tools"]:
         assert {"max-size", "max-file"} <= service["logging"]["options"].keys()
 
 
-def test_what_only_observes_cannot_take_the_memory_of_what_holds_data() -> None:
+def test_monitoring_containers_have_memory_limits() -> None:
     for name in ("otel-collector", "jaeger", "prometheus", "grafana"):
         assert re.fullmatch(r"\d+m", SERVICES[name]["mem_limit"])
     collector = yaml.safe_load((ROOT / "deploy/otel-collector/config.yaml").read_text())
@@ -198,7 +198,7 @@ def test_published_ports_do_not_clash_and_stay_on_this_machine() -> None:
 
 
 @every_service
-def test_what_is_built_has_a_dockerfile(name: str) -> None:
+def test_every_built_image_has_a_dockerfile(name: str) -> None:
     build = SERVICES[name].get("build")
     if build is not None and "dockerfile" in build:
         assert build["context"] == "."
@@ -214,7 +214,7 @@ def test_the_broker_knows_every_key_of_its_configuration(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", _BROKERS)
-def test_clients_reach_a_broker_where_it_says_it_is(name: str) -> None:
+def test_advertised_broker_addresses_are_reachable(name: str) -> None:
     config = _broker_config(name)
     listening = {each.name: each.port for each in config.listeners}
     advertised = {each.name: each for each in config.advertised_listeners}
@@ -261,7 +261,7 @@ def test_the_manager_keeps_its_directory_on_a_volume() -> None:
 
 
 def _broker_config(name: str) -> BrokerConfig:
-    """What the broker makes of the mounted file and its overrides."""
+    """The broker's configuration from the mounted file and overrides."""
     service = SERVICES[name]
     [mount] = [each for each in service["volumes"] if each.split(":")[1] == service["command"][0]]
     properties = load_properties(Path(ROOT / mount.split(":")[0]))

@@ -1,4 +1,4 @@
-"""The dashboard, the alerts and the pipeline behind them: what they name is measured, and what is measured is drawn."""
+"""The dashboard and alerts use only existing metrics, and every metric has a panel."""
 
 import importlib
 import json
@@ -15,7 +15,7 @@ _DASHBOARD: dict[str, Any] = json.loads(
     (ROOT / "deploy/grafana/dashboards/aquifer.json").read_text()
 )
 _PANELS = [panel for panel in _DASHBOARD["panels"] if panel["type"] != "row"]
-# The collector adds the resource; `le` is the border of a histogram's bucket.
+# The collector adds the resource; `le` is the upper bound of a histogram's bucket.
 _RESOURCE_LABELS = {"service_name", "service_instance_id", "le"}
 
 
@@ -64,7 +64,7 @@ def series() -> dict[str, set[str]]:
 
 
 @pytest.mark.parametrize("panel", _PANELS, ids=lambda panel: panel["title"])
-def test_a_panel_draws_what_is_measured(panel: dict[str, Any], series: dict[str, set[str]]) -> None:
+def test_panel_uses_existing_metrics(panel: dict[str, Any], series: dict[str, set[str]]) -> None:
     assert panel["targets"]
     assert panel["description"].endswith(".")
     for target in panel["targets"]:
@@ -96,9 +96,7 @@ _RULES = [
 
 
 @pytest.mark.parametrize("rule", _RULES, ids=lambda rule: rule["alert"])
-def test_an_alert_is_about_what_is_measured(
-    rule: dict[str, Any], series: dict[str, set[str]]
-) -> None:
+def test_alert_uses_existing_metrics(rule: dict[str, Any], series: dict[str, set[str]]) -> None:
     names = _metrics_of(rule["expr"])
     assert names
     for name in names:
@@ -110,7 +108,7 @@ def test_an_alert_is_about_what_is_measured(
     assert rule["labels"]["severity"] in {"critical", "warning"}
 
 
-def test_operators_are_told_what_to_do_about_every_alert_and_of_no_other() -> None:
+def test_documented_alerts_match_the_rules() -> None:
     page = (ROOT / "docs/monitoring.md").read_text()
     assert re.findall(r"^\| `(Aquifer\w+)` \|", page, re.MULTILINE) == [
         rule["alert"] for rule in _RULES

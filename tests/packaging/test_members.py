@@ -60,7 +60,7 @@ def test_every_member_is_installed_together_with_the_others() -> None:
 
 
 @pytest.mark.parametrize("name", _NAMES)
-def test_members_look_alike(name: str) -> None:
+def test_packages_have_consistent_metadata(name: str) -> None:
     path = ROOT / members()[name].folder / "pyproject.toml"
     project = tomllib.loads(path.read_text())
     assert project["project"]["requires-python"] == ">=3.11"

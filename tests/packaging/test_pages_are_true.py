@@ -1,4 +1,4 @@
-"""What the pages for people name exists: links, commands, options, variables, keys, metrics, log events."""
+"""Everything that the documentation names exists: links, commands, options, variables, keys, metrics, log events."""
 
 import re
 import subprocess
@@ -53,7 +53,7 @@ def _anchors(page: Path) -> set[str]:
 
 
 @every_page
-def test_its_links_lead_somewhere(page: Path) -> None:
+def test_links_resolve(page: Path) -> None:
     for target in re.findall(r"\]\(([^)\s]+)\)", page.read_text()):
         if re.match(r"\w+:", target):
             continue
@@ -71,7 +71,7 @@ def test_its_make_targets_exist(page: Path) -> None:
             assert target in targets, code
 
 
-def test_make_alone_lists_every_target_that_is_for_people() -> None:
+def test_make_help_lists_every_documented_target() -> None:
     shown = subprocess.run(
         ["make", "--no-print-directory", "help"],
         cwd=ROOT,
@@ -143,7 +143,7 @@ def test_the_readme_of_the_command_shows_every_command() -> None:
             )
 
 
-def test_the_least_properties_of_a_broker_are_accepted() -> None:
+def test_the_minimal_properties_of_a_broker_are_accepted() -> None:
     """Those without tiering, and with it."""
     blocks = re.findall(
         r"^```\n(\w[\w.]+=.*?)^```", (ROOT / "clients/broker/README.md").read_text(), re.M | re.S
@@ -155,7 +155,7 @@ def test_the_least_properties_of_a_broker_are_accepted() -> None:
     RemoteRoleConfig.parse(plugin_properties(configs, STORAGE_PREFIX))
 
 
-def test_metrics_and_keys_that_operators_are_told_of_exist() -> None:
+def test_documented_metrics_and_keys_exist() -> None:
     known = {value.name for value in vars(semconv).values() if isinstance(value, semconv.Metric)}
     known |= set(re.findall(r'"(db\.client\.[\w.]+)"', _source("services/metadata")))
     known |= {definition.name for definition in BROKER_DEFINITIONS}
@@ -165,7 +165,7 @@ def test_metrics_and_keys_that_operators_are_told_of_exist() -> None:
         assert any(re.fullmatch(pattern, each) for each in known), name
 
 
-def test_log_events_that_operators_are_told_of_are_logged() -> None:
+def test_documented_log_events_are_logged() -> None:
     source = " ".join(_source(folder) for folder in ("clients", "services", "libs"))
     for name in re.findall(r"`((?:log|loop|tls|remote)_[a-z_]+)`", _OPERATIONS):
         assert f'"{name}"' in source, name

@@ -1,4 +1,4 @@
-"""What is under version control says nothing about the machines it was made on."""
+"""Tracked files contain no details of development machines."""
 
 import re
 from collections.abc import Iterator
@@ -42,7 +42,7 @@ def _findings(kind: str) -> Iterator[str]:
 
 
 @pytest.mark.parametrize("kind", sorted(_FORBIDDEN))
-def test_no_tracked_file_holds(kind: str) -> None:
+def test_no_tracked_file_matches_pattern(kind: str) -> None:
     assert list(_findings(kind)) == []
 
 
@@ -57,7 +57,7 @@ def test_no_tracked_file_holds(kind: str) -> None:
         ("password in an address", "postgresql://app:" + "hunter2@db.example.com/x"),
     ],
 )
-def test_the_patterns_find_what_they_are_for(kind: str, text: str) -> None:
+def test_patterns_match_their_examples(kind: str, text: str) -> None:
     assert _FORBIDDEN[kind].search(text)
 
 
@@ -71,5 +71,5 @@ def test_the_patterns_find_what_they_are_for(kind: str, text: str) -> None:
         ("password in an address", "http://otel-collector:4317"),
     ],
 )
-def test_the_patterns_let_other_text_be(kind: str, text: str) -> None:
+def test_patterns_ignore_other_text(kind: str, text: str) -> None:
     assert not _FORBIDDEN[kind].search(text)

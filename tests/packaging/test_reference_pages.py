@@ -1,4 +1,4 @@
-"""What the generated reference is made from says something about everything."""
+"""Every entry of the generated reference has a description."""
 
 import importlib
 import sys

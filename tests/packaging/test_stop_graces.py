@@ -1,4 +1,4 @@
-"""Whoever stops a process waits longer than it takes to drain: killed in between, it leaves half of a copy behind."""
+"""Stop timeouts exceed the drain time, so that no process is killed in the middle of a copy."""
 
 from pathlib import Path
 from typing import Any

@@ -1,4 +1,4 @@
-"""Apache Kafka with the plugin: what was produced is consumed as it was, whatever tier it lies in."""
+"""Apache Kafka with the plugin returns records unchanged from either tier."""
 
 import asyncio
 import time
@@ -108,7 +108,7 @@ async def test_an_index_cache_without_room_costs_bounded_reads(
     assert (await topic.until_cold()).local_start == 6
     configs = {
         "remote.log.index.file.cache.total.size.bytes": "1",
-        # Reads that a busy machine gives up would be repeated.
+        # Reads that time out on a busy machine would be retried.
         "remote.fetch.max.wait.ms": "60000",
     }
     async with broker_configs(topic, 1, configs), remote_reads(topic) as reads:
@@ -118,7 +118,7 @@ async def test_an_index_cache_without_room_costs_bounded_reads(
         assert 6 <= await reads.count() <= 12
         indexes = await reads.indexes()
         assert "OFFSET" in indexes
-        # What only a new follower needs is not read.
+        # Indexes that only a new follower needs are not read.
         assert indexes.keys() <= {"OFFSET", "TIMESTAMP", "TRANSACTION"}
         assert max(indexes.values()) <= 12, indexes
 
@@ -156,7 +156,7 @@ async def test_transactions_are_read_committed_across_tiers(
     assert any(not each.txn_index_empty for each in segments)
 
     def read(isolation: str) -> list[bytes | None]:
-        last = offsets.end - 1  # the last commit's marker, which nobody is given
+        last = offsets.end - 1  # the last commit's marker, which consumers do not receive
         with Puller(kafka_suite.bootstrap, topic.name, isolation_level=isolation) as puller:
             return [each.value for each in puller.pull(last)]
 

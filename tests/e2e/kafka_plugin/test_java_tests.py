@@ -52,7 +52,7 @@ async def test_the_tests_of_the_plugin_pass_against_running_services(
 
 
 @pytest.mark.timeout(1800)
-def test_the_jar_brings_nothing_that_a_broker_has_already(kafka_plugin: Path) -> None:
+def test_jar_bundles_no_broker_classes(kafka_plugin: Path) -> None:
     with zipfile.ZipFile(kafka_plugin) as jar:
         names = [name for name in jar.namelist() if name.endswith(".class")]
     foreign = [name for name in names if not _OURS.match(name)]
@@ -61,7 +61,7 @@ def test_the_jar_brings_nothing_that_a_broker_has_already(kafka_plugin: Path) ->
 
 
 @pytest.mark.timeout(1800)
-async def test_the_preflight_passes_when_all_is_well_and_says_what_is_not(
+async def test_preflight_passes_or_reports_problems(
     kafka_plugin: Path, storage_server: GrpcServer, metadata_server: GrpcServer, tmp_path: Path
 ) -> None:
     properties = {

@@ -44,7 +44,7 @@ TOPIC_BASED: Final[dict[str, str | None]] = {
 
 
 class Mover:
-    """One broker that is started again and again on the same data, with one or the other keeper of metadata."""
+    """A broker that is restarted on the same data with either metadata manager."""
 
     def __init__(self, host: KafkaSuite, settings: KafkaSettings, folder: Path) -> None:
         self._host = host
@@ -85,7 +85,9 @@ async def assert_all_there(topic: KafkaTopic, acked: list[Record]) -> None:
 def test_a_cluster_moves_to_the_metadata_service_and_back(
     kafka_suite: KafkaSuite, kafka_plugin: Path, tmp_path: Path
 ) -> None:
-    """What the topic knows is read through the service afterwards, and the other way round (Kafka's RemoteLogMetadataSerde, SR-3, SR-29)."""
+    """The topic's metadata is readable through the service afterwards, and the other way round
+    (Kafka's RemoteLogMetadataSerde, SR-3, SR-29).
+    """
     installation = kafka_suite.cluster.settings.installation
     settings = kafka_stack_settings(tmp_path, installation, kafka_plugin, brokers=1).kafka
     assert settings is not None
@@ -111,7 +113,7 @@ async def _expire_and_import(mover: Mover, suite: KafkaSuite) -> None:
     nothing = {"add": 0, "advance": 0, "remove": 0, "known": 0, "remember": 0}
 
     async def deletions_are_in_the_topic() -> int:
-        """Number of leader epochs to remember: more than one when the broker was away for a moment."""
+        """Number of leader epochs to remember: more than one when the broker was briefly down."""
         moved = await mover.move("import", suite, "--topic", topic.name)
         assert moved == {**nothing, "remember": moved["remember"]}, moved
         return int(moved["remember"])

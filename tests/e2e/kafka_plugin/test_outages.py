@@ -1,4 +1,4 @@
-"""Apache Kafka with the plugin, while what is below it fails: brokers stay up, nothing is lost, tasks go on by themselves."""
+"""Apache Kafka with the plugin during outages: brokers stay up, nothing is lost, and tasks resume."""
 
 import asyncio
 from collections.abc import Iterator
@@ -19,7 +19,7 @@ BATCHES = 20
 
 
 class PatientPuller(Puller):
-    """A consumer as applications write them: it goes on after any error that is not fatal."""
+    """A consumer as applications write them: it continues after any error that is not fatal."""
 
     def _take(self, message: Message) -> None:
         error = message.error()
@@ -51,7 +51,7 @@ async def until_a_copy_is_under_way(topic: KafkaTopic) -> None:
 async def test_storage_is_killed_in_the_middle_of_a_copy(
     kafka_suite: KafkaSuite, kafka_topics: MakeKafkaTopic
 ) -> None:
-    """The broker gives the copy up, copies the segment anew and leaves nothing of the first attempt."""
+    """The broker abandons the copy, retries it and cleans up the first attempt."""
     topic = await kafka_topics(batches=BATCHES)
     with brokers_stay_up(kafka_suite):
         with kafka_suite.paused("s3"):
@@ -68,7 +68,7 @@ async def test_storage_is_killed_in_the_middle_of_a_copy(
 async def test_storage_is_killed_in_the_middle_of_reads(
     kafka_suite: KafkaSuite, kafka_topics: MakeKafkaTopic
 ) -> None:
-    """A consumer that goes on asking gets every record once, in order."""
+    """A consumer that retries gets every record once, in order."""
     topic = await kafka_topics(batches=BATCHES)
     acked = await topic.produce(records_of(RECORDS), apart=False)
     await topic.until_cold(timeout_s=SETTLE_S)
@@ -88,7 +88,7 @@ async def test_storage_is_killed_in_the_middle_of_reads(
 async def test_metadata_is_down_for_a_while(
     kafka_suite: KafkaSuite, kafka_topics: MakeKafkaTopic
 ) -> None:
-    """Producing and reading both tiers go on, copying waits and makes up for it."""
+    """Producing and reading both tiers continue; copying waits and catches up."""
     topic = await kafka_topics(batches=BATCHES)
     acked = await topic.produce(records_of(RECORDS), apart=False)
     before = await topic.until_cold(timeout_s=SETTLE_S)

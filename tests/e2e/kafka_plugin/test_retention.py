@@ -24,7 +24,7 @@ def checkpointed_epochs(topic: KafkaTopic) -> list[str]:
 
 
 async def read_from_start(topic: KafkaTopic, until_offset: int) -> list[Record]:
-    """What a consumer gets that begins where the log does."""
+    """The records that a consumer reads from the log start."""
     bootstrap, start = topic.suite.bootstrap, OFFSET_BEGINNING
     return await asyncio.to_thread(consume, bootstrap, topic.name, until_offset, start=start)
 

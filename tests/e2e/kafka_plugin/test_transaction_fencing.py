@@ -1,4 +1,4 @@
-"""Apache Kafka with the plugin: what producers that were replaced or came too late have written stays aborted in remote storage."""
+"""Apache Kafka with the plugin: records of fenced or timed-out producers stay aborted in remote storage."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -24,7 +24,7 @@ pytestmark = [pytest.mark.xdist_group(KAFKA_GROUP), pytest.mark.timeout(900)]
 VERSIONS = pytest.mark.parametrize("version", [1, 2], ids=["TV1", "TV2"])
 
 FENCED: Final = ("ProducerFencedException", "InvalidProducerEpochException")
-"""What a replaced producer is told, by the coordinator and by leaders."""
+"""Errors that the coordinator and leaders return to a fenced producer."""
 
 _TIMEOUTS_MS: Final = (2000, 10_000, 50_000)
 """Of transactions that expire; the next one is tried when the one before it was too short."""
@@ -48,7 +48,7 @@ CALLS: Final[dict[str, Call]] = {
     ),
     "add_partitions": _send_anew,
 }
-"""What the replaced producer tries; the last one after it has ended its own transaction."""
+"""Calls of the fenced producer; the last one after it has ended its own transaction."""
 
 
 async def assert_refused(call: Awaitable[object], *errors: str) -> None:
@@ -92,7 +92,7 @@ async def test_a_producer_is_fenced_by_the_next_one_with_its_id(
     assert dict(zip(CALLS, found, strict=True)) == dict.fromkeys(CALLS, expected)
 
 
-async def test_an_old_epoch_cannot_be_begun_with_again(
+async def test_old_epoch_cannot_be_reinitialized(
     kafka_suite: KafkaSuite, kafka_topics: MakeKafkaTopic, java_clients: JavaClients
 ) -> None:
     """The same producer id with an epoch that was passed on (InitProducerId, KIP-360)."""
@@ -157,7 +157,7 @@ async def expiring(
 
 
 @VERSIONS
-async def test_a_transaction_that_expired_can_neither_go_on_nor_be_committed(
+async def test_a_transaction_that_expired_can_neither_continue_nor_be_committed(
     kafka_suite: KafkaSuite, kafka_topics: MakeKafkaTopic, java_clients: JavaClients, version: int
 ) -> None:
     topic = await kafka_topics(assignment=((1,), (2,)))

@@ -1,4 +1,4 @@
-"""Apache Kafka with the plugin: transactions whose brokers were away for a while, or whose log took nothing, read from remote storage."""
+"""Apache Kafka with the plugin: tiered transactions that were interrupted by broker or transaction log outages."""
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
@@ -55,7 +55,7 @@ async def assert_fenced(call: Call) -> None:
 async def delivered(
     producer: JavaProducer, topic: KafkaTopic, value: str, partitions: Sequence[int]
 ) -> dict[int, int]:
-    """Begin a transaction with a record in each of these partitions; anew when a record ran out of time. Their offsets."""
+    """Begin a transaction with a record in each partition, retrying on timeout; returns their offsets."""
     for _ in range(_ATTEMPTS):
         await producer.begin()
         try:
@@ -73,7 +73,9 @@ async def delivered(
 async def test_calls_that_ran_out_of_time_are_repeated_when_the_brokers_are_back(
     kafka_suite: KafkaSuite, kafka_topics: MakeKafkaTopic, java_clients: JavaClients
 ) -> None:
-    """initTransactions, sendOffsetsToTransaction, commitTransaction and abortTransaction, all brokers being away."""
+    """initTransactions, sendOffsetsToTransaction, commitTransaction and abortTransaction, while all
+    brokers are down.
+    """
     names = ["init", "send_offsets", "commit", "abort"]
     topic = await kafka_topics(assignment=((1,), (2,), (1,), (2,)))
     init, send_offsets, commit, abort = producers = [

@@ -15,10 +15,10 @@ from fixtures.polling import eventually
 pytestmark = [pytest.mark.xdist_group(KAFKA_GROUP), pytest.mark.timeout(900)]
 
 
-async def test_committed_records_are_seen_and_aborted_ones_only_by_those_who_ask(
+async def test_aborted_records_are_visible_only_to_read_uncommitted(
     kafka_topics: MakeKafkaTopic, java_clients: JavaClients
 ) -> None:
-    """Transactions over two topics; the one that is open goes nowhere (SR-38)."""
+    """Transactions over two topics; the open one is not tiered (SR-38)."""
     topics = [await kafka_topics(), await kafka_topics(assignment=((2,),))]
     producer = await java_clients.producer(topics[0].name)
     await producer.init()
@@ -193,7 +193,9 @@ async def copied(
 async def test_records_are_copied_exactly_once_from_one_topic_to_another(
     kafka_topics: MakeKafkaTopic, java_clients: JavaClients
 ) -> None:
-    """sendOffsetsToTransaction, committed and aborted, by a member of either kind of group and by who names the group only."""
+    """sendOffsetsToTransaction, committed and aborted, by a member of either kind of group and with
+    only a group id.
+    """
     source = await kafka_topics(batches=2)
     target = await kafka_topics(assignment=((1,), (2,), (1,)))
     values = [str(number) for number in range(7)]
@@ -211,7 +213,7 @@ async def test_records_are_copied_exactly_once_from_one_topic_to_another(
         assert len(seen.everything) > len(values)
 
 
-async def test_offsets_of_who_is_no_member_any_more_are_refused(
+async def test_offsets_of_former_member_are_rejected(
     kafka_topics: MakeKafkaTopic, java_clients: JavaClients
 ) -> None:
     """Another generation, another member, a static member that was replaced; then offset and metadata as they were sent."""

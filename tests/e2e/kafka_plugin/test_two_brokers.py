@@ -1,4 +1,4 @@
-"""Apache Kafka with the plugin, two brokers: whoever leads goes on where the other stopped."""
+"""Apache Kafka with the plugin, two brokers: a new leader resumes where the other stopped."""
 
 import asyncio
 from collections.abc import Sequence
@@ -22,7 +22,7 @@ CHECKPOINTS = (
 
 
 async def assert_all_there(topic: KafkaTopic, acked: Sequence[Record], partition: int = 0) -> None:
-    """All records are there from the log start on; the leader alone reads remote segments: each that is there, once or more."""
+    """Every record from the log start is readable, and only the leader reads remote segments, each at least once."""
     remote = [each.start_offset for each in await topic.segments(partition)]
     async with remote_reads(topic, partition) as reads:
         found = await asyncio.to_thread(
@@ -37,7 +37,7 @@ async def assert_all_there(topic: KafkaTopic, acked: Sequence[Record], partition
         await reads.were({topic.leaders[partition]: remote})
 
 
-async def test_a_partition_moves_to_another_broker_and_its_leader_goes_on_copying(
+async def test_a_partition_moves_to_another_broker_and_its_leader_continues_copying(
     kafka_topics: MakeKafkaTopic,
 ) -> None:
     """First expanded, then moved (ReassignReplicaExpandTest, ReassignReplicaMoveTest, SR-21, SR-28)."""

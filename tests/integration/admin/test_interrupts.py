@@ -13,7 +13,7 @@ import pytest
 
 @asynccontextmanager
 async def silence() -> AsyncIterator[tuple[str, asyncio.Event]]:
-    """A server that takes connections and says nothing; its address, and whether somebody has called."""
+    """A server that accepts connections and never responds; its address, and whether it was called."""
     called, over = asyncio.Event(), asyncio.Event()
 
     async def take(_: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -60,7 +60,7 @@ async def test_an_interrupted_command_does_not_wait_for_a_service_that_is_silent
     assert b"Traceback" not in err
 
 
-async def test_an_interrupt_at_the_question_whether_to_delete_is_taken_at_once() -> None:
+async def test_interrupt_at_confirmation_prompt_exits_at_once() -> None:
     ours, theirs = pty.openpty()
     process = await asyncio.create_subprocess_exec(
         *(sys.executable, "-m", "aquifer_admin", "topics", "delete", "orders"),

@@ -164,7 +164,7 @@ async def test_metadata_is_rebuilt_from_the_bucket_alone_and_everything_reads_ba
         assert (again["add"], again["known"]) == (0, len(before))
 
 
-async def test_a_copy_that_was_never_committed_comes_back_once(suite: Suite) -> None:
+async def test_a_copy_that_was_never_committed_is_restored_once(suite: Suite) -> None:
     """Two whole copies of one range are in the bucket; one of them is enough."""
     async with suite.metadata() as (metadata, _):
         await suite.copy(metadata, PARTITIONS[0], 0, finish=False)
@@ -177,7 +177,7 @@ async def test_a_copy_that_was_never_committed_comes_back_once(suite: Suite) -> 
         assert row.state is RemoteLogSegmentState.COPY_SEGMENT_FINISHED
 
 
-async def test_a_damaged_manifest_is_told_and_hides_nothing_else(
+async def test_corrupt_manifest_is_reported_and_hides_nothing_else(
     suite: Suite, s3_server: S3Endpoint, bucket: str
 ) -> None:
     async with suite.metadata() as (metadata, _):
@@ -195,7 +195,7 @@ async def test_a_damaged_manifest_is_told_and_hides_nothing_else(
         assert len(await rows_of(metadata)) == 1
 
 
-async def test_what_an_interrupted_rebuild_left_is_finished_by_the_next(suite: Suite) -> None:
+async def test_next_rebuild_completes_interrupted_one(suite: Suite) -> None:
     async with suite.metadata() as (metadata, admin):
         copied = await suite.copy(metadata, PARTITIONS[0], 0)
         (before,) = await rows_of(metadata)

@@ -1,4 +1,4 @@
-"""What a second try would tell wrongly is asked for once, also when the answer is lost on the way."""
+"""Non-idempotent requests are not retried, even if the response is lost."""
 
 from collections.abc import AsyncIterator
 from typing import TYPE_CHECKING, Any, cast
@@ -22,7 +22,7 @@ else:
 
 
 class Forgetful(_Cluster, _Manager):
-    """Does what it is asked for, and loses the answer."""
+    """Applies the request and loses the response."""
 
     def __init__(self) -> None:
         self.asked: list[str] = []
@@ -67,7 +67,7 @@ class Forgetful(_Cluster, _Manager):
         (("scrub", "orders", "--heal"), "RunTask"),
     ],
 )
-async def test_a_request_whose_answer_is_lost_is_not_repeated(
+async def test_request_with_lost_response_is_not_retried(
     arguments: tuple[str, ...], method: str
 ) -> None:
     service = Forgetful()

@@ -1,4 +1,4 @@
-"""An answer that cannot be written is a failure of one line, as any other."""
+"""A failure to write the output is reported in one line."""
 
 import asyncio
 import os
@@ -11,7 +11,7 @@ _FULL = Path("/dev/full")
 
 
 async def status(stdout: int, *options: str) -> tuple[int | None, str]:
-    """Exit code and standard error of `aquifer status` where nobody is."""
+    """Exit code and standard error of `aquifer status` with no service running."""
     nobody = [f"--{role}=127.0.0.1:1" for role in ("metadata", "manager", "storage")]
     process = await asyncio.create_subprocess_exec(
         *(sys.executable, "-m", "aquifer_admin", "status", *nobody, *options),
@@ -24,7 +24,7 @@ async def status(stdout: int, *options: str) -> tuple[int | None, str]:
 
 @pytest.mark.skipif(not _FULL.exists(), reason="no device that is always full")
 @pytest.mark.parametrize("options", [(), ("--json",)])
-async def test_a_full_disk_is_told(options: tuple[str, ...]) -> None:
+async def test_a_full_disk_is_reported(options: tuple[str, ...]) -> None:
     full = os.open(_FULL, os.O_WRONLY)
     try:
         code, err = await status(full, *options)
@@ -33,7 +33,7 @@ async def test_a_full_disk_is_told(options: tuple[str, ...]) -> None:
     assert (code, err) == (1, "aquifer: standard output: No space left on device\n")
 
 
-async def test_a_pipe_that_nobody_reads_is_no_complaint() -> None:
+async def test_closed_pipe_prints_no_error() -> None:
     reading, writing = os.pipe()
     os.close(reading)
     try:

@@ -1,4 +1,4 @@
-"""A failure with one partition or segment hides nothing of what was found in the others."""
+"""A failure in one partition or segment does not hide the results of the others."""
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -130,7 +130,7 @@ async def serving(service: Troubled) -> AsyncIterator[AdminCommand]:
         yield AdminCommand(metadata=address, manager=address, storage=address)
 
 
-async def test_what_was_healed_is_told_though_another_partition_failed() -> None:
+async def test_repairs_are_reported_when_another_partition_fails() -> None:
     async with serving(Troubled(InternalError("it broke"))) as admin:
         outcome = await admin.run("scrub", "orders", "--heal", "--json")
     assert outcome.code == 1
@@ -140,7 +140,7 @@ async def test_what_was_healed_is_told_though_another_partition_failed() -> None
     assert (error["partition"], error["error_reason"]) == (1, "INTERNAL")
 
 
-async def test_when_the_manager_goes_away_the_partitions_left_are_named() -> None:
+async def test_remaining_partitions_are_listed_when_manager_fails() -> None:
     service = Troubled(UnavailableError("gone", reason=ErrorReason.NOT_READY))
     async with serving(service) as admin:
         outcome = await admin.run("scrub", "orders", "--json")
@@ -167,7 +167,7 @@ async def test_a_segment_whose_key_is_gone_is_a_finding_and_hides_no_other() -> 
     ]
 
 
-async def test_a_verification_that_is_cut_tells_what_it_has_verified() -> None:
+async def test_interrupted_verification_reports_its_results() -> None:
     service = Troubled(UnavailableError("gone", reason=ErrorReason.NOT_READY))
     async with serving(service) as admin:
         outcome = await admin.run("segments", "verify", "--topic", "orders", "--json")
@@ -199,7 +199,7 @@ async def test_a_failure_with_one_segment_stops_no_other(command: str) -> None:
 
 
 @pytest.mark.parametrize("command", WHOLE_TOPIC)
-async def test_a_segment_that_retention_has_deleted_since_it_was_listed_is_no_failure(
+async def test_segment_expired_since_listing_is_not_a_failure(
     command: str,
 ) -> None:
     """A verification takes hours, and retention does not wait for it."""
@@ -222,8 +222,8 @@ async def test_a_segment_that_the_store_has_lost_is_a_failure(command: str) -> N
     assert (outcome.code, document["ok"], document["deleted"]) == (1, False, [])
 
 
-async def test_what_no_manager_tells_is_unknown_in_the_status_and_not_nothing() -> None:
-    """Who watches the lag must not read 0 while the manager is away."""
+async def test_status_without_manager_shows_unknown_not_zero() -> None:
+    """Monitoring must not see zero lag while the manager is unavailable."""
     async with serving(Troubled(InternalError("never met"))) as admin:
         outcome = await replace(admin, manager="127.0.0.1:1").run("status", "--json")
     assert outcome.code == 1

@@ -145,7 +145,7 @@ async def test_a_pause_lasts_until_it_is_resumed(admin_suite: AdminSuite) -> Non
     assert not (await admin.json("partitions", "resume", "orders", "0"))["partitions"][0]["paused"]
 
 
-async def test_a_pause_tells_who_made_it_and_why_until_it_is_resumed_even_of_a_topic_that_is_gone(
+async def test_pause_lists_author_and_reason_even_for_deleted_topic(
     admin_suite: AdminSuite,
 ) -> None:
     admin = admin_suite.admin
@@ -174,7 +174,7 @@ async def test_a_pause_tells_who_made_it_and_why_until_it_is_resumed_even_of_a_t
     )
 
 
-async def test_status_tells_what_is_up_and_ends_with_one_when_something_is_down(
+async def test_status_lists_services_and_exits_1_if_one_is_down(
     admin_suite: AdminSuite,
 ) -> None:
     admin = admin_suite.admin

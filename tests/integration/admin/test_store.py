@@ -42,10 +42,10 @@ async def test_a_store_that_does_everything_passes(settings: StorageSettings) ->
     assert "the store does everything" in shown.out
 
 
-async def test_a_store_that_lacks_something_is_told_with_an_exit_code(
+async def test_deficient_store_sets_exit_code(
     settings: StorageSettings, faulty_s3: FaultyS3
 ) -> None:
-    """What is wrong has its own message."""
+    """Each problem has its own message."""
     async with running_server(settings) as server:
         faulty_s3.fail("list_uploads", fault=Fault(status=501, code="NotImplemented"))
         document = await admin(server).json("store", "check")

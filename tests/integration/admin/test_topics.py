@@ -68,7 +68,7 @@ async def test_a_topic_lives_from_create_to_delete(admin: AdminCommand) -> None:
 async def test_partitions_and_settings_are_changed_together_or_not_at_all(
     admin: AdminCommand,
 ) -> None:
-    """Partitions cannot be taken back: they were added although the command failed, and its next run failed because of them."""
+    """Partitions cannot be removed, so a failing command must not add them."""
     await admin.json("topics", "create", "orders", "--partitions", "1")
     refused = await admin.run("topics", "alter", "orders", "--partitions", "2", "--set", "nope=1")
     assert (refused.code, "INVALID_CONFIGURATION" in refused.err) == (1, True)
@@ -81,7 +81,7 @@ async def test_partitions_and_settings_are_changed_together_or_not_at_all(
     assert (listed["partition_count"], listed["configs"]) == (2, done["configs"])
 
 
-async def test_a_table_shows_what_the_document_says(admin: AdminCommand) -> None:
+async def test_table_matches_json_document(admin: AdminCommand) -> None:
     await admin.json("topics", "create", "orders", "--partitions", "2")
     shown = await admin.run("topics", "list")
     assert shown.code == 0
@@ -95,7 +95,7 @@ async def test_a_table_shows_what_the_document_says(admin: AdminCommand) -> None
     assert row.split()[2:] == ["2", "1", "0", "no"]
 
 
-async def test_what_cannot_be_created_is_told_with_its_reason(admin: AdminCommand) -> None:
+async def test_failed_creation_reports_its_reason(admin: AdminCommand) -> None:
     await admin.json("topics", "create", "orders")
     again = await admin.run("topics", "create", "orders", "--json")
     assert again.code == 1
@@ -138,7 +138,7 @@ async def test_an_unknown_topic_is_one_line_with_the_reason(
     assert line.endswith("(TOPIC_NOT_FOUND)")
 
 
-async def test_a_topic_that_only_the_store_may_know_is_not_called_unknown_while_the_store_is_away(
+async def test_topic_is_not_called_unknown_during_store_outage(
     admin: AdminCommand,
 ) -> None:
     outcome = await admin.run("segments", "list", "nope")
@@ -158,7 +158,7 @@ async def refusal(admin: AdminCommand, *arguments: str) -> str:
 
 
 async def test_a_deleted_topic_comes_back_under_its_id(admin: AdminCommand) -> None:
-    """As long as nobody has begun to carry the deletion out."""
+    """Provided that the deletion has not started."""
     new = ("topics", "create", "orders", "--tiered", "--partitions", "2")
     [made] = (await admin.json(*new))["topics"]
     topic_id = made["topic_id"]
@@ -172,7 +172,7 @@ async def test_a_deleted_topic_comes_back_under_its_id(admin: AdminCommand) -> N
     assert (listed["topic_id"], listed["partition_count"]) == (topic_id, 2)
 
 
-async def test_what_is_no_topic_id_is_refused(admin: AdminCommand) -> None:
+async def test_invalid_topic_id_is_rejected(admin: AdminCommand) -> None:
     refused = await admin.run("topics", "create", "orders", "--topic-id", "not an id")
     assert refused.code != 0
     assert "topic_id" in refused.out + refused.err

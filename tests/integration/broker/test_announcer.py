@@ -1,4 +1,4 @@
-"""What a broker tells a manager is in the end what it hosts, whatever changes while it is being told (SR-15)."""
+"""A broker's announcements converge on its hosted partitions despite concurrent changes (SR-15)."""
 
 import asyncio
 from collections.abc import AsyncIterator, Sequence
@@ -26,7 +26,7 @@ _CONFIG = TieringConfig(
 
 
 class Hosting:
-    """What is hosted; `later` takes effect once it was looked at."""
+    """The hosted partitions; `later` takes effect after the next read."""
 
     def __init__(self) -> None:
         self.now: Sequence[PartitionRole] = ()
@@ -67,7 +67,7 @@ def _known(bench: ManagerBench) -> dict[TopicIdPartition, tuple[int, int]]:
 async def test_leadership_that_moves_while_settings_are_announced_is_announced_as_well(
     tmp_path: Path,
 ) -> None:
-    """Otherwise the manager would go on asking in an old leader epoch, and nothing would be copied ever again."""
+    """Otherwise the manager would keep using an old leader epoch, and nothing would be copied ever again."""
     hosting = Hosting()
     first, second = partition(number=0), partition(number=1)
     role = PartitionRole(topic_id_partition=first, is_leader=True, leader_epoch=0, config=_CONFIG)
@@ -87,7 +87,7 @@ async def test_leadership_that_moves_while_settings_are_announced_is_announced_a
         assert _known(bench) == {first: (1, 1000), second: (0, 1000)}
 
 
-async def test_a_segment_rolled_while_the_manager_is_told_of_another_is_told_as_well(
+async def test_segment_rolled_during_announcement_is_announced_too(
     tmp_path: Path,
 ) -> None:
     """Otherwise it would wait for the task's interval."""

@@ -18,7 +18,7 @@ from kio.schema.errors import ErrorCode
 
 
 class HangingMetadata(InMemoryClusterMetadata):
-    """Creates topics when it is told to go on."""
+    """Creates topics only when released."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -46,7 +46,7 @@ async def codes(wire: KafkaWire, *names: str) -> dict[str, ErrorCode]:
 
 
 async def test_producing_does_not_wait_for_a_creation_that_hangs(tmp_path: Path) -> None:
-    """The answer of one connection waits for the one before, and a hanging metadata service is no reason to wait."""
+    """A connection's responses are ordered, so a hanging creation would block later ones."""
     metadata = HangingMetadata()
     properties = broker_properties(tmp_path, request_timeout_ms="600000")
     async with (

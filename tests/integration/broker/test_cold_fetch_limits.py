@@ -1,4 +1,4 @@
-"""The limits of a fetch hold for the cold part as for the local one: the first batch always comes (KIP-74)."""
+"""Fetch limits apply to remote reads too, and the first batch is always returned (KIP-74)."""
 
 from types import SimpleNamespace
 from typing import cast
@@ -84,6 +84,6 @@ async def test_a_client_that_allows_no_bytes_gets_the_first_cold_batch(
     assert offsets == [[0], []]
 
 
-async def test_what_fits_into_both_limits_comes(tiered: TieredBroker, cold: Partition) -> None:
+async def test_fetch_fills_both_limits(tiered: TieredBroker, cold: Partition) -> None:
     _, offsets = await fetch(tiered, cold, 1 << 20, 1 << 18)
     assert offsets == [[0, 2, 4, 6, 8], [10, 12, 14, 16, 18]]

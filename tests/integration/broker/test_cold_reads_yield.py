@@ -1,4 +1,4 @@
-"""Remote reads give way to hot traffic while the event loop is late, and go on all the same."""
+"""Remote reads yield to local traffic while the event loop is late, but still progress."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -22,7 +22,7 @@ _OFFSETS = range(0, 30, 2)
 
 
 class _CountingStorage(InMemoryRemoteStorageManager):
-    """Knows how many reads it was asked for at once."""
+    """Tracks the number of concurrent reads."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -35,7 +35,7 @@ class _CountingStorage(InMemoryRemoteStorageManager):
         self.reads += 1
         self.most_reads = max(self.most_reads, self.reads)
         try:
-            # Others that may read begin to meanwhile.
+            # Let other admitted reads start.
             for _ in range(20):
                 await asyncio.sleep(0)
             async for piece in super().fetch_records(metadata, fetch_offset, *args, **kwargs):
@@ -45,7 +45,7 @@ class _CountingStorage(InMemoryRemoteStorageManager):
 
 
 class _World:
-    """A broker whose lateness and hot traffic are what the test says."""
+    """A broker with scripted loop delay and local traffic."""
 
     def __init__(self, root: Path) -> None:
         self.now_s = 0.0
@@ -75,7 +75,7 @@ class _World:
         return self.read_yield.limit
 
     async def read_all(self, number: int) -> list[int]:
-        """The sizes of what a client gets that reads what is remote, batch by batch, each client from elsewhere on.
+        """Reads the remote log batch by batch, each client from a different offset; returns the sizes.
 
         Clients that read the same would share one read.
         """
@@ -127,7 +127,7 @@ async def world(tmp_path: Path, request: pytest.FixtureRequest) -> AsyncIterator
     await made.broker.stop_manager()
 
 
-async def test_a_late_loop_beside_hot_traffic_leaves_one_read_at_a_time_and_all_of_them_go_on(
+async def test_late_loop_limits_reads_to_one_and_all_progress(
     world: _World,
 ) -> None:
     world.late_s = 0.05
@@ -135,7 +135,7 @@ async def test_a_late_loop_beside_hot_traffic_leaves_one_read_at_a_time_and_all_
         await eventually(lambda: world.storage.most_reads > 1)
         assert world.limit == float("inf")
         world.broker.hot.seen()
-        # What was under way before is let finish.
+        # Let the reads in flight finish.
         await eventually(lambda: world.limit == 1 and world.read_yield.places.used <= 1)
     world.storage.most_reads = 0
 
@@ -155,7 +155,7 @@ async def test_a_late_loop_beside_hot_traffic_leaves_one_read_at_a_time_and_all_
 
 
 @pytest.mark.parametrize("world", ["0"], indirect=True)
-async def test_reads_that_are_not_to_give_way_never_do(world: _World) -> None:
+async def test_disabled_backpressure_never_limits_reads(world: _World) -> None:
     assert world.broker.tiering.read_yield is None
     world.late_s = 0.05
     world.broker.hot.seen()

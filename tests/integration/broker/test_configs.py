@@ -70,7 +70,7 @@ async def refusal(*args: Any, **kwargs: Any) -> KafkaError:
     return error
 
 
-async def test_what_is_set_is_shown_with_its_source_and_takes_effect(
+async def test_config_is_described_with_its_source_and_takes_effect(
     start_broker: StartBroker,
 ) -> None:
     node = await start_broker(1, log_retention_hours="2")
@@ -117,7 +117,7 @@ async def test_lists_are_added_to_and_taken_from(broker: BrokerNode) -> None:
         ({"min.cleanable.dirty.ratio": "2"}, "must be between 0 and 1"),
     ],
 )
-async def test_settings_that_cannot_be_are_refused_at_create_and_at_alter(
+async def test_invalid_settings_are_rejected_at_create_and_alter(
     broker: BrokerNode, configs: dict[str, str], told: str
 ) -> None:
     address = bootstrap(broker)
@@ -132,7 +132,7 @@ async def test_settings_that_cannot_be_are_refused_at_create_and_at_alter(
     assert broker.view.topic("refused") is None
 
 
-async def test_a_name_that_cannot_be_is_refused(broker: BrokerNode) -> None:
+async def test_invalid_name_is_rejected(broker: BrokerNode) -> None:
     with pytest.raises(KafkaException) as caught:
         await in_thread(create_topic, bootstrap(broker), "no/slash")
     assert caught.value.args[0].code() == KafkaError.TOPIC_EXCEPTION
@@ -161,7 +161,7 @@ async def test_dynamic_settings_of_brokers_take_effect_and_others_are_refused(
     assert "set it in server.properties and restart" in error.str()
 
 
-async def test_settings_of_what_is_not_there_are_refused(broker: BrokerNode) -> None:
+async def test_settings_of_unknown_resource_are_rejected(broker: BrokerNode) -> None:
     address = bootstrap(broker)
     error = await refusal(address, "none", ("retention.ms", "1", SET))
     assert error.code() == KafkaError.UNKNOWN_TOPIC_OR_PART
@@ -169,7 +169,7 @@ async def test_settings_of_what_is_not_there_are_refused(broker: BrokerNode) -> 
         await in_thread(describe, address, "none")
 
 
-async def test_a_broker_setting_that_could_not_be_used_is_refused_and_the_others_go_on_counting(
+async def test_invalid_broker_setting_does_not_disable_others(
     broker: BrokerNode, cluster_metadata: InMemoryClusterMetadata
 ) -> None:
     address = bootstrap(broker)
@@ -178,7 +178,7 @@ async def test_a_broker_setting_that_could_not_be_used_is_refused_and_the_others
         code, message = await alter_brokers(broker, name, log_cleanup_policy="shrink")
         assert code is ErrorCode.invalid_config
         assert "log.cleanup.policy='shrink' is not valid" in (message or "")
-    # What is stored all the same, by a broker of another version, costs nothing but itself.
+    # An invalid value stored by another broker version is ignored on its own.
     bad = ConfigChange(key="log.cleanup.policy", value="shrink")
     more = ConfigChange(key="remote.fetch.max.wait.ms", value="123")
     await cluster_metadata.alter_configs(StoredResource.BROKER, "1", [bad, more])
@@ -195,7 +195,7 @@ async def test_a_broker_setting_that_could_not_be_used_is_refused_and_the_others
         ("remote.log.reader.threads", "READER_THREADS"),
     ],
 )
-async def test_a_setting_of_the_manager_is_refused_with_where_it_counts(
+async def test_manager_setting_is_rejected_with_its_proper_location(
     broker: BrokerNode, cluster_metadata: InMemoryClusterMetadata, key: str, instead: str
 ) -> None:
     """An operator who limits copying would wait in vain for what was reported as done."""
@@ -204,7 +204,7 @@ async def test_a_setting_of_the_manager_is_refused_with_where_it_counts(
     assert f"set AQUIFER_MANAGER_{instead} of the manager" in (message or "")
     described = await in_thread(describe, bootstrap(broker), "1", ResourceType.BROKER)
     assert described[key].is_read_only
-    # What another version took all the same can be taken back.
+    # A value that another version accepted can be removed.
     stored = [ConfigChange(key=each, value="100") for each in (key, "of.another.version")]
     await cluster_metadata.alter_configs(StoredResource.BROKER, "1", stored)
     await eventually(lambda: len(broker.view.dynamic_configs("1")) == 2)
@@ -285,7 +285,7 @@ async def test_dynamic_settings_are_not_shown_as_those_of_the_file(
         ]
 
 
-async def test_a_broker_that_starts_keeps_what_only_its_file_would_have_deleted(
+async def test_dynamic_retention_applies_from_startup(
     start_broker: StartBroker, cluster_metadata: InMemoryClusterMetadata
 ) -> None:
     """Logs are opened while retention already runs, and a dynamic setting counts from the first of them on."""

@@ -1,4 +1,4 @@
-"""Consumer groups with stock clients: assignment, resuming, moving, and the metadata service going away."""
+"""Consumer groups with stock clients: assignment, resuming, moving, and metadata outages."""
 
 import asyncio
 
@@ -26,7 +26,7 @@ async def filled(node: BrokerNode, topic: str = "t", partitions: int = 1) -> str
     return address
 
 
-async def test_a_group_goes_on_where_it_stopped_also_after_a_restart_of_the_broker(
+async def test_group_resumes_after_broker_restart(
     start_broker: StartBroker, cluster_metadata: InMemoryClusterMetadata
 ) -> None:
     async with await start_broker(1, stop=True) as node:
@@ -126,7 +126,7 @@ async def committed(address: str, group: str) -> int | None:
         return offset
 
 
-async def test_committing_waits_out_an_outage_of_the_metadata_service_and_reading_goes_on(
+async def test_committing_waits_out_an_outage_of_the_metadata_service_and_reading_continues(
     broker: BrokerNode, cluster_metadata: InMemoryClusterMetadata
 ) -> None:
     """SR-36: brokers serve produce and local fetch while services are down."""
@@ -154,7 +154,7 @@ async def test_committing_waits_out_an_outage_of_the_metadata_service_and_readin
     assert await committed(address, "g") == 101
 
 
-async def test_groups_are_spread_over_brokers_and_move_when_their_coordinator_goes(
+async def test_groups_are_spread_over_brokers_and_move_when_their_coordinator_stops(
     start_broker: StartBroker, cluster_metadata: InMemoryClusterMetadata
 ) -> None:
     one = await start_broker(1)

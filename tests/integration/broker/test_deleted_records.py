@@ -1,4 +1,4 @@
-"""What the disk had not yet when the power went: no record that is acknowledged afterwards goes with a deletion of before (SR-25)."""
+"""After a power failure, an earlier DeleteRecords must not delete newly acknowledged records (SR-25)."""
 
 from datetime import timedelta
 from pathlib import Path
@@ -34,7 +34,7 @@ async def delete_records(tiered: TieredBroker, offset: int) -> None:
 
 
 async def lose_power(tiered: TieredBroker, hosted: Partition, checkpoints: bytes) -> None:
-    """Stops the broker and leaves on its disk what was surely there: what was flushed, and a checkpoint of before."""
+    """Stops the broker, keeping only its flushed data and an earlier checkpoint."""
     durable_end = hosted.log.recovery_point
     await tiered.stop()
     cut(tiered.root / "logs", hosted.log.active_base_offset, durable_end, checkpoints)
@@ -49,7 +49,7 @@ def cut(logs: Path, active_base: int, durable_end: int, checkpoints: bytes) -> N
     (logs / "log-start-offset-checkpoint").write_bytes(checkpoints)
 
 
-async def test_records_deleted_just_before_the_power_went_cost_none_of_those_after(
+async def test_delete_records_before_power_failure_spares_later_records(
     tiered: TieredBroker,
 ) -> None:
     hosted = await tiered.create()

@@ -294,7 +294,7 @@ async def test_every_version_of_every_api_is_answered(broker: BrokerNode) -> Non
             assert codes == expected, (api_key, version, response)
 
 
-async def test_exactly_what_is_answered_is_advertised(broker: BrokerNode) -> None:
+async def test_exactly_the_served_apis_are_advertised(broker: BrokerNode) -> None:
     async with KafkaWire(broker.port("PLAINTEXT")) as wire:
         values = values_of(ApiKey.API_VERSIONS, uuid.UUID(int=0))
         response = await wire.ask(ApiKey.API_VERSIONS, 4, values)
@@ -331,7 +331,7 @@ async def test_an_unknown_version_of_api_versions_is_answered_so_that_the_client
     ],
     ids=["unknown api", "unknown version", "cut", "empty"],
 )
-async def test_what_is_no_request_closes_the_connection_and_nothing_else(
+async def test_malformed_request_closes_only_its_connection(
     broker: BrokerNode, frame: bytes
 ) -> None:
     async with (

@@ -1,4 +1,4 @@
-"""A client that asks for very much of the cold part does not starve another one."""
+"""A greedy cold reader does not starve another."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -18,7 +18,7 @@ _MAX_READS = 8
 
 
 class _SlowStorage(InMemoryRemoteStorageManager):
-    """Begins reads and goes on with them when it is told to."""
+    """Holds reads until released."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -48,7 +48,7 @@ async def slow(tmp_path: Path) -> AsyncIterator[tuple[TieredBroker, _SlowStorage
     await made.stop_manager()
 
 
-async def test_a_client_that_asks_for_very_much_leaves_reads_to_another(
+async def test_greedy_client_does_not_starve_another(
     slow: tuple[TieredBroker, _SlowStorage],
 ) -> None:
     """A fair split between clients."""
@@ -80,7 +80,7 @@ def _refused(outcome: RemoteRead | int) -> bool:
 async def _read(
     broker: TieredBroker, hosted: Partition, offset: int, reader: object
 ) -> RemoteRead | int:
-    """What came, or for how many ms the client is throttled."""
+    """The records, or the throttle time in ms."""
     request = RemoteReadRequest(
         log=hosted.log,
         leader_epoch=hosted.leader_epoch,

@@ -44,7 +44,7 @@ def offsets(records: bytes) -> list[int]:
     return [batch.base_offset for batch in iter_batches(records)]
 
 
-async def test_a_fetch_starts_at_its_offset_and_tells_the_offsets_of_the_log(
+async def test_a_fetch_starts_at_its_offset_and_returns_the_offsets_of_the_log(
     topic: WireTopic,
 ) -> None:
     answer = await topic.fetch(4)
@@ -64,7 +64,7 @@ async def test_names_and_ids_lead_to_the_same_records(topic: WireTopic, version:
     assert answer.aborted_transactions == ()
 
 
-async def test_both_limits_bound_an_answer_but_the_first_batch_always_comes(
+async def test_both_limits_apply_except_to_first_batch(
     topic: WireTopic,
 ) -> None:
     size = len(BATCH)
@@ -106,7 +106,7 @@ async def test_a_fetch_waits_until_enough_bytes_are_there(
         assert offsets((await waiting).records) == [10, 11, 12]
 
 
-async def test_a_fetch_is_answered_with_what_there_is_when_its_time_is_over(
+async def test_fetch_returns_available_records_at_timeout(
     topic: WireTopic,
 ) -> None:
     answer = await topic.fetch(9, min_bytes=1_000_000, max_wait_ms=100)
@@ -118,7 +118,7 @@ async def test_a_fetch_is_answered_with_what_there_is_when_its_time_is_over(
 async def test_a_fetch_does_not_wait_for_more_than_it_can_get(
     start_broker: StartBroker, limit: str
 ) -> None:
-    """As in Kafka the least size is bounded by the greatest; each fetch of a full log would wait its whole time."""
+    """As in Kafka, `min_bytes` is capped by `max_bytes`; otherwise every fetch would wait until its timeout."""
     size = len(BATCH)
     node = await start_broker(fetch_max_bytes=str(3 * size))
     async with KafkaWire(node.port("PLAINTEXT")) as wire:
@@ -137,7 +137,7 @@ async def test_an_error_ends_the_wait(topic: WireTopic) -> None:
     assert answer.error_code is ErrorCode.offset_out_of_range
 
 
-async def test_nobody_waits_for_a_client_that_left(broker: BrokerNode, topic: WireTopic) -> None:
+async def test_disconnect_ends_long_poll(broker: BrokerNode, topic: WireTopic) -> None:
     async with KafkaWire(broker.port("PLAINTEXT")) as wire:
         left = WireTopic(wire, topic.name, topic.topic_id)
         await left.send_fetch(10, min_bytes=1, max_wait_ms=600_000)
@@ -153,7 +153,7 @@ async def test_a_stopping_broker_answers_long_polls(start_broker: StartBroker) -
             await topic.send_fetch(0, min_bytes=1, max_wait_ms=600_000)
             await eventually(lambda: node.servers["PLAINTEXT"].busy_count == 1)
         response = await wire.receive(ApiKey.FETCH, 12)
-        # It no longer leads; the client looks for who does.
+        # It no longer leads; the client looks for the new leader.
         answer = response.responses[0].partitions[0]
         assert answer.error_code is ErrorCode.not_leader_or_follower
         with pytest.raises(EOFError):
@@ -190,7 +190,7 @@ async def test_an_unknown_topic_id_and_an_unknown_name_have_codes_of_their_own(
     assert by_name.error_code is ErrorCode.unknown_topic_or_partition
 
 
-async def test_a_partition_that_cannot_be_is_unknown(topic: WireTopic) -> None:
+async def test_invalid_partition_is_unknown(topic: WireTopic) -> None:
     for version in (12, 13):
         answer = await topic.fetch(0, version=version, partition=-1)
         assert answer.error_code is ErrorCode.unknown_topic_or_partition
@@ -198,10 +198,10 @@ async def test_a_partition_that_cannot_be_is_unknown(topic: WireTopic) -> None:
 
 
 @pytest.mark.parametrize("by_id", [True, False])
-async def test_a_fetch_that_waits_does_not_go_on_in_a_new_topic_of_the_same_name(
+async def test_a_fetch_that_waits_does_not_continue_in_a_new_topic_of_the_same_name(
     broker: BrokerNode, topic: WireTopic, *, by_id: bool
 ) -> None:
-    """A consumer at the end of the old topic would go on in the middle of the new one."""
+    """A consumer at the end of the old topic would continue in the middle of the new one."""
     hosted = broker.services.partitions.get(topic.name, 0)
     assert hosted is not None
     tip = hosted.topic_id_partition
@@ -237,7 +237,7 @@ async def test_a_fetch_that_asks_for_a_session_is_served_without_one(topic: Wire
     assert response.session_id == 0
 
 
-async def test_a_client_that_does_not_read_is_not_answered_without_end(
+async def test_responses_to_non_reading_client_are_bounded(
     broker: BrokerNode,
 ) -> None:
     async with KafkaWire(broker.port("PLAINTEXT")) as wire:
@@ -258,7 +258,7 @@ async def test_a_client_that_does_not_read_is_not_answered_without_end(
 
 
 async def test_fetches_that_wait_for_more_hold_nothing(broker: BrokerNode) -> None:
-    """Consumers may wait long for a lot; what each had found was kept meanwhile, and counted nowhere."""
+    """Otherwise long polls would hold records outside any budget."""
     waiting, batches = 15, 10
     async with AsyncExitStack() as clients:
         wires = [
@@ -281,7 +281,7 @@ async def test_fetches_that_wait_for_more_hold_nothing(broker: BrokerNode) -> No
         assert broker.services.response_budget.used_bytes == 0
 
 
-async def test_records_count_in_the_budget_of_answers_once_they_were_read(
+async def test_records_count_in_response_budget_once_read(
     start_broker: StartBroker,
 ) -> None:
     """Reads of several fetches take turns when the disk is slow; each would have got all that is left."""

@@ -1,4 +1,4 @@
-"""Both ways to the records of a cold read give the same."""
+"""Both fetch paths return the same records."""
 
 from collections.abc import AsyncIterator, Callable
 
@@ -66,10 +66,10 @@ async def test_a_read_gives_whole_batches_of_one_segment(
 
 
 @pytest.mark.parametrize("max_bytes", [1, 1 << 20])
-async def test_a_hole_at_the_end_of_a_segment_leads_into_the_next(
+async def test_a_gap_at_the_end_of_a_segment_leads_into_the_next(
     tiered: TieredBroker, path: FetchPath, max_bytes: int
 ) -> None:
-    """SR-23: a consumer that asks for an offset in the hole would ask for it for ever."""
+    """SR-23: otherwise a consumer would fetch an offset in the gap indefinitely."""
     await _put(tiered, batch(0, 3), end_offset=9, epoch=0)
     await _put(tiered, batch(10, 2, epoch=1), end_offset=19, epoch=1)
 
@@ -77,9 +77,7 @@ async def test_a_hole_at_the_end_of_a_segment_leads_into_the_next(
     assert await _offsets(path, _fetch(5, min_one_batch=False)) == [10]
 
 
-async def test_a_hole_at_the_end_of_what_is_remote_is_told(
-    tiered: TieredBroker, path: FetchPath
-) -> None:
+async def test_gap_at_remote_end_is_reported(tiered: TieredBroker, path: FetchPath) -> None:
     await _put(tiered, batch(10, 2, epoch=1), end_offset=19, epoch=1)
 
     fetched = await path.fetch(_fetch(15), 30)

@@ -1,4 +1,4 @@
-"""What counts as hot: producing, and reading what is local."""
+"""Produce requests and local reads count as hot traffic."""
 
 from collections.abc import AsyncIterator, Callable
 
@@ -18,7 +18,7 @@ async def topic(broker: BrokerNode) -> AsyncIterator[WireTopic]:
 
 @pytest.fixture
 def is_hot(broker: BrokerNode) -> Callable[[], bool]:
-    """Whether there was hot traffic since the last look."""
+    """Whether there was hot traffic since the last check."""
     now_s = 0.0
 
     def look() -> bool:

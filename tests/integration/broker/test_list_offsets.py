@@ -60,7 +60,7 @@ async def test_a_replica_that_asks_for_minus_three_gets_the_first_local_offset(
 @pytest.mark.parametrize(
     ("timestamp", "version"), [(-3, 6), (-4, 7), (-5, 8), (-6, 10), (-7, 11), (-99, 11)]
 )
-async def test_a_question_that_the_version_does_not_have_is_refused(
+async def test_timestamp_unsupported_by_version_is_rejected(
     topic: WireTopic, timestamp: int, version: int
 ) -> None:
     answer = await topic.offset(timestamp, version=version)

@@ -110,7 +110,7 @@ async def test_a_renewed_certificate_is_shown_without_a_restart(
     assert await in_thread(lambda: produce(f"127.0.0.1:{port}", "t", [b"v"], **tls)) == [1]
 
 
-async def test_a_client_without_tls_is_turned_away_and_the_broker_goes_on(
+async def test_plaintext_client_is_rejected_and_broker_continues(
     start_broker: StartBroker, certificate: Path
 ) -> None:
     node = await start_broker(

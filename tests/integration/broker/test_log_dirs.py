@@ -1,4 +1,4 @@
-"""DescribeLogDirs: the request that is asked when something is wrong with a disk."""
+"""DescribeLogDirs with a failed disk."""
 
 from pathlib import Path
 

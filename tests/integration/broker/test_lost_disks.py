@@ -30,7 +30,7 @@ CHECKPOINT: Final = "leader-epoch-checkpoint"
 
 @pytest.fixture
 async def faults(tiered: TieredBroker) -> AsyncIterator[Faults]:
-    """Faults of the metadata role, for a broker and a manager that use it from now on."""
+    """Faults of the metadata plugin, for a broker and a manager that use it from now on."""
     made = Faults()
     await tiered.stop()
     await tiered.stop_manager()
@@ -62,7 +62,7 @@ async def hosted_in(tiered: TieredBroker, epoch: int, name: str = "events") -> P
 
 
 async def until_held_back(tiered: TieredBroker) -> None:
-    """Wait until remote storage was asked for what a log lacks, in vain."""
+    """Wait until a log's remote check has been attempted and failed."""
     await eventually(lambda: bool(tiered.partitions.awaited.logs()), timeout_s=WAIT_S)
     async with asyncio.timeout(WAIT_S):
         await tiered.partitions.awaited.wait_asked()
@@ -112,10 +112,8 @@ def joined(read: RemoteRead) -> bytes:
 
 
 @pytest.mark.parametrize("lost", ["logs", "logs/events-0"])
-async def test_a_lost_disk_is_made_up_for_from_remote_storage(
-    tiered: TieredBroker, lost: str
-) -> None:
-    """Offsets go on behind what is remote, epochs and producers are known, nothing remote is deleted."""
+async def test_lost_disk_is_restored_from_remote_storage(tiered: TieredBroker, lost: str) -> None:
+    """Offsets continue after the remote data, epochs and producers are known, nothing remote is deleted."""
     hosted = await tiered.create()
     await fill(hosted, 2)
     tiered.update(tiered_topic("events", epoch=2))
@@ -146,7 +144,7 @@ async def test_a_lost_disk_is_made_up_for_from_remote_storage(
     assert [each for each in await segments(tiered) if each in before] == before
 
 
-async def test_nothing_is_served_at_offset_0_while_metadata_is_away(
+async def test_nothing_is_served_at_offset_0_while_metadata_is_unavailable(
     tiered: TieredBroker, faults: Faults
 ) -> None:
     """Not even after another restart; and then everything is."""
@@ -206,7 +204,7 @@ async def test_every_partition_of_a_new_topic_is_hosted(tiered: TieredBroker) ->
     assert not tiered.partitions.awaited.logs()
 
 
-async def test_an_intact_log_is_served_while_metadata_is_away(
+async def test_an_intact_log_is_served_while_metadata_is_unavailable(
     tiered: TieredBroker, faults: Faults
 ) -> None:
     """Also one that has no record yet (SR-36)."""
@@ -226,7 +224,7 @@ async def test_an_intact_log_is_served_while_metadata_is_away(
     assert not tiered.partitions.awaited.logs()
 
 
-async def test_a_leader_epoch_that_is_remote_already_leads_nothing(tiered: TieredBroker) -> None:
+async def test_leader_epoch_already_used_remotely_is_not_led(tiered: TieredBroker) -> None:
     hosted = await tiered.create(epoch=4)
     await fill(hosted, 1)
     await cold(tiered, hosted, 10)

@@ -92,7 +92,7 @@ async def reader(tiered: TieredBroker) -> AsyncIterator[Reader]:
         yield Reader(tiered, CountingManager(channel, broker_id=1, incarnation=KafkaUuid.random()))
 
 
-async def test_a_reader_that_reads_on_asks_the_manager_once(reader: Reader) -> None:
+async def test_sequential_reader_needs_one_plan(reader: Reader) -> None:
     for start in (0, 5, 10):
         await reader.put(start, start + 4)
     assert (await reader.read(0, max_bytes=1))[0] == [0]
@@ -122,7 +122,7 @@ async def test_where_transactions_were_aborted_no_more_is_read_than_was_asked_fo
     assert read[0] == [0]
 
 
-async def test_a_hole_between_two_segments_of_a_plan_is_skipped(reader: Reader) -> None:
+async def test_a_gap_between_two_segments_of_a_plan_is_skipped(reader: Reader) -> None:
     """SR-23."""
     await reader.put(0, 2, end_offset=9)
     await reader.put(10, 11)
@@ -143,7 +143,7 @@ async def test_of_a_segment_deleted_since_the_plan_another_copy_is_read(reader: 
 
 
 async def test_records_deleted_since_the_plan_are_not_found(reader: Reader) -> None:
-    """Retention and DeleteRecords do not ask who is reading."""
+    """Retention and DeleteRecords do not wait for readers."""
     first = await reader.put(0, 4)
     await reader.put(5, 9)
     assert (await reader.read(0, max_bytes=1))[0] == [0]
@@ -153,7 +153,7 @@ async def test_records_deleted_since_the_plan_are_not_found(reader: Reader) -> N
     assert (await reader.read(5))[0] == [5, 6, 7, 8, 9]
 
 
-async def test_what_was_aborted_behind_the_plan_is_found_when_it_is_no_longer_local(
+async def test_abort_beyond_plan_is_found_after_leaving_local_log(
     reader: Reader,
 ) -> None:
     """The marker was local when the plan was made; once the local log begins behind it only a search finds it."""
@@ -167,7 +167,7 @@ async def test_what_was_aborted_behind_the_plan_is_found_when_it_is_no_longer_lo
     assert reader.plans == 2
 
 
-async def test_a_plan_for_uncommitted_reads_says_nothing_of_transactions(reader: Reader) -> None:
+async def test_uncommitted_plan_is_not_reused_for_committed_reads(reader: Reader) -> None:
     ended = AbortedTransaction(producer_id=7, first_offset=5, last_offset=8, last_stable_offset=9)
     await reader.put(0, 9, aborted=(ended,))
     uncommitted = IsolationLevel.READ_UNCOMMITTED
@@ -178,7 +178,7 @@ async def test_a_plan_for_uncommitted_reads_says_nothing_of_transactions(reader:
 
 
 async def test_another_lineage_needs_another_plan(reader: Reader) -> None:
-    """The log may have been cut and written anew by another leader."""
+    """The log may have been truncated and rewritten by another leader."""
     await reader.put(0, 9)
     await reader.read(0, max_bytes=1)
     await reader.read(1, lineage=((0, 0), (1, 50)))

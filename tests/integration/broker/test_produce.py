@@ -1,4 +1,4 @@
-"""Produce on the wire: what is taken, what is refused, and with which code."""
+"""Produce on the wire: accepted and rejected requests, and their error codes."""
 
 import uuid
 from collections.abc import AsyncIterator
@@ -33,21 +33,21 @@ async def test_offsets_are_given_in_order(topic: WireTopic, acks: int) -> None:
     assert answers[0].log_append_time is None
 
 
-async def test_append_time_is_told_where_the_broker_sets_it(broker: BrokerNode) -> None:
+async def test_log_append_time_is_returned(broker: BrokerNode) -> None:
     async with KafkaWire(broker.port("PLAINTEXT")) as wire:
         topic = await WireTopic.create(wire, message_timestamp_type="LogAppendTime")
         answer = await topic.produce(client_batch())
         assert answer.log_append_time is not None
 
 
-async def test_no_answer_is_given_for_acks_0_and_the_next_request_gets_its_own(
+async def test_acks_0_gets_no_response_and_next_request_does(
     broker: BrokerNode, topic: WireTopic
 ) -> None:
     await topic.produce(client_batch(5), acks=0)
     assert (await topic.produce(client_batch(), acks=1)).base_offset == 5
 
 
-async def test_a_refused_record_closes_the_connection_of_a_producer_that_wants_no_answer(
+async def test_rejected_record_with_acks_0_closes_connection(
     topic: WireTopic,
 ) -> None:
     await topic.produce(b"x" * 100, acks=0)
@@ -55,7 +55,7 @@ async def test_a_refused_record_closes_the_connection_of_a_producer_that_wants_n
         await topic.wire.receive_bytes()
 
 
-async def test_what_was_sent_before_the_client_left_is_taken(broker: BrokerNode) -> None:
+async def test_records_sent_before_disconnect_are_appended(broker: BrokerNode) -> None:
     async with KafkaWire(broker.port("PLAINTEXT")) as wire:
         topic = await WireTopic.create(wire)
         for _ in range(200):
@@ -63,9 +63,7 @@ async def test_what_was_sent_before_the_client_left_is_taken(broker: BrokerNode)
     await eventually(lambda: end_offset(broker) == 200)
 
 
-async def test_a_repeated_batch_of_an_idempotent_producer_is_answered_as_the_first_was(
-    broker: BrokerNode, topic: WireTopic
-) -> None:
+async def test_duplicate_batch_gets_original_response(broker: BrokerNode, topic: WireTopic) -> None:
     batches = [client_batch(2, producer_id=7, epoch=0, sequence=sequence) for sequence in (0, 2, 4)]
     first = [(await topic.produce(batch)).base_offset for batch in batches]
     repeated = await topic.produce(batches[1])
@@ -77,7 +75,7 @@ async def test_a_repeated_batch_of_an_idempotent_producer_is_answered_as_the_fir
 async def test_a_repeated_batch_with_a_timestamp_beyond_the_calendar_is_answered_too(
     broker: BrokerNode,
 ) -> None:
-    """A repeated batch is answered with its own time; a closed connection would have it repeated without end."""
+    """A duplicate's response has its timestamp; closing the connection would cause endless retries."""
     async with KafkaWire(broker.port("PLAINTEXT")) as wire:
         topic = await WireTopic.create(wire, message_timestamp_after_max_ms=str(2**63 - 1))
         microseconds = 1_700_000_000_000_000
@@ -131,7 +129,9 @@ async def test_a_request_that_cannot_be_served_says_why(topic: WireTopic) -> Non
 async def test_records_of_an_unknown_transaction_are_refused(
     broker: BrokerNode, topic: WireTopic
 ) -> None:
-    """They would hold back the last stable offset for ever: readers of committed records, and copying, stop at it."""
+    """They would hold back the last stable offset indefinitely: readers of committed records, and
+    copying, stop at it.
+    """
     records = client_batch(producer_id=7, epoch=0, sequence=0, transactional=True)
     for version in (9, 13):
         refused = await topic.produce(records, version=version)
@@ -160,10 +160,10 @@ async def test_only_the_leader_takes_records(start_broker: StartBroker) -> None:
             assert (await topic.produce(client_batch())).error_code is ErrorCode.none
 
 
-async def test_a_leader_epoch_that_rises_during_a_produce_makes_the_client_look_again(
+async def test_epoch_change_during_produce_triggers_metadata_refresh(
     broker: BrokerNode, topic: WireTopic
 ) -> None:
-    """librdkafka gives a message up that is answered with FENCED_LEADER_EPOCH; Kafka never answers a produce with it."""
+    """librdkafka does not retry FENCED_LEADER_EPOCH, and Kafka never returns it for Produce."""
     hosted = broker.services.partitions.get("t", 0)
     assert hosted is not None
     # As while this broker takes a higher epoch over: the log has it first.

@@ -84,7 +84,7 @@ async def test_a_partition_is_tiered_over_mutual_tls(tiered_with_tls: TieredBrok
     )
 
 
-async def test_tiering_goes_on_when_every_certificate_and_the_authority_are_replaced(
+async def test_tiering_continues_when_every_certificate_and_the_authority_are_replaced(
     tiered_with_tls: TieredBroker, tls_authority: TlsAuthority, tmp_path: Path
 ) -> None:
     hosted = await tiered_with_tls.create()

@@ -59,7 +59,7 @@ async def _read_all(tiered: TieredBroker, hosted: Partition) -> list[tuple[int, 
 
 
 @pytest.mark.parametrize("path", ["manager", "direct"])
-async def test_what_left_the_local_disk_is_read_back_from_remote_storage(
+async def test_locally_deleted_records_are_read_from_remote_storage(
     tiered: TieredBroker, path: str
 ) -> None:
     """SR-15, SR-16, SR-19, SR-21"""
@@ -173,7 +173,7 @@ async def test_offsets_are_found_by_time_in_remote_storage_first(tiered: TieredB
     assert await tiered.tiering.remote_log.offset_for_timestamp(hosted.log, NOW_MS + 31) is None
 
 
-async def test_deleted_records_are_cleaned_remotely_without_anybody_waiting(
+async def test_deleted_records_are_cleaned_remotely_in_the_background(
     tiered: TieredBroker,
 ) -> None:
     """SR-25"""
@@ -207,10 +207,10 @@ async def test_a_deleted_topic_loses_its_remote_data(tiered: TieredBroker) -> No
     await eventually(nothing_is_stored)
 
 
-async def test_a_deletion_that_metadata_cannot_be_told_of_is_repeated_and_holds_up_nothing(
+async def test_unrecorded_deletion_is_retried_without_blocking(
     tiered: TieredBroker,
 ) -> None:
-    """It is answered only when it cannot be lost any more."""
+    """The manager responds only once the deletion is durable."""
     mark, faults = "put_remote_partition_delete_metadata", Faults()
     await tiered.stop_manager()
     tiered.metadata = faulty(InMemoryRemoteLogMetadataManager, faults, [mark])
@@ -232,7 +232,7 @@ async def test_a_deletion_that_metadata_cannot_be_told_of_is_repeated_and_holds_
     await eventually(lambda: not stored & tiered.storage.segment_ids)
 
 
-async def test_a_manager_that_forgot_everything_is_told_everything_again(
+async def test_restarted_manager_gets_full_announcement(
     tiered: TieredBroker,
 ) -> None:
     hosted = await tiered.create()

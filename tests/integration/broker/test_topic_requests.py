@@ -40,7 +40,7 @@ async def test_a_topic_is_deleted_by_its_name_or_by_its_id_but_not_by_both(
     assert broker.view.topics.keys() == {"a"}
 
 
-async def test_every_topic_of_a_creation_is_answered_also_when_the_metadata_service_is_away(
+async def test_every_topic_gets_a_result_during_metadata_outage(
     broker: BrokerNode, cluster_metadata: InMemoryClusterMetadata
 ) -> None:
     topic = {"num_partitions": 1, "replication_factor": 1, "assignments": [], "configs": []}

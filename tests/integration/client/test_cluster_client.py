@@ -57,7 +57,7 @@ async def test_topics_are_created_seen_changed_and_deleted(
     assert (await client.snapshot()).topic("t") is None
 
 
-async def test_failures_are_told_per_topic(
+async def test_failures_are_reported_per_topic(
     client: ClusterMetadataClient, cluster_stub: Any
 ) -> None:
     await _register(cluster_stub, 1)
@@ -73,7 +73,7 @@ async def test_failures_are_told_per_topic(
     assert illegal.message
 
 
-async def test_settings_are_set_read_and_taken_back(
+async def test_settings_are_set_read_and_reset(
     client: ClusterMetadataClient, cluster_stub: Any
 ) -> None:
     await _register(cluster_stub, 1)

@@ -1,4 +1,4 @@
-"""The client of the manager against a real one over in-memory roles."""
+"""The client of the manager against a real one over in-memory plugins."""
 
 from collections.abc import AsyncIterator
 from contextlib import aclosing

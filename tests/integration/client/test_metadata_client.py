@@ -23,7 +23,7 @@ else:
 
 
 class Changes(_Servicer):
-    """Serves versions up to a limit, then fails as told or waits for ever."""
+    """Serves versions up to a limit, then fails as scripted or hangs."""
 
     def __init__(self, *, upto: int, then: BaseException | None) -> None:
         self.asked: list[int] = []
@@ -63,7 +63,7 @@ async def watching(*servers: GrpcServer) -> AsyncIterator[AsyncIterator[int]]:
         await manager.close()
 
 
-async def test_a_watch_goes_on_at_another_replica_from_where_it_broke() -> None:
+async def test_a_watch_resumes_at_another_replica_from_where_it_broke() -> None:
     breaking = Changes(upto=2, then=UnavailableError("draining"))
     lasting = Changes(upto=5, then=None)
     # Without an affinity key the second endpoint of a fresh channel is asked first.
@@ -86,7 +86,7 @@ async def test_a_watch_that_breaks_before_any_change_fails() -> None:
             await anext(versions)
 
 
-async def test_a_watch_has_no_end_so_an_ended_one_is_a_failure() -> None:
+async def test_ended_watch_is_a_failure() -> None:
     class Ending(Changes):
         async def WatchPartition(self, request: Any, context: Any) -> AsyncIterator[Any]:
             for _ in ():
@@ -98,7 +98,7 @@ async def test_a_watch_has_no_end_so_an_ended_one_is_a_failure() -> None:
 
 
 class Partitions(_Servicer):
-    """Notes what a node says of its partitions."""
+    """Records a node's leadership announcements."""
 
     def __init__(self) -> None:
         self.leaders: dict[int, int] = {}
@@ -131,7 +131,7 @@ async def test_a_node_may_have_more_partitions_than_a_message_takes() -> None:
     assert servicer.followers == servicer.stopped == numbers
 
 
-async def test_a_service_that_has_no_summaries_yet_is_told_from_one_that_fails() -> None:
+async def test_unsupported_summaries_are_distinguished_from_failure() -> None:
     manager = GrpcRemoteLogMetadataManager()
     async with GrpcServer(GrpcServerSettings(drain_grace_s=0), name="older") as server:
         await manager.configure({"endpoints": f"127.0.0.1:{server.port}"})

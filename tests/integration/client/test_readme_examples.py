@@ -1,4 +1,4 @@
-"""The examples of the client's README run as they stand there, but for the addresses."""
+"""The examples in the client's README run unchanged, except for addresses."""
 
 import ast
 import inspect

@@ -149,7 +149,7 @@ async def test_the_log_is_closed_when_a_copy_is_refused_or_given_up() -> None:
         assert given_up.closed
 
 
-async def test_a_copy_is_not_repeated_by_itself() -> None:
+async def test_copy_is_not_retried() -> None:
     async def copy(requests: Any, context: Any) -> Any:
         raise RemoteStorageUnavailableError("not now")
 
@@ -172,7 +172,7 @@ def piece(position: int, data: bytes, crc: int | None = None) -> pb.FetchLogSegm
     [piece(5, b"abc", crc=1), piece(6, b"abc"), piece(4, b"abc")],
     ids=["wrong crc", "gap", "overlap"],
 )
-async def test_bytes_damaged_on_the_way_are_never_given_out(
+async def test_bytes_corrupted_in_transit_are_never_returned(
     second: pb.FetchLogSegmentResponse,
 ) -> None:
     async def fetch(request: Any, context: Any) -> AsyncIterator[Any]:

@@ -69,7 +69,7 @@ async def test_uploads_that_end_in_any_order_are_finished_in_the_order_of_offset
 async def test_a_manager_stopped_in_the_middle_of_a_backlog_leaves_nothing_dangling(
     tmp_path: Path,
 ) -> None:
-    """What was uploading and what was stored, but not its turn yet, is taken back by the next manager and copied again."""
+    """The next manager rolls back the uploading and uncommitted copies, and repeats them."""
     storage, metadata = InMemoryRemoteStorageManager(), InMemoryRemoteLogMetadataManager()
     async with manager_bench(tmp_path, storage=storage, metadata=metadata) as bench:
         rolled(bench, 5)

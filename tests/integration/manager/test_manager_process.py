@@ -61,7 +61,7 @@ async def manager_process(
 async def test_it_serves_while_metadata_and_storage_are_down_and_stops_cleanly(
     tmp_path: Path,
 ) -> None:
-    """SR-36: announcements are taken, reads answered with what is down."""
+    """SR-36: announcements succeed, and reads name the unavailable dependency."""
     storage, metadata = free_addresses(2)
     nowhere = {"STORAGE__ENDPOINTS": storage, "METADATA__ENDPOINTS": metadata}
     async with manager_process(tmp_path, **nowhere) as (process, channel):
@@ -94,7 +94,7 @@ async def announce(stub: Any) -> None:
     )
 
 
-async def test_a_copy_is_one_trace_and_the_metrics_tell_of_it(
+async def test_copy_has_one_trace_and_updates_metrics(
     tmp_path: Path, otlp_collector: OtlpCollector
 ) -> None:
     """The run is the root; the broker's part of the copy lies below it. Descriptions of logs serve many runs and are on their own."""

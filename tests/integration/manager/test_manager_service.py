@@ -1,4 +1,4 @@
-"""The manager through gRPC, with a broker behind gRPC, over in-memory roles."""
+"""The manager through gRPC, with a broker behind gRPC, over in-memory plugins."""
 
 import asyncio
 import socket
@@ -108,7 +108,7 @@ def run_request(kind: pb.TaskType.ValueType, *, dry_run: bool = False) -> pb.Run
     return pb.RunTaskRequest(topic_id_partition=convert.tip_to_pb(TIP), type=kind, dry_run=dry_run)
 
 
-async def test_tasks_run_when_asked_and_answer_what_they_did(bench: ManagerBench) -> None:
+async def test_requested_tasks_return_their_actions(bench: ManagerBench) -> None:
     log = prepared_log(bench)
     await bench.register()
     # Otherwise the first expiration may come between the two copies.
@@ -133,7 +133,7 @@ async def test_tasks_run_when_asked_and_answer_what_they_did(bench: ManagerBench
         await bench.stub.RunTask(run_request(pb.TASK_TYPE_UNSPECIFIED))
 
 
-async def test_a_run_that_fails_answers_what_it_failed_with(bench: ManagerBench) -> None:
+async def test_failed_run_returns_its_error(bench: ManagerBench) -> None:
     prepared_log(bench)
     bench.broker.faults.inject("copy_segment", Fault(times=1000))
     await bench.register()
@@ -185,8 +185,8 @@ async def test_a_pause_holds_until_it_is_resumed(bench: ManagerBench) -> None:
     await eventually(lambda: log.highest_remote_offset == 5)
 
 
-async def test_a_pause_outlives_the_manager_that_was_told_of_it(tmp_path: Path) -> None:
-    """An operator who stopped deletions does not find them going on at the next manager (decision 36)."""
+async def test_pause_survives_its_manager(tmp_path: Path) -> None:
+    """Paused deletions do not resume on the next manager (decision 36)."""
     other = partition("others")
     async with manager_bench(tmp_path / "one") as first:
         for tip in (TIP, other):
@@ -213,7 +213,7 @@ async def test_a_pause_outlives_the_manager_that_was_told_of_it(tmp_path: Path) 
         await eventually(lambda: second.broker.logs[TIP].log_start_offset == 6)
 
 
-async def test_a_watch_begins_with_everything_and_tells_changes(bench: ManagerBench) -> None:
+async def test_watch_yields_state_then_changes(bench: ManagerBench) -> None:
     prepared_log(bench)
     await bench.register()
     await bench.lead(TIP)
@@ -246,7 +246,7 @@ async def test_stopped_partitions_with_delete_remote_lose_their_remote_data(
 
 
 async def test_a_deletion_is_answered_when_metadata_knows_of_it(tmp_path: Path) -> None:
-    """A manager that is killed right after the answer loses nothing; without metadata the broker repeats."""
+    """A manager that is killed right after the response loses nothing; without metadata the broker retries."""
     faults = Faults()
     metadata = faulty(
         InMemoryRemoteLogMetadataManager, faults, ["put_remote_partition_delete_metadata"]
@@ -270,7 +270,7 @@ async def test_a_deletion_is_answered_when_metadata_knows_of_it(tmp_path: Path) 
 
 
 async def test_a_deletion_that_metadata_knows_of_is_done_by_any_manager(tmp_path: Path) -> None:
-    """Nobody has to ask, and nothing on its disk is needed."""
+    """It needs no request and no local state."""
     storage, metadata = InMemoryRemoteStorageManager(), InMemoryRemoteLogMetadataManager()
     await put(Segment(tip=TIP, batches=[batch(0)]), storage, metadata)
 
@@ -331,7 +331,7 @@ async def test_changed_settings_take_effect_at_once(bench: ManagerBench) -> None
     await eventually(lambda: not bench.storage.segment_ids)
 
 
-async def test_an_upload_without_progress_is_given_up(tmp_path: Path) -> None:
+async def test_an_upload_without_progress_is_aborted(tmp_path: Path) -> None:
     """Hang mid-upload; the copy is taken back and tried again."""
     async with manager_bench(tmp_path, copy_stall_timeout_ms=500) as bench:
         log = prepared_log(bench)

@@ -1,4 +1,4 @@
-"""Work for a new leader does not wait for the back-off that the former one earned (SR-15, SR-18)."""
+"""A new leader's tasks do not inherit the previous leader's backoff (SR-15, SR-18)."""
 
 from pathlib import Path
 
@@ -12,7 +12,7 @@ TIP = partition()
 HOUR_MS = 3_600_000
 
 
-async def test_a_new_leader_epoch_is_worked_for_at_once(tmp_path: Path) -> None:
+async def test_new_leader_epoch_runs_tasks_at_once(tmp_path: Path) -> None:
     async with manager_bench(
         tmp_path, task_retry_backoff_ms=HOUR_MS, task_retry_backoff_max_ms=HOUR_MS
     ) as bench:

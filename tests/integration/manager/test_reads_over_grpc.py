@@ -1,4 +1,4 @@
-"""Remote reads through gRPC, over in-memory roles (SR-19, SR-23, SR-26)."""
+"""Remote reads through gRPC, over in-memory plugins (SR-19, SR-23, SR-26)."""
 
 import asyncio
 from collections.abc import AsyncIterator

@@ -54,7 +54,7 @@ async def test_a_missing_segment_is_reported_and_healed_on_demand(admin_suite: A
     assert rows[0]["segment_id"] not in {row["segment_id"] for row in listed}
 
 
-async def test_a_topic_nobody_knows_is_not_healed(admin_suite: AdminSuite) -> None:
+async def test_unknown_topic_is_not_healed(admin_suite: AdminSuite) -> None:
     refused = await admin_suite.admin.run(
         "scrub", "gone", "0", "--topic-id", "A" * 22, "--heal", "--json"
     )

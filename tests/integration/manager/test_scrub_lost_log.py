@@ -69,7 +69,7 @@ async def test_a_lost_log_is_missing_and_copied_again(
 async def test_an_orphan_is_not_removed_for_a_segment_whose_log_is_lost(
     stored: TaskWorld, tmp_path: Path
 ) -> None:
-    """Also when only the listing was looked at: the orphan is the only copy."""
+    """Even in a shallow scrub: the orphan is the only copy."""
     log = stored.broker.logs[TIP]
     log.segments, log.local_log_start_offset = log.segments[2:], 200
     [segment] = [

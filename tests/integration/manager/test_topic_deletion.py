@@ -125,7 +125,7 @@ async def world(
 
 
 async def assert_forgotten(world: World) -> None:
-    """FINISHED: look-ups say so, and nothing is left."""
+    """The deletion is FINISHED, lookups report that, and nothing is left."""
     for tip in world.partitions:
         with pytest.raises(RemoteResourceNotFoundError) as gone:
             await world.rlmm.remote_log_segment_metadata(tip, 0, 0)
@@ -199,7 +199,7 @@ async def test_no_copy_can_be_added_to_a_deleted_topic(world: World) -> None:
         await world.rlmm.add_remote_log_segment_metadata(
             Segment(tip=led, batches=[batch(9)]).metadata(), leader_epoch=4
         )
-    # The upload ends after all, and nobody is left to record it.
+    # The upload ends after all, and no manager is left to record it.
     data = Segment(tip=known, batches=[batch(0)]).data()
     await storage.copy_log_segment_data(copying, data)
     async with world.manager(storage, copy_timeout_ms=1, copy_abandoned_after_ms=2):
@@ -214,7 +214,7 @@ async def test_a_topic_that_was_never_tiered_leaves_nothing_to_do(world: World) 
     assert await world.done()
 
 
-async def test_a_topic_may_be_made_again_under_its_name_while_the_old_one_goes(
+async def test_topic_can_be_recreated_during_deletion(
     world: World,
 ) -> None:
     storage = SlowStorage(open_for=0)

@@ -1,4 +1,4 @@
-"""However many topics or partitions a question names or concerns, it is answered: PostgreSQL takes 65,535 parameters of a statement."""
+"""Requests with any number of topics or partitions work, despite PostgreSQL's limit of 65,535 parameters."""
 
 from contextlib import aclosing
 
@@ -54,7 +54,7 @@ async def test_a_change_of_many_topics_reaches_the_watches(metadata_database: Da
     assert len(delta.topics) == MANY
 
 
-async def test_an_election_that_names_many_partitions_is_judged(
+async def test_an_election_that_names_many_partitions_is_handled(
     metadata_database: Database,
 ) -> None:
     await cluster_log.initialize_cluster(metadata_database)

@@ -1,6 +1,4 @@
-"""Text that PostgreSQL cannot hold (a character NUL, keys of kilobytes) is the caller's to change: refused as such, not as a failure
-of the service.
-"""
+"""Text that PostgreSQL cannot store (NUL, oversized keys) is an invalid request, not a service failure."""
 
 import random
 from typing import Any
@@ -38,7 +36,7 @@ LONG = random.Random(1).randbytes(10_000).hex()
         ),
     ],
 )
-async def test_a_call_with_it_is_an_invalid_request(
+async def test_unstorable_text_is_an_invalid_request(
     cluster_stub: Stub, rpc: str, request_: Any
 ) -> None:
     with pytest.raises(InvalidRequestError):

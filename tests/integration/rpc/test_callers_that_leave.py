@@ -1,4 +1,4 @@
-"""Consumers close streams early all the time: it is nothing to be alarmed about."""
+"""Closing a stream early is normal, and is not logged as an error."""
 
 from collections.abc import AsyncIterator
 from typing import Any
@@ -13,7 +13,7 @@ from fixtures.scripted_storage import ScriptedStorage, serving
 _CALLS = 60
 
 
-async def test_a_stream_that_is_closed_early_is_no_error() -> None:
+async def test_a_stream_that_is_closed_early_is_not_an_error() -> None:
     async def fetch(request: Any, context: Any) -> AsyncIterator[Any]:
         while True:
             yield pb.FetchLogSegmentResponse(data=b"x" * 1_000_000)

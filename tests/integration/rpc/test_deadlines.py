@@ -24,7 +24,7 @@ async def _one_then_never(request: Any, context: Any) -> AsyncIterator[Any]:
     await asyncio.Event().wait()
 
 
-async def test_the_server_says_what_it_was_doing_before_the_deadline_passes() -> None:
+async def test_server_reports_its_operation_before_deadline() -> None:
     # A quarter of a second to answer in: a busy machine needs more than the few milliseconds of a short deadline.
     settings = GrpcServerSettings(deadline_reserve_s=1.0)
     async with talking(ScriptedStorage(describe=_never), settings=settings) as (stub, _):
@@ -35,7 +35,7 @@ async def test_the_server_says_what_it_was_doing_before_the_deadline_passes() ->
     assert "while in" in raised.value.message
 
 
-async def test_a_stream_that_stalls_says_what_it_was_doing() -> None:
+async def test_stalled_stream_reports_its_operation() -> None:
     received: list[pb.FetchLogSegmentResponse] = []
     settings = GrpcServerSettings(max_rpc_s=2.0)
     async with talking(ScriptedStorage(fetch=_one_then_never), settings=settings) as (stub, _):
@@ -104,8 +104,8 @@ async def test_declared_watches_outlive_the_servers_deadline() -> None:
     assert received == [0, 1, 2, 3]
 
 
-async def test_a_peer_that_accepts_and_says_nothing_costs_the_deadline_and_no_more() -> None:
-    # The kernel completes connections of a listening socket that nobody accepts from.
+async def test_silent_peer_fails_at_the_deadline() -> None:
+    # The kernel completes connections of a listening socket that never calls accept.
     silent = socket.create_server(("127.0.0.1", 0))
     port = silent.getsockname()[1]
     with silent:

@@ -39,7 +39,7 @@ async def test_an_error_of_a_unary_call_arrives_as_it_was_raised() -> None:
     assert raised.value == error
 
 
-async def test_details_that_cannot_be_read_leave_the_error_that_the_code_says() -> None:
+async def test_unreadable_details_fall_back_to_status_code() -> None:
     """As another server or a proxy may send them; the tree of errors is what callers know to handle."""
 
     async def describe(request: Any, context: Any) -> Any:
@@ -141,7 +141,7 @@ async def test_text_of_an_unforeseen_exception_stays_in_the_server() -> None:
     assert raised.value.metadata["requestId"] in raised.value.message
 
 
-async def test_a_handler_that_leaks_a_cancellation_answers_an_internal_error() -> None:
+async def test_a_handler_that_leaks_a_cancellation_returns_an_internal_error() -> None:
     async def describe(request: Any, context: Any) -> Any:
         raise asyncio.CancelledError
 
@@ -150,7 +150,7 @@ async def test_a_handler_that_leaks_a_cancellation_answers_an_internal_error() -
             await call_unary(stub.DescribeSegment, pb.DescribeSegmentRequest())
 
 
-async def test_a_server_that_is_not_there_is_unavailable() -> None:
+async def test_unreachable_server_is_unavailable() -> None:
     settings = GrpcClientSettings(max_attempts=1)
     async with connect("127.0.0.1:1", settings=settings) as channel:
         with pytest.raises(RemoteStorageUnavailableError) as raised:
@@ -195,8 +195,8 @@ async def test_a_stub_of_a_foreign_channel_is_refused() -> None:
 
 
 @pytest.mark.parametrize("limited", ["client", "server"])
-async def test_what_is_too_large_for_a_message_is_no_quota_that_frees_itself(limited: str) -> None:
-    """Callers wait for a quota and ask again, users of Kafka for ever."""
+async def test_oversized_message_is_not_a_quota_error(limited: str) -> None:
+    """Callers retry quota errors, and Kafka clients would do so indefinitely."""
     size_bytes, limit_bytes = 300_000, 100_000
 
     async def describe(request: Any, context: Any) -> Any:

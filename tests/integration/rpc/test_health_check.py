@@ -22,19 +22,19 @@ async def test_a_server_that_serves_is_healthy() -> None:
         assert await check(address, service=SERVICE) is None
 
 
-async def test_a_server_that_lacks_a_dependency_is_not() -> None:
+async def test_server_without_dependency_is_unhealthy() -> None:
     async with serving(ScriptedStorage(), probes={"database": _fails}) as server:
         address = f"127.0.0.1:{server.port}"
         assert await check(address) == f"{address}: NOT_SERVING"
 
 
-async def test_a_service_that_the_server_does_not_have_is_not() -> None:
+async def test_unknown_service_is_unhealthy() -> None:
     async with serving(ScriptedStorage()) as server:
         wrong = await check(f"127.0.0.1:{server.port}", service="aquifer.none.v1.None")
         assert wrong is not None
 
 
-def test_a_server_that_is_not_there_is_one_line_and_exit_code_one(
+def test_unreachable_server_prints_one_line_and_exits_1(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     with hold_port() as port:

@@ -35,7 +35,7 @@ async def _id_of_answer(given: str | None, *, fail: bool = False) -> tuple[str, 
 
 
 @pytest.mark.parametrize("fail", [False, True], ids=["answered", "failed"])
-async def test_a_request_id_is_taken_over_and_sent_back(fail: bool) -> None:
+async def test_request_id_is_propagated_and_echoed(fail: bool) -> None:
     assert await _id_of_answer("request-7", fail=fail) == ("request-7", "request-7")
 
 

@@ -41,7 +41,7 @@ def failing(*errors: AquiferError) -> ScriptedStorage:
     return ScriptedStorage(describe=describe, fetch=fetch)
 
 
-async def test_unavailable_is_repeated_until_it_succeeds(
+async def test_unavailable_is_retried_until_it_succeeds(
     quick_retries: GrpcClientSettings,
 ) -> None:
     servicer = failing(UnavailableError("not yet"), UnavailableError("not yet"))
@@ -51,7 +51,7 @@ async def test_unavailable_is_repeated_until_it_succeeds(
     assert servicer.calls == 3
 
 
-async def test_a_stream_is_repeated_before_its_first_message(
+async def test_a_stream_is_retried_before_its_first_message(
     quick_retries: GrpcClientSettings,
 ) -> None:
     servicer = failing(UnavailableError("not yet"))
@@ -63,7 +63,7 @@ async def test_a_stream_is_repeated_before_its_first_message(
     assert servicer.calls == 2
 
 
-async def test_a_stream_is_never_repeated_after_its_first_message(
+async def test_a_stream_is_never_retried_after_its_first_message(
     quick_retries: GrpcClientSettings,
 ) -> None:
     async def fetch(request: Any, context: Any) -> AsyncIterator[Any]:
@@ -81,7 +81,7 @@ async def test_a_stream_is_never_repeated_after_its_first_message(
     assert servicer.calls == 1
 
 
-async def test_a_spent_quota_is_repeated_when_the_server_said_so_and_not_earlier(
+async def test_quota_error_is_retried_after_servers_delay(
     quick_retries: GrpcClientSettings,
 ) -> None:
     servicer = failing(QuotaExceededError("slow down", retry_after_ms=300))
@@ -93,7 +93,7 @@ async def test_a_spent_quota_is_repeated_when_the_server_said_so_and_not_earlier
     assert time.monotonic() - started_s >= 0.3
 
 
-async def test_a_spent_quota_without_a_time_is_not_repeated(
+async def test_quota_error_without_delay_is_not_retried(
     quick_retries: GrpcClientSettings,
 ) -> None:
     servicer = failing(QuotaExceededError("never"))
@@ -107,7 +107,7 @@ async def test_a_spent_quota_without_a_time_is_not_repeated(
 @pytest.mark.parametrize(
     "error", [ConcurrentUpdateError("read again"), AquiferError("no")], ids=["aborted", "internal"]
 )
-async def test_other_errors_are_not_repeated(
+async def test_other_errors_are_not_retried(
     error: AquiferError, quick_retries: GrpcClientSettings
 ) -> None:
     servicer = failing(error)
@@ -177,7 +177,7 @@ async def test_calls_of_one_key_go_to_one_replica_and_keys_are_spread() -> None:
     assert min(servicer.calls for servicer in servicers) > 5
 
 
-async def test_calls_without_a_key_go_round() -> None:
+async def test_calls_without_a_key_use_round_robin() -> None:
     servicers = [failing(), failing()]
     async with (
         serving(servicers[0]) as first,
@@ -260,7 +260,7 @@ async def test_a_service_that_comes_back_is_found_again(
             assert await eventually(answered)
 
 
-async def test_a_call_that_may_be_made_once_waits_for_a_server_that_comes_back() -> None:
+async def test_non_retriable_call_waits_for_reconnect() -> None:
     """The channel pauses after each failed attempt to connect, and fails calls meanwhile without having sent them."""
     servicer = failing()
     settings = GrpcClientSettings(

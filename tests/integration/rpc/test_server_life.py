@@ -38,7 +38,7 @@ async def _status(port: int, service: str = "") -> int:
         return int(answer.status)
 
 
-async def test_a_server_is_ready_only_while_every_dependency_answers() -> None:
+async def test_a_server_is_ready_only_while_every_dependency_responds() -> None:
     up = {"store": True, "database": False}
 
     def probe(name: str) -> Any:
@@ -216,7 +216,7 @@ async def test_a_drain_is_not_upset_by_a_watch_whose_own_deadline_has_just_passe
         await stopping
 
 
-async def test_a_taken_address_is_a_refused_setting() -> None:
+async def test_address_in_use_is_a_configuration_error() -> None:
     async with serving(ScriptedStorage()) as server:
         second = GrpcServer(GrpcServerSettings(listen=f"127.0.0.1:{server.port}"), name="second")
         with pytest.raises(InvalidConfigurationError, match="cannot listen"):

@@ -114,7 +114,7 @@ async def test_an_authority_that_cannot_be_read_ends_the_start(tmp_path: Path) -
 @pytest.mark.parametrize(
     "endpoint", ["", "collector:4317", "http://", "http://collector", "grpc://collector:4317"]
 )
-def test_what_is_no_address_of_a_collector_is_refused(endpoint: str) -> None:
+def test_invalid_collector_address_is_rejected(endpoint: str) -> None:
     """OpenTelemetry takes it for something else, and nothing arrives anywhere."""
     settings = TelemetrySettings(otlp_endpoint=endpoint)
     with (

@@ -164,7 +164,7 @@ async def test_half_written_files_change_nothing_until_they_are_whole(
         await eventually(call)
 
 
-async def test_calls_under_way_end_on_the_connection_on_which_they_began(
+async def test_calls_in_flight_end_on_the_connection_on_which_they_began(
     rotation: Rotation,
 ) -> None:
     peers: set[str] = set()
@@ -247,7 +247,7 @@ async def test_closing_a_channel_ends_the_calls_on_its_former_connections(
                 await anext(received)
 
 
-async def test_old_connections_are_replaced_when_the_server_says_how_old_they_may_be(
+async def test_max_connection_age_replaces_old_connections(
     rotation: Rotation,
 ) -> None:
     peers: set[str] = set()

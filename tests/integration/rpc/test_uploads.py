@@ -1,4 +1,4 @@
-"""How calls end that send messages, whatever the sender does at that moment."""
+"""Outcomes of client-streaming calls, whatever the sender's state."""
 
 import asyncio
 from collections import Counter
@@ -50,7 +50,7 @@ async def outcome(stub: Any, requests: AsyncIterator[Any], deadline_s: float = D
     [(None, SMALL_BYTES), (3, SMALL_BYTES), (None, LARGE_BYTES)],
     ids=["endless", "few", "large"],
 )
-async def test_a_refusal_arrives_also_while_a_message_is_on_its_way(
+async def test_rejection_arrives_while_message_is_in_flight(
     count: int | None, size_bytes: int
 ) -> None:
     """Of calls as small as these, gRPC hides the refusal of two in a hundred behind an error of its own."""
@@ -60,7 +60,7 @@ async def test_a_refusal_arrives_also_while_a_message_is_on_its_way(
     assert seen == {"OffsetOutOfRangeError": 150}
 
 
-async def test_a_deadline_is_one_whatever_was_being_sent() -> None:
+async def test_deadline_is_reported_in_any_send_state() -> None:
     async def taking(requests: Any, context: Any) -> Any:
         async for _ in requests:
             pass
@@ -74,7 +74,7 @@ async def test_a_deadline_is_one_whatever_was_being_sent() -> None:
     assert seen == {DeadlineExceededError.__name__: len(deadlines_s)}
 
 
-async def test_an_answer_is_not_kept_waiting_by_a_source_that_has_nothing_to_send() -> None:
+async def test_idle_source_does_not_delay_response() -> None:
     async def answering(requests: Any, context: Any) -> Any:
         await anext(aiter(requests))
         return pb.CopyLogSegmentDataResponse(stored_bytes=42)
@@ -125,7 +125,7 @@ async def test_uploads_of_a_channel_that_closes_as_they_begin_end() -> None:
             assert await upload == RemoteStorageUnavailableError.__name__
 
 
-async def test_who_cancels_an_upload_gets_a_cancellation() -> None:
+async def test_cancelled_upload_raises_cancellation() -> None:
     begun = asyncio.Event()
 
     async def taking(requests: Any, context: Any) -> Any:
@@ -144,8 +144,8 @@ async def test_who_cancels_an_upload_gets_a_cancellation() -> None:
             await upload
 
 
-async def test_an_upload_goes_to_the_replica_that_is_there() -> None:
-    """Nothing was sent yet, so nothing is sent twice: a replica that is away fails no copies."""
+async def test_upload_goes_to_available_replica() -> None:
+    """Nothing was sent yet, so nothing is sent twice: an unavailable replica fails no copies."""
     received: list[int] = []
 
     async def taking(requests: Any, context: Any) -> Any:
@@ -168,7 +168,7 @@ async def test_an_upload_goes_to_the_replica_that_is_there() -> None:
     assert received == [3] * 16
 
 
-async def test_an_upload_that_was_begun_is_not_repeated() -> None:
+async def test_started_upload_is_not_retried() -> None:
     async def failing(requests: Any, context: Any) -> Any:
         await anext(aiter(requests))
         raise RemoteStorageUnavailableError("the store is away")

@@ -1,4 +1,4 @@
-"""Several worker processes of one service: they share a port, come back, and go together."""
+"""Worker processes share a port, restart after a crash, and stop together."""
 
 import asyncio
 import os
@@ -193,7 +193,7 @@ async def beating(
 
 
 async def test_workers_are_not_killed_for_a_pause_of_the_whole_machine(tmp_path: Path) -> None:
-    """As a paused container or a machine that is moved has one: nobody beat, and nobody could."""
+    """As in a paused container or a VM migration, no worker could send a heartbeat."""
     async with beating(tmp_path) as (process, workers, log):
         first, second = int(await workers.readline()), int(await workers.readline())
         everybody = (process.pid, first, second)
@@ -203,7 +203,7 @@ async def test_workers_are_not_killed_for_a_pause_of_the_whole_machine(tmp_path:
         await eventually(lambda: time.monotonic() > over_s)
         for pid in everybody:
             os.kill(pid, signal.SIGCONT)
-        # The parent looks at all of them before it puts another one in the place of one that has ended.
+        # The parent checks every worker before it replaces one that exited.
         os.kill(first, signal.SIGKILL)
         await workers.readline()
         assert psutil.pid_exists(second)

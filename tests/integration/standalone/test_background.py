@@ -1,4 +1,4 @@
-"""What `make down` and `make status` take for the suite, and what not."""
+"""How `make down` and `make status` identify the running suite."""
 
 import json
 import subprocess
@@ -78,8 +78,8 @@ def test_the_suite_is_found_and_stopped(tmp_path: Path) -> None:
         assert process.poll() is not None
 
 
-def test_a_process_that_has_got_the_suites_id_is_left_alone(tmp_path: Path) -> None:
-    """The state file stays when the machine loses power, and ids begin anew."""
+def test_process_with_reused_pid_is_left_alone(tmp_path: Path) -> None:
+    """The state file stays when the machine loses power, and ids are reused."""
     with running(_STRANGER, tmp_path) as process:
         assert status(tmp_path) == 1
         assert down(tmp_path) == 0

@@ -103,7 +103,7 @@ async def test_an_initialisation_that_was_killed_is_done_again(tmp_path: Path) -
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can take the rights of others away")
-async def test_root_may_keep_its_data_where_nobody_else_may_look(tmp_path: Path) -> None:
+async def test_root_can_keep_data_in_private_directory(tmp_path: Path) -> None:
     private = tmp_path / "private"
     private.mkdir(mode=0o700)
     server = _server(private / "data")
@@ -115,7 +115,7 @@ async def test_root_may_keep_its_data_where_nobody_else_may_look(tmp_path: Path)
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can take the rights of others away")
-async def test_root_may_install_it_where_nobody_else_may_look(tmp_path: Path) -> None:
+async def test_root_can_install_in_private_directory(tmp_path: Path) -> None:
     """A checkout in root's home: the programs themselves lie in a folder that others may not enter."""
     private = tmp_path / "private"
     private.mkdir(mode=0o700)

@@ -16,7 +16,7 @@ def still_running(folder: Path) -> list[str]:
     return [pid for pid in pids if pid and Path(f"/proc/{pid}").exists()]
 
 
-async def test_a_failure_tells_its_exit_code_and_the_last_that_was_written() -> None:
+async def test_failure_reports_exit_code_and_output_tail() -> None:
     ended = await run_program([sys.executable, "-c", WRITES_BOTH], timeout_s=60)
     assert (ended.exit_code, ended.output, ended.errors) == (3, b"out\nwrong\n", b"")
     apart = await run_program([sys.executable, "-c", WRITES_BOTH], timeout_s=60, errors_apart=True)
@@ -32,7 +32,7 @@ async def test_output_may_go_to_a_file(tmp_path: Path) -> None:
     assert (tmp_path / "out").read_text() == "here\n"
 
 
-async def test_a_program_that_takes_too_long_is_gone_when_its_caller_is_told(
+async def test_timed_out_program_is_killed_before_raising(
     tmp_path: Path,
 ) -> None:
     endless = "import os; open('pid', 'w').write(str(os.getpid()))\nwhile True: pass"
@@ -43,7 +43,7 @@ async def test_a_program_that_takes_too_long_is_gone_when_its_caller_is_told(
 
 def test_a_kept_text_is_made_once_whole_and_for_its_owner_only(tmp_path: Path) -> None:
     file = tmp_path / "secret"
-    # What a crash in the middle of the first attempt leaves.
+    # The leftover of a crash during the first attempt.
     (tmp_path / "secret.new").write_text("")
     assert kept_text(file, lambda: "first") == "first"
     assert kept_text(file, lambda: "second") == "first"

@@ -1,4 +1,4 @@
-"""Readiness questions are answered by what a server does, and always in time."""
+"""Readiness probes test a server's behaviour and always time out."""
 
 import asyncio
 import socket
@@ -37,7 +37,7 @@ async def _health_server() -> AsyncIterator[tuple[str, health.HealthServicer]]:
 
 @asynccontextmanager
 async def _silent_server() -> AsyncIterator[int]:
-    """A server that accepts connections and never says a word."""
+    """A server that accepts connections and never responds."""
     with socket.create_server((LOOPBACK, 0)) as listener:
         yield listener.getsockname()[1]
 
@@ -53,7 +53,7 @@ async def test_a_grpc_server_is_ready_when_its_health_service_says_so() -> None:
         assert not await grpc_serving(address, "unknown")
 
 
-async def test_nothing_is_ready_where_nobody_listens() -> None:
+async def test_closed_port_is_not_ready() -> None:
     with hold_port() as port:
         address = f"{LOOPBACK}:{port.number}"
         assert not await tcp_open(LOOPBACK, port.number)
@@ -63,7 +63,7 @@ async def test_nothing_is_ready_where_nobody_listens() -> None:
         assert not await s3_writable(target, "bucket")
 
 
-async def test_a_silent_server_is_open_but_not_ready_and_the_question_ends() -> None:
+async def test_silent_server_is_not_ready_and_probe_times_out() -> None:
     async with _silent_server() as port, asyncio.timeout(60):
         address = f"{LOOPBACK}:{port}"
         assert await tcp_open(LOOPBACK, port)
@@ -88,7 +88,7 @@ async def test_a_working_store_and_database_are_ready(
     assert await eventually(lambda: s3_writable(target, "readiness"))
 
 
-def test_a_held_port_is_nobody_elses_until_it_is_released() -> None:
+def test_held_port_is_reserved_until_released() -> None:
     ports = hold_ports(20)
     assert len({port.number for port in ports}) == 20
     with socket.socket() as other, pytest.raises(OSError, match="in use"):

@@ -1,4 +1,4 @@
-"""The TCP proxy of the chaos tests does to connections what it says."""
+"""Fault injection by the chaos tests' TCP proxy."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -77,7 +77,7 @@ async def test_a_cut_resets_connections_and_new_ones_work(proxy: TcpProxy) -> No
     assert proxy.accepted == 2
 
 
-async def test_a_refusing_proxy_takes_nobody_until_it_resumes(proxy: TcpProxy) -> None:
+async def test_refusing_proxy_accepts_nothing_until_resumed(proxy: TcpProxy) -> None:
     ends = await _connect(proxy)
     assert await _ask(ends, b"before") == b"before"
     await proxy.refuse()

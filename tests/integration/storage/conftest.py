@@ -1,4 +1,4 @@
-"""Stores that can be made to fail: of files, under a storage that cuts small, and the S3 server behind a proxy."""
+"""Fault-injecting stores: a filesystem store with small chunks, and the S3 server behind a proxy."""
 
 from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack

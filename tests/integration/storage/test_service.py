@@ -195,7 +195,7 @@ async def test_memory_is_bounded_whatever_the_size_of_a_segment(
             async for piece in service.client.fetch_log_segment(metadata, 0):
                 size += len(piece)
         assert size == len(log)
-        # Beyond the budgets: messages on their way, and what the allocator keeps.
+        # Beyond the budgets: messages in flight, and what the allocator keeps.
         assert copying.growth_bytes < 128 * MIB
         assert reading.growth_bytes < 64 * MIB
         await service.client.delete_log_segment_data(metadata)

@@ -1,4 +1,4 @@
-"""What other processes do to segments that this one has in memory."""
+"""Changes by other processes to segments that this one has cached."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -39,7 +39,7 @@ async def processes(
     await asyncio.gather(*(each.close() for each in both))
 
 
-async def test_a_description_is_what_the_store_has_now(
+async def test_describe_bypasses_the_cache(
     processes: tuple[RemoteStorage, RemoteStorage], ring: KeyRingFiles
 ) -> None:
     """Scrubs take it for the truth, and keys are retired by it."""

@@ -1,4 +1,4 @@
-"""Whatever is waited for when a read or a copy is cancelled, what it held is given back."""
+"""A read or copy releases its resources wherever it is cancelled."""
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
@@ -20,7 +20,7 @@ _PLACES = 8
 
 
 class WaitingStorage(InMemoryRemoteStorageManager):
-    """Lets others run around everything."""
+    """Yields to the event loop around every call."""
 
     async def fetch_index(self, *args: Any) -> bytes:
         await asyncio.sleep(0)
@@ -34,7 +34,7 @@ class WaitingStorage(InMemoryRemoteStorageManager):
 
 
 class WaitingMetadata(CountingMetadata):
-    """Lets others run around everything."""
+    """Yields to the event loop around every call."""
 
     async def remote_log_segment_metadata(self, *args: Any) -> RemoteLogSegmentMetadata | None:
         await asyncio.sleep(0)
@@ -77,7 +77,7 @@ async def _is_cancelled(work: Coroutine[Any, Any, object], after_turns: int) -> 
 
 
 @pytest.mark.parametrize("read", [_fetch, _plan])
-async def test_a_read_gives_its_reader_and_its_bytes_back(
+async def test_cancelled_read_releases_slot_and_quota(
     read: Callable[[Reads], Coroutine[Any, Any, None]],
 ) -> None:
     turns = 0
@@ -123,7 +123,7 @@ def _free_places(world: TaskWorld) -> int:
         return count
 
 
-async def test_a_copy_gives_its_places_back_and_the_next_run_leaves_nothing_behind() -> None:
+async def test_cancelled_copy_releases_slots_and_next_run_cleans_up() -> None:
     turns = 0
     while await _is_cancelled((world := _world()).copy(), turns):
         assert _free_places(world) == _PLACES
@@ -136,7 +136,7 @@ async def test_a_copy_gives_its_places_back_and_the_next_run_leaves_nothing_behi
     assert turns > 20
 
 
-async def test_an_upload_that_stood_still_lends_nothing_once_it_is_left() -> None:
+async def test_stalled_upload_stops_lending_its_slot_on_exit() -> None:
     clock = SteppedClock()
     slots = UploadSlots(per_broker=1, stalled_after_s=5.0, clock=clock)
     stored = asyncio.Event()

@@ -97,7 +97,7 @@ async def test_segments_being_copied_are_skipped_and_deleted_by_the_next_run(
     async def expired_meanwhile(metadata: RemoteLogSegmentMetadata) -> object:
         await world.clock.sleep(1)
         if metadata.start_offset == 100:
-            # Both are on their way at once; the first one is committed meanwhile.
+            # Both are in flight at once; the first one is committed meanwhile.
             await eventually(lambda: work.copied_offset == 99, timeout_s=30)
         during.append(len((await world.expire()).actions))
         return await upload(metadata)
@@ -105,7 +105,7 @@ async def test_segments_being_copied_are_skipped_and_deleted_by_the_next_run(
     world.broker.upload = expired_meanwhile  # type: ignore[assignment]
     work = world.registry.require(TIP).work
     await world.copy()
-    # During the second copy the first segment goes; what is being copied stays.
+    # The first segment expires during the second copy, which is kept.
     assert during == [0, 1]
     world.broker.upload = upload
     outcome = await world.expire()
@@ -113,7 +113,7 @@ async def test_segments_being_copied_are_skipped_and_deleted_by_the_next_run(
     assert await world.nothing_dangles()
 
 
-async def test_a_deletion_cancelled_between_two_segments_goes_on_with_the_next_run(
+async def test_a_deletion_cancelled_between_two_segments_resumes_with_the_next_run(
     world: TaskWorld,
 ) -> None:
     """As in Kafka's `testDeleteLogSegmentDueToRetentionTimeBreachWithCancellation`."""

@@ -1,4 +1,4 @@
-"""Role classes by name (SR-2, SR-3), settings (SR-6 to SR-9)."""
+"""Plugin classes by name (SR-2, SR-3), settings (SR-6 to SR-9)."""
 
 import pytest
 from aquifer_core.errors import InvalidConfigurationError
@@ -10,7 +10,7 @@ from aquifer_rpc.process.environment import load_settings
 KEY = "remote.log.storage.manager.class.name"
 
 
-def test_a_role_is_made_from_its_dotted_path() -> None:
+def test_plugin_is_loaded_from_dotted_path() -> None:
     """SR-2."""
     path = "aquifer_core.fakes.remote_storage.InMemoryRemoteStorageManager"
     assert isinstance(create_plugin(path, RemoteStorageManager, KEY), RemoteStorageManager)
@@ -28,8 +28,8 @@ def test_a_role_is_made_from_its_dotted_path() -> None:
         ("aquifer_core.ports.RemoteStorageManager", "cannot be instantiated without arguments"),
     ],
 )
-def test_a_role_that_cannot_be_had_is_refused_in_one_line(class_name: str, message: str) -> None:
-    """SR-2: key missing, cannot be imported (with the cause), or not of the role."""
+def test_unloadable_plugin_is_rejected_in_one_line(class_name: str, message: str) -> None:
+    """SR-2: key missing, cannot be imported (with the cause), or of the wrong type."""
     with pytest.raises(InvalidConfigurationError) as raised:
         create_plugin(class_name, RemoteStorageManager, KEY)
     assert message in raised.value.message
@@ -73,7 +73,7 @@ def test_values_out_of_range_are_refused_by_name(
         load_settings(ManagerSettings, ENV_PREFIX)
 
 
-def test_properties_of_a_role_are_passed_on_untouched(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_properties_of_a_plugin_are_passed_on_untouched(monkeypatch: pytest.MonkeyPatch) -> None:
     """SR-4, SR-5."""
     monkeypatch.setenv(f"{ENV_PREFIX}STORAGE__CLASS_NAME", "some.Class")
     monkeypatch.setenv(f"{ENV_PREFIX}STORAGE__ENDPOINTS", "a:1,b:2")

@@ -28,7 +28,7 @@ async def test_a_debt_is_paid_before_anything_else_passes() -> None:
     assert clock.monotonic_s() - before_s == pytest.approx(5.01)
 
 
-def test_what_was_not_used_is_given_back_once() -> None:
+def test_unused_bytes_are_refunded_once() -> None:
     limited = quota(HastyClock(), 100)
     reservation = limited.try_reserve(500)
     reservation.commit(50)

@@ -1,6 +1,6 @@
-"""Two managers that work on one partition by accident do no harm: metadata's fences and one id per copy see to it (SR-16, SR-22).
+"""Fencing and unique copy ids make two managers on one partition harmless (SR-16, SR-22).
 
-Both believe that they work for the same leader in the same epoch, which nothing but their own cleaning up can tell apart.
+Both serve the same leader epoch, so only their cleanup of each other's copies separates them.
 """
 
 import asyncio
@@ -20,7 +20,7 @@ Run = Callable[[], Coroutine[Any, Any, TaskOutcome]]
 
 
 class TwoManagers:
-    """Two managers over the same roles and broker; what they call takes its time, by chance."""
+    """Two managers that share plugins and a broker, with random delays."""
 
     def __init__(self, seed: int, config: TopicConfig) -> None:
         self.world = world = TaskWorld()
@@ -56,7 +56,7 @@ class TwoManagers:
             assert not unexpected
 
     async def come_to_rest(self) -> None:
-        """One after the other until nothing is left to do; what nobody finished is old by then."""
+        """Runs the tasks in sequence until idle; unfinished copies count as abandoned by then."""
         for _ in range(4):
             await self.world.clock.sleep(ABANDONED_AFTER_MS / 1000)
             for run in self.runs():
@@ -117,7 +117,7 @@ async def test_managers_that_delete_the_same_segments_delete_no_more_than_retent
     assert len(left) * kept_bytes // 3 >= min(kept_bytes, rolled_bytes)
 
 
-async def test_a_copy_of_the_other_manager_is_taken_back_and_its_own_commit_refused() -> None:
+async def test_a_copy_of_the_other_manager_is_rolled_back_and_its_own_commit_refused() -> None:
     """Forced: the second manager begins while the first one's upload is half done."""
     managers = TwoManagers(0, TopicConfig())
     world = managers.world

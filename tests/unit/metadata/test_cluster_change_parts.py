@@ -72,7 +72,7 @@ async def joined(
 
 @pytest.mark.parametrize("make", [snapshot, delta])
 @pytest.mark.parametrize("sizes", [[], [1], [3, 0, 2, 5], [25, 1, 10, 11]])
-async def test_parts_are_the_change_again(make: object, sizes: list[int]) -> None:
+async def test_parts_reassemble_to_the_change(make: object, sizes: list[int]) -> None:
     content = make(*(topic(f"t{number}", size) for number, size in enumerate(sizes)))  # type: ignore[operator]
     change = replace(content, version=7)
     for part_bytes in (1, 200, 1024 * 1024):
@@ -90,7 +90,7 @@ async def test_no_message_is_larger_than_a_part_and_a_topic() -> None:
     assert max(part.ByteSize() for part in parts) < 10_000 + largest + 100
 
 
-async def test_changes_follow_one_another_and_heartbeats_come_as_they_are() -> None:
+async def test_changes_keep_order_and_heartbeats_pass_through() -> None:
     changes = [
         replace(snapshot(topic("a", 1), topic("b", 1)), version=1),
         ClusterUpdate(version=1),
@@ -100,7 +100,7 @@ async def test_changes_follow_one_another_and_heartbeats_come_as_they_are() -> N
     assert await joined(parts) == [change_to_pb(change) for change in changes]
 
 
-async def test_what_a_broken_stream_began_is_dropped() -> None:
+async def test_incomplete_change_is_dropped_when_stream_fails() -> None:
     first, second = [
         replace(delta(topic("a", 2), topic("b", 2)), version=version) for version in (1, 2)
     ]

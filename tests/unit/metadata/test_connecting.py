@@ -1,6 +1,6 @@
-"""Who gives up while a connection is opened leaves none open.
+"""Cancellation while connecting leaks no connection.
 
-A server keeps a connection that says nothing for a minute, and its database cannot be dropped meanwhile.
+A server keeps a silent connection for a minute, and its database cannot be dropped meanwhile.
 """
 
 import asyncio

@@ -5,7 +5,7 @@ from aquifer_metadata.domain.lease_expiry import LeaseExpiryGuard
 
 
 class HandClock:
-    """A clock that stands still until it is moved; beside it that of leases, which may be set."""
+    """A manual clock, and a lease clock that can be set."""
 
     def __init__(self) -> None:
         self.seconds = 100.0
@@ -30,7 +30,7 @@ def rounds(watchman: LeaseExpiryGuard, clock: HandClock, count: int) -> list[boo
     return answers
 
 
-def test_nobody_is_called_dead_before_everybody_had_a_lease_of_time_to_call() -> None:
+def test_no_lease_expires_within_first_lease_period() -> None:
     clock = HandClock()
     watchman = LeaseExpiryGuard(clock, lease_ms=4_000)
     assert rounds(watchman, clock, 6) == [False] * 4 + [True] * 2
@@ -47,8 +47,8 @@ def test_a_round_that_failed_or_came_late_begins_the_wait_again() -> None:
 
 
 @pytest.mark.parametrize("set_by_s", [3600, -3600])
-def test_a_clock_of_leases_that_was_set_ends_no_leases_at_once(set_by_s: int) -> None:
-    """All would be overdue, of brokers that live."""
+def test_clock_jump_expires_no_lease_at_once(set_by_s: int) -> None:
+    """Otherwise the leases of live brokers would all expire."""
     clock = HandClock()
     watchman = LeaseExpiryGuard(clock, lease_ms=4_000)
     rounds(watchman, clock, 6)
@@ -56,7 +56,7 @@ def test_a_clock_of_leases_that_was_set_ends_no_leases_at_once(set_by_s: int) ->
     assert rounds(watchman, clock, 5) == [False] * 4 + [True]
 
 
-def test_a_clock_of_leases_that_runs_a_little_fast_is_of_no_importance() -> None:
+def test_small_clock_drift_is_tolerated() -> None:
     clock = HandClock()
     watchman = LeaseExpiryGuard(clock, lease_ms=4_000)
     rounds(watchman, clock, 6)

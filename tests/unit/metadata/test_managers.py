@@ -16,16 +16,14 @@ from aquifer_metadata.adapters.managers import SqlRemoteLogMetadataManager
         ({"dsn": "postgresql://x", "auto.migrate": "maybe"}, "auto.migrate"),
     ],
 )
-async def test_properties_that_cannot_be_are_refused_by_name(
-    configs: dict[str, str], key: str
-) -> None:
+async def test_invalid_properties_are_named(configs: dict[str, str], key: str) -> None:
     """SR-5."""
     with pytest.raises(InvalidConfigurationError) as refused:
         await SqlRemoteLogMetadataManager().configure(configs)
     assert refused.value.metadata == {"key": key}
 
 
-async def test_before_it_is_configured_every_question_says_so() -> None:
+async def test_unconfigured_manager_raises() -> None:
     manager = SqlRemoteLogMetadataManager()
     with pytest.raises(InvalidConfigurationError, match="not configured yet"):
         await manager.highest_offset_for_epoch(builders.topic_id_partition(), 0)

@@ -39,7 +39,7 @@ def test_leaders_and_replicas_are_spread_evenly_over_distinct_brokers(
         assert max(everyone.values()) - min(everyone.values()) <= 4
 
 
-def test_partitions_added_later_go_on_where_the_first_ones_ended() -> None:
+def test_partitions_added_later_continue_where_the_first_ones_ended() -> None:
     placed = spread(brokers(["", ""]), first_partition=3, count=2, replication_factor=1, start=0)
     assert placed == {3: (1,), 4: (0,)}
 
@@ -62,7 +62,7 @@ def test_a_replication_factor_needs_as_many_brokers(factor: int) -> None:
         ({0: (1, 2), 1: (1,)}, ErrorReason.INVALID_REPLICATION_FACTOR),
     ],
 )
-def test_chosen_replicas_that_cannot_be_are_refused(
+def test_invalid_assignments_are_rejected(
     assignments: dict[int, tuple[int, ...]], reason: ErrorReason
 ) -> None:
     with pytest.raises(InvalidRequestError) as refused:
@@ -90,7 +90,7 @@ def test_names_that_kafka_refuses_are_refused(name: str) -> None:
     assert refused.value.reason is ErrorReason.INVALID_TOPIC
 
 
-def test_names_that_kafka_takes_are_taken() -> None:
+def test_valid_kafka_names_are_accepted() -> None:
     for name in ("a", "A-b_c.9", "a" * 249, "__consumer_offsets", "..."):
         check_topic_name(name)
     assert collision_name("a.b") == collision_name("a_b")

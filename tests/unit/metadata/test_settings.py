@@ -8,7 +8,7 @@ from aquifer_rpc.process.environment import load_settings
 DEFAULT = f"{PREFIX}CLUSTER__DEFAULT_REPLICATION_FACTOR"
 
 
-def test_a_default_that_every_creation_would_be_refused_for_stops_the_start(
+def test_unusable_default_fails_startup(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setenv(DEFAULT, "3")

@@ -24,7 +24,7 @@ TIERED = {"remote.storage.enable": "true"}
         {"local.retention.ms": "5000", "retention.ms": "1000"},
     ],
 )
-def test_settings_that_can_be_are_taken(configs: dict[str, str]) -> None:
+def test_valid_settings_are_accepted(configs: dict[str, str]) -> None:
     check_topic_configs(configs)
 
 
@@ -59,7 +59,7 @@ def test_settings_that_can_be_are_taken(configs: dict[str, str]) -> None:
         ),
     ],
 )
-def test_settings_that_cannot_be_are_refused_by_name(configs: dict[str, str], key: str) -> None:
+def test_invalid_settings_are_named(configs: dict[str, str], key: str) -> None:
     with pytest.raises(InvalidConfigurationError) as refused:
         check_topic_configs(configs)
     assert refused.value.metadata["key"] == key
@@ -94,6 +94,6 @@ def test_lists_are_appended_to_and_subtracted_from() -> None:
         ConfigChange(key="retention.ms", value=None, operation=ConfigOperation.SET),
     ],
 )
-def test_changes_that_make_no_sense_are_refused(change: ConfigChange) -> None:
+def test_invalid_changes_are_rejected(change: ConfigChange) -> None:
     with pytest.raises(InvalidConfigurationError):
         apply_changes({}, [change])

@@ -1,4 +1,4 @@
-"""What the demo makes of a user's file and amount."""
+"""Parsing of the demo's input file and amount."""
 
 import pytest
 from aquifer_standalone.demo.dataset import MIB, load_lines

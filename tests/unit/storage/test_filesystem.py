@@ -1,4 +1,4 @@
-"""Objects in files: what was written stays through a power cut, and writes next to deletions succeed."""
+"""Filesystem objects survive a power failure, and writes succeed during concurrent deletions."""
 
 from pathlib import Path
 from typing import Any
@@ -9,7 +9,7 @@ from aquifer_storage.adapters.filesystem import FilesystemObjectStore
 from fixtures.power_cut import PowerCut
 
 
-async def test_what_was_written_is_there_and_what_was_deleted_is_gone_after_a_power_cut(
+async def test_writes_and_deletions_survive_power_failure(
     tmp_path: Path,
 ) -> None:
     """Directories are new as well, and a broker deletes what storage has acknowledged."""
@@ -33,7 +33,7 @@ async def test_what_was_written_is_there_and_what_was_deleted_is_gone_after_a_po
     await after.close()
 
 
-async def test_a_directory_that_cannot_be_made_is_told(tmp_path: Path) -> None:
+async def test_directory_creation_failure_is_reported(tmp_path: Path) -> None:
     """A link to a volume that is not mounted, for example."""
     (tmp_path / "topic").symlink_to(tmp_path / "unmounted")
     store = FilesystemObjectStore(tmp_path)
@@ -43,10 +43,10 @@ async def test_a_directory_that_cannot_be_made_is_told(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("error", [FileExistsError, FileNotFoundError])
-async def test_an_object_is_written_while_deletions_take_its_directory_away(
+async def test_write_survives_concurrent_directory_removal(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, error: type[OSError]
 ) -> None:
-    """What `mkdir` raises when a directory goes while it looks at it, or the one above."""
+    """The errors of `mkdir` when the directory or its parent is removed concurrently."""
     store = FilesystemObjectStore(tmp_path)
     await store.check()
     make, directory, failures = Path.mkdir, tmp_path / "topic" / "0", [error("gone")] * 3

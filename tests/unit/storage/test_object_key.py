@@ -22,7 +22,7 @@ def test_keys_name_topic_partition_offset_and_copy() -> None:
 
 
 @pytest.mark.parametrize("topic", ["", "a/b", "..%", "ä", "x" * 250, "a\n"])
-def test_topics_that_kafka_does_not_know_get_no_keys(topic: str) -> None:
+def test_invalid_topic_names_get_no_keys(topic: str) -> None:
     tip = TopicIdPartition(TOPIC_ID, topic, 0)
     metadata = replace(builders.segment().metadata, segment_id=RemoteLogSegmentId(tip, SEGMENT_ID))
     with pytest.raises(InvalidRequestError) as raised:

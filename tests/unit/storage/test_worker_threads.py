@@ -9,7 +9,7 @@ import pytest
 from aquifer_storage.adapters.worker_threads import WorkerThreads
 
 
-async def test_a_failure_that_nobody_waits_for_any_more_is_not_reported_as_unhandled() -> None:
+async def test_failure_after_cancellation_is_not_reported_as_unhandled() -> None:
     reported: list[dict[str, Any]] = []
     asyncio.get_running_loop().set_exception_handler(lambda _, context: reported.append(context))
     begun, go_on = threading.Event(), threading.Event()

@@ -125,7 +125,7 @@ async def test_brokers_of_a_release_without_replication_get_no_shared_partitions
     assert UNREPLICATED in grown.results[0].error_message
 
 
-async def test_a_topic_of_another_time_does_not_grow_by_empty_replicas(
+async def test_legacy_topic_does_not_grow_with_empty_replicas(
     metadata_dsn: str,
 ) -> None:
     """It was made with two replicas, and is given more partitions by a service that allows one."""

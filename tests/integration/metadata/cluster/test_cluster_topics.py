@@ -50,7 +50,7 @@ async def test_topics_are_spread_over_live_brokers(cluster_stub: Stub) -> None:
         ),
     ],
 )
-async def test_topics_that_cannot_be_are_refused_with_their_reason(
+async def test_invalid_topics_are_rejected_with_reason(
     cluster_stub: Stub, fields: dict[str, Any], reason: str
 ) -> None:
     """SR-12 among others."""
@@ -83,7 +83,7 @@ async def test_deleting_a_topic_forgets_the_offsets_committed_on_it(cluster_stub
     assert again.topic_id not in ("", made.topic_id)
 
 
-async def test_partitions_are_added_and_never_taken_away(cluster_stub: Stub) -> None:
+async def test_partitions_are_added_and_never_removed(cluster_stub: Stub) -> None:
     await register(cluster_stub, 1)
     await create(cluster_stub, "orders", num_partitions=2)
 
@@ -101,7 +101,7 @@ async def test_partitions_are_added_and_never_taken_away(cluster_stub: Stub) -> 
     assert [(await partition_of(cluster_stub, "orders", 3)).leader] == [1]
 
 
-async def test_settings_are_changed_all_or_none(cluster_stub: Stub) -> None:
+async def test_settings_are_changed_atomically(cluster_stub: Stub) -> None:
     """SR-12: compaction and remote storage exclude each other, in whichever order they are set."""
     await register(cluster_stub, 1)
     await create(cluster_stub, "orders", configs={"cleanup.policy": "compact"})

@@ -12,14 +12,14 @@ from fixtures.cluster_calls import Stub, create, register, snapshot
 async def next_change(
     messages: AsyncIterator[pb.WatchClusterMetadataResponse],
 ) -> pb.WatchClusterMetadataResponse:
-    """The next message that is no heartbeat: one may come between any two."""
+    """The next message that is not a heartbeat."""
     async for message in messages:
         if message.WhichOneof("change") is not None:
             return message
     raise AssertionError("the watch ended")
 
 
-async def test_a_watch_begins_with_a_snapshot_and_goes_on_with_changes_in_order(
+async def test_a_watch_begins_with_a_snapshot_and_continues_with_changes_in_order(
     cluster_stub: Stub,
 ) -> None:
     await register(cluster_stub, 1)
@@ -56,7 +56,7 @@ async def test_a_watch_resumes_with_what_it_missed(cluster_stub: Stub) -> None:
     assert missed.version == seen + 2
 
 
-async def test_a_cluster_of_many_topics_comes_whole_to_callers_of_both_kinds(
+async def test_large_snapshot_arrives_whole_with_and_without_parts(
     cluster_stub: Stub,
 ) -> None:
     await register(cluster_stub, 1)

@@ -1,4 +1,4 @@
-"""Offsets of groups are written only by who coordinates them, through gRPC on a real PostgreSQL."""
+"""Offsets of groups are written only by their coordinator, through gRPC on a real PostgreSQL."""
 
 import asyncio
 
@@ -16,21 +16,21 @@ WAITING = (
 
 
 class Coordinator:
-    """A broker that believes to coordinate a group since it last looked."""
+    """A broker that considers itself the coordinator, as of its last view."""
 
     def __init__(self, stub: Stub, broker_id: int) -> None:
         self._stub = stub
         self._said = pb.GroupCoordinator(broker_id=broker_id)
 
     async def register(self) -> "Coordinator":
-        """Get a lease, and look."""
+        """Register and refresh the view."""
         lease = await register(self._stub, self._said.broker_id)
         self._said.broker_epoch = lease.broker_epoch
         await self.look()
         return self
 
     async def look(self) -> None:
-        """See the cluster as it is."""
+        """Refresh the view."""
         self._said.cluster_version = (await snapshot(self._stub)).version
 
     async def leave(self) -> None:
@@ -71,8 +71,8 @@ async def stored(stub: Stub) -> list[int]:
     return [each.offset for each in answer.offsets]
 
 
-async def test_who_has_lost_its_lease_changes_no_offsets(cluster_stub: Stub) -> None:
-    """Neither while it has none, nor under the one before when it has another."""
+async def test_coordinator_without_lease_cannot_write(cluster_stub: Stub) -> None:
+    """Neither without a lease, nor under its old epoch after registering again."""
     old = await Coordinator(cluster_stub, 1).register()
     await old.commit(10)
     await old.leave()
@@ -89,7 +89,7 @@ async def test_who_has_lost_its_lease_changes_no_offsets(cluster_stub: Stub) -> 
     assert await stored(cluster_stub) == []
 
 
-async def test_who_has_not_seen_the_newest_broker_looks_first(cluster_stub: Stub) -> None:
+async def test_coordinator_must_see_newest_broker_before_writing(cluster_stub: Stub) -> None:
     """That broker may have coordinated the group; also when it has left again."""
     coordinator = await Coordinator(cluster_stub, 1).register()
     await coordinator.commit(10)
@@ -104,7 +104,7 @@ async def test_who_has_not_seen_the_newest_broker_looks_first(cluster_stub: Stub
     assert await stored(cluster_stub) == [11]
 
 
-async def test_other_changes_of_the_cluster_are_of_no_importance(cluster_stub: Stub) -> None:
+async def test_other_cluster_changes_do_not_fence(cluster_stub: Stub) -> None:
     other = await Coordinator(cluster_stub, 2).register()
     coordinator = await Coordinator(cluster_stub, 1).register()
     await other.leave()
@@ -114,7 +114,7 @@ async def test_other_changes_of_the_cluster_are_of_no_importance(cluster_stub: S
     assert await stored(cluster_stub) == [10]
 
 
-async def test_who_names_no_coordinator_writes_as_before(cluster_stub: Stub) -> None:
+async def test_write_without_coordinator_is_not_fenced(cluster_stub: Stub) -> None:
     """As brokers that are older than the service do."""
     await Coordinator(cluster_stub, 1).register()
     await call_unary(cluster_stub.CommitOffsets, commit_of(10))
@@ -124,7 +124,7 @@ async def test_who_names_no_coordinator_writes_as_before(cluster_stub: Stub) -> 
 
 
 @pytest.mark.parametrize("kind", ["commit", "delete"])
-async def test_who_waits_for_its_successor_is_refused_in_the_end(
+async def test_write_blocked_behind_successor_is_rejected(
     cluster_stub: Stub, metadata_dsn: str, kind: str
 ) -> None:
     """It was the coordinator when its statement began, and would write over what was stored meanwhile."""

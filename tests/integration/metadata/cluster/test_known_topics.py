@@ -1,4 +1,4 @@
-"""Topics created under an id whose remote segments are known: after a rebuild, or to take a deletion back."""
+"""Topics created under an id whose remote segments are known: after a rebuild, or to undo a deletion."""
 
 from collections.abc import AsyncIterator
 
@@ -39,7 +39,7 @@ async def delete(stub: Stub, name: str) -> None:
 async def test_a_rebuilt_topic_is_attached_above_the_epochs_of_its_segments(
     cluster_stub: Stub, rlmm: GrpcRemoteLogMetadataManager
 ) -> None:
-    """What an import writes carries no leader's epoch; a new leader of epoch 0 would otherwise hide what was copied."""
+    """An import carries no leader's epoch; a new leader of epoch 0 would otherwise hide what was copied."""
     await register(cluster_stub, 1)
     partition = builders.topic_id_partition("orders", 1)
     segment = await brought_to(rlmm, builders.remote_segment(partition, 0, 99, {4: 0, 9: 50}))
@@ -73,7 +73,7 @@ async def test_an_id_that_does_not_fit_is_refused_with_its_reason(
         await create(cluster_stub, "third", topic_id="not an id")
 
 
-async def test_a_check_alone_attaches_nothing(
+async def test_validate_only_attaches_nothing(
     cluster_stub: Stub, rlmm: GrpcRemoteLogMetadataManager
 ) -> None:
     await register(cluster_stub, 1)
@@ -87,7 +87,7 @@ async def test_a_check_alone_attaches_nothing(
 
 
 @pytest.mark.parametrize("begun", [[], [STARTED], [STARTED, FINISHED]])
-async def test_a_deletion_is_taken_back_until_somebody_carries_it_out(
+async def test_deletion_can_be_undone_until_it_starts(
     cluster_stub: Stub,
     rlmm: GrpcRemoteLogMetadataManager,
     begun: list[RemotePartitionDeleteState],
@@ -115,7 +115,7 @@ async def test_a_deletion_is_taken_back_until_somebody_carries_it_out(
     assert [each.state for each in await deletions(rlmm)] == [MARKED, MARKED]
 
 
-async def test_nobody_is_told_to_delete_before_the_grace_is_over(metadata_dsn: str) -> None:
+async def test_deletion_is_not_listed_during_grace_period(metadata_dsn: str) -> None:
     plain = metadata_settings(metadata_dsn)
     patient = plain.model_copy(update={"remote_log": RemoteLogSettings(undelete_grace_s=3600.0)})
     async with (

@@ -85,7 +85,7 @@ async def tiered_topic(stub: Stub, partitions: int = 1) -> list[TopicIdPartition
 
 
 async def deleted(rlmm: GrpcRemoteLogMetadataManager, tips: Sequence[TopicIdPartition]) -> None:
-    """What a manager does for partitions that are marked."""
+    """Deletes marked partitions as a manager would."""
     for tip in tips:
         await move_deletion(rlmm, tip, DELETION_STARTED)
         for segment in await listed(rlmm, tip):
@@ -161,10 +161,10 @@ async def test_late_calls_of_the_old_deletion_are_answered_as_before_and_do_noth
     await move(rlmm, kept, DELETING, DELETED)
 
 
-async def test_a_deletion_that_is_still_being_forgotten_is_waited_for(
+async def test_purge_in_progress_is_awaited(
     cluster_stub: Stub, rlmm: GrpcRemoteLogMetadataManager, metadata_database: Database
 ) -> None:
-    """A process that ended in the middle, and one that goes on long after, when there is something new."""
+    """A process that ended in the middle, and one that resumes after new segments exist."""
     [tip] = await tiered_topic(cluster_stub)
     await brought_to(rlmm, builders.remote_segment(tip, 0, 99))
     await disable(cluster_stub)
@@ -206,7 +206,7 @@ async def test_a_watch_sees_the_end_of_the_old_segments_and_the_new_ones(
         assert (await anext(watch)).segment == new
 
 
-async def test_a_check_alone_neither_marks_nor_reopens(
+async def test_validate_only_neither_marks_nor_reopens(
     cluster_stub: Stub, rlmm: GrpcRemoteLogMetadataManager
 ) -> None:
     [tip] = await tiered_topic(cluster_stub)

@@ -1,4 +1,4 @@
-"""Connections that answer, but not as they should, are not given out for ever."""
+"""Connections that respond but are unusable are removed from the pool."""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Coroutine, Generator
@@ -21,12 +21,12 @@ from sqlalchemy import text
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 LEAST_WAITS = 2
-"""Of a use of a connection: for the answer, and for its return."""
+"""Suspension points per use of a connection: the response and the release."""
 
 
 @pytest.fixture
 async def one_connection(metadata_dsn: str) -> AsyncIterator[Database]:
-    """A pool that always gives out the same connection, as a full one does to whoever comes first."""
+    """A pool with a single connection, so that every caller reuses it."""
     async with Database(DatabaseOptions(dsn=metadata_dsn, pool_size=1)) as database:
         yield database
 
@@ -37,10 +37,10 @@ def manager(database: Database) -> PostgresRemoteLogMetadataManager:
     )
 
 
-async def test_a_session_on_a_server_that_is_no_primary_any_more_is_left(
+async def test_session_on_demoted_primary_is_discarded(
     one_connection: Database,
 ) -> None:
-    """An address that leads elsewhere by now, while the old server still answers, says so to writers for ever."""
+    """Otherwise writers would keep failing on the old server after the address has moved."""
     await one_connection.read(
         lambda connection: connection.execute(text("SET default_transaction_read_only = on"))
     )
@@ -50,7 +50,7 @@ async def test_a_session_on_a_server_that_is_no_primary_any_more_is_left(
 
 
 @pytest.mark.parametrize("kind", ["read", "snapshot", "write"])
-async def test_callers_that_give_up_at_any_moment_leave_the_connection_as_it_was(
+async def test_cancellation_at_any_point_leaves_connection_usable(
     one_connection: Database,
     kind: str,
     no_collection: None,
@@ -75,7 +75,7 @@ async def test_callers_that_give_up_at_any_moment_leave_the_connection_as_it_was
 
 @dataclass(frozen=True, slots=True)
 class CutOff:
-    """A coroutine that is cancelled where it waits for that time, counted from 0; it may have ended before."""
+    """Cancels a coroutine at its n-th suspension, counted from 0, unless it finishes first."""
 
     coroutine: Coroutine[Any, Any, Any]
     wait: int

@@ -43,7 +43,7 @@ class Pair:
     standby_port: int
 
     async def lose_primary(self) -> None:
-        """Kill it, and send everybody to the standby, which is read-only."""
+        """Kill it, and route all connections to the standby, which is read-only."""
         [file] = self.primary.root.rglob("postmaster.pid")
         os.kill(int(file.read_text().splitlines()[0]), signal.SIGQUIT)
         await self.proxy.turn_to(self.standby_port)

@@ -1,4 +1,4 @@
-"""The connection pool is observed: how full it is, who waits, what is given up and what breaks."""
+"""Metrics of the connection pool: usage, waiters, timeouts and broken connections."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -73,7 +73,7 @@ async def all_in_use(database: Database) -> AsyncIterator[asyncio.Event]:
             free.set()
 
 
-async def test_connections_in_use_and_idle_are_told_apart(database_dsn: str) -> None:
+async def test_connections_in_use_and_idle_are_counted_separately(database_dsn: str) -> None:
     async with measured(database_dsn) as pool:
         async with all_in_use(pool.database):
             values = pool.values()
@@ -86,7 +86,7 @@ async def test_connections_in_use_and_idle_are_told_apart(database_dsn: str) -> 
     assert "count.used" not in pool.values(), "a closed pool is not shown"
 
 
-async def test_who_waits_for_a_connection_is_pending_until_one_is_free(database_dsn: str) -> None:
+async def test_waiter_is_pending_until_connection_is_free(database_dsn: str) -> None:
     async with measured(database_dsn) as pool, all_in_use(pool.database) as free:
         async with asyncio.TaskGroup() as group:
             waiting = [group.create_task(pool.database.ping()) for _ in range(3)]
@@ -100,7 +100,7 @@ async def test_who_waits_for_a_connection_is_pending_until_one_is_free(database_
         assert values["create_time"] == POOL_SIZE
 
 
-async def test_an_exhausted_pool_counts_those_it_sent_away(database_dsn: str) -> None:
+async def test_exhausted_pool_counts_timeouts(database_dsn: str) -> None:
     async with measured(database_dsn, pool_wait_s=0.1) as pool, all_in_use(pool.database):
         for times in (1, 2):
             with pytest.raises(RemoteStorageUnavailableError, match="in use"):
@@ -126,7 +126,7 @@ async def test_a_broken_connection_is_counted_and_replaced(database_dsn: str) ->
         assert values["max"] == POOL_SIZE
 
 
-async def test_a_caller_that_leaves_at_once_takes_no_connection_along(metadata_dsn: str) -> None:
+async def test_cancelled_caller_leaks_no_connection(metadata_dsn: str) -> None:
     """Cancelled in the middle of a statement, and again while its connection goes back."""
     async with measured(metadata_dsn) as pool:
         begun = asyncio.Event()

@@ -35,12 +35,12 @@ WITH moved AS (
 INSERT INTO remote_log_segment_event (topic_id, partition, version, timestamp_ms, reason, trace_id, earliest_log_offset)
 SELECT topic_id, partition, version, 1, '', '', 5 FROM moved
 """
-"""A change that nobody is notified of."""
+"""A change without a notification."""
 
 
 @pytest.fixture
 def statements(metadata_database: Database) -> Counter[str]:
-    """What was sent, by first words."""
+    """The first words of each statement sent."""
     counted: Counter[str] = Counter()
 
     def count(connection: object, cursor: object, statement: str, *_: object) -> None:
@@ -87,7 +87,7 @@ async def lose(database: Database, *partitions: int) -> None:
 async def test_two_thousand_watches_cost_two_statements_in_an_interval(
     metadata_database: Database, statements: Counter[str]
 ) -> None:
-    """And a change that nobody was notified of is seen by those it concerns, and asks for nobody else."""
+    """A change without a notification wakes only the watches of its partition."""
     await metadata_database.write(lambda connection: connection.execute(text(FILL)))
     topic_id = KafkaUuid(TOPIC_ID.bytes)
     tips = [TopicIdPartition(topic_id, "orders", number) for number in range(WATCHES)]
@@ -132,7 +132,7 @@ async def test_a_notified_change_is_seen_long_before_the_poll(metadata_database:
 async def test_several_watches_of_a_partition_each_see_everything(
     metadata_database: Database,
 ) -> None:
-    """A write that changes nothing takes a version and wakes nobody for long."""
+    """A no-op write uses a version, but does not keep watches awake."""
     async with ChangeSignal(metadata_database) as signal:
         manager = manager_of(metadata_database, signal, 0.05)
         partition = tip()

@@ -54,7 +54,7 @@ class Writers:
             self.rounds += 1
 
     async def go_on(self) -> None:
-        """Every writer gets something done after now."""
+        """Waits until every writer has made progress."""
         goal = self.rounds + 2 * WRITERS
         await eventually(lambda: self.rounds >= goal, timeout_s=WAIT_S)
 
@@ -156,7 +156,7 @@ def long_transaction(dsn: str) -> Iterator[None]:
 
 
 @pytest.mark.parametrize(("start", "to"), [("0003", "0002"), ("0002", "head")])
-async def test_a_migration_gives_way_to_a_long_transaction_and_holds_up_nobody(
+async def test_migration_yields_to_long_transaction_without_blocking_writers(
     filled_dsn: str, start: str, to: str
 ) -> None:
     """Writers wait behind a migration for its lock timeout at most; the schema stays whole; a repeat succeeds."""

@@ -83,10 +83,10 @@ async def check_whole(dsn: str) -> None:
         await check_schema(database)
 
 
-async def test_writers_go_on_while_services_that_start_together_build_an_index(
+async def test_writers_continue_while_services_that_start_together_build_an_index(
     old_dsn: str,
 ) -> None:
-    """Whoever waits for its turn keeps no snapshot, which the builder would wait for, nor anything that writers wait for."""
+    """A waiting migrator holds no snapshot or lock that would block the builder or writers."""
     partition = builders.topic_id_partition()
     async with Database(DatabaseOptions(dsn=old_dsn, pool_size=2)) as database:
         rlmm = PostgresRemoteLogMetadataManager(
@@ -105,7 +105,7 @@ async def test_writers_go_on_while_services_that_start_together_build_an_index(
     await check_whole(old_dsn)
 
 
-async def test_an_index_whose_building_was_cut_off_is_built_anew(old_dsn: str) -> None:
+async def test_interrupted_index_build_is_restarted(old_dsn: str) -> None:
     with open_transaction(old_dsn):
         async with begun(old_dsn) as [migration]:
             assert ask(old_dsn, "SELECT pg_terminate_backend(%s)", ask(old_dsn, BUILDING))
@@ -130,7 +130,7 @@ async def test_an_index_that_was_built_before_the_process_died_is_kept(old_dsn: 
 @pytest.mark.parametrize(
     ("statement", "used"), [(WRITE, "remote_log_segment_epoch"), (ELSEWHERE, "the database")]
 )
-async def test_whoever_keeps_an_index_from_being_built_is_named(
+async def test_session_blocking_index_build_is_named(
     old_dsn: str, statement: str, used: str
 ) -> None:
     with open_transaction(old_dsn, statement):

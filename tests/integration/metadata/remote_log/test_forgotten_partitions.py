@@ -1,4 +1,4 @@
-"""From the moment at which the deletion of a partition has finished its segments are gone, also while their rows are being removed."""
+"""A deleted partition has no segments from the moment its deletion finishes, even during the purge."""
 
 import builders
 import pytest
@@ -42,7 +42,7 @@ async def last_version(database: Database, partition: TopicIdPartition) -> int:
 async def test_late_updates_are_answered_as_when_the_rows_are_gone(
     metadata_database: Database,
 ) -> None:
-    """A copy is not finished into a partition that is no more, nor does its history go on behind its end."""
+    """No copy finishes in a deleted partition, and its history gets no more events."""
     rlmm = PostgresRemoteLogMetadataManager(
         metadata_database, ChangeSignal(metadata_database), clock=SystemClock(), trace_id=lambda: ""
     )

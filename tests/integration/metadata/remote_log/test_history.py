@@ -1,4 +1,4 @@
-"""The memory of the metadata service: past times, and a history that does not grow for ever."""
+"""Point-in-time listings and pruning of the history."""
 
 from collections.abc import AsyncIterator
 from dataclasses import replace
@@ -116,7 +116,7 @@ async def test_a_partition_is_shown_as_it_stood_at_a_past_time(
     assert await at(rlmm, builders.topic_id_partition(), 99_999) == []
 
 
-async def test_pruning_leaves_what_says_how_things_stood_within_the_period(
+async def test_pruning_keeps_state_within_retention_period(
     rlmm: Rlmm, clock: ManualClock, metadata_database: Database
 ) -> None:
     tip = builders.topic_id_partition()
@@ -146,9 +146,7 @@ async def test_pruning_leaves_what_says_how_things_stood_within_the_period(
     assert await rlmm.earliest_log_offset(tip) == 30
 
 
-async def test_what_was_pruned_is_refused_and_never_answered_wrongly(
-    rlmm: Rlmm, clock: ManualClock
-) -> None:
+async def test_listing_of_pruned_time_is_rejected(rlmm: Rlmm, clock: ManualClock) -> None:
     tip = builders.topic_id_partition()
     await brought_to(rlmm, builders.remote_segment(tip, 0, 99), DELETED)
     kept = await brought_to(rlmm, builders.remote_segment(tip, 100, 199))

@@ -1,4 +1,4 @@
-"""Copies that go as planned cost a statement each; whoever was overtaken meanwhile is judged by what is true then."""
+"""An uncontended write is one statement; an overtaken one is validated against the new state."""
 
 import asyncio
 from collections.abc import AsyncIterator, Coroutine
@@ -124,7 +124,7 @@ async def outcome_when_overtaken(
     *changes: TextClause,
     **values: Any,
 ) -> Exception | None:
-    """What comes of a write that began before changes of its partition, waited for them, and went on when they were committed."""
+    """The outcome of a write that started before a concurrent change and resumed after its commit."""
     of_partition = partition_key(partition).values
 
     async def change(connection: AsyncConnection) -> "asyncio.Task[Exception | None]":
@@ -210,10 +210,10 @@ async def test_an_id_whose_segment_is_deleted_while_its_addition_waits_is_not_us
     assert (await rows(metadata_database, partition))["segment"] == []
 
 
-async def test_a_write_whose_answer_is_lost_is_left_to_its_caller(
+async def test_a_write_whose_response_is_lost_is_left_to_its_caller(
     rlmm: PostgresRemoteLogMetadataManager, metadata_database: Database
 ) -> None:
-    """Repeated here it could be refused although it had been done, and the caller would not know that this was no first attempt."""
+    """A retry here could be rejected although the write succeeded, and the caller could not tell."""
     partition = await led(rlmm)
     segment = copy_of(partition)
     add = rlmm.add_remote_log_segment_metadata(segment, leader_epoch=2)

@@ -1,4 +1,4 @@
-"""Questions that take several statements: what changes between two of them hides nothing else."""
+"""Multi-statement queries miss nothing when data changes between their statements."""
 
 from collections.abc import AsyncIterator, Callable, Coroutine
 from itertools import count
@@ -25,13 +25,13 @@ Work = Callable[[], Coroutine[Any, Any, Any]]
 
 @pytest.fixture
 async def asked_database(metadata_dsn: str) -> AsyncIterator[Database]:
-    """A pool of those who ask, beside that of those who change."""
+    """A separate pool for the readers."""
     async with Database(DatabaseOptions(dsn=metadata_dsn, pool_size=1)) as database:
         yield database
 
 
 def before_statement(database: Database, number: int, change: Work) -> None:
-    """Brings a change about before a pool's statement of that number, counted from 1."""
+    """Applies a change before the pool's n-th statement, counted from 1."""
     statements = count(1)
 
     def changed(*_: object) -> None:
@@ -47,7 +47,7 @@ def manager(database: Database) -> PostgresRemoteLogMetadataManager:
     )
 
 
-async def test_a_search_by_time_misses_nothing_that_is_behind_what_is_deleted_meanwhile(
+async def test_timestamp_search_survives_concurrent_deletion(
     metadata_database: Database, asked_database: Database
 ) -> None:
     """SR-26: a consumer that begins at a time would begin too late, or be told that there is nothing."""
@@ -65,7 +65,7 @@ async def test_a_search_by_time_misses_nothing_that_is_behind_what_is_deleted_me
     assert wanted.start_offset == 10 * PAGE
 
 
-async def test_a_search_by_time_ends_behind_any_number_of_copies_of_the_same_offsets(
+async def test_timestamp_search_passes_any_number_of_duplicate_copies(
     metadata_database: Database,
 ) -> None:
     """As leaders that replaced one another leave them."""

@@ -1,4 +1,4 @@
-"""What PostgreSQL adds to the contract of the RemoteLogMetadataManager: flags, query plans, waking, outages."""
+"""Behaviour specific to the SQL metadata manager: flags, query plans, notifications and outages."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -53,7 +53,7 @@ def manager(database: Database, signal: ChangeSignal) -> PostgresRemoteLogMetada
 
 
 async def flags(database: Database) -> dict[tuple[int, int], bool]:
-    """(first, last offset) of every segment -> whether look-ups see it."""
+    """(first, last offset) of every segment -> whether lookups see it."""
     rows = await database.read(
         lambda connection: connection.execute(
             text("SELECT start_offset, end_offset, referenced FROM remote_log_segment_epoch")
@@ -92,7 +92,7 @@ async def test_a_lookup_reads_one_row_of_one_index_range(
     metadata_dsn: str,
     together: int,
 ) -> None:
-    """Flat cost, whatever the number of segments, and of look-ups that share a statement."""
+    """Flat cost, whatever the number of segments, and of lookups that share a statement."""
     partition = builders.topic_id_partition()
     await many_segments(metadata_database, partition, 20_000)
     assert await found(rlmm, partition, 0, 10_000 * 10 + 5) is not None
@@ -170,10 +170,10 @@ async def test_deletions_are_found_without_looking_at_all_partitions(
     assert "Rows Removed" not in plan
 
 
-async def test_large_partitions_are_listed_and_forgotten_in_batches(
+async def test_large_partitions_are_listed_and_purged_in_batches(
     rlmm: PostgresRemoteLogMetadataManager, metadata_database: Database, signal: ChangeSignal
 ) -> None:
-    """A deletion that was cut off goes on."""
+    """An interrupted deletion resumes."""
     partition = builders.topic_id_partition()
     await many_segments(metadata_database, partition, 1_203)
     segments = await listed(rlmm, partition)
@@ -255,7 +255,7 @@ async def test_a_watch_is_woken_by_a_change_made_through_another_process(
             await asyncio.wait([following])
 
 
-async def test_a_database_that_does_not_answer_is_unavailable_and_never_empty(
+async def test_a_database_that_does_not_respond_is_unavailable_and_never_empty(
     metadata_dsn: str,
 ) -> None:
     partition = builders.topic_id_partition()

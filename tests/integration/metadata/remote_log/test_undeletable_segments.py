@@ -31,7 +31,7 @@ POLICY = RetentionPolicy(
     ],
     ids=["one page", "several pages"],
 )
-async def test_what_can_be_deleted_is_chosen_beside_more_than_a_message_of_what_cannot(
+async def test_deletable_segments_are_selected_despite_many_undeletable(
     metadata_database: Database, sizes: RetentionSizes
 ) -> None:
     """Each run tries what it is given; of the undeletable ones all are tried again before any is for the third time."""

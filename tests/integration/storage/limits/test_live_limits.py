@@ -23,7 +23,7 @@ def settings(tmp_path: Path) -> StorageSettings:
     )
 
 
-async def test_a_copy_that_is_held_back_goes_on_when_its_limit_is_lifted(tmp_path: Path) -> None:
+async def test_throttled_copy_continues_when_limit_is_lifted(tmp_path: Path) -> None:
     path = tmp_path / "limits.json"
     path.write_text('{"copy": {"bytes_per_s": 1}}')
     first, segment, other = builders.segment(), builders.segment(), builders.segment()

@@ -1,4 +1,4 @@
-"""Objects of failed copies go by age; segments, damaged ones too, and objects of others stay (SR-16)."""
+"""Objects of failed copies are deleted by age; segments, damaged ones too, and objects of others stay (SR-16)."""
 
 import asyncio
 import threading
@@ -120,10 +120,10 @@ def storage_over(store: ObjectStore, options: StorageOptions | None = None) -> R
     ],
     ids="+".join,
 )
-async def test_what_a_failed_copy_left_goes_when_it_is_older_than_any_copy(
+async def test_leftovers_of_failed_copy_are_deleted_by_age(
     store: ObjectStore, clock: StoreClockAhead, sweeper: LeftoverSweeper, left: tuple[str, ...]
 ) -> None:
-    """In the manifest's place there is at most the mark of what cleaned up before."""
+    """At most a tombstone exists at the manifest's key."""
     keys = KEYS.of(builders.segment().metadata)
     for part in left:
         await store.put(getattr(keys, part), MARK if part == "manifest" else b"bytes")
@@ -138,10 +138,10 @@ async def test_what_a_failed_copy_left_goes_when_it_is_older_than_any_copy(
     assert await sweeper.sweep() == 0
 
 
-async def test_a_mark_stays_as_long_as_a_copy_may_take(
+async def test_a_tombstone_stays_as_long_as_a_copy_may_take(
     store: ObjectStore, clock: StoreClockAhead, sweeper: LeftoverSweeper
 ) -> None:
-    """What is under way in vain must find it: its manifest is refused, whenever it comes."""
+    """A copy still in flight must find it, so that its manifest is rejected."""
     segment = builders.segment()
     keys = KEYS.of(segment.metadata)
     await store.put(keys.log, b"bytes")
@@ -182,7 +182,7 @@ async def test_a_segment_stays_even_when_objects_of_it_are_missing(
 
 
 @pytest.mark.parametrize("manifest", [b"", b"{", b'{"format_version": 99}'], ids=repr)
-async def test_what_is_not_understood_stays_and_keeps_nothing_else_from_being_swept(
+async def test_unrecognised_objects_stay_and_do_not_block_sweep(
     store: ObjectStore, clock: StoreClockAhead, sweeper: LeftoverSweeper, manifest: bytes
 ) -> None:
     strange, left = (KEYS.of(builders.segment().metadata) for _ in range(2))
@@ -206,7 +206,7 @@ async def test_objects_of_others_in_the_store_stay(
     assert await keys_of(store) == sorted(others)
 
 
-async def test_nothing_is_swept_while_the_store_does_not_tell_its_time(
+async def test_nothing_is_swept_while_the_store_does_not_report_its_time(
     store: ObjectStore, clock: StoreClockAhead, sweeper: LeftoverSweeper
 ) -> None:
     """Our own clock may be years ahead."""
@@ -221,7 +221,7 @@ async def test_nothing_is_swept_while_the_store_does_not_tell_its_time(
 async def test_the_service_sweeps_by_itself(
     store: S3ObjectStore | FilesystemObjectStore,
 ) -> None:
-    """Marks included; an object that appears while the service runs goes as well."""
+    """Tombstones included; an object that appears while the service runs is swept as well."""
     settings = StorageSettings(
         key_prefix=KEYS.prefix,
         copying=CopySettings(
@@ -249,8 +249,8 @@ async def test_no_copy_lasts_longer_than_the_ages_allow(store: ObjectStore) -> N
     assert await keys_of(store) == []
 
 
-async def test_a_copy_that_was_stopped_in_its_tracks_does_not_succeed_later() -> None:
-    """A process may be stopped for hours before it sees its last answer; what it wrote may have been swept."""
+async def test_suspended_copy_does_not_succeed_later() -> None:
+    """A process may be stopped for hours before it sees its last response; what it wrote may have been swept."""
     with pytest.raises(DeadlineExceededError):
         async with copy_deadline(0.01):
             threading.Event().wait(0.02)  # nothing else runs meanwhile

@@ -78,7 +78,7 @@ async def test_a_manifest_that_was_deleted_meanwhile_is_not_written_again(
     faulty_s3: FaultyS3,
     metadata: RemoteLogSegmentMetadata,
 ) -> None:
-    """Also when the process cannot look what became of the log, or does not live long enough."""
+    """Even if the process cannot check the log, or dies first."""
     faulty_s3.fail("head_object", fault=Fault(status=503))
     with pytest.raises(RemoteResourceNotFoundError):
         await opened().rewrap_segment(metadata)
@@ -102,7 +102,7 @@ async def test_without_conditions_a_manifest_that_was_deleted_meanwhile_is_withd
 @pytest.mark.parametrize(
     "fault", [Fault(lost=True), Fault(status=503), WITHOUT_CONDITIONS], ids=repr
 )
-async def test_rewrapping_gets_done_whatever_the_store_answers_first(
+async def test_rewrap_survives_transient_store_faults(
     opened: Callable[[], RemoteStorage],
     faulty_s3: FaultyS3,
     metadata: RemoteLogSegmentMetadata,

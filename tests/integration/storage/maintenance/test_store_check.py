@@ -1,4 +1,4 @@
-"""What a store lacks is found and named, on every kind of store."""
+"""Missing features are detected and named on every kind of store."""
 
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import aclosing
@@ -88,7 +88,7 @@ async def test_a_store_that_does_everything_passes_and_is_left_as_it_was(
     assert [found.key async for found in store.list_objects("")] == ["p/kept"]
 
 
-async def test_what_an_earlier_check_left_behind_goes_and_a_check_at_the_same_time_stays(
+async def test_old_check_objects_are_deleted_and_concurrent_ones_kept(
     store: S3ObjectStore | FilesystemObjectStore, clock: SkewedClock
 ) -> None:
     now_ms = clock.now_ms()
@@ -102,7 +102,7 @@ async def test_what_an_earlier_check_left_behind_goes_and_a_check_at_the_same_ti
 
 
 @pytest.mark.parametrize(("skew_ms", "text"), [(60_000, "60"), (-2_000_000, "ahead")])
-async def test_a_wrong_clock_is_told(
+async def test_a_wrong_clock_is_reported(
     files: FilesystemObjectStore, clock: SkewedClock, skew_ms: int, text: str
 ) -> None:
     clock.skew_ms = skew_ms
@@ -111,7 +111,7 @@ async def test_a_wrong_clock_is_told(
     assert text in result.message
 
 
-async def test_a_store_that_is_not_there_ends_the_checks(
+async def test_unreachable_store_ends_the_checks(
     s3: S3ObjectStore, clock: SkewedClock, faulty_s3: FaultyS3
 ) -> None:
     faulty_s3.fail(fault=Fault(status=503))
@@ -149,7 +149,7 @@ async def test_a_store_that_cannot_be_used_fails_by_name(
     assert failed == [name], results
 
 
-async def test_a_store_without_upload_listing_will_do(
+async def test_a_store_without_upload_listing_is_usable(
     s3: S3ObjectStore, clock: SkewedClock, faulty_s3: FaultyS3
 ) -> None:
     faulty_s3.fail("list_uploads", fault=Fault(status=501, code="NotImplemented"))
@@ -180,7 +180,9 @@ class Careless(FilesystemObjectStore):
         return CarelessUpload(HookedObjectStore(self), key, upload)
 
 
-async def test_a_store_that_ignores_conditions_will_do(tmp_path: Path, clock: SkewedClock) -> None:
+async def test_a_store_that_ignores_conditions_is_usable(
+    tmp_path: Path, clock: SkewedClock
+) -> None:
     store = Careless(tmp_path)
     results = await checked(store, clock)
     conditions = ["conditional-put", "conditional-upload", "conditional-replace"]

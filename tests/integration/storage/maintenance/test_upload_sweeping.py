@@ -1,4 +1,4 @@
-"""Uploads in parts that crashed processes left behind go by age; those of others stay (SR-16)."""
+"""Multipart uploads left by crashed processes are aborted by age; foreign ones stay (SR-16)."""
 
 import os
 import time
@@ -67,7 +67,7 @@ async def s3(s3_server: S3Endpoint, bucket: str) -> AsyncIterator[LaterStore]:
     await store.close()
 
 
-async def test_an_upload_goes_when_it_is_older_than_any_copy(
+async def test_an_upload_is_aborted_when_it_is_older_than_any_copy(
     s3: LaterStore,
 ) -> None:
     claims = UploadClaims(s3, KEYS.prefix)
@@ -92,7 +92,7 @@ async def test_uploads_of_others_in_the_bucket_stay(s3: LaterStore) -> None:
     assert [await s3.abort_uploads(key) for key in FOREIGN_KEYS] == [1] * len(FOREIGN_KEYS)
 
 
-async def test_files_that_nobody_writes_to_go(tmp_path: Path) -> None:
+async def test_abandoned_temporary_files_are_deleted(tmp_path: Path) -> None:
     store = FilesystemObjectStore(tmp_path)
     stale = await store.start_upload("a/old.log", len(PART))
     await stale.put_part(1, PART)
@@ -112,7 +112,7 @@ async def test_files_that_nobody_writes_to_go(tmp_path: Path) -> None:
 async def test_the_service_sweeps_by_itself(
     s3_server: S3Endpoint, bucket: str, s3: S3ObjectStore
 ) -> None:
-    """An upload that appears while the service runs goes as well: the sweep is periodic."""
+    """An upload that appears while the service runs is aborted as well: the sweep is periodic."""
     settings = StorageSettings(
         key_prefix=KEYS.prefix,
         s3=S3Settings(

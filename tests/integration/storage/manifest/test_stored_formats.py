@@ -1,4 +1,4 @@
-"""What earlier versions have stored stays readable: segments in tests/golden/storage, never written again."""
+"""Segments stored by earlier versions (tests/golden/storage, never regenerated) stay readable."""
 
 import hashlib
 import shutil

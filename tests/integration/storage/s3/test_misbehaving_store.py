@@ -1,4 +1,4 @@
-"""A real S3 server that refuses, hangs, cuts, lies and forgets: survived, or told truthfully (SR-36, SR-37)."""
+"""Faults of a real S3 server are survived or reported accurately (SR-36, SR-37)."""
 
 import asyncio
 from collections.abc import Callable
@@ -70,7 +70,7 @@ async def test_a_segment_lives_through_a_transient_fault_of_every_operation(
     operation: str,
     fault: Fault,
 ) -> None:
-    """A lost answer of an upload's end, a put or a deletion is as good as an answer."""
+    """A lost response to a completion, put or deletion is recovered."""
     faulty_s3.fail(operation, fault=fault, times=1)
     segment = builders.segment(LOG)
     metadata = await copied(storage, segment)
@@ -81,7 +81,7 @@ async def test_a_segment_lives_through_a_transient_fault_of_every_operation(
     await storage.close()
 
 
-async def test_an_upload_that_ends_with_200_and_an_error_is_ended_again(
+async def test_completion_with_error_in_200_is_retried(
     storage: RemoteStorage, faulty_s3: FaultyS3
 ) -> None:
     faulty_s3.fail("complete_upload", fault=Fault(error_in_200=True), times=1)
@@ -91,7 +91,7 @@ async def test_an_upload_that_ends_with_200_and_an_error_is_ended_again(
 
 
 @pytest.mark.parametrize("cut_at", [0, 1, 300_000])
-async def test_a_body_that_is_cut_is_read_on(
+async def test_truncated_body_is_resumed(
     storage: RemoteStorage, faulty_s3: FaultyS3, cut_at: int
 ) -> None:
     metadata = await copied(storage, builders.segment(LOG))
@@ -100,7 +100,7 @@ async def test_a_body_that_is_cut_is_read_on(
 
 
 async def test_a_slow_body_is_read_to_its_end(store: S3ObjectStore, faulty_s3: FaultyS3) -> None:
-    """What bounds a body is silence, not its length."""
+    """The timeout applies to inactivity, not to total duration."""
     await store.put("key", LOG)
     faulty_s3.fail("get_object", fault=Fault(slow_s=0.1))
     assert await store.get("key") == LOG
@@ -120,10 +120,10 @@ async def test_a_body_that_is_silent_too_long_is_asked_for_again(
     "fault", [Fault(wrong_bytes_at=1_000), Fault(truncated_to=1_000)], ids=["wrong", "truncated"]
 )
 @pytest.mark.parametrize("suffix", [".log", ".indexes", ".manifest"])
-async def test_what_the_store_falsifies_is_neither_served_nor_kept(
+async def test_corrupt_response_is_neither_served_nor_cached(
     storage: RemoteStorage, faulty_s3: FaultyS3, suffix: str, fault: Fault
 ) -> None:
-    """Damage is told while it lasts, with the segment's id, and forgotten with it."""
+    """Corruption is reported with the segment id while it lasts, and is not cached."""
     segment = builders.segment(LOG)
     await storage.copy_log_segment_data(segment.metadata, segment.data)
     at = 100 if suffix == ".manifest" else 1_000
@@ -138,7 +138,7 @@ async def test_what_the_store_falsifies_is_neither_served_nor_kept(
     assert await joined(storage.fetch_log_segment(segment.metadata, 0)) == LOG
 
 
-async def test_a_store_that_refuses_for_longer_than_a_request_tries_is_told_and_comes_back(
+async def test_outage_beyond_retry_timeout_is_reported_and_recovers(
     storage: RemoteStorage, faulty_s3: FaultyS3
 ) -> None:
     metadata = await copied(storage, builders.segment(LOG))
@@ -170,7 +170,7 @@ async def test_a_lagging_listing_hides_and_shows_but_does_not_harm(
         await storage.describe_segment(second.metadata)
 
 
-async def test_a_conditional_write_whose_answer_was_lost_is_still_the_writers(
+async def test_conditional_write_with_lost_response_succeeds(
     storage: RemoteStorage, faulty_s3: FaultyS3
 ) -> None:
     """The repeat meets the manifest that the first attempt has written, and the copy succeeds."""

@@ -1,4 +1,4 @@
-"""How the store is reached: credentials that rotate, TLS with an own authority, the bucket in path or host."""
+"""Store access: rotating credentials, TLS with a private CA, and path or virtual-host addressing."""
 
 import asyncio
 import os
@@ -24,7 +24,7 @@ OLD, NEW = Identity("OLDKEY", "old-secret"), Identity("NEWKEY", "new-secret")
 
 
 def write(path: Path, identity: Identity) -> None:
-    """Replace the file at once, as those who rotate do."""
+    """Replace the file atomically, as rotation tools do."""
     text = (
         f"[default]\naws_access_key_id = {identity.access_key}\n"
         f"aws_secret_access_key = {identity.secret_key}\n"
@@ -83,7 +83,7 @@ async def test_credentials_rotate_under_load_without_an_error(
 async def test_a_request_that_was_signed_just_before_is_signed_again(
     faulty_s3: FaultyS3, bucket: str, tmp_path: Path
 ) -> None:
-    """The store has forgotten the old key while requests with it were on their way."""
+    """The store has forgotten the old key while requests with it were in flight."""
     path = tmp_path / "credentials"
     write(path, OLD)
     store = S3ObjectStore(file_options(faulty_s3.address, bucket, path))
@@ -96,7 +96,7 @@ async def test_a_request_that_was_signed_just_before_is_signed_again(
     await store.close()
 
 
-async def test_an_expired_token_is_known_as_such_by_the_answer_to_head_too(
+async def test_expired_token_is_recognised_in_head_response(
     faulty_s3: FaultyS3, bucket: str, tmp_path: Path
 ) -> None:
     """S3 answers HEAD with 400 and nothing else then."""
@@ -181,7 +181,7 @@ def test_a_file_that_cannot_be_read_leaves_what_was_read_before(tmp_path: Path) 
     assert provider.retrieve().secret_key == "other-one!"
 
 
-async def test_a_store_with_a_certificate_of_an_own_authority_is_trusted_when_told_so(
+async def test_private_ca_is_trusted_when_configured(
     s3_server: S3Endpoint, bucket: str, tls_authority: TlsAuthority
 ) -> None:
     with FaultyS3(s3_server, tls=tls_authority.server) as proxy:
@@ -251,7 +251,7 @@ async def test_the_stores_authority_is_replaced_without_a_restart(
 
 
 async def raises_unavailable(ask: Callable[[], Awaitable[bool]]) -> bool:
-    """Whether the store's certificate is believed no more."""
+    """Whether the store's certificate is no longer trusted."""
     try:
         await ask()
     except RemoteStorageUnavailableError as error:

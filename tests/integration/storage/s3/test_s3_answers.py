@@ -1,4 +1,4 @@
-"""Answers of a store that are not what was asked for: nobody takes them for damage of the segment, and nothing is served from them."""
+"""Unexpected store responses are neither served nor mistaken for segment corruption."""
 
 from collections.abc import Callable
 from dataclasses import replace
@@ -46,7 +46,7 @@ def storage(store: S3ObjectStore) -> RemoteStorage:
 
 @pytest.mark.parametrize("fault", MISREAD.values(), ids=MISREAD.keys())
 @pytest.mark.parametrize("suffix", [".log", ".indexes"])
-async def test_another_answer_than_was_asked_for_is_not_taken_for_damage(
+async def test_wrong_response_is_not_mistaken_for_corruption(
     storage: RemoteStorage, faulty_s3: FaultyS3, fault: Fault, suffix: str
 ) -> None:
     metadata = await copied(storage, builders.segment(LOG))
@@ -66,7 +66,7 @@ async def test_another_answer_than_was_asked_for_is_not_taken_for_damage(
 
 
 @pytest.mark.parametrize("fault", MISREAD.values(), ids=MISREAD.keys())
-async def test_another_answer_that_comes_once_is_asked_for_again(
+async def test_transient_wrong_response_is_retried(
     storage: RemoteStorage, faulty_s3: FaultyS3, fault: Fault
 ) -> None:
     metadata = await copied(storage, builders.segment(LOG))
@@ -74,7 +74,7 @@ async def test_another_answer_that_comes_once_is_asked_for_again(
     assert await joined(storage.fetch_log_segment(metadata, 300_000)) == LOG[300_000:]
 
 
-async def test_an_object_that_was_cut_is_damage_also_behind_its_end(
+async def test_read_past_end_of_truncated_object_is_corruption(
     storage: RemoteStorage, store: S3ObjectStore
 ) -> None:
     metadata = await copied(storage, builders.segment(LOG))
@@ -91,10 +91,10 @@ IN_PARTS = replace(SEALED, single_put_max_bytes=0)
 
 
 @pytest.mark.parametrize("options", [OPTIONS, SEALED, IN_PARTS], ids=["plain", "one", "parts"])
-async def test_a_store_that_refuses_conditions_is_written_to_without(
+async def test_store_without_conditions_gets_unconditional_writes(
     store: S3ObjectStore, faulty_s3: FaultyS3, options: StorageOptions
 ) -> None:
-    """If-None-Match where the store has it; elsewhere a look at what is there comes first."""
+    """Uses If-None-Match where supported, and otherwise checks for the object first."""
     refused = Fault(status=501, code="NotImplemented", refused_header="If-None-Match")
     faulty_s3.fail(fault=refused)
     storage = RemoteStorage(store, options=options, writer_version="1")
@@ -111,7 +111,7 @@ async def test_a_store_that_refuses_conditions_is_written_to_without(
     assert not any([step.findings async for step in storage.verify_segment(metadata)])
 
 
-async def test_only_the_store_itself_says_that_an_object_is_not_there(
+async def test_only_the_stores_own_404_means_not_found(
     store: S3ObjectStore, faulty_s3: FaultyS3
 ) -> None:
     await store.put("key", b"12345")
@@ -126,7 +126,7 @@ async def test_only_the_store_itself_says_that_an_object_is_not_there(
         await store.size_bytes("other")
 
 
-async def test_rewrapping_deletes_nothing_for_a_404_of_somebody_else(
+async def test_rewrap_deletes_nothing_on_proxy_404(
     store: S3ObjectStore, faulty_s3: FaultyS3, tmp_path: Path
 ) -> None:
     ring = new_key_ring(tmp_path)

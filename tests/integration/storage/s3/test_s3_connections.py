@@ -50,7 +50,7 @@ async def read(objects: S3ObjectStore | LimitedObjectStore, key: str) -> bytes:
     return b"".join(pieces)
 
 
-async def test_more_readers_than_connections_all_come_to_their_end(objects: S3ObjectStore) -> None:
+async def test_more_readers_than_connections_all_finish(objects: S3ObjectStore) -> None:
     data = os.urandom(sum(PIECES))
     await objects.put("k", data)
     async with asyncio.timeout(DEADLINE_S), asyncio.TaskGroup() as group:
@@ -92,7 +92,7 @@ async def test_readers_held_back_by_their_rate_leave_a_connection_to_writers(
         await asyncio.gather(*reads, return_exceptions=True)
 
 
-async def test_reads_given_up_while_they_begin_cost_no_connection(
+async def test_reads_cancelled_at_start_leak_no_connection(
     s3_server: S3Endpoint, bucket: str, faulty_s3: FaultyS3
 ) -> None:
     asked, answers = threading.Semaphore(0), threading.Event()

@@ -1,4 +1,4 @@
-"""An S3 store that is slow, away, busy or refuses: retried within limits, told truthfully, never fatal (SR-36, SR-37)."""
+"""Slow, unavailable, busy or rejecting S3 stores are retried within limits and reported accurately (SR-36, SR-37)."""
 
 import asyncio
 import threading
@@ -26,7 +26,7 @@ OPTIONS = StorageOptions(
 
 
 class ScriptedStore(ThreadingHTTPServer):
-    """Answers each request with the next status of a script, then with the last one for ever."""
+    """Responds with each status of a script in order, then repeats the last."""
 
     daemon_threads = True
 
@@ -122,7 +122,7 @@ async def test_refused_credentials_are_not_tried_again() -> None:
         await store.close()
 
 
-async def test_a_store_that_is_not_there_is_reported_as_unavailable() -> None:
+async def test_unreachable_store_is_reported_as_unavailable() -> None:
     store = S3ObjectStore(options("127.0.0.1:1", retry_timeout_s=0.2))
     with pytest.raises(RemoteStorageUnavailableError, match="is unreachable"):
         await store.get("key")
@@ -180,7 +180,7 @@ def bucket_content(s3_server: S3Endpoint, bucket: str) -> list[str]:
     return keys + [f"upload of {upload.object_name}" for upload in uploads]
 
 
-async def test_a_store_that_hangs_is_given_up_in_time(
+async def test_hanging_store_times_out(
     store: S3ObjectStore, hasty: S3ObjectStore, proxy: TcpProxy
 ) -> None:
     """Every call has a deadline."""
@@ -193,7 +193,7 @@ async def test_a_store_that_hangs_is_given_up_in_time(
     assert await store.get("key") == b"data"
 
 
-async def test_a_read_goes_on_where_its_connection_was_cut(
+async def test_a_read_resumes_where_its_connection_was_cut(
     store: S3ObjectStore, proxy: TcpProxy
 ) -> None:
     data = bytes(range(256)) * (16 * MIB // 256)
@@ -248,7 +248,7 @@ async def test_a_copy_that_fails_leaves_nothing_in_the_bucket(
     assert bucket_content(s3_server, bucket) == []
 
 
-async def test_what_a_copy_left_while_the_store_was_away_goes_with_the_deletion(
+async def test_leftovers_of_copy_during_outage_are_deleted_with_segment(
     hasty: S3ObjectStore, proxy: TcpProxy, s3_server: S3Endpoint, bucket: str
 ) -> None:
     storage = RemoteStorage(hasty, options=OPTIONS, writer_version="1")

@@ -1,4 +1,4 @@
-"""Bodies over slow links: sent for as long as bytes move, given up when they do not."""
+"""Uploads over slow links continue while they progress, and time out when they stall."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -40,9 +40,7 @@ async def store(
     await store.close()
 
 
-async def test_a_large_part_over_a_slow_link_takes_as_long_as_it_takes(
-    store: S3ObjectStore, proxy: TcpProxy
-) -> None:
+async def test_large_part_over_slow_link_completes(store: S3ObjectStore, proxy: TcpProxy) -> None:
     """Neither the time to connect nor the longest silence bounds a body whose bytes move."""
     upload = await store.start_upload("key", len(PART))
     await proxy.cut()
@@ -54,9 +52,7 @@ async def test_a_large_part_over_a_slow_link_takes_as_long_as_it_takes(
     assert await store.get("key") == PART
 
 
-async def test_a_part_that_stalls_is_given_up_in_bounded_time(
-    store: S3ObjectStore, proxy: TcpProxy
-) -> None:
+async def test_stalled_part_times_out(store: S3ObjectStore, proxy: TcpProxy) -> None:
     """Every call has a deadline."""
     upload = await store.start_upload("key", len(PART))
     proxy.pause()

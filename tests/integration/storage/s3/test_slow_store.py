@@ -1,4 +1,4 @@
-"""Readers with little patience behind a store with much latency."""
+"""Readers with short timeouts on a high-latency store."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -59,7 +59,7 @@ async def tiered(
 
 
 async def fetched(tiered: TieredBroker, hosted: Partition, offset: int) -> bytes:
-    """The answer of one fetch: nothing when its wait is over."""
+    """The records of one fetch; empty on timeout."""
     request = RemoteReadRequest(
         log=hosted.log,
         leader_epoch=hosted.leader_epoch,
@@ -80,7 +80,7 @@ async def fetched(tiered: TieredBroker, hosted: Partition, offset: int) -> bytes
 async def test_a_reader_progresses_though_each_request_takes_longer_than_it_waits(
     tiered: TieredBroker, objects: HookedObjectStore, slow: SlowReads
 ) -> None:
-    """SR-19: a read that its fetch gave up goes on, and a later fetch finds what it brought."""
+    """SR-19: a read continues after its fetch times out, and a later fetch uses the result."""
     hosted = await tiered.create()
     await fill(hosted, 1)
     await tiered.copied(hosted, 9)

@@ -101,7 +101,7 @@ async def test_nothing_of_the_log_and_its_indexes_is_stored_in_the_clear(
 async def test_a_key_is_rotated_and_retired_without_touching_data(
     objects: HookedObjectStore, storage: RemoteStorage, ring: KeyRingFiles, tmp_path: Path
 ) -> None:
-    """Copy with key a, rotate to b, rewrap, retire a: readers with old caches and new readers go on."""
+    """Copy with key a, rotate to b, rewrap, retire a: readers with old caches and new readers continue."""
     segment = builders.segment(size_bytes=50_000)
     metadata = await copied(storage, segment)
     cached = opened(objects, ring)
@@ -159,7 +159,7 @@ async def test_rewrapping_leaves_indexes_in_the_manifest_as_they_are(
     assert not findings
 
 
-async def test_rewrapping_keeps_what_a_later_version_has_put_into_the_manifest(
+async def test_rewrap_preserves_unknown_manifest_fields(
     storage: RemoteStorage, ring: KeyRingFiles, tmp_path: Path
 ) -> None:
     """Replicas are upgraded one by one, and an earlier one may be asked to rewrap."""
@@ -267,7 +267,7 @@ async def test_any_changed_byte_is_found(
 async def test_chunks_of_another_copy_of_the_same_log_do_not_open(
     storage: RemoteStorage, tmp_path: Path
 ) -> None:
-    """Also when whoever can write to the store makes every checksum fit."""
+    """Even if an attacker with write access recomputes every checksum."""
     one = builders.segment(size_bytes=9_000)
     other = builders.segment(one.log)
     metadata, other_metadata = await copied(storage, one), await copied(storage, other)
@@ -313,7 +313,7 @@ async def test_a_log_that_a_crashed_copy_left_is_not_overwritten(
 
 
 @pytest.mark.parametrize("size_bytes", [15_000, 90_000])
-async def test_a_copy_whose_answer_was_lost_knows_its_own_log(
+async def test_copy_with_lost_response_recognises_its_own_log(
     storage: RemoteStorage,
     objects: HookedObjectStore,
     monkeypatch: pytest.MonkeyPatch,
@@ -417,7 +417,7 @@ async def test_the_manifest_says_how_the_segment_is_sealed(
     assert envelope == {"cipher": "aes-256-gcm", "key_id": "a", "wrapping": "aes-256-kw"}
 
 
-async def test_the_next_chunk_is_made_while_parts_go_up_and_the_budget_pays_for_it(
+async def test_next_chunk_is_encoded_during_upload_within_budget(
     storage: RemoteStorage, objects: HookedObjectStore
 ) -> None:
     """With room in the budget two chunks are at work beside the buffers; without, one at a time; memory is given back."""

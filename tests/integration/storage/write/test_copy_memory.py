@@ -1,4 +1,4 @@
-"""What a copy has in memory is in the upload budget."""
+"""A copy's memory counts toward the upload budget."""
 
 import tracemalloc
 from collections.abc import Iterator

@@ -66,7 +66,9 @@ async def sound_messages() -> list[Message]:
 
 
 async def sent(channel: Channel, messages: list[Message]) -> pb.CopyLogSegmentDataResponse:
-    """Send the messages of a copy; again when gRPC lost the answer to a stream that was refused while it was sent."""
+    """Send the messages of a copy; again when gRPC lost the response to a stream that was refused
+    while it was sent.
+    """
 
     async def stream() -> AsyncIterator[Message]:
         for message in messages:
@@ -184,7 +186,7 @@ async def test_a_stream_out_of_order_is_refused_and_leaves_nothing(
     assert left() == []
 
 
-async def test_a_chunk_damaged_on_its_way_is_data_loss(
+async def test_a_chunk_corrupted_in_transit_is_data_loss(
     channel: Channel, left: Callable[[], list[str]]
 ) -> None:
     for number in (1, -2):
@@ -236,10 +238,10 @@ async def test_the_capabilities_are_those_of_the_settings(channel: Channel) -> N
     assert found.version
 
 
-async def test_of_many_copies_at_once_indexes_are_received_as_far_as_the_budget_reaches(
+async def test_concurrent_copies_receive_indexes_within_budget(
     tmp_path: Path,
 ) -> None:
-    """Who waits for room has sent its spec and nothing else; some that have room wait for the store."""
+    """Copies that wait for memory have sent only their spec; some admitted ones wait for the store."""
     reached, go = asyncio.Event(), asyncio.Event()
 
     async def hold(operation: str, key: str) -> None:

@@ -44,7 +44,7 @@ SMALL, LARGE = 15_000, 90_000
 
 
 def is_only_a_mark(left: list[str]) -> bool:
-    """Whether nothing is left but what keeps others from finishing a copy of the same id."""
+    """Whether only a tombstone is left."""
     return [name.rpartition(".")[2] for name in left] in ([], ["manifest"])
 
 
@@ -154,7 +154,7 @@ async def test_a_source_that_fails_leaves_nothing(
     assert left() == []
 
 
-async def test_when_the_store_stays_away_the_later_deletion_cleans_up(
+async def test_when_the_store_stays_unavailable_the_later_deletion_cleans_up(
     storage: RemoteStorage, objects: HookedObjectStore, left: Callable[[], list[str]]
 ) -> None:
     """Cleaning up is possible later too."""
@@ -289,7 +289,7 @@ async def test_a_copy_whose_log_another_process_cleans_up_does_not_succeed(
     left: Callable[[], list[str]],
     size_bytes: int,
 ) -> None:
-    """Client retried on another replica, which has copied the log when the first attempt's clean-up takes it away."""
+    """Client retried on another replica, which has copied the log when the first attempt's clean-up deletes it."""
     other = RemoteStorage(objects, options=OPTIONS, writer_version="1")
     segment = builders.segment(size_bytes=size_bytes)
 
@@ -314,7 +314,9 @@ async def test_a_copy_whose_log_another_process_cleans_up_does_not_succeed(
 async def test_no_copy_is_acknowledged_while_others_of_the_same_id_are_cleaned_up(
     files: FilesystemObjectStore,
 ) -> None:
-    """One has cleaned up; another, which has seen its mark, is about to take the log: it would be that of the third."""
+    """One copy has cleaned up. Another has seen its tombstone and is about to delete the log, which
+    would be the third copy's.
+    """
     segment = builders.segment(size_bytes=SMALL)
     hooked = [HookedObjectStore(files) for _ in range(3)]
     one, another, third = (
@@ -356,7 +358,7 @@ async def test_no_copy_is_acknowledged_while_others_of_the_same_id_are_cleaned_u
 
 
 @pytest.mark.parametrize("size_bytes", [SMALL, LARGE])
-async def test_a_deletion_by_another_process_takes_a_copy_that_ends_beside_it(
+async def test_concurrent_deletion_removes_a_finishing_copy(
     storage: RemoteStorage,
     objects: HookedObjectStore,
     left: Callable[[], list[str]],
@@ -435,7 +437,7 @@ async def test_many_copies_at_once_stay_inside_the_budget(
     assert objects.count("create", ".manifest") == 64
 
 
-async def test_who_waits_for_the_budget_has_received_nothing(
+async def test_copy_waiting_for_budget_has_received_nothing(
     storage: RemoteStorage, objects: HookedObjectStore
 ) -> None:
     """Of many copies at once, those that wait hold no bytes of their logs."""

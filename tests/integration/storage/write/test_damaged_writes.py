@@ -1,4 +1,4 @@
-"""What is damaged on its way to the store is never taken for copied, whatever checksums the store knows."""
+"""Data corrupted in transit never counts as copied, whichever checksums the store supports."""
 
 from collections.abc import Callable
 
@@ -53,7 +53,7 @@ def knowing(request: pytest.FixtureRequest, faulty_s3: FaultyS3) -> str:
 
 
 @pytest.mark.parametrize("operation", ["upload_part", "put_object"])
-async def test_a_copy_that_is_damaged_on_its_way_is_sent_again(
+async def test_a_copy_that_is_corrupted_in_transit_is_sent_again(
     patient: S3ObjectStore, faulty_s3: FaultyS3, knowing: str, operation: str
 ) -> None:
     await patient.put("first", b"tells what the store knows")
@@ -66,7 +66,7 @@ async def test_a_copy_that_is_damaged_on_its_way_is_sent_again(
     assert not any(findings)
 
 
-async def test_a_small_copy_that_is_damaged_on_its_way_is_sent_again(
+async def test_a_small_copy_that_is_corrupted_in_transit_is_sent_again(
     patient: S3ObjectStore, faulty_s3: FaultyS3, knowing: str
 ) -> None:
     """Log and manifest are written on the condition that there is none, with whatever checksum the store knows."""
@@ -104,9 +104,7 @@ async def test_an_object_that_is_always_damaged_is_not_written(
     assert await store.size_bytes("damaged") is None
 
 
-async def test_what_the_store_confirms_must_be_what_was_sent(
-    store: S3ObjectStore, faulty_s3: FaultyS3
-) -> None:
+async def test_confirmed_checksum_must_match(store: S3ObjectStore, faulty_s3: FaultyS3) -> None:
     faulty_s3.fail("put_object", fault=Fault(wrong_checksums=True), times=1)
     await store.put("key", b"0123456789")
     assert faulty_s3.requests["put_object"] == 2
@@ -124,10 +122,10 @@ NOT_CONFIRMED = [
 
 
 @pytest.mark.parametrize(("fault", "is_proven"), NOT_CONFIRMED)
-async def test_a_conditional_write_that_is_not_confirmed_is_left_to_be_looked_at(
+async def test_unconfirmed_conditional_write_is_left_to_caller(
     patient: S3ObjectStore, faulty_s3: FaultyS3, fault: Fault, is_proven: bool
 ) -> None:
-    """It cannot be repeated: the object is there, whoever made it and whatever it is."""
+    """It cannot be retried, because the object now exists."""
     if is_proven:
         assert await patient.create("first", b"tells what the store knows")
     faulty_s3.fail("put_object", fault=fault, times=1)
@@ -136,7 +134,7 @@ async def test_a_conditional_write_that_is_not_confirmed_is_left_to_be_looked_at
 
 @pytest.mark.parametrize(("fault", "is_proven"), NOT_CONFIRMED)
 @pytest.mark.parametrize("suffix", [".log", ".manifest"])
-async def test_a_copy_writes_a_log_over_that_is_not_confirmed_and_reads_such_a_manifest_back(
+async def test_unconfirmed_log_is_rewritten_and_manifest_read_back(
     patient: S3ObjectStore, faulty_s3: FaultyS3, suffix: str, fault: Fault, is_proven: bool
 ) -> None:
     if is_proven:
@@ -177,7 +175,7 @@ async def test_a_store_that_refuses_checksums_it_does_not_know_gets_others(
         (Fault(status=403, code="AccessDenied"), "AccessDenied"),
     ],
 )
-async def test_the_check_takes_only_a_refusal_of_the_checksum_for_one(
+async def test_check_counts_only_checksum_rejections(
     store: S3ObjectStore, faulty_s3: FaultyS3, answer: Fault, text: str
 ) -> None:
     faulty_s3.fail("put_object", fault=answer, key_part="damaged-bodies/damaged")

@@ -1,4 +1,4 @@
-"""What a copy and its first read ask of the store, and in which order."""
+"""The number and order of store requests in a copy and its first read."""
 
 from dataclasses import replace
 from pathlib import Path
@@ -32,7 +32,7 @@ async def test_large_segments_need_few_requests(tmp_path: Path) -> None:
     ("size_bytes", "written"),
     [(SMALL, [".log", ".manifest"]), (LARGE, [".log", ".indexes", ".manifest"])],
 )
-async def test_the_manifest_comes_last_and_goes_first(
+async def test_manifest_is_written_last_and_deleted_first(
     storage: RemoteStorage, objects: HookedObjectStore, size_bytes: int, written: list[str]
 ) -> None:
     segment = builders.segment(size_bytes=size_bytes)

@@ -1,4 +1,4 @@
-"""Small segments: fewer objects and requests, and what protects them all the same."""
+"""Small segments use fewer objects and requests, with the same protection."""
 
 from contextlib import suppress
 from dataclasses import replace
@@ -62,12 +62,12 @@ async def test_a_repeat_of_a_small_copy_changes_nothing(
     assert objects.count("put") == 0, "nothing is written over"
 
 
-async def test_what_a_crash_left_of_a_small_copy_is_written_over(
+async def test_leftover_of_crashed_small_copy_is_overwritten(
     storage: RemoteStorage, objects: HookedObjectStore, files: FilesystemObjectStore
 ) -> None:
-    """Without a manifest it is no segment; a mark in the manifest's place is a segment that is not to be.
+    """Without a manifest it is not a segment; a tombstone blocks the id.
 
-    What has another size is another copy's, sealed or compressed, and may be about to be finished.
+    A log of another size is another copy's, sealed or compressed, and may be about to be finished.
     """
     segment = builders.segment(size_bytes=SMALL)
     await copied(storage, segment)
@@ -92,7 +92,7 @@ async def test_what_a_crash_left_of_a_small_copy_is_written_over(
 async def test_a_store_that_confirms_the_log_is_asked_only_whether_it_is_still_there(
     storage: RemoteStorage, objects: HookedObjectStore, confirmed: str
 ) -> None:
-    """What it confirms of other writes says nothing of this one."""
+    """Confirmations of other writes do not count for this one."""
     objects.confirmed = (confirmed,)
     for _ in range(2):
         objects.operations.clear()
@@ -105,7 +105,7 @@ async def test_a_store_that_confirms_the_log_is_asked_only_whether_it_is_still_t
         ]
 
 
-async def test_a_small_segment_that_is_gone_or_damaged_is_told_so(
+async def test_missing_or_corrupt_small_segment_is_reported(
     storage: RemoteStorage, files: FilesystemObjectStore
 ) -> None:
     segment = builders.segment(size_bytes=SMALL)

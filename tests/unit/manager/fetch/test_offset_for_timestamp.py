@@ -38,7 +38,7 @@ _DELETION = (
 
 
 class Searches:
-    """A search by time over in-memory roles."""
+    """A search by time over in-memory plugins."""
 
     def __init__(self) -> None:
         self.storage = InMemoryRemoteStorageManager()
@@ -121,7 +121,7 @@ async def test_decompression_bomb_is_not_expanded(searches: Searches) -> None:
     assert resource.getrusage(resource.RUSAGE_SELF).ru_maxrss - before_kib < 600 << 10
 
 
-async def test_only_the_part_behind_the_time_index_entry_is_read(searches: Searches) -> None:
+async def test_only_the_part_after_the_time_index_entry_is_read(searches: Searches) -> None:
     """The time index says where to begin."""
     await searches.put(*(batch(n, timestamp_ms=TS + 10 * n) for n in range(100)))
     found = await searches.find(TS + 905)
@@ -163,10 +163,10 @@ async def test_segments_out_of_the_lineage_do_not_count(searches: Searches) -> N
     assert await searches.find(TS, lineage={0: 0, 4: 1}) is None
 
 
-async def test_a_segment_deleted_between_the_look_up_and_the_read_is_passed_over(
+async def test_segment_deleted_after_lookup_is_skipped(
     searches: Searches,
 ) -> None:
-    """Retention may run at any moment: the next segment answers, or the caller's local log."""
+    """Retention may run at any moment: the result is then in the next segment or the caller's local log."""
     await searches.put(batch(0, timestamp_ms=TS))
     await searches.put(batch(1, timestamp_ms=TS + 5))
     look_up = searches.metadata.find_segment_for_timestamp
@@ -182,7 +182,7 @@ async def test_a_segment_deleted_between_the_look_up_and_the_read_is_passed_over
     assert await searches.find(TS + 6) is None
 
 
-async def test_a_segment_that_the_store_lost_is_not_taken_for_one_without_such_records(
+async def test_lost_segment_is_an_error_not_a_miss(
     searches: Searches,
 ) -> None:
     await searches.put(batch(0, timestamp_ms=TS))

@@ -1,4 +1,4 @@
-"""Plans of readers that read on are made from the local remote index, as metadata would make them (SR-19, SR-33)."""
+"""Sequential reads are planned from the local remote index, with metadata's results (SR-19, SR-33)."""
 
 from dataclasses import replace
 from pathlib import Path
@@ -59,7 +59,7 @@ def at(
 
 
 @pytest.mark.parametrize("transactional", [None, 1, 4])
-async def test_they_are_what_metadata_would_answer(reads: Reads, transactional: int | None) -> None:
+async def test_index_plans_match_metadata_plans(reads: Reads, transactional: int | None) -> None:
     for number in range(SEGMENTS):
         await put(reads, number, transaction=number == transactional)
     wanted = [
@@ -88,7 +88,7 @@ async def test_metadata_is_not_asked(reads: Reads) -> None:
 
 
 async def test_an_index_that_does_not_reach_the_local_log_is_not_trusted(reads: Reads) -> None:
-    """An abort marker may lie behind its end."""
+    """An abort marker may be past its end."""
     for number in range(SEGMENTS):
         await put(reads, number, transaction=number == SEGMENTS - 1)
     await indexed(reads, 50)
@@ -110,7 +110,7 @@ async def test_an_index_of_another_lineage_is_not_trusted(reads: Reads) -> None:
     assert reads.metadata.run_lookups == 1
 
 
-async def test_what_a_reader_did_not_find_is_looked_up_and_indexed_anew(reads: Reads) -> None:
+async def test_missing_segment_is_looked_up_and_reindexed(reads: Reads) -> None:
     """A scrub that copies a segment again gives it another id."""
     first = [await put(reads, number) for number in range(SEGMENTS)]
     await indexed(reads)

@@ -1,4 +1,4 @@
-"""Readers while metadata is down: the local remote index answers what it surely knows (SR-33)."""
+"""During a metadata outage, the local remote index serves the reads that it fully covers (SR-33)."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -80,7 +80,7 @@ def reads(tmp_path: Path) -> Reading:
 
 
 @pytest.mark.parametrize("how", ["away", "silent"])
-async def test_reads_go_on(reads: Reading, how: str) -> None:
+async def test_reads_continue(reads: Reading, how: str) -> None:
     segments = await reads.fill()
     setattr(reads.failing, how, True)
     for offset in (0, 9, 10, 25):
@@ -90,7 +90,7 @@ async def test_reads_go_on(reads: Reading, how: str) -> None:
     assert data == b"".join(batch(n, timestamp_ms=START_MS + n) for n in range(5, 10))
 
 
-async def test_committed_reads_go_on_with_their_aborted_transactions(reads: Reading) -> None:
+async def test_committed_reads_continue_with_their_aborted_transactions(reads: Reading) -> None:
     """Also when the marker lies in a later segment."""
     segments = await reads.fill(aborted=[aborted(5, 25, 26)])
     reads.failing.away = True
@@ -124,7 +124,7 @@ async def test_metadata_is_asked_again_after_a_moment(reads: Reading) -> None:
     assert reads.failing.lookups == asked + 1
 
 
-async def test_what_an_index_says_is_missing_may_only_be_newer_than_it(reads: Reading) -> None:
+async def test_index_miss_is_not_treated_as_absence(reads: Reading) -> None:
     await reads.fill()
     reads.failing.away = True
     questions: list[Callable[[], Awaitable[object]]] = [
@@ -141,7 +141,7 @@ async def test_what_an_index_says_is_missing_may_only_be_newer_than_it(reads: Re
             await question()
 
 
-async def test_what_follows_locally_need_not_be_known(reads: Reading) -> None:
+async def test_index_need_not_cover_local_log(reads: Reading) -> None:
     await reads.fill()
     reads.failing.away = True
     assert await reads.since(START_MS + 30, 0, 30) is None
@@ -149,14 +149,14 @@ async def test_what_follows_locally_need_not_be_known(reads: Reading) -> None:
     assert await reads.transactional(5, 12) is None
 
 
-async def test_searches_by_time_go_on(reads: Reading) -> None:
+async def test_searches_by_time_continue(reads: Reading) -> None:
     segments = await reads.fill()
     reads.failing.away = True
     assert await reads.since(START_MS + 12, 0, 30) == segments[1]
     assert await reads.since(START_MS, 25, 30) == segments[2]
 
 
-async def test_an_index_that_begins_too_late_does_not_know_what_comes_first(
+async def test_index_starting_too_late_is_not_used(
     reads: Reading,
 ) -> None:
     await reads.fill()
@@ -181,7 +181,7 @@ async def test_a_segment_deleted_meanwhile_is_not_remembered(reads: Reading) -> 
         await reads.fetch(5, timeout_s=1.0)
 
 
-async def test_metadata_that_is_only_slow_is_waited_for_where_nobody_else_knows(
+async def test_slow_metadata_is_awaited_without_an_index(
     reads: Reading,
 ) -> None:
     await reads.fill()
@@ -196,7 +196,7 @@ async def test_metadata_that_is_only_slow_is_waited_for_where_nobody_else_knows(
     assert await reads.at(30) == later
 
 
-async def test_a_partition_without_an_index_fails_as_ever(reads: Reading) -> None:
+async def test_partition_without_index_fails(reads: Reading) -> None:
     await reads.put(batch(0))
     reads.failing.away = True
     with pytest.raises(RemoteStorageUnavailableError):

@@ -1,4 +1,4 @@
-"""Tasks of one broker describe their logs together, with answers that are no older than they may be (SR-18)."""
+"""Tasks of one broker batch their DescribeLogs requests, with bounded staleness (SR-18)."""
 
 import asyncio
 from collections.abc import Sequence
@@ -50,7 +50,7 @@ class Batches:
         self.brokers.expect(lambda address: self.expected if address == "leader" else [])
 
     async def ask(self, number: int, *, from_offset: int = 0) -> int:
-        """The log end offset that is answered."""
+        """Returns the described log end offset."""
         query = LogQuery(topic_id_partition=TIPS[number], segments_from_offset=from_offset)
         (log,) = await self.brokers.logs_at("leader").describe_logs([query])
         assert log is not None
@@ -58,13 +58,13 @@ class Batches:
         return log.log_end_offset
 
 
-async def test_what_is_asked_at_once_goes_out_in_one_call() -> None:
+async def test_concurrent_requests_share_one_call() -> None:
     batches = Batches()
     assert await asyncio.gather(*map(batches.ask, range(50))) == list(range(50))
     assert batches.broker.sizes == [50]
 
 
-async def test_what_is_asked_during_a_call_waits_for_the_next() -> None:
+async def test_request_during_a_call_waits_for_the_next() -> None:
     batches = Batches(max_logs=20)
     batches.broker.gate = asyncio.Event()
     async with asyncio.TaskGroup() as group:
@@ -78,7 +78,7 @@ async def test_what_is_asked_during_a_call_waits_for_the_next() -> None:
     assert batches.broker.sizes == [1, 20, 20, 9]
 
 
-async def test_what_is_expected_is_fetched_along_and_given_away_once() -> None:
+async def test_expected_request_is_prefetched_and_used_once() -> None:
     batches = Batches()
     batches.expected = [LogQuery(topic_id_partition=tip) for tip in TIPS]
     assert [await batches.ask(number) for number in range(50)] == list(range(50))
@@ -88,12 +88,12 @@ async def test_what_is_expected_is_fetched_along_and_given_away_once() -> None:
     assert batches.broker.sizes == [50, 1]
 
 
-async def test_an_answer_is_for_exactly_its_question_and_for_a_moment_only() -> None:
+async def test_prefetched_response_needs_exact_request_and_expires() -> None:
     batches = Batches()
     batches.expected = [LogQuery(topic_id_partition=tip) for tip in TIPS[:3]]
     await batches.ask(9)
     batches.expected = []
-    # A copy has finished meanwhile: the next question begins behind it.
+    # A copy has finished meanwhile: the next request starts after it.
     await batches.ask(0, from_offset=100)
     assert batches.broker.sizes == [4, 1]
     await batches.clock.advance(0.9)
@@ -104,7 +104,7 @@ async def test_an_answer_is_for_exactly_its_question_and_for_a_moment_only() -> 
     assert batches.broker.sizes == [4, 1, 1]
 
 
-async def test_a_change_forgets_what_was_fetched_ahead_also_while_it_is_on_its_way() -> None:
+async def test_change_invalidates_prefetch_even_in_flight() -> None:
     """A rolled segment that a heartbeat names is seen by the very next run."""
     batches = Batches()
     batches.expected = [LogQuery(topic_id_partition=tip) for tip in TIPS[:3]]
@@ -128,7 +128,7 @@ async def test_a_change_forgets_what_was_fetched_ahead_also_while_it_is_on_its_w
     assert len(batches.broker.sizes) == before + 1
 
 
-async def test_a_failure_reaches_everybody_who_waits_and_the_next_call_is_tried() -> None:
+async def test_failure_reaches_all_waiters_and_next_call_proceeds() -> None:
     batches = Batches()
     batches.broker.faults.inject("describe_logs", Fault(error=UnavailableError("gone")))
     answers = await asyncio.gather(*map(batches.ask, range(5)), return_exceptions=True)
@@ -136,7 +136,7 @@ async def test_a_failure_reaches_everybody_who_waits_and_the_next_call_is_tried(
     assert await batches.ask(4) == 4
 
 
-async def test_whoever_gives_up_leaves_the_others_their_answer() -> None:
+async def test_cancelled_waiter_does_not_affect_others() -> None:
     batches = Batches()
     batches.broker.gate = asyncio.Event()
     waiting = [asyncio.create_task(batches.ask(number)) for number in range(3)]
@@ -147,7 +147,7 @@ async def test_whoever_gives_up_leaves_the_others_their_answer() -> None:
     assert await asyncio.gather(*waiting[1:]) == [1, 2]
 
 
-async def test_forgetting_a_broker_ends_its_questions() -> None:
+async def test_removing_a_broker_fails_its_requests() -> None:
     batches = Batches()
     batches.broker.gate = asyncio.Event()
     waiting = [asyncio.create_task(batches.ask(0))]
@@ -160,7 +160,7 @@ async def test_forgetting_a_broker_ends_its_questions() -> None:
             await each
 
 
-async def test_a_question_that_is_not_on_its_way_yet_ends_with_its_broker_as_well() -> None:
+async def test_removing_a_broker_fails_its_queued_requests() -> None:
     batches = Batches()
     asked = [asyncio.create_task(batches.ask(number)) for number in range(2)]
     await asyncio.sleep(0)
@@ -170,7 +170,7 @@ async def test_a_question_that_is_not_on_its_way_yet_ends_with_its_broker_as_wel
     assert [type(each) for each in results] == [UnavailableError, UnavailableError]
 
 
-async def test_many_questions_at_once_pass_through() -> None:
+async def test_multi_log_requests_pass_through() -> None:
     batches = Batches()
     queries = [LogQuery(topic_id_partition=tip) for tip in TIPS]
     logs = await batches.brokers.logs_at("leader").describe_logs(queries)

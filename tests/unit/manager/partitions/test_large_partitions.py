@@ -26,7 +26,7 @@ RECORDS = 100
 
 
 class Counted(RemoteLogSegmentMetadata):
-    """A segment that is counted as long as somebody holds it."""
+    """A segment that is counted while it is referenced."""
 
     __slots__ = ()
     held: ClassVar[int] = 0
@@ -180,7 +180,7 @@ async def test_an_explanation_holds_a_few_segments_at_a_time(large: TaskWorld) -
 async def test_an_offset_that_no_lookup_finds_is_explained_from_the_listing(
     large: TaskWorld,
 ) -> None:
-    """Metadata's look-up knows of none of them here, so the listing says what there is."""
+    """Lookups find none of them here, so the listing is used."""
     answers = await large.explainer().explain_offset(TIP, 150)
     [read] = [each for each in answers if each.question is WhyQuestion.UNREADABLE]
     assert read.reason is WhyReason.NOT_IN_LINEAGE
@@ -200,7 +200,7 @@ async def test_a_scrub_holds_a_few_segments_at_a_time(large: TaskWorld, deep: bo
     assert Counted.most < HELD
 
 
-async def test_a_scrub_that_finds_very_much_ends_early_says_so_and_goes_on_when_it_is_healed(
+async def test_scrub_truncates_findings_and_continues_after_healing(
     large: TaskWorld, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(scrub_task, "_MOST_FINDINGS", 3)

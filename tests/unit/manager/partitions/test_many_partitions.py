@@ -1,4 +1,4 @@
-"""A manager as it is put together, with a thousand partitions: fair, and sparing with calls to brokers (SR-18)."""
+"""A complete manager with a thousand partitions schedules fairly and makes few broker calls (SR-18)."""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Sequence
@@ -126,7 +126,7 @@ async def until(condition: Callable[[], bool]) -> None:
     raise AssertionError("it did not come to that")
 
 
-async def test_one_hanging_store_path_leaves_the_others_their_schedule() -> None:
+async def test_hanging_store_path_does_not_delay_others() -> None:
     """Neither its upload nor its deletion ever ends; all others run at their times, while the clock stands still."""
     async with thousand() as world:
         world.announce(retention_ms=0)
@@ -143,7 +143,7 @@ async def test_one_hanging_store_path_leaves_the_others_their_schedule() -> None
         assert world.states(TaskType.COPY)[HANGING].runs == 1
 
 
-async def test_a_hanging_deletion_leaves_the_others_their_schedule() -> None:
+async def test_hanging_deletion_does_not_delay_others() -> None:
     async with thousand() as world:
         world.hang = False
         world.announce()
@@ -164,7 +164,7 @@ async def test_a_hanging_deletion_leaves_the_others_their_schedule() -> None:
         assert world.states(TaskType.EXPIRATION)[HANGING].running
 
 
-async def test_brokers_are_asked_about_once_a_moment_and_not_once_a_task() -> None:
+async def test_broker_calls_are_batched_across_tasks() -> None:
     async with thousand() as world:
         world.hang = False
         world.announce()
@@ -175,12 +175,13 @@ async def test_brokers_are_asked_about_once_a_moment_and_not_once_a_task() -> No
         await until(lambda: world.runs(TaskType.COPY) == {2})
         await until(lambda: world.runs(TaskType.EXPIRATION) == {2})
         calls = world.broker.describes - before
-        # 2,000 runs, at most 500 logs a call. Runs whose answer was just on its way ask for themselves.
+        # 2,000 runs, at most 500 logs a call. Runs whose prefetch was still in flight send their
+        # own request.
         assert calls <= 100
 
 
-async def test_a_watch_of_all_partitions_lets_others_have_their_turn() -> None:
-    """Heartbeats and cold reads wait behind nobody who looks at a hundred thousand partitions."""
+async def test_watch_of_all_partitions_yields_to_event_loop() -> None:
+    """A scan of a hundred thousand partitions must not block heartbeats and cold reads."""
     world = Thousand()
     world.announce()
     turns = 0
@@ -201,7 +202,7 @@ async def test_a_watch_of_all_partitions_lets_others_have_their_turn() -> None:
     assert turns >= COUNT // 100 - 1
 
 
-async def test_a_listing_looks_at_partitions_when_it_comes_to_send_them() -> None:
+async def test_listing_builds_views_lazily() -> None:
     """Nor does a listing make the views of all of them at once."""
     world = Thousand()
     world.announce()

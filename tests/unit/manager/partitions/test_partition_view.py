@@ -37,7 +37,7 @@ def rolled(base: int, timestamp_ms: int) -> RolledSegment:
         (299, CopyLag()),
     ],
 )
-def test_lag_is_what_is_rolled_and_not_remote(highest: int, expected: CopyLag) -> None:
+def test_lag_counts_rolled_uncopied_segments(highest: int, expected: CopyLag) -> None:
     """The oldest one's age goes by its newest record; an unknown time has no age."""
     segments = [rolled(0, 100), rolled(100, 200), rolled(200, -1)]
     assert copy_lag(segments, highest, now_ms=1000) == expected
@@ -53,7 +53,7 @@ def registered(config: TopicConfig) -> RegisteredPartition:
     )
 
 
-def test_nothing_lags_where_nothing_is_to_be_copied() -> None:
+def test_no_lag_when_copying_is_disabled() -> None:
     """KIP-950: disabling copies resets the lag."""
     assert lag_of(registered(TopicConfig()), START_MS).segments == 2
     assert lag_of(registered(TopicConfig(remote_log_copy_disable=True)), START_MS) == CopyLag()
@@ -67,7 +67,7 @@ def test_offsets_are_unknown_until_the_log_was_seen() -> None:
     assert (view.log_start_offset, view.log_end_offset, view.highest_remote_offset) == (-1, -1, -1)
 
 
-def test_the_passing_of_time_is_no_change() -> None:
+def test_the_passing_of_time_is_not_a_change() -> None:
     partition_ = registered(TopicConfig())
     early = view_of(partition_, [], pauses=(), now_ms=START_MS)
     late = view_of(partition_, [], pauses=(), now_ms=START_MS + 5000)
@@ -77,7 +77,7 @@ def test_the_passing_of_time_is_no_change() -> None:
 
 @pytest.mark.parametrize("timestamp_ms", [-1, START_MS + 10**9])
 async def test_the_age_of_the_lag_rises_whatever_times_the_records_have(timestamp_ms: int) -> None:
-    """A producer's clock may be wrong, or say nothing: a segment that waits is still seen to wait."""
+    """Producer timestamps may be wrong or missing; a waiting segment must still show lag."""
     clock = HastyClock()
     registry = Registry(lease_ms=10**9, clock=clock)
     registry.register(1, "one", "leader")
@@ -99,10 +99,10 @@ async def test_the_age_of_the_lag_rises_whatever_times_the_records_have(timestam
 
 
 @pytest.mark.parametrize("told", [-1, 129_999], ids=["nothing remote", "what the broker knows"])
-async def test_lag_is_all_of_it_after_a_long_outage_and_before_metadata_was_asked(
+async def test_full_lag_is_reported_before_metadata_is_reachable(
     told: int,
 ) -> None:
-    """More segments than one answer lists, and a manager that started during the outage."""
+    """More segments than one response lists, and a manager that started during the outage."""
     clock = HastyClock()
     registry = Registry(lease_ms=10**9, clock=clock)
     registry.register(1, "one", "leader")
@@ -124,7 +124,7 @@ async def test_lag_is_all_of_it_after_a_long_outage_and_before_metadata_was_aske
     assert lag_of(partition_, clock.now_ms()) == CopyLag()
 
 
-async def test_a_broker_that_does_not_answer_keeps_its_last_state_and_hides_no_other() -> None:
+async def test_unresponsive_broker_keeps_state_and_blocks_no_other() -> None:
     clock = HastyClock()
     registry = Registry(lease_ms=10**6, clock=clock)
     brokers = {name: SimulatedBroker() for name in ("one", "two")}

@@ -54,7 +54,7 @@ def test_a_leader_that_becomes_a_follower_no_longer_copies(registry: Registry) -
     assert tasks(registry) == {"FOLLOWER 1"}
 
 
-def test_a_follower_with_a_higher_epoch_tells_that_the_leader_is_gone(registry: Registry) -> None:
+def test_follower_with_higher_epoch_removes_old_leader(registry: Registry) -> None:
     registry.lead(1, [role(3)])
     registry.follow(2, [role(4)])
     assert tasks(registry) == {"FOLLOWER 2"}
@@ -130,10 +130,8 @@ def test_a_fenced_leader_waits_until_it_is_announced_again(registry: Registry) -
     assert registry.leader(TIP) is not None
 
 
-async def test_addresses_that_no_broker_has_any_more_are_told_once(
-    registry: Registry, clock: SteppedClock
-) -> None:
-    """Brokers come back with other addresses, day after day: a connection to each would stay for ever."""
+async def test_unused_addresses_are_reported_once(registry: Registry, clock: SteppedClock) -> None:
+    """Brokers restart with new addresses, so old connections would otherwise leak."""
     assert registry.take_left_addresses() == set()
     registry.register(1, "one again", "host1:2")
     registry.register(2, "two", "host2:1")

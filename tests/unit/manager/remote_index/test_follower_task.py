@@ -35,7 +35,7 @@ async def test_a_follower_learns_the_highest_remote_offset_and_the_log_start(
 
 
 async def test_a_follower_is_bounded_by_its_own_lineage(world: TaskWorld) -> None:
-    """What its epochs do not hold is not remote for it."""
+    """Segments outside its lineage do not count as remote."""
     log = await following(world)
     log.epochs = (LeaderEpochEntry(0, 0), LeaderEpochEntry(1, 150))
     await world.follower_task.run(FOLLOWER)

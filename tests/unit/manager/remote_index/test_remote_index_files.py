@@ -98,7 +98,7 @@ def four(*bases: int) -> list[str]:
 
 
 def test_files_have_the_formats_of_the_stored_indexes(tmp_path: Path) -> None:
-    """SR-32: the rolling files are what the bundles hold, one after the other."""
+    """SR-32: the rolling files are the concatenated indexes of the bundles."""
     _, segments = filled(tmp_path, 2)
     assert names(tmp_path) == four(0)
     entries = [entry for each in segments for entry in chunks(each)]
@@ -140,7 +140,7 @@ def test_files_are_rotated_by_the_time_of_their_records(tmp_path: Path) -> None:
     assert names(tmp_path) == four(0, 200, 400)
 
 
-def test_what_is_wholly_below_the_log_start_is_deleted(tmp_path: Path) -> None:
+def test_files_below_log_start_are_deleted(tmp_path: Path) -> None:
     """SR-17: local indexes are cleaned up to the earliest offset."""
     index, segments = filled(tmp_path, 3, rotate_ms=50)
     index.clean(99)
@@ -158,7 +158,7 @@ def test_what_is_wholly_below_the_log_start_is_deleted(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("offset", [150, 199, 101])
-def test_what_reaches_an_offset_is_cut_off(tmp_path: Path, offset: int) -> None:
+def test_truncation_drops_segments_reaching_the_offset(tmp_path: Path, offset: int) -> None:
     index, segments = filled(tmp_path, 3)
     index.cut(offset)
     assert index.end_offset == 99
@@ -170,7 +170,7 @@ def test_what_reaches_an_offset_is_cut_off(tmp_path: Path, offset: int) -> None:
         assert found.find_by_timestamp(START_MS + 120, 0) == whole(other)
 
 
-def test_a_cut_may_take_everything(tmp_path: Path) -> None:
+def test_truncation_can_empty_the_index(tmp_path: Path) -> None:
     index, _ = filled(tmp_path, 3, rotate_ms=50)
     index.cut(50)
     assert (index.start_offset, index.end_offset, names(tmp_path)) == (None, -1, [])
@@ -189,7 +189,7 @@ def test_segments_with_transactions_are_found(tmp_path: Path) -> None:
         assert found.next_with_transactions(500) is None
 
 
-def test_a_segment_taken_for_a_part_of_its_offsets_says_so(tmp_path: Path) -> None:
+def test_partly_used_segment_reports_its_range(tmp_path: Path) -> None:
     """After an unclean election an epoch may end within a segment; another copy may begin before what is covered."""
     index, _ = filled(tmp_path, 0)
     first, second = segment(0), segment(25)
@@ -204,7 +204,7 @@ def test_a_segment_taken_for_a_part_of_its_offsets_says_so(tmp_path: Path) -> No
         assert not CoveredSegment(first, 0, 59).is_whole
 
 
-def test_a_gap_begins_a_new_file_and_coverage_anew(tmp_path: Path) -> None:
+def test_gap_starts_new_file_and_restarts_coverage(tmp_path: Path) -> None:
     index, segments = filled(tmp_path, 1)
     behind = segment(500)
     append(index, behind)
@@ -224,7 +224,7 @@ def cut_short(path: Path, suffix: str, base: int = 0) -> Iterable[bytes]:
 def test_a_crash_at_any_byte_of_an_append_loses_no_segment_before_it(
     tmp_path: Path, suffix: str
 ) -> None:
-    """Whatever is missing of the last segment, it goes as a whole, and can be appended again."""
+    """A partial last segment is dropped whole, and can be appended again."""
     path = tmp_path / "whole"
     index, segments = filled(path, 2)
     before = {each: (path / f"{0:020d}{each}").read_bytes() for each in SUFFIXES}
@@ -253,7 +253,7 @@ def opened_and_searched(path: Path) -> CoveredSegment | None:
     return directory(path).find_by_timestamp(START_MS + 30, 0)
 
 
-def test_a_file_of_which_nothing_is_left_costs_no_other(tmp_path: Path) -> None:
+def test_empty_file_after_crash_does_not_affect_others(tmp_path: Path) -> None:
     """A crash within the first record of a file that was just rolled."""
     _, segments = filled(tmp_path, 3, rotate_ms=150)
     path = tmp_path / f"{200:020d}.remoteSegments"
@@ -264,7 +264,7 @@ def test_a_file_of_which_nothing_is_left_costs_no_other(tmp_path: Path) -> None:
     assert directory(tmp_path).find_by_offset(250) == whole(segments[2])
 
 
-def test_a_segment_may_be_taken_for_a_hole_at_its_end_alone(tmp_path: Path) -> None:
+def test_segment_may_cover_only_its_trailing_gap(tmp_path: Path) -> None:
     index, segments = filled(tmp_path, 1)
     held = replace(segment(50), end_offset=220)
     index.append(held, chunks(segment(50)), 150, 220)
@@ -299,8 +299,10 @@ def test_a_flipped_bit_is_noticed_when_it_is_read(tmp_path: Path, suffix: str) -
         opened_and_searched(tmp_path)
 
 
-def test_managers_that_share_a_directory_have_places_of_their_own(tmp_path: Path) -> None:
-    """Replicas on one volume would write into each other's files; after a restart each finds one that is there."""
+def test_managers_sharing_a_directory_get_own_subdirectories(tmp_path: Path) -> None:
+    """Replicas on one volume would write into each other's files; after a restart each reuses an
+    existing subdirectory.
+    """
 
     def store() -> IndexStore:
         return IndexStore(tmp_path, rotate_bytes=1 << 20, rotate_ms=10**9)
@@ -319,7 +321,7 @@ def test_managers_that_share_a_directory_have_places_of_their_own(tmp_path: Path
     ]
 
 
-def test_a_store_deletes_what_is_damaged_and_what_nobody_uses(tmp_path: Path) -> None:
+def test_store_deletes_corrupt_and_unused_indexes(tmp_path: Path) -> None:
     store = IndexStore(tmp_path, rotate_bytes=1 << 20, rotate_ms=150)
     other = partition("other")
     for tip in (TIP, other):

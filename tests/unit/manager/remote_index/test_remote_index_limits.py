@@ -39,7 +39,7 @@ def segment(tip: TopicIdPartition, start: int) -> RemoteLogSegmentMetadata:
 
 
 class Table(bytes):
-    """A remote log index of 64 KiB, as far as its length says, that is counted as long as somebody holds it."""
+    """A fake 64 KiB remote log index that is counted while it is referenced."""
 
     held: ClassVar[int] = 0
 
@@ -82,8 +82,8 @@ async def test_indexes_that_cannot_be_written_are_not_kept_in_memory_without_bou
     assert Table.held * (1 << 16) <= 64 << 20
 
 
-async def test_room_that_was_used_is_used_again(tmp_path: Path) -> None:
-    """What is appended, or given up, makes room: indexes go on being taken from copies."""
+async def test_released_memory_is_reused(tmp_path: Path) -> None:
+    """Appended or dropped indexes free memory for those of later copies."""
     clock = SteppedClock()
     metadata, storage = InMemoryRemoteLogMetadataManager(), InMemoryRemoteStorageManager()
     indexes = remote_indexes(metadata, storage, clock, tmp_path)
@@ -103,7 +103,7 @@ async def test_room_that_was_used_is_used_again(tmp_path: Path) -> None:
 
 
 class Holes(InMemoryRemoteLogMetadataManager):
-    """Lists very many segments behind a hole; counts how many were told."""
+    """Lists many segments after a gap, and counts those yielded."""
 
     told = 0
 
@@ -122,7 +122,7 @@ class Holes(InMemoryRemoteLogMetadataManager):
                 yield segment(topic_id_partition, start)
 
 
-async def test_a_hole_is_passed_without_a_look_at_all_that_follows(tmp_path: Path) -> None:
+async def test_gap_is_skipped_without_listing_the_rest(tmp_path: Path) -> None:
     metadata, tip = Holes(), partition()
     indexes = remote_indexes(metadata, InMemoryRemoteStorageManager(), SteppedClock(), tmp_path)
     indexes.should_reach(tip, LINEAGE, 100, 900)
@@ -158,10 +158,10 @@ class StuckStore(IndexStore):
         return super().open(tip) if self.opened > 1 else self.stuck
 
 
-async def test_an_index_whose_write_failed_while_nobody_waited_any_more_is_opened_again(
+async def test_index_is_reopened_after_cancelled_write_fails(
     tmp_path: Path,
 ) -> None:
-    """Its file holds more than the process knows of: what is appended then would lie at other positions than those noted."""
+    """The file has more than the process knows, so later appends would be at the wrong positions."""
     store = StuckStore(tmp_path)
     tip = partition()
     indexed = IndexedPartition(topic_id_partition=tip, store=store)

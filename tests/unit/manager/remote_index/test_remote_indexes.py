@@ -54,7 +54,7 @@ def asked(world: TaskWorld) -> int:
 
 
 async def test_a_leader_appends_what_it_copies_without_asking_the_store(world: TaskWorld) -> None:
-    """SR-33: entries are appended locally after a copy; the copy's answer has them."""
+    """SR-33: entries are appended locally after a copy; the copy's result has them."""
     log = world.leading()
     world.roll(log, 3)
     await world.copy()
@@ -65,7 +65,7 @@ async def test_a_leader_appends_what_it_copies_without_asking_the_store(world: T
     assert asked(world) == 0
 
 
-async def test_what_others_copied_is_fetched_from_the_store(world: TaskWorld) -> None:
+async def test_indexes_of_others_copies_are_fetched_from_store(world: TaskWorld) -> None:
     log = world.leading()
     world.roll(log, 3)
     await world.copy()
@@ -106,7 +106,7 @@ async def test_a_follower_builds_its_index_from_the_store(world: TaskWorld) -> N
     assert asked(world) == 3
 
 
-async def test_files_below_the_log_start_go(world: TaskWorld) -> None:
+async def test_files_below_the_log_start_are_deleted(world: TaskWorld) -> None:
     """SR-17: local indexes are cleaned up to the earliest offset."""
     log = world.leading()
     world.roll(log, 3)
@@ -135,7 +135,7 @@ async def test_after_an_unclean_election_the_new_lineage_counts(world: TaskWorld
     assert await updated(world) == [(0, 99), (100, 149)]
 
 
-async def test_a_hole_is_passed(world: TaskWorld) -> None:
+async def test_gap_is_skipped(world: TaskWorld) -> None:
     log = world.leading()
     world.roll(log, 5)
     await world.copy()
@@ -190,7 +190,7 @@ async def test_a_damaged_index_is_built_again(world: TaskWorld, tmp_path: Path) 
     assert asked(world) == 2
 
 
-async def test_readers_of_a_partition_that_others_tend_have_an_index_too(world: TaskWorld) -> None:
+async def test_index_is_built_for_partitions_only_read_here(world: TaskWorld) -> None:
     """Fetches go to any manager, tasks run at one."""
     log = world.leading()
     world.roll(log, 3)
@@ -208,8 +208,8 @@ async def test_nothing_is_written_while_nothing_is_remote(world: TaskWorld, tmp_
     assert os.listdir(tmp_path) == []
 
 
-async def test_what_fails_while_it_is_cancelled_is_opened_anew(world: TaskWorld) -> None:
-    """What it left on the disk must not be appended to; a reader that only gives up costs nobody anything."""
+async def test_index_failing_during_cancellation_is_reopened(world: TaskWorld) -> None:
+    """A partial write must not be appended to; a merely cancelled reader causes no reopen."""
     log = world.leading()
     world.roll(log, 1)
     await world.copy()
@@ -246,10 +246,10 @@ def make_old(directory: Path) -> None:
         os.utime(path, (0, 0))
 
 
-async def test_a_quiet_partition_keeps_its_index_and_a_forgotten_one_loses_it(
+async def test_idle_partition_keeps_index_and_unused_one_loses_it(
     world: TaskWorld, tmp_path: Path
 ) -> None:
-    """A week without a record is no reason to build it again; a week without anybody who asks is."""
+    """A week without records does not delete it; a week without use does."""
     log = world.leading()
     world.roll(log, 1)
     await world.copy()
@@ -268,7 +268,7 @@ async def test_a_quiet_partition_keeps_its_index_and_a_forgotten_one_loses_it(
     assert os.listdir(tmp_path / "remote-log-index") == []
 
 
-async def test_a_reader_that_gives_up_leaves_no_thread_with_the_files(world: TaskWorld) -> None:
+async def test_cancelled_reader_leaves_no_thread_using_the_files(world: TaskWorld) -> None:
     log = world.leading()
     world.roll(log, 1)
     await world.copy()

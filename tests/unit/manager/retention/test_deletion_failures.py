@@ -67,7 +67,7 @@ async def test_a_success_writes_a_tombstone(world: TaskWorld) -> None:
     assert world.failure_topic.records[1:] == [(key, None)]
 
 
-async def test_another_process_writes_the_tombstone_of_what_it_finds_unfinished(
+async def test_another_process_writes_tombstone_for_resumed_deletion(
     world: TaskWorld,
 ) -> None:
     await failing_world(world, 1)
@@ -97,7 +97,7 @@ async def test_deletions_that_succeed_are_not_published(world: TaskWorld) -> Non
     assert world.failure_topic.records == []
 
 
-async def test_what_could_not_be_published_is_published_later(world: TaskWorld) -> None:
+async def test_failed_publish_is_retried(world: TaskWorld) -> None:
     await failing_world(world, 1)
     world.failure_topic.errors = [ConnectionError("no broker")]
     with pytest.raises(ConnectionError):

@@ -188,7 +188,7 @@ async def test_a_segment_that_cannot_be_deleted_does_not_hold_up_the_others(
 
 
 @pytest.mark.parametrize("partition_deleted", [False, True])
-async def test_segments_that_cannot_be_deleted_starve_no_others_however_many_they_are(
+async def test_undeletable_segments_do_not_starve_others(
     world: TaskWorld, partition_deleted: bool
 ) -> None:
     """SR-35: more of them than a run deletes."""
@@ -271,7 +271,7 @@ async def test_a_log_start_that_cannot_be_recorded_defers_the_deletion(world: Ta
     assert len(await world.finished()) == 2
 
 
-async def test_copies_under_way_are_left_alone(world: TaskWorld) -> None:
+async def test_copies_in_flight_are_left_alone(world: TaskWorld) -> None:
     """A segment being copied now ends the deletion."""
     log = await copied(world, 1, TopicConfig(retention_ms=0))
     world.roll(log, 1)
@@ -289,7 +289,7 @@ async def test_copies_under_way_are_left_alone(world: TaskWorld) -> None:
     assert await world.finished() == [(100, 199)]
 
 
-async def test_a_dry_run_says_what_would_go_and_changes_nothing(world: TaskWorld) -> None:
+async def test_dry_run_reports_deletions_and_changes_nothing(world: TaskWorld) -> None:
     log = await copied(world, 2, TopicConfig(retention_ms=0))
     await world.clock.sleep(1)
     outcome = await world.expiration_task.dry_run(KEY)

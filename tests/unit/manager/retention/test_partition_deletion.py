@@ -1,4 +1,4 @@
-"""Deleted partitions lose their remote data, whoever dies meanwhile: metadata alone knows what is left to do."""
+"""Partition deletion survives any crash, because its state is in metadata."""
 
 from collections.abc import AsyncIterator
 
@@ -65,7 +65,7 @@ async def test_a_partition_is_deleted_in_bounded_runs(world: TaskWorld) -> None:
     ],
 )
 @pytest.mark.parametrize("after", [False, True])
-async def test_a_deletion_that_fails_anywhere_goes_on_in_another_process(
+async def test_a_deletion_that_fails_anywhere_resumes_in_another_process(
     world: TaskWorld, method: str, times: int, after: bool
 ) -> None:
     """The job is resumable at any point, from metadata alone."""
@@ -101,7 +101,7 @@ async def test_a_partition_that_is_not_marked_loses_nothing(world: TaskWorld) ->
     assert len(world.storage.segment_ids) == 2
 
 
-async def test_a_deletion_that_may_still_be_taken_back_is_not_begun(world: TaskWorld) -> None:
+async def test_deletion_does_not_start_within_undelete_grace(world: TaskWorld) -> None:
     """Metadata says which deletions are due (`undelete_grace_s`), also to the manager that its broker asked for one."""
     listing = world.metadata.list_partition_deletions
 
@@ -118,7 +118,7 @@ async def test_a_deletion_that_may_still_be_taken_back_is_not_begun(world: TaskW
     assert world.scheduled == [DELETION]
 
 
-async def test_a_manager_finds_what_others_left_and_adds_each_deletion_again_and_again(
+async def test_manager_schedules_unfinished_deletions_on_every_poll(
     world: TaskWorld,
 ) -> None:
     await deleting(world, 1)
@@ -133,7 +133,7 @@ async def test_a_manager_finds_what_others_left_and_adds_each_deletion_again_and
 
 
 async def test_a_deletion_is_not_begun_before_metadata_knows_of_it(world: TaskWorld) -> None:
-    """Whoever asked repeats it."""
+    """The caller retries."""
     world.faults.inject("put_remote_partition_delete_metadata")
     with pytest.raises(RemoteStorageUnavailableError):
         await world.deletions.begin(1, [TIP])
@@ -145,7 +145,7 @@ async def test_a_deletion_is_not_begun_before_metadata_knows_of_it(world: TaskWo
 
 
 async def test_a_deletion_may_be_asked_for_at_any_time(world: TaskWorld) -> None:
-    """Idempotent: a broker may repeat StopPartitions while it goes on, and after its end."""
+    """Idempotent: a broker may repeat StopPartitions during and after the deletion."""
     await deleting(world, 5)
     await world.delete_partition()
     await world.deletions.begin(1, [TIP])
@@ -156,7 +156,7 @@ async def test_a_deletion_may_be_asked_for_at_any_time(world: TaskWorld) -> None
 
 
 async def test_managers_that_delete_the_same_partition_do_no_harm(world: TaskWorld) -> None:
-    """One stands still at every point of its run while another one does everything."""
+    """One is paused at every point of its run while another one does everything."""
     await deleting(world, 3)
     first = world.deletion_task
     world.restart()
@@ -210,7 +210,7 @@ async def test_a_copy_that_outlives_its_manager_leaves_nothing_behind(world: Tas
     assert await deletions(world) == []
 
 
-async def test_waiting_for_a_copy_is_not_written_down_again_and_again(world: TaskWorld) -> None:
+async def test_waiting_for_a_copy_writes_no_repeated_events(world: TaskWorld) -> None:
     copying = await stuck_copy(world)
     for _ in range(3):
         outcome = await world.delete_partition()

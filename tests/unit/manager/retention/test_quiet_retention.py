@@ -1,4 +1,4 @@
-"""Metadata is not asked what retention deletes while that cannot be anything (SR-10, SR-11, SR-17)."""
+"""Retention is not planned while nothing can have expired (SR-10, SR-11, SR-17)."""
 
 from collections.abc import Sequence
 
@@ -66,7 +66,7 @@ async def test_without_any_segment_metadata_is_not_asked_for_a_plan(world: TaskW
     assert plans(world) == 0
 
 
-async def test_time_expires_what_was_young(world: TaskWorld) -> None:
+async def test_idle_partition_expires_by_time(world: TaskWorld) -> None:
     """SR-10: the oldest segment is deleted as soon as its newest record is old enough, confirmed or not."""
     await quiet(world, retention_ms=DAY_MS)
     await world.clock.sleep((START_MS + DAY_MS - world.clock.now_ms()) / 1000 - 1)
@@ -76,7 +76,7 @@ async def test_time_expires_what_was_young(world: TaskWorld) -> None:
     assert len((await world.expire()).actions) == 3
 
 
-async def test_local_bytes_that_grow_bring_size_retention_about(world: TaskWorld) -> None:
+async def test_local_growth_triggers_size_retention(world: TaskWorld) -> None:
     """SR-11: the size of a log includes what is not remote."""
     log = await quiet(world, retention_bytes=10_000_000)
     asked = plans(world)
@@ -101,7 +101,7 @@ async def test_a_raised_log_start_is_seen_at_once(world: TaskWorld) -> None:
     ] * 2
 
 
-async def test_what_this_manager_copied_is_seen_at_once(world: TaskWorld) -> None:
+async def test_own_copies_are_seen_at_once(world: TaskWorld) -> None:
     log = await quiet(world)
     size_bytes = log.segments[0].size_bytes
     world.announce(0, TopicConfig(retention_bytes=3 * size_bytes))
@@ -111,7 +111,7 @@ async def test_what_this_manager_copied_is_seen_at_once(world: TaskWorld) -> Non
     assert len((await world.expire()).actions) == 2
 
 
-async def test_what_somebody_else_changed_is_seen_after_a_confirmation(world: TaskWorld) -> None:
+async def test_external_change_is_seen_after_confirmation(world: TaskWorld) -> None:
     """A deletion that another manager began is finished by this one."""
     await quiet(world)
     other = await put(Segment(tip=TIP, batches=[batch(300)]), world.storage, world.metadata)
@@ -124,7 +124,7 @@ async def test_what_somebody_else_changed_is_seen_after_a_confirmation(world: Ta
     assert [each.reason for each in (await world.expire()).actions] == ["DELETE_UNFINISHED"]
 
 
-async def test_what_is_not_confirmed_for_long_is_not_trusted(world: TaskWorld) -> None:
+async def test_unconfirmed_version_expires(world: TaskWorld) -> None:
     """While metadata cannot be reached runs fail, and so are seen."""
     await quiet(world)
     asked = plans(world)
@@ -149,10 +149,10 @@ async def test_one_confirmation_keeps_it_quiet(world: TaskWorld) -> None:
 
 
 @pytest.mark.parametrize("role", [WithoutSummaries, OlderService])
-async def test_a_role_without_summaries_is_asked_each_time(
+async def test_a_plugin_without_summaries_is_asked_each_time(
     role: type[InMemoryRemoteLogMetadataManager], world: TaskWorld
 ) -> None:
-    """SR-4: an implementation of the role need not have them, nor does an older service."""
+    """SR-4: summaries are optional in plugins and missing in older services."""
     methods = ["list_retention_candidates", "highest_offset_for_epoch"]
     world.metadata = faulty(role, world.faults, methods, clock=world.clock)
     world.restart()

@@ -13,7 +13,7 @@ from fixtures.manager_world import SimulatedLog
 
 @dataclass
 class CountingLog(SimulatedLog):
-    """Says as a broker does how many bytes are only local: those of segments behind the highest remote offset it was told."""
+    """Reports local-only bytes as a broker does: those above its highest remote offset."""
 
     def describe(self, query: LogQuery) -> LogDescription:
         self.local_only_bytes = sum(
@@ -33,7 +33,7 @@ def _lead(world: TaskWorld, *, segments: int, kept_segments: int) -> SimulatedLo
 
 
 async def test_a_broker_that_restarts_does_not_make_its_log_look_larger(world: TaskWorld) -> None:
-    """It begins without knowing what is remote, so all that is local is only local to it."""
+    """It starts without a highest remote offset, so it reports its whole log as local-only."""
     log = _lead(world, segments=4, kept_segments=5)
     await world.copy()
     log.highest_remote_offset = -1
@@ -49,7 +49,7 @@ async def test_a_broker_that_restarts_does_not_make_its_log_look_larger(world: T
 async def test_copies_that_are_finished_while_retention_is_planned_count_once(
     world: TaskWorld,
 ) -> None:
-    """The broker is told of copies later than metadata."""
+    """The broker learns of copies later than metadata."""
     log = _lead(world, segments=3, kept_segments=4)
     await world.copy()
     world.roll(log, 1)
@@ -98,7 +98,7 @@ async def test_copies_that_another_manager_finishes_meanwhile_count_once(world: 
     assert log.log_start_offset == 100
 
 
-async def test_what_is_only_local_counts_as_soon_as_it_is_known(world: TaskWorld) -> None:
+async def test_local_only_bytes_count_once_known(world: TaskWorld) -> None:
     log = _lead(world, segments=4, kept_segments=4)
     await world.copy()
     world.roll(log, 2)

@@ -1,4 +1,4 @@
-"""Pauses are facts of metadata: they outlive managers, and nothing begins before they are known (decision 36)."""
+"""Pauses are stored in metadata, survive managers, and are loaded before any task starts (decision 36)."""
 
 import asyncio
 from collections.abc import AsyncIterator, Collection
@@ -135,9 +135,7 @@ async def test_nothing_begins_before_metadata_has_been_asked() -> None:
         assert manager.runs
 
 
-async def test_what_is_known_stays_known_while_metadata_is_down_and_nothing_begins_on_old_knowledge() -> (
-    None
-):
+async def test_outage_keeps_pauses_and_blocks_runs_on_stale_cache() -> None:
     """A pause that was made during an outage of ours must not be missed after it."""
     metadata, clock = Facts(), SteppedClock()
     async with managing(metadata, clock) as manager:
@@ -157,7 +155,7 @@ async def test_what_is_known_stays_known_while_metadata_is_down_and_nothing_begi
         assert len(manager.runs) == known
 
 
-async def test_many_tasks_share_one_question_an_interval() -> None:
+async def test_tasks_share_one_request_per_interval() -> None:
     metadata, clock = Facts(), SteppedClock()
     keys = [
         TaskKey(partition(number=number), kind)
@@ -170,7 +168,7 @@ async def test_many_tasks_share_one_question_an_interval() -> None:
         assert metadata.listings == 4
 
 
-async def test_a_paused_task_runs_when_asked_and_goes_on_when_resumed() -> None:
+async def test_a_paused_task_runs_when_asked_and_continues_when_resumed() -> None:
     metadata, clock = Facts(), SteppedClock()
     async with managing(metadata, clock) as manager:
         await manager.pauses.pause([TIP.topic, TIP])
@@ -187,7 +185,7 @@ async def test_a_paused_task_runs_when_asked_and_goes_on_when_resumed() -> None:
         assert len(manager.runs) == 2
 
 
-async def test_a_task_asked_for_while_it_finds_out_that_it_is_paused_runs_all_the_same() -> None:
+async def test_requested_run_proceeds_during_pause_check() -> None:
     metadata, clock = Facts(), SteppedClock()
     await metadata.pause_tasks([TIP])
     metadata.hold = asyncio.Event()
@@ -227,9 +225,7 @@ async def test_a_pause_is_not_undone_by_a_listing_that_began_before_it() -> None
     assert pauses.holds(TIP)
 
 
-async def test_what_metadata_could_not_be_told_is_paused_here_and_the_operator_hears_of_it() -> (
-    None
-):
+async def test_failed_pause_write_applies_locally_and_raises() -> None:
     metadata, clock = Facts(), SteppedClock()
     pauses = PausedTasks(metadata, clock=clock, fresh_for_s=30.0)
     metadata.down = True
@@ -252,7 +248,7 @@ async def test_what_metadata_could_not_be_told_is_paused_here_and_the_operator_h
 
 
 async def test_metadata_of_an_older_version_leaves_pauses_in_memory_and_says_so() -> None:
-    """Mixed versions: tasks run, pauses work, and nobody believes that they are durable."""
+    """Mixed versions: tasks run, pauses work, and are reported as not durable."""
     metadata, clock = Facts(), SteppedClock()
     metadata.too_old = True
     async with managing(metadata, clock) as manager:
@@ -266,7 +262,7 @@ async def test_metadata_of_an_older_version_leaves_pauses_in_memory_and_says_so(
         assert len(manager.runs) == 2
 
 
-async def test_an_older_replica_of_metadata_does_not_make_a_known_pause_forgotten() -> None:
+async def test_older_metadata_replica_does_not_clear_known_pause() -> None:
     metadata, clock = Facts(), SteppedClock()
     pauses = PausedTasks(metadata, clock=clock, fresh_for_s=30.0)
     assert await pauses.pause([TIP])

@@ -18,7 +18,7 @@ Runner = Callable[[TaskKey], Awaitable[TaskOutcome]]
 
 
 class Recorder:
-    """Runs what a test says and remembers when."""
+    """Runs scripted behaviour and records the times."""
 
     def __init__(self, clock: SteppedClock) -> None:
         self.clock = clock
@@ -75,7 +75,7 @@ async def test_a_new_partition_is_due_at_once_and_again_after_the_interval() -> 
 
 
 async def test_failures_back_off_by_doubling_up_to_the_longest_pause() -> None:
-    """SR-18: failure -> now + back-off, 500 ms doubling to 30 s; the state tells why."""
+    """SR-18: failure -> now + back-off, 500 ms doubling to 30 s; the state has the error."""
     clock = SteppedClock()
     recorder = Recorder(clock)
     recorder.errors = [RemoteStorageUnavailableError("down") for _ in range(9)]
@@ -95,7 +95,7 @@ async def test_failures_back_off_by_doubling_up_to_the_longest_pause() -> None:
 
 
 class Fatal(BaseException):
-    """What no handler of Exception catches."""
+    """An error that is not an Exception."""
 
 
 @pytest.mark.parametrize(
@@ -145,7 +145,7 @@ async def test_a_hanging_copy_blocks_neither_other_copies_nor_the_expiration() -
 
 
 async def test_a_run_that_takes_too_long_is_cancelled_and_tried_again() -> None:
-    """No run hangs for ever."""
+    """No run hangs indefinitely."""
     clock = SteppedClock()
     runs = 0
 
@@ -213,7 +213,7 @@ async def test_a_task_assigned_again_while_its_last_run_ends_runs_once_more() ->
         assert (most, state(scheduler).runs) == (1, 2)
 
 
-async def test_a_heartbeat_makes_a_task_due_and_right_after_a_run_under_way() -> None:
+async def test_heartbeat_triggers_task_now_or_after_current_run() -> None:
     clock = SteppedClock()
     recorder = Recorder(clock)
     async with scheduling(clock, recorder) as scheduler:
@@ -226,7 +226,7 @@ async def test_a_heartbeat_makes_a_task_due_and_right_after_a_run_under_way() ->
         assert recorder.times == [0.0, 10.0]
 
 
-async def test_run_now_answers_the_result_of_a_run_begun_after_the_call() -> None:
+async def test_run_now_returns_the_result_of_a_run_begun_after_the_call() -> None:
     clock = SteppedClock()
     gate = asyncio.Event()
     outcomes = [TaskOutcome(), TaskOutcome(more_work=True)]
@@ -246,7 +246,7 @@ async def test_run_now_answers_the_result_of_a_run_begun_after_the_call() -> Non
         outcomes.append(TaskOutcome())
 
 
-async def test_run_now_passes_on_what_the_run_failed_with() -> None:
+async def test_run_now_propagates_the_error() -> None:
     clock = SteppedClock()
     recorder = Recorder(clock)
     recorder.errors = [RemoteStorageUnavailableError("down")]

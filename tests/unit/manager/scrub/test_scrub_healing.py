@@ -96,7 +96,7 @@ async def test_removing_orphans_does_not_look_at_the_whole_partition_for_each(
     assert looks <= 40 + 10 * 2
 
 
-async def test_what_metadata_has_as_deleted_is_removed(world: TaskWorld) -> None:
+async def test_objects_of_deleted_segment_are_removed(world: TaskWorld) -> None:
     """Objects that the store wrote after the deletion of their segment had finished."""
     await three_segments(world)
     gone = await segment_at(world, 50)
@@ -111,7 +111,7 @@ async def test_what_metadata_has_as_deleted_is_removed(world: TaskWorld) -> None
     assert not world.storage.segment_ids
 
 
-async def test_what_is_left_of_a_deleted_partition_is_removed(world: TaskWorld) -> None:
+async def test_leftovers_of_deleted_partition_are_removed(world: TaskWorld) -> None:
     await three_segments(world)
     await world.deletions.begin(1, [TIP])
     await world.delete_partition()
@@ -138,7 +138,7 @@ async def test_a_partition_that_metadata_does_not_know_loses_nothing(world: Task
     [(250, 399, 0), (0, 99, 1)],
     ids=["records past all others", "records of another leader epoch"],
 )
-async def test_what_may_be_the_only_copy_stays(
+async def test_possible_only_copy_is_kept(
     world: TaskWorld, start: int, end: int, epoch: int
 ) -> None:
     """A database restored from a backup has forgotten the latest copies, whose local segments are gone."""
@@ -150,7 +150,7 @@ async def test_what_may_be_the_only_copy_stays(
     assert extra in world.storage.segment_ids
 
 
-async def test_local_records_that_the_broker_believes_to_be_remote_are_no_other_copy(
+async def test_deletable_local_records_do_not_count_as_a_copy(
     world: TaskWorld,
 ) -> None:
     """The database went back to before two copies; their broker may drop its local segments at any moment."""
@@ -196,7 +196,7 @@ async def test_a_missing_segment_is_found_among_very_many_local_ones(world: Task
     assert shape(found) == ("missing", "NOT_IN_STORE", "copy_again", False)
 
 
-async def test_records_in_a_segment_that_is_missing_itself_are_nowhere(world: TaskWorld) -> None:
+async def test_missing_segment_does_not_count_as_a_copy(world: TaskWorld) -> None:
     await three_segments(world)
     extra = await stray(world, 100, 199)
     await world.storage.delete_log_segment_data(await segment_at(world, 150))
@@ -210,7 +210,7 @@ async def test_records_in_a_segment_that_is_missing_itself_are_nowhere(world: Ta
     assert extra in world.storage.segment_ids
 
 
-async def test_what_lies_below_the_log_start_is_no_only_copy(world: TaskWorld) -> None:
+async def test_records_below_log_start_need_no_other_copy(world: TaskWorld) -> None:
     await three_segments(world)
     log = world.broker.logs[TIP]
     log.log_start_offset = log.local_log_start_offset = 100
@@ -222,7 +222,7 @@ async def test_what_lies_below_the_log_start_is_no_only_copy(world: TaskWorld) -
     ]
 
 
-async def test_nothing_is_removed_when_metadata_does_not_answer_any_more(world: TaskWorld) -> None:
+async def test_nothing_is_removed_during_metadata_outage(world: TaskWorld) -> None:
     await three_segments(world)
     extra = await stray(world, 50, 149)
     down = RemoteStorageUnavailableError("down")
@@ -245,7 +245,7 @@ async def test_nothing_is_removed_when_metadata_does_not_answer_any_more(world: 
 
 
 async def test_an_orphan_that_metadata_learns_of_meanwhile_stays(world: TaskWorld) -> None:
-    """The database is being rebuilt from the bucket while somebody heals."""
+    """The database is being rebuilt from the bucket during the scrub."""
     await three_segments(world)
     extra = await stray(world, 50, 149)
     told: list[object] = []

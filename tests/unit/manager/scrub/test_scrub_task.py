@@ -41,7 +41,7 @@ async def three_segments(world: TaskWorld) -> None:
     await world.clock.sleep(120)
 
 
-async def test_what_is_as_it_should_be_is_not_reported(world: TaskWorld) -> None:
+async def test_healthy_partition_has_no_findings(world: TaskWorld) -> None:
     await three_segments(world)
     assert await found(world) == []
     assert await found(world, deep=False) == []
@@ -65,7 +65,7 @@ async def test_damaged_bytes_are_corrupt(world: TaskWorld) -> None:
     assert await found(world, deep=False) == []
 
 
-async def test_objects_that_metadata_does_not_know_are_extra_once_they_have_an_age(
+async def test_unknown_objects_are_extra_after_grace_period(
     world: TaskWorld,
 ) -> None:
     await three_segments(world)
@@ -76,7 +76,7 @@ async def test_objects_that_metadata_does_not_know_are_extra_once_they_have_an_a
     assert (await scrubber(world, grace_ms=3_600_000).run(KEY)).actions == ()
 
 
-async def test_a_segment_deleted_during_the_scrub_is_no_finding(world: TaskWorld) -> None:
+async def test_a_segment_deleted_during_the_scrub_is_not_a_finding(world: TaskWorld) -> None:
     """No false positive under load."""
     await three_segments(world)
 
@@ -119,7 +119,7 @@ async def test_a_segment_deleted_between_the_listings_is_not_extra(
     assert world.storage.segment_ids == frozenset()
 
 
-async def test_a_store_that_does_not_answer_proves_nothing(world: TaskWorld) -> None:
+async def test_unavailable_store_proves_nothing(world: TaskWorld) -> None:
     await three_segments(world)
     world.storage.fail("verify_segment", RemoteStorageUnavailableError("down"))
     with pytest.raises(RemoteStorageUnavailableError):
@@ -127,15 +127,15 @@ async def test_a_store_that_does_not_answer_proves_nothing(world: TaskWorld) -> 
 
 
 @pytest.mark.parametrize("deep", [True, False])
-async def test_a_scrub_ends_although_segments_are_copied_faster_than_it_looks_at_them(
+async def test_scrub_terminates_despite_faster_copying(
     world: TaskWorld, monkeypatch: pytest.MonkeyPatch, deep: bool
 ) -> None:
-    """What is copied after it began is for the next one."""
+    """Segments copied after it started are left to the next scrub."""
     monkeypatch.setattr(segment_pages, "_PAGE", 2)
     looks: list[int] = []
 
     class Busy(InMemoryRemoteStorageManager):
-        """For every segment that is looked at two more are copied."""
+        """For every segment that is checked two more are copied."""
 
         async def describe_segment(self, metadata: RemoteLogSegmentMetadata) -> StoredSegment:
             looks.append(metadata.start_offset)

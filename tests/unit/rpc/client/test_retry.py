@@ -28,7 +28,7 @@ def test_the_server_may_ask_for_a_longer_pause() -> None:
     assert POLICY.pause_s(error, 1) == 1.5
 
 
-def test_a_quota_is_waited_for_as_told_and_a_little_longer() -> None:
+def test_quota_retry_waits_at_least_the_given_delay() -> None:
     error = QuotaExceededError("x", retry_after_ms=1000)
 
     pauses = [POLICY.pause_s(error, 1) or 0 for _ in range(200)]
@@ -37,7 +37,7 @@ def test_a_quota_is_waited_for_as_told_and_a_little_longer() -> None:
     assert max(pauses) <= 1.1
 
 
-def test_the_last_attempt_is_the_last() -> None:
+def test_no_retry_after_last_attempt() -> None:
     assert POLICY.pause_s(UnavailableError("x"), 5) is None
 
 
@@ -51,5 +51,5 @@ def test_the_last_attempt_is_the_last() -> None:
         QuotaExceededError("x"),
     ],
 )
-def test_nothing_else_is_repeated(error: AquiferError) -> None:
+def test_other_errors_are_not_retried(error: AquiferError) -> None:
     assert POLICY.pause_s(error, 1) is None

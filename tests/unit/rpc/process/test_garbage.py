@@ -1,4 +1,4 @@
-"""What the cyclic garbage collector looks at, and how often."""
+"""Tuning of the cyclic garbage collector."""
 
 import gc
 from collections.abc import Iterator
@@ -16,7 +16,7 @@ def collector() -> Iterator[None]:
     gc.unfreeze()
 
 
-def test_what_was_loaded_is_not_looked_at_any_more() -> None:
+def test_startup_objects_are_frozen() -> None:
     spare_what_was_loaded()
     assert gc.get_freeze_count() > 1_000
     assert not any(spared is ValueError for spared in gc.get_objects())
@@ -31,7 +31,7 @@ def test_garbage_made_later_is_still_found() -> None:
     assert gc.collect() >= 1
 
 
-def test_young_objects_gather_before_they_are_looked_at() -> None:
+def test_young_generation_threshold_is_raised() -> None:
     _, *older = gc.get_threshold()
     collect_less_often()
     collect_less_often()

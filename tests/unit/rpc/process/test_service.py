@@ -66,7 +66,7 @@ def test_an_unforeseen_failure_ends_with_code_1_and_its_traceback(tmp_path: Path
     assert "RuntimeError: unforeseen" in done.stderr
 
 
-def test_version_and_help_are_answered(tmp_path: Path) -> None:
+def test_version_and_help_are_printed(tmp_path: Path) -> None:
     assert run(tmp_path, "--version").stdout.startswith("aquifer-rpc 0.")
     assert "AQUIFER_UNIT_" in run(tmp_path, "--help").stdout
     assert run(tmp_path, "--nonsense").returncode == 2

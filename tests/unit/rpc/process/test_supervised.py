@@ -10,7 +10,7 @@ from fixtures.polling import eventually
 
 
 class Body:
-    """Counts its runs and does in each what it is told."""
+    """Counts its runs and follows a script."""
 
     def __init__(self, *actions: Callable[[], object]) -> None:
         self.runs = 0
@@ -70,7 +70,7 @@ async def test_wake_ends_the_pause() -> None:
         await eventually(lambda: body.runs == 2)
 
 
-async def test_a_wake_during_a_run_brings_another_run() -> None:
+async def test_a_wake_during_a_run_triggers_another_run() -> None:
     body: Body
 
     def wake() -> None:

@@ -22,7 +22,7 @@ def test_our_names_have_our_prefix_and_one_style() -> None:
             assert re.fullmatch(r"(aquifer|rpc|network)(\.[a-z_]+)+", value.key)
 
 
-def test_everything_declared_says_what_it_is() -> None:
+def test_every_declaration_has_a_description() -> None:
     for value in DECLARED:
         if isinstance(value, Attribute | Metric | Span):
             assert value.doc.endswith(".")

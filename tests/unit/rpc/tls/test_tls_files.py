@@ -1,4 +1,4 @@
-"""TLS files that are replaced, half written, taken away and put right while they are used."""
+"""TLS files that are replaced, half written, removed and repaired while they are used."""
 
 import os
 from collections.abc import Callable, Iterator
@@ -57,7 +57,7 @@ def test_a_folder_that_is_exchanged_behind_a_link_is_noticed(tmp_path: Path) -> 
     assert files.material.key == NEXT.key
 
 
-def test_files_are_not_looked_at_before_the_interval_is_over(folder: TlsFolder) -> None:
+def test_files_are_not_checked_before_interval(folder: TlsFolder) -> None:
     waiting, eager = read(folder), read(folder, interval_s=1e-9)
     folder.write(AUTHORITY, pair=NEXT)
 
@@ -65,7 +65,7 @@ def test_files_are_not_looked_at_before_the_interval_is_over(folder: TlsFolder) 
     assert eager.current().key == NEXT.key
 
 
-def test_what_did_not_change_is_the_same_material(folder: TlsFolder) -> None:
+def test_unchanged_files_keep_the_same_material(folder: TlsFolder) -> None:
     files = read(folder)
     before = files.material
     files.look()
@@ -134,7 +134,7 @@ BREAKS: list[Callable[[TlsFolder], None]] = [
 
 
 @pytest.mark.parametrize("break_it", BREAKS, ids=lambda each: str(each.__name__))
-def test_files_that_do_not_fit_together_are_refused_and_the_former_stay(
+def test_mismatched_files_keep_previous_material(
     folder: TlsFolder, break_it: Callable[[TlsFolder], None]
 ) -> None:
     files = read(folder)
@@ -153,7 +153,7 @@ def test_files_that_do_not_fit_together_are_refused_and_the_former_stay(
 
 
 @pytest.mark.parametrize("break_it", BREAKS, ids=lambda each: str(each.__name__))
-def test_a_process_does_not_start_with_files_that_do_not_fit_together(
+def test_mismatched_files_fail_startup(
     folder: TlsFolder, break_it: Callable[[TlsFolder], None]
 ) -> None:
     break_it(folder)
@@ -185,7 +185,7 @@ def test_a_certificate_without_its_key_is_refused_before_grpc_ends_the_process(
             client_files(settings)
 
 
-def test_a_file_that_may_not_be_read_is_refused_until_it_may(folder: TlsFolder) -> None:
+def test_unreadable_file_is_ignored_until_readable(folder: TlsFolder) -> None:
     files = read(folder)
     folder.write(AUTHORITY, pair=NEXT)
     folder.key_file.chmod(0)

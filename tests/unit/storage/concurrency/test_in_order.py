@@ -40,7 +40,7 @@ async def settled() -> None:
         await asyncio.sleep(0)
 
 
-async def test_results_come_in_order_and_no_more_than_allowed_is_under_way() -> None:
+async def test_results_are_ordered_and_concurrency_is_bounded() -> None:
     works = Works()
     async with aclosing(in_order(numbers(10), works.do, 3)) as results:
         first = asyncio.create_task(anext(results))
@@ -56,7 +56,7 @@ async def test_results_come_in_order_and_no_more_than_allowed_is_under_way() -> 
     assert works.begun == list(range(10))
 
 
-async def test_who_stops_reading_ends_what_is_under_way() -> None:
+async def test_closing_iterator_cancels_work_in_flight() -> None:
     works = Works()
     works.let(0)
     async with aclosing(in_order(numbers(10), works.do, 3)) as results:
@@ -80,5 +80,5 @@ async def test_the_first_failure_ends_the_others() -> None:
     assert sorted(works.ended) == sorted(works.begun)
 
 
-async def test_nothing_gives_nothing() -> None:
+async def test_empty_input_yields_nothing() -> None:
     assert [found async for found in in_order(numbers(0), Works().do, 3)] == []

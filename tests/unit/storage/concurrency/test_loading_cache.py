@@ -1,4 +1,4 @@
-"""The loading cache: one load for all, failures not kept, loads outlive who asked."""
+"""The loading cache shares loads, does not cache failures, and survives cancelled callers."""
 
 import asyncio
 
@@ -22,7 +22,7 @@ class Loader:
         return f"value {self.loads}"
 
 
-async def test_many_who_ask_share_one_load() -> None:
+async def test_concurrent_callers_share_one_load() -> None:
     cache: LoadingCache[str, str] = LoadingCache(10)
     loader = Loader()
     asking = [asyncio.create_task(cache.get("a", loader)) for _ in range(20)]
@@ -33,7 +33,7 @@ async def test_many_who_ask_share_one_load() -> None:
     assert loader.loads == 1
 
 
-async def test_a_failed_load_is_told_to_all_and_not_kept() -> None:
+async def test_failed_load_reaches_all_callers_and_is_not_cached() -> None:
     cache: LoadingCache[str, str] = LoadingCache(10)
     loader = Loader()
     loader.error = ValueError("no")
@@ -47,7 +47,7 @@ async def test_a_failed_load_is_told_to_all_and_not_kept() -> None:
     assert await cache.get("a", loader) == "value 2"
 
 
-async def test_a_load_goes_on_when_who_asked_has_left() -> None:
+async def test_load_continues_after_caller_is_cancelled() -> None:
     cache: LoadingCache[str, str] = LoadingCache(10)
     loader = Loader()
     asking = asyncio.create_task(cache.get("a", loader))
@@ -60,7 +60,7 @@ async def test_a_load_goes_on_when_who_asked_has_left() -> None:
     assert loader.loads == 1
 
 
-async def test_what_is_forgotten_during_its_load_is_loaded_again() -> None:
+async def test_key_evicted_during_load_is_loaded_again() -> None:
     cache: LoadingCache[str, str] = LoadingCache(10)
     loader = Loader()
     asking = asyncio.create_task(cache.get("a", loader))
@@ -71,7 +71,7 @@ async def test_what_is_forgotten_during_its_load_is_loaded_again() -> None:
     assert await cache.get("a", loader) == "value 2"
 
 
-async def test_the_weight_is_bounded_and_the_least_used_leave() -> None:
+async def test_the_weight_is_bounded_and_the_least_used_are_evicted() -> None:
     cache: LoadingCache[int, str] = LoadingCache(10, weigh=len)
     loads: list[int] = []
 

@@ -1,4 +1,4 @@
-"""The disk cache: survives, is bounded, shared, and never worth more than the store."""
+"""The disk cache is persistent, bounded and shared, and its failures only cause misses."""
 
 import asyncio
 import itertools
@@ -41,7 +41,7 @@ def held_bytes(folder: Path) -> int:
     return sum(path.stat().st_size for path in folder.glob("chunks/??/*"))
 
 
-async def test_what_was_put_is_there_after_a_restart(tmp_path: Path) -> None:
+async def test_entries_survive_a_restart(tmp_path: Path) -> None:
     first = DiskCache(tmp_path, 100)
     key = await put(first, 7)
     await first.close()
@@ -54,7 +54,7 @@ async def test_what_was_put_is_there_after_a_restart(tmp_path: Path) -> None:
     assert held_bytes(tmp_path) == 80
 
 
-async def test_what_was_used_least_recently_leaves_first(cache: DiskCache, tmp_path: Path) -> None:
+async def test_least_recently_used_is_evicted_first(cache: DiskCache, tmp_path: Path) -> None:
     first, second = await put(cache, 0), await put(cache, 1)
     assert await cache.get(first) is not None
     await put(cache, 2)
@@ -63,8 +63,10 @@ async def test_what_was_used_least_recently_leaves_first(cache: DiskCache, tmp_p
     assert held_bytes(tmp_path) == 80
 
 
-async def test_readers_are_served_while_entries_leave(cache: DiskCache, tmp_path: Path) -> None:
-    """With a hundredth of what is read, an answer is whole or none."""
+async def test_readers_are_served_while_entries_are_evicted(
+    cache: DiskCache, tmp_path: Path
+) -> None:
+    """With capacity for a hundredth of the data, every read is a complete hit or a miss."""
     answers: list[bytes | None] = []
     hits = 0
 
@@ -86,8 +88,8 @@ async def test_readers_are_served_while_entries_leave(cache: DiskCache, tmp_path
     assert held_bytes(tmp_path) <= 100
 
 
-async def test_a_process_that_starts_later_keeps_what_is_there(tmp_path: Path) -> None:
-    """Whoever finds no index makes it; what others wrote since they looked is not taken for leftovers."""
+async def test_later_process_keeps_existing_entries(tmp_path: Path) -> None:
+    """A process that creates the index must not delete entries that others have just written."""
     for attempt in range(20):
         folder = tmp_path / str(attempt)
         caches = [DiskCache(folder, 100) for _ in range(3)]
@@ -140,7 +142,7 @@ async def test_a_damaged_index_costs_the_entries_and_nothing_else(tmp_path: Path
     assert held_bytes(tmp_path) == 40
 
 
-async def test_an_index_that_is_found_damaged_later_is_made_anew_as_well(tmp_path: Path) -> None:
+async def test_index_found_corrupt_later_is_recreated(tmp_path: Path) -> None:
     """After a power failure its first page may be sound and others not; each process finds out by itself."""
     first = DiskCache(tmp_path, 100)
     lost = await put(first, 0)
@@ -159,8 +161,8 @@ async def test_an_index_that_is_found_damaged_later_is_made_anew_as_well(tmp_pat
     assert held_bytes(tmp_path) == 80
 
 
-async def test_what_could_not_be_written_takes_no_room_from_what_is_there(tmp_path: Path) -> None:
-    """As on a disk that is full: every entry that does not come into being would push a whole one out."""
+async def test_failed_write_evicts_nothing(tmp_path: Path) -> None:
+    """Otherwise, on a full disk, every failed write would evict a valid entry."""
     cache = DiskCache(tmp_path, 100)
     first, second = await put(cache, 0), await put(cache, 1)
     in_the_way = tmp_path / "chunks" / OTHER.raw.hex()[:2]
@@ -180,8 +182,8 @@ async def test_a_disk_that_refuses_costs_the_cache_only(cache: DiskCache, tmp_pa
     assert await cache.get(key) is None
 
 
-async def test_a_disk_that_does_not_answer_is_not_waited_for(tmp_path: Path) -> None:
-    """A file system that hangs, as a FIFO whose other end nobody opens."""
+async def test_hanging_disk_does_not_block(tmp_path: Path) -> None:
+    """Simulates a hanging file system with a FIFO that has no peer."""
     first = DiskCache(tmp_path, 1_000)
     stuck, other = await put(first, 0), await put(first, 1)
     await first.close()

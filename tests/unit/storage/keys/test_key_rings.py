@@ -22,7 +22,7 @@ DATA_KEY = os.urandom(32)
 
 
 @pytest.mark.parametrize("content", [aes_key(), private_pem(rsa_key("a"))], ids=["aes", "rsa"])
-async def test_a_key_opens_what_it_wrapped(tmp_path: Path, content: bytes) -> None:
+async def test_wrapped_key_round_trips(tmp_path: Path, content: bytes) -> None:
     files = KeyRingFiles(tmp_path)
     files.put("a", content)
     files.activate("a")
@@ -106,10 +106,10 @@ async def test_a_ring_that_becomes_unreadable_stays_as_it_was(tmp_path: Path) ->
     assert await ring.active_key_id() == "b"
 
 
-async def test_a_key_that_comes_after_the_ring_that_names_it_is_taken_once_it_is_whole(
+async def test_key_file_written_after_ring_is_loaded_when_complete(
     tmp_path: Path,
 ) -> None:
-    """Files are put in place one by one, and in any order; nobody touches the ring again for that."""
+    """Files may be installed in any order, without touching the ring again."""
     files = new_key_ring(tmp_path, "a")
     ring = FileKeyRing(files.path)
     assert await ring.active_key_id() == "a"
@@ -126,8 +126,8 @@ async def test_a_key_that_comes_after_the_ring_that_names_it_is_taken_once_it_is
     assert (await ring.wrap(DATA_KEY)).key_id == "b"
 
 
-async def test_a_ring_that_is_put_right_under_its_former_time_is_read_again(tmp_path: Path) -> None:
-    """As after chmod or cp -p: only the time of the change of the file's state tells."""
+async def test_repaired_ring_with_old_mtime_is_reloaded(tmp_path: Path) -> None:
+    """As after chmod or cp -p, only ctime changes."""
     files = new_key_ring(tmp_path, "a")
     ring = FileKeyRing(files.path)
     await ring.check()
@@ -142,7 +142,7 @@ async def test_a_ring_that_is_put_right_under_its_former_time_is_read_again(tmp_
     assert await ring.active_key_id() == "b"
 
 
-async def test_who_is_cancelled_while_a_changed_ring_is_read_hides_it_from_nobody(
+async def test_cancelled_reload_does_not_hide_changed_ring(
     tmp_path: Path,
 ) -> None:
     files = new_key_ring(tmp_path, "a")
@@ -184,9 +184,7 @@ async def test_a_key_that_cannot_be_used_stops_the_start_and_stays_secret(
 @pytest.mark.parametrize(
     "content", [None, b"[]", b"x", b'{"keys": {}}', b'{"active": 1, "keys": {}}']
 )
-async def test_a_file_that_is_no_ring_stops_the_start(
-    tmp_path: Path, content: bytes | None
-) -> None:
+async def test_invalid_ring_file_fails_startup(tmp_path: Path, content: bytes | None) -> None:
     path = tmp_path / "ring.json"
     if content is not None:
         path.write_bytes(content)

@@ -1,4 +1,4 @@
-"""The upload budget: bounded, in turn, safe when somebody leaves."""
+"""The upload budget is bounded, FIFO and safe under cancellation."""
 
 import asyncio
 
@@ -8,7 +8,7 @@ from aquifer_storage.domain.limits.part_budget import PartBudget, PartBuffer
 from fixtures.polling import eventually
 
 
-async def test_buffers_are_handed_out_in_turn_and_never_beyond_the_budget() -> None:
+async def test_buffers_are_handed_out_in_order_and_never_beyond_the_budget() -> None:
     """Memory stays flat however many upload."""
     budget = PartBudget(30)
     served: list[int] = []
@@ -43,7 +43,7 @@ async def test_a_small_buffer_does_not_overtake_a_large_one() -> None:
     budget.release(await small)
 
 
-async def test_who_stops_waiting_takes_nothing_and_lets_the_next_go_on() -> None:
+async def test_cancelled_waiter_lets_next_proceed() -> None:
     budget = PartBudget(30)
     held = await budget.acquire(20)
     leaving = asyncio.create_task(budget.acquire(30))
@@ -58,7 +58,7 @@ async def test_who_stops_waiting_takes_nothing_and_lets_the_next_go_on() -> None
     budget.release(held)
 
 
-async def test_who_is_cancelled_with_a_buffer_on_its_way_gives_it_back() -> None:
+async def test_buffer_granted_to_cancelled_waiter_is_released() -> None:
     budget = PartBudget(10)
     held = await budget.acquire(10)
     served = asyncio.create_task(budget.acquire(10))
@@ -101,7 +101,7 @@ async def test_work_beside_the_buffers_takes_only_what_is_free_and_lent() -> Non
     assert budget.try_reserve(40)
 
 
-async def test_who_gives_up_while_others_give_back_is_cancelled_and_takes_nothing() -> None:
+async def test_cancellation_racing_with_release_takes_nothing() -> None:
     budget = PartBudget(10)
     held = await budget.acquire(10)
     waiting = asyncio.create_task(budget.acquire(10))
@@ -134,7 +134,7 @@ async def test_memory_is_used_again_and_stays_inside_the_budget() -> None:
     budget.release(other)
 
 
-async def test_memory_is_given_back_when_nothing_is_copied_any_more() -> None:
+async def test_memory_is_freed_when_idle() -> None:
     budget = PartBudget(30, spare_s=0.01)
     budget.release(await budget.acquire(10))
     assert budget.spare_bytes == 10
@@ -146,8 +146,8 @@ async def test_memory_is_given_back_when_nothing_is_copied_any_more() -> None:
     await eventually(lambda: budget.spare_bytes == 0, timeout_s=60)
 
 
-async def test_what_is_held_beside_the_buffers_always_leaves_room_for_one() -> None:
-    """Holders come in their turn, one that needs more than may be held comes alone, and none keeps a buffer waiting."""
+async def test_reservations_always_leave_room_for_one_buffer() -> None:
+    """Reservations are FIFO, an oversized one is admitted alone, and none blocks a buffer."""
     budget = PartBudget(100, reservable_bytes=10, holdable_bytes=50)
     most_bytes = holders = finished = 0
 
@@ -170,7 +170,7 @@ async def test_what_is_held_beside_the_buffers_always_leaves_room_for_one() -> N
     assert budget.used_bytes == 0
 
 
-async def test_who_gives_up_before_or_as_it_may_hold_holds_nothing() -> None:
+async def test_cancelled_reservation_holds_nothing() -> None:
     budget = PartBudget(100, holdable_bytes=50)
 
     async def hold() -> None:
@@ -191,7 +191,7 @@ async def test_who_gives_up_before_or_as_it_may_hold_holds_nothing() -> None:
         assert budget.used_bytes == 50
 
 
-async def test_memory_is_given_back_when_the_last_one_holds_nothing_any_more() -> None:
+async def test_memory_is_freed_after_last_reservation() -> None:
     budget = PartBudget(30, holdable_bytes=10, spare_s=0.01)
     async with budget.hold(5):
         budget.release(await budget.acquire(10))
@@ -199,8 +199,8 @@ async def test_memory_is_given_back_when_the_last_one_holds_nothing_any_more() -
     await eventually(lambda: budget.spare_bytes == 0, timeout_s=60)
 
 
-async def test_memory_that_the_machine_does_not_have_is_not_counted_as_used() -> None:
-    """Else a budget would be less for every copy that failed so, until none goes on any more."""
+async def test_failed_allocation_is_not_counted() -> None:
+    """Otherwise every such failure would shrink the budget until no copy could run."""
     budget = PartBudget(1 << 62)
     for _ in range(3):
         with pytest.raises(MemoryError):

@@ -1,4 +1,4 @@
-"""Copy, fetch, verify and delete have separate limits that change while work goes on."""
+"""Copy, fetch, verify and delete have separate limits that change at run time."""
 
 import asyncio
 from collections.abc import AsyncIterator, Sequence
@@ -37,14 +37,14 @@ async def pay(gate: WorkGate, sizes: Sequence[int]) -> float:
     return loop.time() - start
 
 
-async def test_bytes_come_no_faster_than_the_rate_with_a_second_ahead() -> None:
+async def test_rate_is_enforced_with_one_second_burst() -> None:
     gate = WorkGate()
     gate.change(WorkLimit(bytes_per_s=10_000))
     assert await pay(gate, [1_000] * 4) >= 0.29
     assert await pay(gate, [0]) >= 0.09
 
 
-async def test_who_is_larger_than_a_second_goes_too() -> None:
+async def test_request_above_burst_size_is_admitted() -> None:
     gate = WorkGate()
     gate.change(WorkLimit(bytes_per_s=100_000))
     async with asyncio.timeout(60):
@@ -52,7 +52,7 @@ async def test_who_is_larger_than_a_second_goes_too() -> None:
         await gate.pay(1)
 
 
-async def test_a_change_counts_for_who_waits_already() -> None:
+async def test_limit_change_applies_to_waiters() -> None:
     gate = WorkGate()
     gate.change(WorkLimit(bytes_per_s=1, concurrency=1))
     async with gate.request():
@@ -69,7 +69,7 @@ async def test_a_change_counts_for_who_waits_already() -> None:
             await asyncio.gather(*waiting)
 
 
-async def test_who_is_cancelled_leaves_the_place_to_others() -> None:
+async def test_cancelled_waiter_frees_its_slot() -> None:
     gate = WorkGate()
     gate.change(WorkLimit(concurrency=1))
 
@@ -89,8 +89,8 @@ async def test_who_is_cancelled_leaves_the_place_to_others() -> None:
         await enter()
 
 
-async def test_who_gives_up_before_its_bytes_have_gone_leaves_no_debt_to_others() -> None:
-    """Requests that a limit keeps longer than they have time would put off every one that follows."""
+async def test_cancelled_request_leaves_no_debt() -> None:
+    """Otherwise requests that time out waiting would delay all later ones."""
     gate = WorkGate()
     gate.change(WorkLimit(bytes_per_s=1_000))
     await gate.pay(100)
@@ -105,7 +105,7 @@ async def test_who_gives_up_before_its_bytes_have_gone_leaves_no_debt_to_others(
 
 
 async def test_one_kind_of_work_does_not_wait_for_another(tmp_path: Path) -> None:
-    """A scrub at its limit does not hold up readers; deletions count as such, whoever makes them."""
+    """A scrub at its limit does not block readers; deletions always use the delete limit."""
     limits = WorkLimits()
     limits.apply({Work.VERIFY: WorkLimit(concurrency=1), Work.DELETE: WorkLimit(concurrency=1)})
     held = asyncio.Event()
@@ -136,8 +136,8 @@ async def test_one_kind_of_work_does_not_wait_for_another(tmp_path: Path) -> Non
     await hooked.close()
 
 
-async def test_a_read_that_a_limit_keeps_too_long_has_received_nothing(tmp_path: Path) -> None:
-    """Bytes that are thrown away would be counted all the same: readers in a hurry would leave nothing for anybody."""
+async def test_read_timed_out_by_limit_transfers_nothing(tmp_path: Path) -> None:
+    """Discarded bytes would still count, so readers with short timeouts could exhaust the rate."""
     limits = WorkLimits()
     hooked = HookedObjectStore(FilesystemObjectStore(tmp_path))
     store = LimitedObjectStore(hooked, limits, Work.FETCH)
@@ -154,8 +154,8 @@ async def test_a_read_that_a_limit_keeps_too_long_has_received_nothing(tmp_path:
     await store.close()
 
 
-async def test_a_read_in_pieces_has_its_place_until_its_end(tmp_path: Path) -> None:
-    """It keeps its connection as long: others that had the place meanwhile would wait for that."""
+async def test_streaming_read_holds_its_slot_to_the_end(tmp_path: Path) -> None:
+    """It holds its connection throughout, which others given its slot would wait for."""
     limits = WorkLimits()
     limits.apply({Work.FETCH: WorkLimit(concurrency=1)})
     hooked = HookedObjectStore(FilesystemObjectStore(tmp_path))

@@ -42,7 +42,7 @@ async def limit(clock: QuickClock) -> AsyncIterator[AdaptiveLimit]:
 
 
 async def request(limit: AdaptiveLimit, error: Exception | None = None) -> None:
-    """A request that ends so."""
+    """A request with the given outcome."""
     async with limit.slot():
         if error is not None:
             raise error
@@ -69,9 +69,7 @@ async def test_a_refusal_halves_and_successes_add_one_a_round(
     assert limit.value == 16
 
 
-async def test_refusals_of_requests_under_way_together_count_once(
-    limit: AdaptiveLimit, clock: QuickClock
-) -> None:
+async def test_concurrent_rejections_count_once(limit: AdaptiveLimit, clock: QuickClock) -> None:
     refused = asyncio.Event()
 
     async def waits() -> None:
@@ -88,16 +86,14 @@ async def test_refusals_of_requests_under_way_together_count_once(
     assert limit.value == 8
 
 
-async def test_an_answer_that_something_is_not_there_is_an_answer(
-    limit: AdaptiveLimit, clock: QuickClock
-) -> None:
+async def test_not_found_counts_as_success(limit: AdaptiveLimit, clock: QuickClock) -> None:
     await refuse(limit, clock)
     with pytest.raises(RemoteResourceNotFoundError):
         await request(limit, RemoteResourceNotFoundError("no"))
     assert limit.value > 8
 
 
-async def test_no_more_than_the_limit_are_under_way(
+async def test_no_more_than_the_limit_are_in_flight(
     limit: AdaptiveLimit, clock: QuickClock
 ) -> None:
     for _ in range(3):
@@ -119,9 +115,7 @@ async def test_no_more_than_the_limit_are_under_way(
     assert 2 < most <= 16
 
 
-async def test_who_is_cancelled_while_waiting_takes_no_place(
-    limit: AdaptiveLimit, clock: QuickClock
-) -> None:
+async def test_cancelled_waiter_takes_no_slot(limit: AdaptiveLimit, clock: QuickClock) -> None:
     for _ in range(4):
         await refuse(limit, clock)
     assert limit.value == 1
@@ -138,7 +132,7 @@ async def test_who_is_cancelled_while_waiting_takes_no_place(
 async def test_minutes_of_nothing_but_refusals_are_survived_with_few_requests(
     limit: AdaptiveLimit, clock: QuickClock
 ) -> None:
-    """Five minutes of 503 for 50 callers: each is told in time, none waits for ever, the store is asked seldom, and then all is well."""
+    """Five minutes of 503 for 50 callers: each fails in time, the store gets few requests, and service recovers."""
     asked = 0
     is_busy = True
 
@@ -167,7 +161,7 @@ async def test_minutes_of_nothing_but_refusals_are_survived_with_few_requests(
     assert limit.value > 10
 
 
-async def test_behind_a_store_that_makes_progress_one_waits_on(
+async def test_waiters_keep_waiting_while_store_makes_progress(
     limit: AdaptiveLimit, clock: QuickClock
 ) -> None:
     for _ in range(8):
@@ -177,7 +171,7 @@ async def test_behind_a_store_that_makes_progress_one_waits_on(
     await asyncio.gather(*waiting)
 
 
-async def test_closing_tells_who_waits(limit: AdaptiveLimit, clock: QuickClock) -> None:
+async def test_close_fails_waiters(limit: AdaptiveLimit, clock: QuickClock) -> None:
     for _ in range(4):
         await refuse(limit, clock)
     async with limit.slot():

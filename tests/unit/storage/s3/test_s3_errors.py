@@ -1,4 +1,4 @@
-"""What the errors of an S3 store mean to callers."""
+"""Translation of S3 errors."""
 
 import pytest
 from aquifer_core.errors import (
@@ -63,12 +63,12 @@ def test_every_error_has_its_meaning(error: Exception, kind: type[AquiferError])
 
 
 def test_a_missing_bucket_is_never_a_missing_segment() -> None:
-    """Could not look is not "not there"."""
+    """A failed lookup is not "not found"."""
     found = translated(s3_error("NoSuchBucket", 404), "get_object", "k")
     assert not isinstance(found, RemoteResourceNotFoundError)
 
 
-def test_a_wrong_clock_is_not_told_as_wrong_credentials() -> None:
+def test_a_wrong_clock_is_not_reported_as_wrong_credentials() -> None:
     """Each misconfiguration has its own message."""
     found = translated(s3_error("RequestTimeTooSkewed", 403), "put_object", "k")
     assert isinstance(found, RefusedByStoreError)
@@ -91,8 +91,8 @@ def test_a_wrong_clock_is_not_told_as_wrong_credentials() -> None:
     ],
     ids=repr,
 )
-def test_what_an_operator_must_change_is_named(error: Exception, told: str) -> None:
-    """Nobody looks for wrong credentials because a bucket is full, or for a fault of ours because it is elsewhere."""
+def test_operator_errors_name_their_cause(error: Exception, told: str) -> None:
+    """A full bucket must not read as wrong credentials, nor a wrong region as an internal error."""
     found = translated(error, "put_object", "k")
     assert isinstance(found, RefusedByStoreError)
     assert told in found.message
@@ -100,7 +100,7 @@ def test_what_an_operator_must_change_is_named(error: Exception, told: str) -> N
     assert told in from_status(to_status(found)).message
 
 
-def test_what_may_be_tried_again_says_when() -> None:
+def test_retriable_errors_have_a_retry_delay() -> None:
     for error in (s3_error("SlowDown", 503), s3_error("AccessDenied", 403)):
         assert translated(error, "put_object", "k").retry_after_ms
 

@@ -31,9 +31,9 @@ class BrokerConfig:
 
     Attributes:
         values: parsed value of every defined key, defaults included.
-        properties: every property as given in the file, whatever is set dynamically over it.
-        unknown_keys: given keys that nothing here knows.
-        keys_without_effect: given keys that count elsewhere, with what to set there.
+        properties: every property as given in the file, without dynamic overrides.
+        unknown_keys: unrecognised keys.
+        keys_without_effect: keys that apply to another process, with the setting to use there.
         lost_log_dirs: directory ids.
         log_defaults: defaults of topic configs.
         security_protocols: by listener name.
@@ -138,7 +138,7 @@ class BrokerConfig:
         """The configuration with dynamic settings over those of the file.
 
         Raises:
-            InvalidConfigurationError: one of them is refused, alone or with the others.
+            InvalidConfigurationError: one of them is invalid, alone or in combination.
         """
         return replace(self.parse({**self.properties, **dynamic}), properties=self.properties)
 
@@ -175,7 +175,7 @@ def _broker_listeners(key: str, values: Mapping[str, Any]) -> tuple[Listener, ..
 
 
 def _advertised(values: Mapping[str, Any], listeners: tuple[Listener, ...]) -> tuple[Listener, ...]:
-    """Advertised listeners; one that is not given is advertised as it listens."""
+    """Advertised listeners; each defaults to its listen address."""
     key = "advertised.listeners"
     advertised = {each.name: each for each in _broker_listeners(key, values)}
     unknown = advertised.keys() - {listener.name for listener in listeners}

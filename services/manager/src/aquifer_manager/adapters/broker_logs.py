@@ -77,10 +77,11 @@ class GrpcBrokerLogs:
         *,
         on_progress: Callable[[int], None] = lambda _: None,
     ) -> CopyResult:
-        """See `BrokerLogs`. An upload that sends nothing for a while is given up before its deadline.
+        """See `BrokerLogs`. A stalled upload is aborted before its deadline.
 
         Raises:
-            DeadlineExceededError: no progress within the stall timeout, or no end within the copy timeout.
+            DeadlineExceededError: no progress within the stall timeout, or no result within the
+                copy timeout.
         """
         request = pb.CopySegmentRequest(
             leader_epoch=leader_epoch, metadata=convert.segment_metadata_to_pb(metadata)
@@ -160,7 +161,7 @@ class _Silence:
 
     @contextmanager
     def watched(self) -> Iterator[None]:
-        """Around a call.
+        """Monitors the call made inside the block.
 
         Raises:
             UnavailableError: the broker was recently unreachable.

@@ -29,11 +29,11 @@ _CONTROLLER_LOCK = 4_919_405_002
 
 _REMEMBERED_INCARNATIONS = 32
 _OTHERS_LEASES = timedelta(minutes=10)
-"""How much longer leases of replicas with other settings may be, while settings are being changed."""
+"""Allowance for replicas with a longer lease setting, during a configuration change."""
 
 
 class SqlBrokerStore:
-    """Implements `BrokerStore`. Leases run by the clock of PostgreSQL alone."""
+    """Implements `BrokerStore`. Leases use only PostgreSQL's clock."""
 
     def __init__(self, database: Database, signal: ChangeSignal, *, lease_ms: int) -> None:
         self._database = database
@@ -143,7 +143,7 @@ class SqlBrokerStore:
     async def _registered_again(
         self, changes: cluster_log.ClusterTransaction, found: Row[Any], said: BrokerInfo
     ) -> Lease:
-        """A repeat: renews the lease and takes over what the broker says of itself, under the same epoch."""
+        """Handles a repeated registration: renews the lease and updates the broker, keeping its epoch."""
         if broker_values(broker_from_row(found)) != broker_values(said):
             changes.broker_ids.add(said.broker_id)
         await changes.connection.execute(
@@ -205,7 +205,7 @@ async def _end_leases(changes: cluster_log.ClusterTransaction, gone: Collection[
 
 
 def _refuse_older(found: Row[Any], said: BrokerInfo) -> None:
-    """A process that was replaced must not take its id back while its successor lives."""
+    """A replaced process must not reclaim its id while its successor is alive."""
     older = said.incarnation in found.replaced_incarnations
     if older and found.alive and found.lease_is_live:
         raise PreconditionError(
