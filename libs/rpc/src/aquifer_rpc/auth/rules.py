@@ -44,6 +44,7 @@ _ANY: Final = frozenset(Role)
 _SERVICES: Final = {
     "grpc.health.v1.Health": {
         "Check": Rule(_ANY, public=True),
+        "List": Rule(_ANY),
         "Watch": Rule(_ANY),
     },
     "grpc.reflection.v1alpha.ServerReflection": {
@@ -180,9 +181,7 @@ _SERVICES: Final = {
     "aquifer.metadata.v1.AccessControlService": {
         # Returns SCRAM verifiers.
         "SyncAccessControl": Rule(_BROKER),
-        "CreateAcls": Rule(_BROKER, audited=True),
-        "DeleteAcls": Rule(_BROKER, audited=True),
-        "AlterScramCredentials": Rule(_BROKER, audited=True),
+        "AlterAccessControl": Rule(_BROKER, audited=True),
         "DescribeAccessControl": Rule(_OPERATOR | _VIEWER),
         "ConfirmAccessControl": Rule(_OPERATOR, audited=True),
     },
