@@ -44,12 +44,14 @@ def _parser() -> argparse.ArgumentParser:
     run = commands.add_parser("run", help="run everything in the foreground")
     _add_stack_options(run)
     run.set_defaults(
-        run=lambda a: asyncio.run(run_until_signal(a.data, a.brokers, a.otlp, _backends(a)))
+        run=lambda a: asyncio.run(
+            run_until_signal(a.data, a.brokers, a.otlp, _backends(a), secure=a.secure)
+        )
     )
 
     start = commands.add_parser("up", help="start everything in the background")
     _add_stack_options(start)
-    start.set_defaults(run=lambda a: up(a.data, a.brokers, a.otlp, _backends(a)))
+    start.set_defaults(run=lambda a: up(a.data, a.brokers, a.otlp, _backends(a), secure=a.secure))
 
     for name, action, text in (
         ("down", down, "stop what `up` started"),
@@ -113,6 +115,11 @@ def _parser() -> argparse.ArgumentParser:
 def _add_stack_options(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--data", type=Path, default=Path("data"), metavar="FOLDER")
     parser.add_argument("--brokers", type=_count, default=3, metavar="N")
+    parser.add_argument(
+        "--secure",
+        action="store_true",
+        help="generate certificates and credentials and require them; the folder then stays secure",
+    )
     parser.add_argument(
         "--otlp", metavar="URL", help="OTLP endpoint for traces and metrics (http://host:port)"
     )

@@ -9,12 +9,14 @@ import time
 from pathlib import Path
 from typing import Any
 
-from aquifer_core.errors import UnavailableError
+from aquifer_core.errors import PreconditionError, UnavailableError
 from rich.console import Console
 from rich.table import Table
 
 from aquifer_standalone.backends import Backends
 from aquifer_standalone.run import STATE_FILE
+from aquifer_standalone.security.credentials import Credentials
+from aquifer_standalone.security.instructions import client_instructions
 from aquifer_standalone.supervisor import supervisor_pid
 
 _START_S = 120.0
@@ -26,13 +28,26 @@ _TAIL_LINES = 15
 _console = Console()
 
 
-def up(data_dir: Path, brokers: int, otlp_endpoint: str | None, backends: Backends) -> int:
+def up(
+    data_dir: Path,
+    brokers: int,
+    otlp_endpoint: str | None,
+    backends: Backends,
+    *,
+    secure: bool = False,
+) -> int:
     """Starts everything unless it runs already, and prints where clients connect.
 
     Raises:
         UnavailableError: it did not become ready; the text has the end of its log.
+        PreconditionError: `secure` was requested, but it is running without security.
     """
-    if _running(data_dir) is None:
+    state = _running(data_dir)
+    if secure and state is not None and "credentials" not in state:
+        raise PreconditionError(
+            f"{data_dir} is running without security; run `down`, then `up --secure`"
+        )
+    if state is None:
         data_dir.mkdir(parents=True, exist_ok=True)
         (data_dir / STATE_FILE).unlink(missing_ok=True)
         log_file = data_dir / "standalone.log"
@@ -40,6 +55,7 @@ def up(data_dir: Path, brokers: int, otlp_endpoint: str | None, backends: Backen
         command += ["--data", str(data_dir), "--brokers", str(brokers)]
         command += ["--store", backends.store, "--database", backends.database]
         command += ["--otlp", otlp_endpoint] if otlp_endpoint else []
+        command += ["--secure"] if secure else []
         with log_file.open("ab") as log:
             process = subprocess.Popen(
                 command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True
@@ -81,6 +97,10 @@ def status(data_dir: Path) -> int:
     for name, value in state.items():
         table.add_row(name.replace("_", "."), str(value))
     _console.print(table)
+    if "credentials" in state:
+        _console.out(
+            client_instructions(Credentials(data_dir), state["bootstrap_servers"]), highlight=False
+        )
     return 0
 
 

@@ -2,6 +2,7 @@
 
 import asyncio
 import io
+import ssl
 import struct
 from dataclasses import dataclass
 from uuid import uuid4
@@ -9,6 +10,9 @@ from uuid import uuid4
 import grpc
 import psycopg
 import urllib3
+from aquifer_rpc.settings import TlsClientSettings
+from aquifer_rpc.tls.credentials import client_credentials
+from aquifer_rpc.tls.files import client_files
 from grpc_health.v1 import health_pb2
 from minio import Minio
 from minio.error import MinioException
@@ -56,24 +60,31 @@ async def tcp_open(host: str, port: int) -> bool:
     return True
 
 
-async def kafka_serving(host: str, port: int) -> bool:
+async def kafka_serving(host: str, port: int, *, tls: ssl.SSLContext | None = None) -> bool:
     """Return whether a Kafka broker at `host:port` answers ApiVersions, which any client asks first."""
     try:
         async with asyncio.timeout(_PROBE_S):
-            reader, writer = await asyncio.open_connection(host, port)
+            reader, writer = await asyncio.open_connection(host, port, ssl=tls)
             try:
                 writer.write(_API_VERSIONS_REQUEST)
                 await reader.readexactly(_KAFKA_RESPONSE_HEAD_BYTES)
             finally:
                 writer.close()
+            await writer.wait_closed()
     except (OSError, TimeoutError, asyncio.IncompleteReadError):
         return False
     return True
 
 
-async def grpc_serving(address: str, service: str = "") -> bool:
+async def grpc_serving(
+    address: str, service: str = "", *, tls: TlsClientSettings | None = None
+) -> bool:
     """Return whether the gRPC server at `address` (`host:port`) reports SERVING for `service` ("" is the whole server)."""
-    async with grpc.aio.insecure_channel(address) as channel:
+    if tls is None:
+        channel = grpc.aio.insecure_channel(address)
+    else:
+        channel = grpc.aio.secure_channel(address, client_credentials(client_files(tls).current()))
+    async with channel:
         check = channel.unary_unary(
             "/grpc.health.v1.Health/Check",
             request_serializer=health_pb2.HealthCheckRequest.SerializeToString,

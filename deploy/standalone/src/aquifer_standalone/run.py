@@ -10,13 +10,20 @@ from pathlib import Path
 from typing import Any
 
 from aquifer_standalone.backends import Backends
+from aquifer_standalone.security.credentials import is_secure
+from aquifer_standalone.security.instructions import client_instructions
 from aquifer_standalone.stack import Stack, StackSettings
 
 STATE_FILE = "standalone.json"
 
 
 async def run_until_signal(
-    data_dir: Path, brokers: int, otlp_endpoint: str | None, backends: Backends
+    data_dir: Path,
+    brokers: int,
+    otlp_endpoint: str | None,
+    backends: Backends,
+    *,
+    secure: bool = False,
 ) -> int:
     """Starts everything on the ports of the README, serves until SIGTERM or SIGINT, stops everything."""
     stack = Stack(
@@ -26,11 +33,14 @@ async def run_until_signal(
             stable_ports=True,
             otlp_endpoint=otlp_endpoint,
             backends=backends,
+            secure=secure or is_secure(data_dir),
         )
     )
 
     def on_ready() -> dict[str, Any]:
         backends.record(data_dir)
+        if stack.credentials:
+            print(client_instructions(stack.credentials, stack.bootstrap), flush=True)  # noqa: T201
         return describe(stack)
 
     return await serve_until_signal(stack, data_dir / STATE_FILE, on_ready)
@@ -81,6 +91,7 @@ def describe(stack: Stack) -> dict[str, Any]:
         "bootstrap_servers": stack.bootstrap,
         **{name: stack.address(name) for name in parts if stack.runs(name)},
         "logs": str(stack.supervisor.data_dir / "logs"),
+        **({"credentials": str(stack.credentials.folder)} if stack.credentials else {}),
     }
 
 

@@ -1,6 +1,7 @@
 """The full stack on loopback: PostgreSQL, S3, the services, and broker nodes or Apache Kafka."""
 
 import secrets
+import ssl
 import sys
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
@@ -17,6 +18,7 @@ from aquifer_standalone.postgres import EmbeddedPostgres
 from aquifer_standalone.readiness import grpc_serving, kafka_serving
 from aquifer_standalone.s3 import PORT_COUNT as S3_PORT_COUNT
 from aquifer_standalone.s3 import EmbeddedS3
+from aquifer_standalone.security.credentials import Credentials
 from aquifer_standalone.spec import ProcessSpec
 from aquifer_standalone.supervisor import Supervisor
 
@@ -32,6 +34,7 @@ _FIRST_PORTS: Final = {
     "broker-log": 7400,
     "s3": 7500,
     "postgres": 7600,
+    "broker-internal": 7700,
     "broker": 9092,
 }
 """Where everything listens when ports are fixed; brokers and their log services count up from theirs."""
@@ -46,6 +49,7 @@ class StackSettings:
         brokers: number of broker nodes; their ids count from 1. With none the manager, which serves them, is left out.
         kafka: an Apache Kafka cluster that uses the storage and the metadata service through the plugin.
         backends: the object store and the database. Existing ones are not started: the environment, `storage` or `metadata` names them.
+        secure: TLS, authentication and authorization on the services and broker nodes.
         stable_ports: the ports of the README instead of free ones.
         otlp_endpoint: where traces and metrics go, as http://host:port; None: nowhere.
         fsync: False trades safety against power loss for speed.
@@ -57,6 +61,7 @@ class StackSettings:
     brokers: int = 3
     kafka: KafkaSettings | None = None
     backends: Backends = field(default_factory=Backends)
+    secure: bool = False
     stable_ports: bool = False
     otlp_endpoint: str | None = None
     fsync: bool = True
@@ -74,9 +79,12 @@ class Stack:
         self.settings = settings
         self._root = settings.data_dir.resolve()
         self._ports = _ports(settings)
+        self.credentials = Credentials(self._root) if settings.secure else None
         self._postgres = self._postgres_server()
         self._s3 = self._s3_server()
         self.kafka = self._kafka_cluster()
+        if self.credentials:
+            self.credentials.write_client_files(self.bootstrap)
         self.supervisor = Supervisor(self._specs(), data_dir=self._root)
 
     async def __aenter__(self) -> Self:
@@ -108,7 +116,7 @@ class Stack:
         return bool(self._ports[name])
 
     def address(self, name: str, number: int = 0) -> str:
-        """`host:port` of a part: storage, metadata, manager, s3, postgres, broker or broker-log (with its number from 0)."""
+        """`host:port` of a part: storage, metadata, manager, s3, postgres, broker, broker-internal or broker-log (with its number from 0)."""
         return f"{LOOPBACK}:{self._ports[name][number].number}"
 
     @property
@@ -129,8 +137,10 @@ class Stack:
 
     def on_these_services(self, settings: KafkaSettings) -> KafkaSettings:
         """The settings of a Kafka cluster with the addresses of this stack's services."""
+        security = self.credentials.plugin_properties() if self.credentials else {}
         return replace(
             settings,
+            properties={**security, **settings.properties},
             storage=self.address("storage"),
             metadata=self.address("metadata"),
             otlp_endpoint=self.settings.otlp_endpoint,
@@ -154,9 +164,19 @@ class Stack:
             self._root, access_key=_ACCESS_KEY, secret_key=secret, bucket=BUCKET, ports=ports
         )
 
+    def _backend_spec(self, server: EmbeddedPostgres | EmbeddedS3 | MinioServer) -> ProcessSpec:
+        spec = server.spec()
+        if self.credentials and isinstance(server, EmbeddedS3):
+            return replace(spec, env={**spec.env, **self.credentials.seaweedfs_environment()})
+        return spec
+
     def _specs(self) -> list[ProcessSpec]:
         specs = [
-            *(server.spec() for server in (self._postgres, self._s3) if server is not None),
+            *(
+                self._backend_spec(server)
+                for server in (self._postgres, self._s3)
+                if server is not None
+            ),
             self._service_spec("metadata", ("postgres",), self._metadata_environment()),
             self._service_spec("storage", ("s3",), self._storage_environment()),
         ]
@@ -183,6 +203,10 @@ class Stack:
         prefix = f"AQUIFER_{name.upper()}_"
         address = self.address(name, number)
         own = {f"{prefix}GRPC__LISTEN": address}
+        tls = None
+        if self.credentials:
+            own |= self.credentials.service_environment(name)
+            tls = self.credentials.grpc_client(None).tls
         if self.settings.otlp_endpoint:
             own[f"{prefix}TELEMETRY__OTLP_ENDPOINT"] = self.settings.otlp_endpoint
         return ProcessSpec(
@@ -190,7 +214,7 @@ class Stack:
             argv=(sys.executable, "-m", f"aquifer_{name}"),
             env={**own, **environment},
             cwd=self._root,
-            readiness=lambda: grpc_serving(address),
+            readiness=lambda: grpc_serving(address, tls=tls),
             depends_on=tuple(filter(self.runs, depends_on)),
             ports=(self._ports[name][number],),
             stop_grace_s=_STOP_GRACE_S,
@@ -233,13 +257,21 @@ class Stack:
         properties = self._root / f"broker-{broker_id}.properties"
         values = self._broker_properties(number)
         properties.write_text("".join(f"{key}={value}\n" for key, value in values.items()))
+        tls = (
+            ssl.create_default_context(cafile=self.credentials.ca_file)
+            if self.credentials
+            else None
+        )
+        listeners = filter(self.runs, ("broker", "broker-log", "broker-internal"))
         return ProcessSpec(
             name=f"broker-{broker_id}",
             argv=(sys.executable, "-m", "aquifer_broker", str(properties)),
             cwd=self._root,
-            readiness=lambda: kafka_serving(LOOPBACK, self._ports["broker"][number].number),
+            readiness=lambda: kafka_serving(
+                LOOPBACK, self._ports["broker"][number].number, tls=tls
+            ),
             depends_on=("metadata",),
-            ports=(self._ports["broker"][number], self._ports["broker-log"][number]),
+            ports=tuple(self._ports[name][number] for name in listeners),
             stop_grace_s=_STOP_GRACE_S,
         )
 
@@ -264,6 +296,10 @@ class Stack:
         }
         if self.settings.otlp_endpoint:
             properties["aquifer.telemetry.endpoint"] = self.settings.otlp_endpoint
+        if self.credentials:
+            properties |= self.credentials.broker_properties(
+                self.address("broker", number), self.address("broker-internal", number)
+            )
         return properties | dict(self.settings.broker)
 
 
@@ -275,6 +311,7 @@ def _ports(settings: StackSettings) -> dict[str, list[LoopbackPort]]:
         "broker-log": settings.brokers,
         "s3": _S3_PORT_COUNTS[settings.backends.store],
         "postgres": int(settings.backends.database is Database.EMBEDDED),
+        "broker-internal": settings.brokers if settings.secure else 0,
         "broker": settings.brokers,
     }
     if settings.stable_ports:

@@ -1,0 +1,1 @@
+"""Certificates, credentials and settings of a secure stack."""

@@ -1,0 +1,178 @@
+"""The generated files of a secure stack, and the settings that use them.
+
+Processes are identified by their certificates. Other gRPC callers share a certificate without a role
+and send a token.
+"""
+
+import json
+import secrets
+from collections.abc import Callable, Mapping
+from pathlib import Path
+from typing import Final
+
+from aquifer_core.errors import InvalidConfigurationError
+from aquifer_core.formats.properties import format_properties, parse_properties
+from aquifer_rpc.auth.identities import Role, token_digest
+from aquifer_rpc.settings import GrpcClientSettings, TlsClientSettings
+
+from aquifer_standalone.kept_text import kept_text, write_private
+from aquifer_standalone.security import certificates
+
+_FOLDER: Final = "security"
+_SERVERS: Final = ("storage", "metadata", "manager", "broker")
+_PROCESS_ROLES: Final = {"broker": Role.BROKER, "manager": Role.MANAGER, "storage": Role.MANAGER}
+_ADMIN: Final = "admin"
+_SASL: Final = {"security.protocol": "SASL_SSL", "sasl.mechanism": "SCRAM-SHA-512"}
+
+
+def is_secure(data_dir: Path) -> bool:
+    """Whether the folder has been started with `--secure`."""
+    return (data_dir / _FOLDER).is_dir()
+
+
+class Credentials:
+    """Creates missing files and keeps existing ones, so that edits survive a restart."""
+
+    def __init__(self, data_dir: Path) -> None:
+        self.folder = data_dir.resolve() / _FOLDER
+        self.folder.mkdir(mode=0o700, exist_ok=True)
+        self._ca = kept_text(self.folder / "ca.key", certificates.create_ca)
+        self.ca_file = self._file("ca.pem", lambda: certificates.without_key(self._ca))
+        self.identities_file = self._file("identities", self._identities)
+        self.users_file = self._file("users.properties", lambda: f"{_ADMIN}={_secret()}")
+        self.java_client_file = self.folder / "client.properties"
+        self.librdkafka_file = self.folder / "librdkafka.properties"
+        self.plugin_file = self.folder / "plugin.properties"
+
+    def pem_file(self, name: str) -> Path:
+        """The key and certificate with this common name."""
+        return self._file(
+            f"{name}.pem", lambda: certificates.issue(self._ca, name, server=name in _SERVERS)
+        )
+
+    def token_file(self, role: str) -> Path:
+        """The bearer token of a role."""
+        return self._file(f"{role}.token", _secret)
+
+    def password(self, user: str) -> str:
+        """The SASL password of a user in the users file."""
+        users = parse_properties(self.users_file.read_bytes(), str(self.users_file))
+        if user not in users:
+            raise InvalidConfigurationError(
+                f"{self.users_file} has no user {user}; add {user}=PASSWORD"
+            )
+        return users[user]
+
+    def grpc_client(self, role: str | None) -> GrpcClientSettings:
+        """Settings of a channel; without a role it can only check health."""
+        pem = self.pem_file("client")
+        return GrpcClientSettings(
+            tls=TlsClientSettings(ca_file=self.ca_file, certificate_file=pem, key_file=pem),
+            token_file=self.token_file(role) if role else None,
+        )
+
+    def client_properties(self, role: str) -> dict[str, str]:
+        """Properties of the Python client's plugins."""
+        return self._tls("client") | {"token.file": str(self.token_file(role))}
+
+    def cli_environment(self, role: str) -> dict[str, str]:
+        """Variables of the `aquifer` command."""
+        return {
+            "AQUIFER_ADMIN_TLS_CA": str(self.ca_file),
+            "AQUIFER_ADMIN_TLS_CERTIFICATE": str(self.pem_file("client")),
+            "AQUIFER_ADMIN_TLS_KEY": str(self.pem_file("client")),
+            "AQUIFER_ADMIN_TOKEN_FILE": str(self.token_file(role)),
+        }
+
+    def plugin_properties(self) -> dict[str, str]:
+        """Properties of an Apache Kafka broker with the plugin."""
+        own = self.client_properties(Role.BROKER)
+        return _prefixed("rsm.config.aquifer.", own) | _prefixed("rlmm.config.aquifer.", own)
+
+    def librdkafka(self) -> dict[str, str]:
+        """Security properties of a librdkafka client, as the super user."""
+        return _SASL | {
+            "sasl.username": _ADMIN,
+            "sasl.password": self.password(_ADMIN),
+            "ssl.ca.location": str(self.ca_file),
+        }
+
+    def write_client_files(self, bootstrap: str) -> None:
+        """Writes the configuration files of Kafka clients and of the plugin."""
+        servers = {"bootstrap.servers": bootstrap}
+        login = (
+            f'username="{_ADMIN}" password={json.dumps(self.password(_ADMIN), ensure_ascii=False)}'
+        )
+        java = _SASL | {
+            "sasl.jaas.config": f"org.apache.kafka.common.security.scram.ScramLoginModule required {login};",
+            "ssl.truststore.type": "PEM",
+            "ssl.truststore.location": str(self.ca_file),
+        }
+        write_private(self.java_client_file, format_properties(servers | java).decode())
+        write_private(self.plugin_file, format_properties(self.plugin_properties()).decode())
+        # librdkafka's tools do not read Java's escapes.
+        lines = (f"{key}={value}\n" for key, value in (servers | self.librdkafka()).items())
+        write_private(self.librdkafka_file, "".join(lines))
+
+    def service_environment(self, name: str) -> dict[str, str]:
+        """Variables of storage, metadata or manager."""
+        ca, pem = str(self.ca_file), str(self.pem_file(name))
+        pair = {"CERTIFICATE_FILE": pem, "KEY_FILE": pem}
+        own = _prefixed("GRPC__TLS__", pair | {"CLIENT_CA_FILE": ca})
+        own["GRPC__AUTH__IDENTITIES_FILE"] = str(self.identities_file)
+        if name == "storage":
+            own |= _prefixed("METADATA__CLIENT__TLS__", pair | {"CA_FILE": ca})
+        elif name == "manager":
+            own |= _prefixed("BROKER_CLIENT__TLS__", pair | {"CA_FILE": ca})
+            own["STORAGE__PROPERTIES"] = own["METADATA__PROPERTIES"] = json.dumps(self._tls(name))
+        return _prefixed(f"AQUIFER_{name.upper()}_", own)
+
+    def seaweedfs_environment(self) -> dict[str, str]:
+        """Keys without which the filer's and volume server's HTTP ports serve objects to any caller."""
+        kinds = ("SIGNING", "SIGNING_READ", "FILER_SIGNING", "FILER_SIGNING_READ")
+        return {f"WEED_JWT_{kind}_KEY": _secret() for kind in kinds}
+
+    def broker_properties(self, client_address: str, internal_address: str) -> dict[str, str]:
+        """Properties of a broker: SASL for clients, mutual TLS for other brokers."""
+        listeners = f"CLIENT://{client_address},INTERNAL://{internal_address}"
+        return _prefixed("aquifer.", self._tls("broker")) | {
+            "aquifer.auth.identities.file": str(self.identities_file),
+            "listeners": listeners,
+            "advertised.listeners": listeners,
+            "listener.security.protocol.map": "CLIENT:SASL_SSL,INTERNAL:SSL",
+            "inter.broker.listener.name": "INTERNAL",
+            "listener.name.internal.ssl.client.auth": "required",
+            "ssl.keystore.location": str(self.pem_file("broker")),
+            "ssl.truststore.location": str(self.ca_file),
+            "ssl.principal.mapping.rules": "RULE:^CN=([^,]+)$/$1/,DEFAULT",
+            "sasl.enabled.mechanisms": "SCRAM-SHA-512,SCRAM-SHA-256,PLAIN",
+            "aquifer.sasl.users.file": str(self.users_file),
+            "authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
+            "super.users": f"User:broker;User:manager;User:{_ADMIN}",
+        }
+
+    def _tls(self, name: str) -> dict[str, str]:
+        pem = str(self.pem_file(name))
+        return {"tls.ca.file": str(self.ca_file), "tls.certificate.file": pem, "tls.key.file": pem}
+
+    def _identities(self) -> str:
+        lines = ["# NAME ROLE CREDENTIAL; changes apply without a restart. See docs/security.md."]
+        lines += [f"{name} {role} cert:{name}" for name, role in _PROCESS_ROLES.items()]
+        for role in Role:
+            digest = token_digest(self.token_file(role).read_text().strip())
+            lines.append(f"{role}-token {role} sha256:{digest}")
+        return "\n".join(lines)
+
+    def _file(self, name: str, make: Callable[[], str]) -> Path:
+        file = self.folder / name
+        if not file.exists():
+            kept_text(file, lambda: make().rstrip() + "\n")
+        return file
+
+
+def _secret() -> str:
+    return secrets.token_hex(32)
+
+
+def _prefixed(prefix: str, values: Mapping[str, str]) -> dict[str, str]:
+    return {prefix + key: value for key, value in values.items()}
