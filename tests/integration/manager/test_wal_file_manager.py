@@ -212,6 +212,59 @@ async def test_w2_a_diskless_topic_refuses_an_unclean_election(world, cluster_st
         await cluster_stub.ElectLeaders(request)
 
 
+def _ignore_leader_epoch(report, *, floor, **_):
+    return min(floor, report.floor)
+
+
+@pytest.mark.parametrize(
+    ("test", "target", "mutant"),
+    [
+        (
+            test_w2_an_election_carries_the_floor_even_after_a_rollback,
+            "cluster.watch.replace",
+            lambda update, **values: replace(update, **values) if update.is_snapshot else update,
+        ),
+        (
+            test_w2_a_diskless_topic_refuses_an_unclean_election,
+            "cluster.rows.may_have_placeholders",
+            lambda _: False,
+        ),
+        (
+            test_w5_a_deposed_leader_releases_nothing,
+            "wal.catalog.validated_floor",
+            _ignore_leader_epoch,
+        ),
+        (
+            lambda world, _: test_w5_a_report_releases_nothing_above_its_floor_or_the_clusters(
+                world
+            ),
+            "wal.catalog.validated_floor",
+            lambda _, floor, **__: floor,
+        ),
+    ],
+    ids=["W2-watch", "W2-unclean", "W5-leader-epoch", "W5-floor"],
+)
+async def test_switching_a_rule_off_fails_its_test(
+    world, cluster_stub, monkeypatch, *, test, target, mutant
+):
+    monkeypatch.setattr(f"aquifer_metadata.adapters.postgres.{target}", mutant)
+    with pytest.raises((AssertionError, pytest.fail.Exception)):
+        await test(world, cluster_stub)
+
+
+async def test_new_and_added_diskless_partitions_of_a_leader_share_followers(cluster_stub):
+    """DL-7."""
+    for broker_id, zone in enumerate("aabbcc"):
+        await register(cluster_stub, broker_id, rack=zone)
+    await create(cluster_stub, "orders", num_partitions=25, replication_factor=3, configs=DISKLESS)
+    await cluster_stub.CreatePartitions(
+        pb.CreatePartitionsRequest(topics=[{"name": "orders", "total_count": 60}])
+    )
+    (topic,) = (await snapshot(cluster_stub)).snapshot.topics
+    assert len(topic.partitions) == 60
+    assert len({(each.leader, frozenset(each.replicas)) for each in topic.partitions}) == 6
+
+
 async def test_an_idle_cluster_raises_its_floor(world, metadata_database):
     await world.sql("UPDATE cluster SET wal_floor = -1, wal_epoch = 0")
     async with ChangeSignal(metadata_database) as signal:

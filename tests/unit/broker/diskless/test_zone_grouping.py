@@ -1,31 +1,50 @@
-"""Zone routing with several brokers per zone (DL-7)."""
+"""Placement and zone routing with several brokers per zone (DL-7)."""
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from itertools import product
+from statistics import mean
 
+import pytest
 from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.diskless.zones import zone_leader
-from aquifer_core.cluster import BrokerInfo, ClusterUpdate, Endpoint, PartitionInfo
+from aquifer_core.cluster import BrokerInfo, ClusterUpdate, Endpoint
+from aquifer_metadata.domain.leadership import created
+from aquifer_metadata.domain.placement import spread
 
 
-def test_partitions_of_one_leader_share_an_uploader_when_their_replicas_allow_it():
+def place(zones, factor):
+    """Returns a view with one broker per letter, and the partitions of a diskless topic."""
     endpoints = (Endpoint(listener="CLIENT", host="127.0.0.1", port=9092),)
     brokers = tuple(
         BrokerInfo(broker_id=number, incarnation="", rack=zone, endpoints=endpoints, alive=True)
-        for number, zone in enumerate("aabbcc")
+        for number, zone in enumerate(zones)
     )
     view = ClusterView()
     view.apply(ClusterUpdate(version=1, is_snapshot=True, brokers=brokers))
-    uploaders = defaultdict(set)
-    for number, (leader, local) in enumerate(product(range(2, 6), [(0, 1), (1, 0)] * 4)):
-        isr = (leader, *local)
-        partition = PartitionInfo(
-            partition=number,
-            replicas=isr,
-            isr=isr,
-            leader=leader,
-            leader_epoch=0,
-            partition_epoch=0,
-        )
-        uploaders[leader].add(zone_leader(view, partition, "a", "CLIENT"))
-    assert all(each in ({0}, {1}) for each in uploaders.values())
+    placed = spread(
+        brokers,
+        first_partition=0,
+        count=12 * len(zones),
+        replication_factor=factor,
+        start=5,
+        fixed_followers=True,
+    )
+    return view, [created(*each, set(view.brokers)) for each in placed.items()]
+
+
+@pytest.mark.parametrize("factor", [1, 2, 3, 4])
+@pytest.mark.parametrize("zones", ["aabb", "aabbcc", "abc" * 5, "aaaabbc"])
+def test_an_uploader_commits_to_one_leader_per_zone_on_average(zones, factor):
+    view, partitions = place(zones, factor)
+    leaders = defaultdict(set)
+    for partition, zone in product(partitions, set(zones)):
+        uploader = zone_leader(view, partition, zone, "CLIENT")
+        assert zones[uploader] == zone or factor < len(set(zones))
+        leaders[uploader].add(partition.leader)
+    assert mean(map(len, leaders.values())) <= len(set(zones))
+
+
+def test_replicas_are_balanced_and_followers_share_a_failed_leaders_partitions():
+    _, partitions = place("abc" * 3, 3)
+    assert set(Counter(broker for each in partitions for broker in each.replicas).values()) == {36}
+    assert set(Counter(each.replicas[:2] for each in partitions).values()) == {6}

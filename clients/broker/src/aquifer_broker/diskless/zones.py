@@ -26,8 +26,8 @@ def zone_of(client_id: str | None) -> str | None:
 def zone_leader(view: ClusterView, partition: PartitionInfo, zone: str, listener: str) -> int:
     """The broker to present as leader: an in-sync replica in the zone, else the real leader.
 
-    Rendezvous hashing keeps the choice stable and sends the partitions of one leader to one broker,
-    whose files then need few commit requests.
+    Rendezvous hashing keeps the choice stable. Diskless partitions of one leader have the same
+    followers, so they go to one broker per zone, whose files then need few commit requests.
     """
     candidates = [
         broker_id

@@ -53,6 +53,7 @@ def spread(
     count: int,
     replication_factor: int,
     start: int,
+    fixed_followers: bool = False,
 ) -> dict[int, tuple[int, ...]]:
     """Assign replicas of `count` partitions: leaders round-robin, followers shifted each round.
 
@@ -62,6 +63,8 @@ def spread(
         brokers: the live ones.
         first_partition: number of the first partition.
         start: where in the ring of brokers to begin, so that topics do not all begin with the same broker.
+        fixed_followers: gives all partitions of a leader the same followers. A broker then hosts the
+            partitions of few leaders, so its WAL files need few commit requests.
 
     Raises:
         InvalidRequestError: fewer brokers than replicas (INVALID_REPLICATION_FACTOR).
@@ -73,10 +76,9 @@ def spread(
         )
     ring = _rack_alternated(brokers)
     size = len(ring)
+    choose = _fixed_replicas if fixed_followers else _replicas
     return {
-        partition: _replicas(
-            ring, start + partition, (start + partition) // size, replication_factor
-        )
+        partition: choose(ring, start + partition, (start + partition) // size, replication_factor)
         for partition in range(first_partition, first_partition + count)
     }
 
@@ -137,6 +139,15 @@ def _replicas(ring: Sequence[BrokerInfo], leader: int, round_: int, factor: int)
         chosen.append(follower)
         per_rack[follower.rack] += 1
     return tuple(broker.broker_id for broker in chosen)
+
+
+def _fixed_replicas(
+    ring: Sequence[BrokerInfo], leader: int, round_: int, factor: int
+) -> tuple[int, ...]:
+    """Only the followers' order varies, so that they share the partitions of a failed leader."""
+    first, *followers = _replicas(ring, leader, 0, factor)
+    shift = round_ % max(1, len(followers))
+    return (first, *followers[shift:], *followers[:shift])
 
 
 def _rack_alternated(brokers: Sequence[BrokerInfo]) -> list[BrokerInfo]:

@@ -4,6 +4,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 
 from aquifer_core.cluster import NewPartitions, NewTopic, PartitionInfo, TopicInfo
+from aquifer_core.config.topic import DISKLESS_ENABLE, is_true
 from aquifer_core.errors import ErrorReason, InvalidRequestError
 from sqlalchemy import func, select
 from sqlalchemy.ext.asyncio import AsyncConnection
@@ -85,6 +86,7 @@ class PartitionFactory:
         factor = new.replication_factor
         return await self._spread(
             connection,
+            new.configs,
             first_partition=0,
             count=count,
             factor=self._defaults.replication_factor if factor == -1 else factor,
@@ -103,7 +105,7 @@ class PartitionFactory:
         if not new.assignments:
             factor = found.partitions[0].replication_factor
             return await self._spread(
-                connection, first_partition=present, count=count, factor=factor
+                connection, found.configs, first_partition=present, count=count, factor=factor
             )
         if len(new.assignments) != count:
             raise self._partitions_refused(new.name, "the count contradicts the assignments")
@@ -117,7 +119,13 @@ class PartitionFactory:
         return new.assignments
 
     async def _spread(
-        self, connection: AsyncConnection, *, first_partition: int, count: int, factor: int
+        self,
+        connection: AsyncConnection,
+        configs: Mapping[str, str],
+        *,
+        first_partition: int,
+        count: int,
+        factor: int,
     ) -> dict[int, tuple[int, ...]]:
         placement.check_replica_count(factor, self._defaults.max_replication_factor)
         brokers = await load_brokers(connection)
@@ -128,6 +136,7 @@ class PartitionFactory:
             count=count,
             replication_factor=factor,
             start=(present or 0) - first_partition,
+            fixed_followers=is_true(configs, DISKLESS_ENABLE),
         )
 
     @staticmethod
