@@ -147,7 +147,7 @@ def _is_ready(partition: Partition, commit: Commit) -> bool:
         return True
     if commit.placeholder.producer_id >= 0:
         return not log.has_sequence_gap(commit.placeholder)
-    return commit.predecessor is None or log.find(commit.predecessor) is not None
+    return commit.predecessor is None or log.has_placeholder(commit.predecessor)
 
 
 def _check_history(partition: Partition, commit: Commit) -> None:

@@ -20,7 +20,7 @@ from aquifer_broker.handlers.produce_diskless import DisklessWrites
 from aquifer_broker.handlers.services import INTERNAL_TOPICS, BrokerServices, topic_key
 from aquifer_broker.log.append.client_batch import validate_client_batch_async
 from aquifer_broker.log.values import AppendInfo
-from aquifer_broker.protocol.client import Deferred
+from aquifer_broker.protocol.client import DEFAULT_WEIGHT, Deferred
 from aquifer_broker.protocol.dispatch import Answer, Call
 from aquifer_broker.protocol.entities import millis
 from aquifer_broker.protocol.traffic_metrics import produced
@@ -69,7 +69,11 @@ class ProduceHandler:
             return None
         response = {"responses": topics}
         if commits or stored is not None:
-            return Deferred(partial(_when_committed, commits, stored, response))
+            # librdkafka sends one batch per request, and a connection must be able to fill a WAL file.
+            entries = sum(len(each.partition_data) or 1 for each in body.topic_data)
+            return Deferred(
+                partial(_when_committed, commits, stored, response), min(entries, DEFAULT_WEIGHT)
+            )
         return response
 
     async def _append(

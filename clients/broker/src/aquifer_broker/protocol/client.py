@@ -2,10 +2,14 @@
 
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
-from typing import Generic, TypeVar
+from typing import Final, Generic, TypeVar
 
 T = TypeVar("T")
 U = TypeVar("U")
+
+MAX_PENDING_WEIGHT: Final = 4096
+"""A connection starts no request while its unsent responses weigh this much."""
+DEFAULT_WEIGHT: Final = 64
 
 
 class Client:
@@ -64,9 +68,11 @@ class Deferred(Generic[T]):
     """The result of a request whose ordered part is done, so that the connection's next request of the same API may start.
 
     `complete` is awaited once all earlier responses are sent. It must only wait for work that is already running, and have a deadline.
+    A small response may have a lower `weight`, at least 1, so that more requests can be in flight.
     """
 
     complete: Callable[[], Awaitable[T]]
+    weight: int = DEFAULT_WEIGHT
 
     def then(self, convert: Callable[[T], U]) -> "Deferred[U]":
         """The same wait, with its result converted."""
@@ -74,7 +80,7 @@ class Deferred(Generic[T]):
         async def converted() -> U:
             return convert(await self.complete())
 
-        return Deferred(converted)
+        return Deferred(converted, self.weight)
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,7 +11,13 @@ import structlog
 from aquifer_core.errors import AquiferError
 from aquifer_core.limits import WeightedSemaphore
 
-from aquifer_broker.protocol.client import Client, Deferred, Reply
+from aquifer_broker.protocol.client import (
+    DEFAULT_WEIGHT,
+    MAX_PENDING_WEIGHT,
+    Client,
+    Deferred,
+    Reply,
+)
 from aquifer_broker.protocol.connection import ConnectionState
 from aquifer_broker.protocol.framing import FrameTooLargeError
 from aquifer_broker.protocol.traffic_metrics import connections_changed
@@ -21,7 +27,6 @@ logger = structlog.get_logger(__name__)
 
 _WRITE_HIGH_WATER_BYTES: Final = 1024 * 1024
 _LARGE_REPLY_BYTES: Final = 256 * 1024
-_MAX_PENDING_REPLIES: Final = 64
 _STALL_S: Final = 30.0
 """Timeout for a partial request while others wait for its memory. Live clients retransmit much sooner."""
 _SLICE_BYTES: Final = 1024 * 1024 + 64 * 1024
@@ -52,6 +57,7 @@ class _KafkaConnection(asyncio.BufferedProtocol):
         self._paused = False
         self._dispatching = False
         self._pending: deque[Reply | Deferred[Reply]] = deque()
+        self._pending_weight = 0
         self._pending_api = b""
         self._pending_sent = asyncio.Event()
         self._sender: asyncio.Task[None] | None = None
@@ -160,7 +166,7 @@ class _KafkaConnection(asyncio.BufferedProtocol):
             if self._pending:
                 # A request of another API sees the completed effect of those before it, as in Kafka.
                 await self._wait_for_pending(
-                    _MAX_PENDING_REPLIES - 1 if api == self._pending_api else 0
+                    MAX_PENDING_WEIGHT - 1 if api == self._pending_api else 0
                 )
             reply = await self._server.dispatch(frame, self._client)
             del frame
@@ -170,14 +176,15 @@ class _KafkaConnection(asyncio.BufferedProtocol):
                 if not self._pending:
                     self._sender = asyncio.create_task(self._send_pending())
                 self._pending.append(reply)
+                self._pending_weight += _weight(reply)
                 self._pending_api = api
         finally:
             self._dispatching = False
             self._touch()
             self._state.done(frame_bytes)
 
-    async def _wait_for_pending(self, at_most: int) -> None:
-        while len(self._pending) > at_most:
+    async def _wait_for_pending(self, max_weight: int) -> None:
+        while self._pending_weight > max_weight:
             self._pending_sent.clear()
             await self._pending_sent.wait()
 
@@ -190,7 +197,7 @@ class _KafkaConnection(asyncio.BufferedProtocol):
                 logger.exception("request_failed", client=self._client.host)
                 self._client.leave()
                 self._transport.abort()
-            self._pending.popleft()
+            self._pending_weight -= _weight(self._pending.popleft())
             self._pending_sent.set()
             self._touch()
 
@@ -227,6 +234,10 @@ class _KafkaConnection(asyncio.BufferedProtocol):
             self._touch()
             self._paused = False
             self._transport.resume_reading()
+
+
+def _weight(reply: Reply | Deferred[Reply]) -> int:
+    return reply.weight if isinstance(reply, Deferred) else DEFAULT_WEIGHT
 
 
 class KafkaServer:

@@ -96,6 +96,11 @@ class DisklessLog:
         with self._guard:
             return find_commit(self._state, stored)
 
+    def has_placeholder(self, stored: Coordinates) -> bool:
+        """Whether a batch was appended. Needs no disk read for an uploader's latest batch."""
+        with self._guard:
+            return any(stored in each for each in reversed(self._state.segments.diskless.values()))
+
     def knows_producer(self, producer_id: int) -> bool:
         """Whether the log can check the producer's sequences."""
         return self._state.producers.get(producer_id) is not None

@@ -17,10 +17,11 @@ logger = structlog.get_logger(__name__)
 
 # Far larger than a placeholder or control batch.
 _WINDOW_BYTES: Final = 4096
+_DIGEST_BYTES: Final = 4
 
 
 class DisklessSegment:
-    """Summarizes a segment in 40 bytes per batch. Batches are numbered from 0.
+    """Summarizes a segment in 44 bytes per batch. Batches are numbered from 0.
 
     It only grows; truncation replaces it, which also invalidates what is cached for it.
 
@@ -41,6 +42,7 @@ class DisklessSegment:
         self.files: list[WalFileId | None] = []
         self.newest_epoch = -1
         self._positions = array("q", [0])
+        self._digests = bytearray()
         self._latest_by_writer: dict[int, Coordinates] = {}
 
     @classmethod
@@ -86,14 +88,15 @@ class DisklessSegment:
 
     def add(self, batch: RecordBatch, appended: AppendedBatch) -> None:
         """Records the next batch of the file."""
-        file, size_bytes = None, batch.size_bytes
+        file, size_bytes, digest = None, batch.size_bytes, bytes(_DIGEST_BYTES)
         if not batch.is_control:
             stored = coordinates_of(batch)
-            file, size_bytes = stored.file, stored.size_bytes
+            file, size_bytes, digest = stored.file, stored.size_bytes, _digest(stored)
             self.newest_epoch = max(self.newest_epoch, file.epoch)
             latest = self._latest_by_writer
             latest[file.broker_id] = max(stored, latest.get(file.broker_id, stored))
         self.files.append(file)
+        self._digests += digest
         self.offsets.append(appended.last_offset + 1)
         self.max_timestamps.append(appended.max_timestamp_ms)
         self.logical_positions.append(self.logical_positions[-1] + size_bytes)
@@ -126,14 +129,25 @@ class DisklessSegment:
             validate_crc(batch)
         return found
 
+    def __contains__(self, wanted: Coordinates) -> bool:
+        is_latest = self._latest_by_writer.get(wanted.file.broker_id) == wanted
+        return is_latest or self.find(wanted) is not None
+
     def find(self, wanted: Coordinates) -> RecordBatch | None:
         """The placeholder with these coordinates. Takes constant time for a commit that arrives in order."""
         latest = self._latest_by_writer.get(wanted.file.broker_id)
         if latest is None or wanted > latest:
             return None
-        for number in reversed(range(len(self.files))):
+        digest, end = _digest(wanted), len(self._digests)
+        while (start := self._digests.rfind(digest, 0, end)) >= 0:
+            # A match may be a collision or straddle two digests.
+            number, end = start // _DIGEST_BYTES, start + _DIGEST_BYTES - 1
             if self.files[number] == wanted.file:
                 (batch,) = self.read(range(number, number + 1))
                 if coordinates_of(batch) == wanted:
                     return batch
         return None
+
+
+def _digest(stored: Coordinates) -> bytes:
+    return (hash(stored) & 0xFFFF_FFFF).to_bytes(_DIGEST_BYTES)
