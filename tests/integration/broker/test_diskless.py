@@ -33,20 +33,28 @@ OK = ErrorCode.none
 
 
 @pytest.fixture
-async def cluster(tmp_path):
+async def cluster(tmp_path, request):
     async with DisklessBrokers(tmp_path) as brokers:
-        await brokers.open()
+        await brokers.open(getattr(request, "param", 3))
         yield brokers
 
 
-async def alter(topic, key, value):
-    """None deletes the key."""
-    change = {"name": key, "config_operation": int(value is None), "value": value}
-    resource = {"resource_type": 2, "resource_name": topic.name, "configs": [change]}
-    response = await topic.wire.ask(
-        ApiKey.INCREMENTAL_ALTER_CONFIGS, 1, {"resources": [resource], "validate_only": False}
-    )
-    return response.responses[0].error_code
+def with_brokers(count):
+    return pytest.mark.parametrize("cluster", [count], indirect=True)
+
+
+@pytest.fixture
+def store_responds(cluster, monkeypatch):
+    """Uploads of broker 1 wait for this event."""
+    store, event = cluster.nodes[1].services.wal._store, asyncio.Event()
+
+    async def held_put(*args, put=store.put):
+        await event.wait()
+        await put(*args)
+
+    monkeypatch.setattr(store, "put", held_put)
+    monkeypatch.setattr("aquifer_broker.diskless.writer._PUT_TIMEOUT_S", 120)
+    return event
 
 
 async def consume(cluster, count, **settings):
@@ -77,8 +85,8 @@ async def test_stock_client_reads_from_wal_files_then_from_tiered_segments(clust
     assert await consume(cluster, 300, client_rack="z3") == values
     for node_id in "23":
         assert list((cluster.root / node_id / "diskless.cache").rglob("*.log"))
-    await alter(topic, "segment.ms", "1")
-    await alter(topic, "local.retention.bytes", "0")
+    await cluster.alter("segment.ms", "1")
+    await cluster.alter("local.retention.bytes", "0")
     await cluster.fence()
     await eventually(lambda: not cluster.log_bytes(1) and not cluster.log_bytes(2))
     assert await consume(cluster, 300, client_id="diskless_az=z2") == values
@@ -121,6 +129,7 @@ async def test_any_broker_takes_a_mixed_request_and_an_invalid_batch_fails_alone
     assert [each.base_offset for each in iter_batches(fetched.records)] == [0, 1, 2]
 
 
+@with_brokers(2)
 async def test_replica_in_the_zone_stands_in_for_the_leader(cluster):
     """DL-34, DL-36, DL-51."""
     await cluster.create(1, 2, diskless_enable="true", message_timestamp_type="LogAppendTime")
@@ -146,7 +155,7 @@ async def test_replica_in_the_zone_stands_in_for_the_leader(cluster):
 
 async def test_stock_clients_follow_switches_both_ways_within_one_leader_epoch(cluster):
     """DL-50."""
-    topic = await cluster.create(1, 2, 3)
+    await cluster.create(1, 2, 3)
     address, values = bootstrap(cluster.nodes[1]), []
     producer = confluent_kafka.Producer(
         {
@@ -180,7 +189,7 @@ async def test_stock_clients_follow_switches_both_ways_within_one_leader_epoch(c
 
     reading = asyncio.create_task(in_thread(read_to_end))
     for setting in ("false", "true", "false", "true", None):
-        assert await alter(topic, "diskless.enable", setting) is OK
+        assert await cluster.alter("diskless.enable", setting) is OK
         await eventually(partial(send_and_check, setting == "true"))
     producer.produce("t", b"end")
     assert await in_thread(producer.flush, 60) == 0
@@ -188,29 +197,40 @@ async def test_stock_clients_follow_switches_both_ways_within_one_leader_epoch(c
     assert cluster.partition(1).leader_epoch == 0
     for path in cluster.log(2).directory.glob("*.log"):
         assert len(set(map(is_placeholder, iter_batches(path.read_bytes())))) == 1
-    assert await alter(topic, "remote.log.copy.disable", "true") is ErrorCode.invalid_config
+    assert await cluster.alter("remote.log.copy.disable", "true") is ErrorCode.invalid_config
 
 
-async def test_classic_batch_waits_for_the_connections_diskless_batches(cluster, monkeypatch):
+@with_brokers(1)
+async def test_a_connection_has_many_small_requests_in_flight_up_to_a_limit(
+    cluster, store_responds, monkeypatch
+):
+    monkeypatch.setattr("aquifer_broker.protocol.server.MAX_PENDING_WEIGHT", 150)
+    topic = await cluster.create(1, diskless_enable="true")
+    buffer = cluster.nodes[1].services.wal.buffer
+    await send_produce(topic, client_batch())
+    per_batch = await eventually(lambda: buffer.used)
+    for _ in range(199):
+        await send_produce(topic, client_batch())
+    await eventually(lambda: buffer.used == 150 * per_batch)
+    store_responds.set()
+    assert [await receive_produce(topic) for _ in range(200)] == [(OK, n) for n in range(200)]
+
+
+@with_brokers(1)
+async def test_classic_batch_waits_for_the_connections_diskless_batches(cluster, store_responds):
     """DL-50."""
     topic = await cluster.create(1, diskless_enable="true")
-    writer, proceed = cluster.nodes[1].services.wal, asyncio.Event()
-
-    async def held_put(*args, put=writer._store.put):
-        await proceed.wait()
-        await put(*args)
-
-    monkeypatch.setattr(writer._store, "put", held_put)
     await send_produce(topic, client_batch())
-    await eventually(lambda: writer.buffer.used)
+    await eventually(lambda: cluster.nodes[1].services.wal.buffer.used)
     admin = await cluster.connect(1)
-    await alter(admin, "diskless.enable", "false")
+    await cluster.alter("diskless.enable", "false")
     await send_produce(topic, client_batch())
     assert await produce(admin, client_batch()) == (OK, 0)
-    proceed.set()
+    store_responds.set()
     assert [await receive_produce(topic) for _ in range(2)] == [(OK, 1), (OK, 2)]
 
 
+@with_brokers(1)
 async def test_delete_records_retention_and_deletion_release_files_and_cache(cluster):
     """DL-39, DL-41."""
     topic = await cluster.create(1, diskless_enable="true", segment_bytes="25000")
@@ -223,13 +243,14 @@ async def test_delete_records_retention_and_deletion_release_files_and_cache(clu
     for _ in range(5):
         await produce(topic, client_batch(2, value=bytes(5000)))
     await eventually(lambda: log.diskless.released_offset == 12)
-    await alter(topic, "retention.bytes", "25000")
+    await cluster.alter("retention.bytes", "25000")
     await eventually(lambda: log.log_start_offset == 8)
-    assert list(cache.iterdir())
+    await eventually(lambda: list(cache.iterdir()))
     await cluster.metadata.delete_topics(["t"])
     await eventually(lambda: not list(cache.iterdir()))
 
 
+@with_brokers(2)
 async def test_one_trace_covers_produce_put_commit_and_replication(cluster, monkeypatch):
     exporter, provider = InMemorySpanExporter(), TracerProvider()
     provider.add_span_processor(SimpleSpanProcessor(exporter))
@@ -251,12 +272,14 @@ async def test_one_trace_covers_produce_put_commit_and_replication(cluster, monk
     )
 
 
+@with_brokers(1)
 async def test_kafka_dump_log_accepts_a_materialised_segment(kafka_installation, cluster):
     """DL-33."""
     topic = await cluster.create(1, diskless_enable="true")
     for value in (b"first", b"second"):
         await produce(topic, client_batch(2, value=value))
-    await topic.fetch(2, min_bytes=1, max_wait_ms=50_000)
+    for offset in (0, 2):
+        await topic.fetch(offset, min_bytes=1, max_wait_ms=50_000)
     files = ",".join(map(str, (cluster.root / "1" / "diskless.cache").rglob("*.log")))
     package = "kafka.tools" if kafka_installation.release < (4, 3) else "org.apache.kafka.tools"
     command = kafka_installation.argv(

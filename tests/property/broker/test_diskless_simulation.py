@@ -13,7 +13,13 @@ from aquifer_broker.peers.messages import RequestKind
 from aquifer_core.errors import CorruptDataError, CorruptRecordError, UnavailableError
 from aquifer_core.formats.record_batch import RecordBatch
 from fixtures.broker_logs import NOW_MS, client_batch, end_marker
-from fixtures.diskless_simulation import STORE, now_s, simulate_diskless
+from fixtures.diskless_simulation import (
+    STORE,
+    alternate_brokers,
+    now_s,
+    numbered,
+    simulate_diskless,
+)
 from fixtures.replication_simulation import METADATA
 from kio.schema.errors import ErrorCode
 
@@ -29,10 +35,6 @@ def simulated(test):
     run.__signature__ = inspect.Signature([first.replace(name="tmp_path"), *others])
     del run.__wrapped__
     return run
-
-
-def numbered(number):
-    return client_batch(value=b"%d" % number, producer_id=7, epoch=0, sequence=number)
 
 
 async def offsets(results):
@@ -124,12 +126,23 @@ async def test_stalled_store_bounds_the_buffer_and_acknowledges_nothing(cluster)
 @simulated
 async def test_producer_alternating_brokers_is_never_rejected(cluster):
     """DL-1, DL-14."""
+    await alternate_brokers(cluster, 200)
+
+
+@pytest.mark.parametrize("digests_collide", [False, True])
+@simulated
+async def test_every_resend_of_a_file_finds_its_own_placeholder(
+    cluster, monkeypatch, digests_collide
+):
+    """DL-15."""
+    if digests_collide:
+        monkeypatch.setattr("aquifer_broker.log.diskless.segment._digest", lambda _: bytes(4))
     await cluster.open()
-    for start in range(0, 200, 5):
-        numbers = list(range(start, start + 5))
-        assert (
-            await offsets([await cluster.send(1 + n % 3, numbered(n)) for n in numbers]) == numbers
-        )
+    cluster.dropped.add(RequestKind.COMMIT_RESULTS)
+    sent = [await cluster.send(3, client_batch()) for _ in range(20)]
+    await asyncio.sleep(1)
+    cluster.dropped.clear()
+    assert await offsets(sent) == list(range(20))
 
 
 @simulated
@@ -261,6 +274,23 @@ async def test_new_leader_tiers_the_rest_of_a_partly_released_segment(cluster):
     assert cluster.log(2).segment_count == 1
     await cluster.drain()
     assert await cluster.values(3) == [b"0", b"1"]
+
+
+@simulated
+async def test_file_age_is_bounded_despite_an_idle_partition(cluster):
+    """DL-38. The bound is the roll interval, a second each for the roll and release checks, and two cycles."""
+    await cluster.open(2, diskless_segment_ms="5000")
+    await cluster.send(3, client_batch(), 1)
+    created_s = {}
+    for _ in range(30):
+        cycle = asyncio.create_task(asyncio.sleep(1))
+        await cluster.write(3, client_batch())
+        await cluster.tier()
+        await cluster.collect()
+        for file in cluster.store.files:
+            assert now_s() - created_s.setdefault(file, now_s()) <= 5 + 2 + 2
+        await cycle
+    assert len(created_s) >= 29
 
 
 @simulated
