@@ -28,7 +28,7 @@ x-broker: &broker
   healthcheck:
     <<: *health
     test: [CMD, python, -m, aquifer_rpc.health_check, "127.0.0.1:7400"]
-  # The manager and the store may come later: nothing hot waits for them.
+  # The manager and the store may start later: local traffic does not wait for them.
   depends_on:
     metadata:
       condition: service_healthy
@@ -234,7 +234,7 @@ services:
     image: aquifer/otel-collector:0.139.0
     mem_limit: 512m
     build:
-      # The collector's own image has no program that could ask for its health.
+      # The collector's own image has no program for a health check.
       dockerfile_inline: |
         FROM otel/opentelemetry-collector-contrib:0.139.0 AS collector
         FROM busybox:1.37.0

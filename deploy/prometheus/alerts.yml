@@ -51,7 +51,7 @@ groups:
         annotations:
           summary: "the object store refuses every {{ $labels.aquifer_operation }}"
       - alert: AquiferInternalErrors
-        # The first error begins a series at one, and that is no increase.
+        # The first error creates the series at 1, which increase() does not see.
         expr: >-
           sum by (service_name, rpc_method)
           (increase(aquifer_rpc_server_duration_seconds_count{aquifer_rpc_code=~"INTERNAL|DATA_LOSS"}[10m])) > 0

@@ -1,4 +1,4 @@
-"""What gRPC takes by itself for streams such as those of reads: the same message again and again, with no work behind it.
+"""Baseline cost of gRPC streaming: one message sent repeatedly, with no other work.
 
 python -m bench.bare_stream ADDRESS     serves until it is terminated
 """

@@ -74,7 +74,7 @@ def produce(bootstrap: str, topic: str, partitions: int, total_bytes: int) -> fl
 def consume(bootstrap: str, topic: str, until: Mapping[int, int]) -> float:
     """Consumes every partition from offset 0 up to an offset and returns MB/s of values.
 
-    What the client does with a record is left out: it is handed over, in batches, and dropped.
+    Records are received in batches and dropped, to exclude client processing.
     """
     consumer = Consumer(
         {

@@ -25,10 +25,10 @@ _ASK_S: Final = 60.0
 
 
 class LoopWatch:
-    """Wakes every 2 ms and looks at one pass of the loop.
+    """Samples one event loop iteration every 2 ms.
 
-    The processor time of a pass is what the broker's own work holds up everybody else for; how late a wake-up is also contains waiting
-    for a processor, which other processes may have.
+    An iteration's CPU time measures the broker's own work; the wake-up delay also includes waiting
+    for a CPU.
     """
 
     def __init__(self, file: Path) -> None:
@@ -68,7 +68,7 @@ class WatchedStack(Stack):
     """The suite with watched brokers."""
 
     async def seen(self) -> Mapping[str, Sequence[float]]:
-        """What the first broker saw since the last time: `pass_cpu_ms` and `late_ms`."""
+        """The first broker's samples since the last call: `pass_cpu_ms` and `late_ms`."""
         file = self._seen_file(0)
         file.unlink(missing_ok=True)
         self.supervisor.child("broker-1").signal(signal.SIGUSR1)

@@ -23,7 +23,7 @@ AnyStack = TypeVar("AnyStack", bound=Stack)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Sizes:
-    """How much is measured.
+    """Sizes of the benchmark.
 
     Attributes:
         topic_bytes: of each of these topics.
@@ -100,7 +100,7 @@ async def outages(sizes: Sizes) -> Mapping[str, float]:
 
 
 def parts(sizes: Sizes) -> Mapping[str, Callable[[], Awaitable[Mapping[str, float]]]]:
-    """What can be measured by itself, each on a suite of one broker of its own."""
+    """Independent benchmarks, each on its own single-broker suite."""
     return {
         **{f"cold_{count}p": partial(cold, sizes, count) for count in (1, 8, 64)},
         "latency": partial(latency, sizes),

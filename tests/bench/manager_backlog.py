@@ -1,4 +1,4 @@
-"""How fast a manager gets through a backlog of rolled segments, over uploading the same files one after the other."""
+"""Throughput of a manager on a backlog, relative to uploading the same files sequentially."""
 
 import asyncio
 import time

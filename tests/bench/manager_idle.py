@@ -1,4 +1,4 @@
-"""What a manager costs that has many partitions and nothing to do."""
+"""Cost of an idle manager with many partitions."""
 
 import asyncio
 import time

@@ -1,4 +1,4 @@
-"""How long single things take: the first byte of a cold read, an offset by time, and producing beside cold readers."""
+"""Latencies: the first byte of a cold read, an offset by time, and producing beside cold readers."""
 
 import asyncio
 import random

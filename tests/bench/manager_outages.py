@@ -1,4 +1,4 @@
-"""What clients notice while something below the brokers does not answer, over what they notice without, taking turns."""
+"""Client performance during a dependency's outage, relative to alternating runs without one."""
 
 import asyncio
 import statistics

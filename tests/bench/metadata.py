@@ -1,4 +1,4 @@
-"""The metadata service alone: look-ups, writes, readiness and retention over tables of up to ten million segments.
+"""The metadata service alone: lookups, writes, readiness and retention over tables of up to ten million segments.
 
 AQUIFER_BENCH_SEGMENTS takes the place of the ten million where time is short; they are loaded once and kept in build/bench-cache.
 """
@@ -55,9 +55,9 @@ PER_PARTITION = 10_000
 LONG_LOG = 100_000
 ROUNDS = 5
 ALONE = 400
-"""Look-ups of a round that are made one after the other."""
+"""Sequential lookups per round."""
 TOGETHER = 4_000
-"""Look-ups of a round that several callers make at once."""
+"""Concurrent lookups per round."""
 CALLERS = 32
 WRITERS = 16
 PAIRS = 30
@@ -85,7 +85,7 @@ class _Service:
 
 @dataclass(slots=True)
 class _Seconds:
-    """Durations of single look-ups, of groups of them, and of raw selects."""
+    """Durations of single lookups, of groups of them, and of raw selects."""
 
     small: list[float] = field(default_factory=list)
     large: list[float] = field(default_factory=list)
@@ -95,7 +95,7 @@ class _Seconds:
 
 
 async def measure() -> dict[str, float]:
-    """Look-ups over both tables in interleaved rounds, then what needs a service of its own."""
+    """Lookups on both tables in interleaved rounds, then the parts that need their own service."""
     CACHE.mkdir(parents=True, exist_ok=True)
     postgres = EmbeddedPostgres(CACHE, hold_port())
     async with Supervisor([postgres.spec()], data_dir=CACHE):
@@ -144,7 +144,7 @@ async def _lookups(small: Facts, large: Facts) -> dict[str, float]:
 
 
 async def _alone(channel: grpc.aio.Channel, facts: Facts, seed: int) -> list[float]:
-    """Seconds of each of many look-ups made one after the other."""
+    """Durations of sequential lookups, in seconds."""
     stub: RemoteLogMetadataServiceAsyncStub = RemoteLogMetadataServiceStub(channel)
     seconds = []
     for request in _requests(facts, ALONE, seed):
@@ -155,7 +155,7 @@ async def _alone(channel: grpc.aio.Channel, facts: Facts, seed: int) -> list[flo
 
 
 async def _together_per_s(channel: grpc.aio.Channel, facts: Facts, seed: int) -> float:
-    """Look-ups per second of several callers at once."""
+    """Lookups per second with concurrent callers."""
     stub: RemoteLogMetadataServiceAsyncStub = RemoteLogMetadataServiceStub(channel)
     left = iter(list(_requests(facts, TOGETHER, seed)))
 
@@ -222,7 +222,7 @@ async def _retention(facts: Facts) -> float:
 
 
 async def _deletion(facts: Facts) -> dict[str, float]:
-    """What look-ups in one partition notice of the deletion of another with 10^5 segments."""
+    """Effect on lookups of deleting another partition with 10^5 segments."""
     async with _running("deletion", facts.dsn) as service, _client(service) as client:
         before, beside, took_s = await lookups_beside_deletion(client, facts)
     return {

@@ -1,4 +1,4 @@
-"""Look-ups of other partitions while the segments of one are forgotten, batch by batch."""
+"""Lookups in other partitions while one is purged in batches."""
 
 import asyncio
 import time
@@ -24,7 +24,7 @@ _DEADLINE_S = 300.0
 
 
 def copied(server_dsn: str, facts: Facts) -> Facts:
-    """The same facts in a database that may be changed."""
+    """A writable copy of the database."""
     kept = urlsplit(facts.dsn).path.removeprefix("/")
     name = "bench_deletion"
     with closing(psycopg.connect(server_dsn, autocommit=True)) as connection:
@@ -38,7 +38,7 @@ def copied(server_dsn: str, facts: Facts) -> Facts:
 async def lookups_beside_deletion(
     client: GrpcRemoteLogMetadataManager, facts: Facts
 ) -> tuple[list[float], list[float], float]:
-    """Seconds of look-ups in the second partition before and while the first is forgotten, and how long that took."""
+    """Seconds of lookups in the second partition before and while the first is purged, and how long that took."""
     before = await _lookups(client, facts, asyncio.create_task(asyncio.sleep(_QUIET_S)))
     started = time.perf_counter()
     beside = await _lookups(client, facts, asyncio.create_task(_forgotten(client, facts)))
@@ -48,7 +48,7 @@ async def lookups_beside_deletion(
 async def _lookups(
     client: GrpcRemoteLogMetadataManager, facts: Facts, until: asyncio.Task[None]
 ) -> list[float]:
-    """Look-ups one after the other until a task ends, at least a hundred."""
+    """Sequential lookups until a task ends, at least a hundred."""
     seconds: list[float] = []
     while not until.done() or len(seconds) < 100:
         for tip, offset in facts.questions(100, len(seconds)):
@@ -75,7 +75,7 @@ async def _forgotten(client: GrpcRemoteLogMetadataManager, facts: Facts) -> None
             await client.put_remote_partition_delete_metadata(step)
         except AquiferError:
             if state is not _STEPS[-1]:
-                raise  # the last step goes on by itself after its call's time is up
+                raise  # the last step continues after its call times out
     await eventually(lambda: asyncio.to_thread(_is_gone, facts), _DEADLINE_S, interval_s=0.2)
 
 

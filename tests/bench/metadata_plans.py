@@ -48,7 +48,7 @@ _ID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 _DIALECT = postgresql.psycopg.dialect()  # type: ignore[no-untyped-call]
 
 Statement = tuple[str, str, Mapping[str, Any]]
-"""What it is for, its text in the driver's form, its parameters."""
+"""Title, driver SQL and parameters."""
 
 
 async def page(segments: int) -> str:
@@ -151,7 +151,7 @@ def _telling(plan: Sequence[str]) -> Iterator[str]:
 
 
 def _short(line: str) -> str:
-    """Ids and long lists of parameters say nothing."""
+    """Elides ids and long parameter lists."""
     line = _ID.sub("...", line)
     return line if len(line) <= 160 else line[:157] + "..."
 

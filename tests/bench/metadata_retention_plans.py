@@ -18,7 +18,7 @@ _EXPIRED = 10
 
 
 def retention_statements(facts: Facts) -> Iterator[tuple[str, str, Mapping[str, Any]]]:
-    """What it is for, its text in the driver's form, its parameters; ten segments are too many."""
+    """Title, driver SQL and parameters, for a log ten segments over its limit."""
     policy = RetentionPolicy(
         retention_ms=-1,
         retention_bytes=(facts.per_partition - _EXPIRED) * SEGMENT_BYTES,

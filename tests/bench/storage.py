@@ -230,7 +230,7 @@ async def _read(
     metadata: RemoteLogSegmentMetadata,
     offset_at: Mapping[int, int],
 ) -> None:
-    """Reads a segment front to back: each call goes on where the one before ended, and whole batches must have come.
+    """Reads a segment sequentially, checking that each call returns whole batches.
 
     Like the raw client, it does not look into what it gets.
     """

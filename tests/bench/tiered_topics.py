@@ -31,7 +31,7 @@ def rolled_files(suite: Stack, topic: str) -> list[Path]:
 async def copy_all(suite: Stack, topic: str, partitions: int) -> None:
     """Enables tiering and waits until all rolled segments are remote, by the manager's word and then by the bucket's.
 
-    The bucket is looked at when the manager is through: listing it again and again would be measured as well.
+    List the bucket only after the manager is done, so that listing is not measured.
     """
     rolled_bytes = sum(file.stat().st_size for file in rolled_files(suite, topic))
     last_offsets = _last_rolled_offsets(suite, topic)

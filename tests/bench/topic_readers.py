@@ -32,7 +32,7 @@ def main() -> None:
 def _read(
     bootstrap: str, topic: str, number: int, pace: float | None, begun: threading.Event
 ) -> None:
-    """As fast as records come, or so many a second."""
+    """Reads at full speed, or at a given rate."""
     config: dict[str, str | int] = {"bootstrap.servers": bootstrap, "group.id": f"reader-{number}"}
     batch = _BATCH
     if pace is not None:
