@@ -76,7 +76,7 @@ def why_page() -> str:
         if number != "0"
     ]
     head = (
-        "# Answers of `aquifer why`\n\n"
+        "# Reasons given by `aquifer why`\n\n"
         "Why a segment is still local, not yet deleted, or unreadable (`Explanation.reason`).\n\n"
     )
     return MARK + head + "| reason | meaning and remedy |\n|---|---|\n" + "\n".join(lines) + "\n"

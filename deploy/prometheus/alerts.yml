@@ -22,19 +22,19 @@ groups:
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.service_name }} does not reach its {{ $labels.aquifer_probe }}"
+          summary: "{{ $labels.service_name }} cannot reach its {{ $labels.aquifer_probe }}"
       - alert: AquiferTasksFailing
         expr: sum by (aquifer_task) (aquifer_task_failing) > 0
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value }} tasks of kind {{ $labels.aquifer_task }} fail"
+          summary: "{{ $value }} tasks of kind {{ $labels.aquifer_task }} are failing"
       - alert: AquiferCopyLagOld
         expr: max by (aquifer_topic) (aquifer_remote_copy_lag_age_milliseconds) > 3600000
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "a rolled segment of {{ $labels.aquifer_topic }} has been on broker disks only for over an hour"
+          summary: "a rolled segment of {{ $labels.aquifer_topic }} has been waiting to be copied for over an hour"
       - alert: AquiferLoopFailing
         # Some loops run once a day, so age alone says nothing.
         expr: >-
@@ -43,7 +43,7 @@ groups:
           (sum by (service_name, service_instance_id, aquifer_loop) (increase(aquifer_loop_failures_total[15m])) > 0)
         labels: {severity: warning}
         annotations:
-          summary: "the loop {{ $labels.aquifer_loop }} of {{ $labels.service_name }} does not get through"
+          summary: "the loop {{ $labels.aquifer_loop }} of {{ $labels.service_name }} keeps failing"
       - alert: AquiferStoreRefuses
         expr: min by (service_instance_id, aquifer_operation) (aquifer_object_store_limit) < 1
         for: 5m
@@ -60,7 +60,7 @@ groups:
           unless aquifer_rpc_server_duration_seconds_count offset 10m) > 0
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.service_name }} failed in {{ $labels.rpc_method }}, or found data damaged"
+          summary: "{{ $labels.service_name }} failed in {{ $labels.rpc_method }}, or found corrupt data"
       - alert: AquiferCertificatesRefused
         expr: >-
           sum by (service_name, service_instance_id)
@@ -68,18 +68,18 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.service_name }} does not take its new TLS files and goes on with the former ones"
+          summary: "{{ $labels.service_name }} rejected its new TLS files and is using the previous ones"
       - alert: AquiferDatabaseConnectionsExhausted
         expr: sum by (service_instance_id) (increase(db_client_connection_timeouts_total[10m])) > 0
         labels: {severity: warning}
         annotations:
-          summary: "metadata gave up waiting for connections to PostgreSQL"
+          summary: "metadata timed out waiting for connections to PostgreSQL"
       - alert: AquiferColdReadsHeldUp
         expr: max by (service_instance_id) (aquifer_broker_remote_reads_limit) <= 1
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "a broker has had too little processor time for cold reads beside its producers for a quarter of an hour"
+          summary: "a broker is short of CPU and has throttled cold reads for 15 minutes"
       - alert: AquiferWalUploadsFailing
         expr: sum by (service_instance_id) (rate(aquifer_diskless_puts_total{aquifer_outcome!="ok"}[2m])) > 0
         for: 3m

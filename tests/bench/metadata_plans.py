@@ -60,12 +60,12 @@ async def page(segments: int) -> str:
 
 def _page(facts: Facts) -> str:
     parts = [
-        "# Plans of the hot statements of the metadata service",
+        "# Query plans of the metadata service",
         "",
         f"`PYTHONPATH=tests python -m bench.metadata_plans` wrote this over {facts.segments:,} segments in {facts.partitions:,}"
-        f" partitions of {facts.per_partition:,}: each statement was run once, and changes were rolled back. What counts is that"
-        " look-ups and writes touch a fixed number of rows by index, whatever the size of the tables; retention reads the segments"
-        " of its one partition, by index and without a sort of them.",
+        f" partitions of {facts.per_partition:,}: each statement was run once, and changes were rolled back. The plans show that"
+        " lookups and writes touch a fixed number of rows by index, whatever the size of the tables; retention reads the segments"
+        " of its one partition, by index and without a sort.",
         "",
     ]
     with closing(psycopg.connect(facts.dsn)) as connection:
@@ -83,15 +83,15 @@ def _statements(facts: Facts) -> Iterator[Statement]:
     yield from _changes(tip, end)
     yield from retention_statements(facts)
     unfinished = FIRST_PAGE | {"page_size": 500}
-    yield "Deletions of partitions that have not finished", _driver_text(UNFINISHED), unfinished
+    yield "Unfinished partition deletions", _driver_text(UNFINISHED), unfinished
     pruned = {"after": facts.segments, "before_ms": int(time.time() * 1000), "batch_size": 1000}
-    yield "A batch of the pruning of the history", _driver_text(PRUNE), pruned
+    yield "One batch of history pruning", _driver_text(PRUNE), pruned
 
 
 def _questions(tip: TopicIdPartition, end: int) -> Iterator[Statement]:
     asked = [LookupRequest(tip, _EPOCH, end * part // 8 + 1) for part in range(8)]
-    yield "A look-up", LOOKUP.text, lookup_values(asked[4:5])
-    yield "Eight look-ups that share a statement", LOOKUP.text, lookup_values(asked)
+    yield "A lookup", LOOKUP.text, lookup_values(asked[4:5])
+    yield "Eight lookups that share a statement", LOOKUP.text, lookup_values(asked)
     runs = [RunRequest(tip, _EPOCH, end * part // 8 + 1, _RUN_BYTES) for part in range(8)]
     yield "A run of segments", RUNS.text, run_values(runs[4:5])
     yield "Eight runs that share a statement", RUNS.text, run_values(runs)
@@ -127,15 +127,15 @@ def _changes(tip: TopicIdPartition, end: int) -> Iterator[Statement]:
         broker_id=1,
     )
     yield "Finishing a segment", plain.FINISH.text, plain.finish_values(finish) | origin
-    yield "Taking the partition's row", _driver_text(writes.TAKE_PARTITION), values
-    yield "Adding a segment, with its row taken", _driver_text(writes.ADD), values
+    yield "Locking the partition's row", _driver_text(writes.TAKE_PARTITION), values
+    yield "Adding a segment, with the row locked", _driver_text(writes.ADD), values
     yield "Moving a segment to another state", _driver_text(writes.UPDATE), values
     yield (
         "Raising the highest offset, and what the new segment covers",
         _driver_text(references.RAISE_HIGHEST_AND_DISPLACE),
         values,
     )
-    yield "Making a segment answer look-ups", _driver_text(references.REFERENCE), values
+    yield "Making a segment visible to lookups", _driver_text(references.REFERENCE), values
 
 
 def _driver_text(statement: TextClause) -> str:

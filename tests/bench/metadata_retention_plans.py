@@ -28,14 +28,14 @@ def retention_statements(facts: Facts) -> Iterator[tuple[str, str, Mapping[str, 
     tip = facts.partition(facts.partitions // 2)
     values = plan_values(tip, {_EPOCH: 0}, policy, int(time.time() * 1000))
     total = {"total_bytes": facts.per_partition * SEGMENT_BYTES}
-    yield "What retention deletes of a partition", PLAN.text, values
+    yield "Retention candidates of a partition", PLAN.text, values
     yield (
-        "A page of a large partition: what its segments weigh, and what goes whatever the size",
+        "Retention on a large partition: sizing one page",
         SURVEY.text,
         {**values, "page_size": 250_000},
     )
     yield (
-        "A step in a large partition to the first segment that stays",
+        "Retention on a large partition: finding the first retained segment",
         EXPIRY.text,
         {**values, **total, "page_size": 1_000},
     )
