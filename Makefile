@@ -16,6 +16,8 @@ DATABASE :=
 JOBS ?= 2
 # CI gives no second attempt, so a flaky test fails it.
 RERUNS := $(if $(filter true,$(CI)),0,1)
+# Reproducible, with the long groups before the unit tests. Plain `pytest` shuffles.
+FIXED_ORDER := --no-loadscope-reorder --randomly-dont-reorganize --randomly-seed=1
 
 help: ## Print this help
 	@awk 'BEGIN {FS = ":.*## "} /^##@/ {printf "\n%s\n", substr($$0, 5)} /^[a-z0-9-]+:.*## / {printf "  %-18s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -65,7 +67,7 @@ check: lint types imports protos-check docs-check ## All checks
 
 ##@ Test
 test: setup ## All but the soak and image tests, against real PostgreSQL, a real S3 server and real Kafka clients
-	$(RUN) $(BIN)/pytest -n $(JOBS) --dist loadgroup --no-loadscope-reorder --reruns $(RERUNS) -rfERs $(ARGS)
+	$(RUN) $(BIN)/pytest -n $(JOBS) --dist loadgroup $(FIXED_ORDER) --reruns $(RERUNS) -rfERs $(ARGS)
 test-unit: setup ## Tests without servers
 	$(RUN) $(BIN)/pytest tests/unit tests/property $(ARGS)
 test-e2e: setup ## End-to-end tests with real processes and Kafka clients

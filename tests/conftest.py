@@ -11,7 +11,11 @@ pytest_plugins = [f"fixtures.{path.stem}" for path in sorted(_FIXTURES.glob("*.p
 
 # An example's duration depends on the machine's load.
 settings.register_profile(
-    "any machine", settings(), deadline=None, suppress_health_check=[HealthCheck.too_slow]
+    "any machine",
+    settings(),
+    deadline=None,
+    derandomize=True,
+    suppress_health_check=[HealthCheck.too_slow],
 )
 settings.load_profile("any machine")
 
