@@ -25,13 +25,13 @@ _STOP_S = 10.0
 
 
 class BareStream:
-    """Reads from a server of nothing."""
+    """A client of the baseline server."""
 
     def __init__(self, channel: grpc.aio.Channel) -> None:
         self._stream: Any = channel.unary_stream(f"/{_SERVICE}/{_METHOD}")
 
     async def read(self, total_bytes: int, call_bytes: int) -> None:
-        """Reads so many bytes, in calls of so many, one after the other."""
+        """Reads the given total in sequential calls of the given size."""
         messages = call_bytes // MAX_DATA_BYTES
         for _ in range(total_bytes // call_bytes):
             pieces = self._stream(messages.to_bytes(4), timeout=_CALL_S)

@@ -1,4 +1,4 @@
-"""The whole suite with librdkafka: hot and cold, over what the store alone does, in one run."""
+"""The whole suite with librdkafka: hot and cold, relative to the raw store, in one run."""
 
 import asyncio
 import shutil

@@ -112,7 +112,7 @@ def _consume_all(consumer: Consumer, topic: str, left: dict[int, int]) -> None:
 
 @contextmanager
 def _old_objects_left_alone() -> Iterator[None]:
-    """The collector would go through all that the suite has loaded once in 70,000 records: 100 ms that are not the consumer's work."""
+    """Otherwise a full collection every 70,000 records would add 100 ms to the consumer's time."""
     gc.freeze()
     try:
         yield

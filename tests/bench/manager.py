@@ -1,4 +1,4 @@
-"""The manager's part of the work: cold reads over hot ones, first bytes, outages, backlogs, and doing nothing."""
+"""Manager benchmarks: cold versus hot reads, first-byte latency, outages, backlogs and idle cost."""
 
 import shutil
 import tempfile
@@ -51,7 +51,7 @@ TINY = Sizes(
     idle_partitions=200,
     idle_s=3.0,
 )
-"""Tries out whether everything works; the figures mean nothing."""
+"""Smoke-test sizes; the figures are meaningless."""
 _EAGER = {"AQUIFER_MANAGER_TASK_INTERVAL_MS": "500"}
 
 

@@ -1,4 +1,4 @@
-"""One consumer of 1, 8 and 64 partitions: what is remote over the same records while they are local."""
+"""One consumer of 1, 8 and 64 partitions: remote versus local throughput on the same records."""
 
 import asyncio
 import statistics

@@ -43,7 +43,7 @@ _LOCAL_BYTES = 64 << 20
 
 
 async def measure_latencies(suite: Stack, topic: str) -> Mapping[str, float]:
-    """Of reads through the manager, the first ones of each segment with nothing in any cache."""
+    """Latencies of reads through the manager, starting each segment with empty caches."""
     await restart(suite, "storage", "manager")
     cold, warm = await _first_bytes(suite, topic)
     by_time = await asyncio.to_thread(_offsets_by_time, suite.bootstrap, topic)
@@ -62,9 +62,9 @@ async def measure_hot_beside_cold(
 ) -> Mapping[str, float]:
     """p99 of producing with eight cold readers at work over p99 without, taking turns: at full speed, and at 4 MB/s each.
 
-    Eight readers of local records at full speed are what the first is to be judged by: they want processors, too, and nothing of tiering.
-    Beside it, what the broker's event loop saw: the processor time of its passes is the broker's own part, how late it wakes also contains
-    waiting for a processor.
+    The baseline is eight local readers at full speed, which use CPU but no tiering. Also reports
+    the broker's CPU time per loop iteration, and its wake-up delay, which includes waiting for a
+    CPU.
     """
     await asyncio.to_thread(load.create_topic, suite.bootstrap, _HOT_TOPIC, 1, {})
     await asyncio.to_thread(load.create_topic, suite.bootstrap, _LOCAL_TOPIC, 1, {})
@@ -253,6 +253,6 @@ def _readers(bootstrap: str, topic: str, pace: int | None = None) -> Iterator[No
 
 
 def percentile(values: Sequence[float], percent: int) -> float:
-    """The value that so many percent of all do not exceed."""
+    """The given percentile of the values."""
     ordered = sorted(values)
     return ordered[min(len(ordered) - 1, len(ordered) * percent // 100)]

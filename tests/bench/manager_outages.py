@@ -40,7 +40,9 @@ async def measure_outages(suite: Stack, *, seconds: float, rounds: int) -> Mappi
 async def measure_cold_without_metadata(
     suite: Stack, *, total_bytes: int, rounds: int
 ) -> Mapping[str, float]:
-    """Cold consumes with empty caches, planned by the manager's local remote index alone, over such that metadata plans."""
+    """Cold consumes with empty caches, planned by the manager's local remote index alone, relative
+    to those planned by metadata.
+    """
     partitions = 8
     topic = await tier_topic(suite, partitions, total_bytes=total_bytes)
     starts = await drop_local(suite, topic, partitions)

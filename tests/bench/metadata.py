@@ -63,7 +63,7 @@ WRITERS = 16
 PAIRS = 30
 _DEADLINE_S = 60.0
 
-# One row by one index, as the plainest program would ask for it: over one connection, one after the other.
+# Baseline: sequential single-row index lookups on one connection.
 _RAW = """SELECT * FROM remote_log_segment WHERE topic_id = %s AND partition = %s AND start_offset <= %s
 ORDER BY start_offset DESC LIMIT 1"""
 
@@ -201,7 +201,7 @@ def _raw_selects_per_s(facts: Facts, seed: int) -> float:
 
 
 async def _retention(facts: Facts) -> float:
-    """Milliseconds of a decision over a log whose hundred oldest segments are too much."""
+    """Milliseconds to plan retention for a log that is a hundred segments over its limit."""
     policy = RetentionPolicy(
         retention_ms=-1,
         retention_bytes=(facts.segments - 100) * SEGMENT_BYTES,

@@ -164,7 +164,7 @@ def _lines(facts: Facts, line: str) -> Iterator[str]:
 
 
 def _without_indexes(connection: psycopg.Connection[Any]) -> Sequence[str]:
-    """Drops what indexes can be made again faster than kept up; returns the statements that make them."""
+    """Drops the indexes that are faster to rebuild than to maintain; returns their CREATE statements."""
     found = connection.execute(
         "SELECT indexname, indexdef FROM pg_indexes WHERE tablename = ANY(%s) AND indexname NOT LIKE '%%_pkey'",
         [list(_COPIES)],

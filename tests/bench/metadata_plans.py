@@ -143,7 +143,7 @@ def _driver_text(statement: TextClause) -> str:
 
 
 def _telling(plan: Sequence[str]) -> Iterator[str]:
-    """Without what only hands values on: where a statement has them at hand, and that they fit into memory."""
+    """Omits plan lines that only pass parameters or report in-memory storage."""
     for line, following in pairwise([*plan, ""]):
         handing_on = "InitPlan" in line and "CTE Scan on q" in following
         if not handing_on and "CTE Scan on q" not in line and "Storage: Memory" not in line:

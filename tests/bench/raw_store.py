@@ -1,4 +1,4 @@
-"""The object store without us: what the `minio` client alone does with the same bytes."""
+"""Baseline: the `minio` client alone, with the same bytes."""
 
 import time
 from collections.abc import Sequence

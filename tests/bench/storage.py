@@ -1,4 +1,4 @@
-"""The storage service alone, through gRPC: copies and cold, cached and parallel reads over what the store does by itself."""
+"""The storage service alone, through gRPC: copies and cold, cached and parallel reads relative to the raw store."""
 
 import asyncio
 import json
@@ -88,7 +88,7 @@ class _Rounds:
         self.cpu_s.setdefault(what, []).append(service.cpu_s - cpu_s)
 
     def speed_over(self, what: str, other: str) -> float:
-        """Median over the rounds of how many times as fast one thing was as another in the same round."""
+        """The median of the per-round speed ratios of two operations."""
         pairs = zip(self.seconds[other], self.seconds[what], strict=True)
         return statistics.median(theirs / ours for theirs, ours in pairs)
 
@@ -232,7 +232,7 @@ async def _read(
 ) -> None:
     """Reads a segment sequentially, checking that each call returns whole batches.
 
-    Like the raw client, it does not look into what it gets.
+    Like the raw client, it does not parse the data.
     """
     offset = moved = 0
     while offset <= metadata.end_offset:
@@ -244,7 +244,7 @@ async def _read(
 
 
 def _offsets(log: bytes) -> Mapping[int, int]:
-    """The offset behind each batch, by the batch's end."""
+    """The offset after each batch, by the batch's end."""
     return {batch.position + batch.size_bytes: batch.next_offset for batch in iter_batches(log)}
 
 
@@ -256,7 +256,7 @@ def _log(size_bytes: int) -> bytes:
 def _text_log(size_bytes: int) -> bytes:
     """Records as applications log them: JSON of about 300 bytes with a few random fields."""
     source = random.Random(1)
-    # More different ones than a chunk has room for, or compression would find them again.
+    # More distinct records than fit in a chunk, so that compression cannot deduplicate them.
     size = 3 * _BATCH_RECORDS
     records = [
         Record(offset=number, timestamp_ms=builders.BASE_TIMESTAMP_MS + number, value=value)

@@ -29,7 +29,7 @@ def rolled_files(suite: Stack, topic: str) -> list[Path]:
 
 
 async def copy_all(suite: Stack, topic: str, partitions: int) -> None:
-    """Enables tiering and waits until all rolled segments are remote, by the manager's word and then by the bucket's.
+    """Enables tiering and waits until all rolled segments are remote, according to the manager and then the bucket.
 
     List the bucket only after the manager is done, so that listing is not measured.
     """

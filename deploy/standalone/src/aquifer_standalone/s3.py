@@ -113,7 +113,7 @@ class EmbeddedS3:
 
     async def _prepare(self) -> None:
         self._data_dir.mkdir(parents=True, exist_ok=True)
-        # The server writes its options down and would take those up again that are no longer given.
+        # The server saves its options and would reuse those that are no longer passed.
         (self._data_dir / "mini.options").unlink(missing_ok=True)
         identity = {
             "name": "aquifer",

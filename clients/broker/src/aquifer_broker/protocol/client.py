@@ -18,9 +18,10 @@ class Client:
     Attributes:
         failed_fetches: consecutive fetches that failed or were throttled without records.
         gone: the connection is closed.
-        hurried: a long poll should be answered now, because the client is gone or the broker stops.
+        hurried: long polls should return now, because the client disconnected or the broker is
+            stopping.
         is_broker: another broker has authenticated itself on this connection.
-        remote_until_s: until when its reads of local records are taken for the rest of a remote one.
+        remote_until_s: until then, its local reads count as part of a cold read.
     """
 
     __slots__ = (
@@ -85,7 +86,7 @@ class Deferred(Generic[T]):
 
 @dataclass(frozen=True, slots=True)
 class Reply:
-    """Buffers to send in order; `sent` is called once they left, also when the connection broke."""
+    """Buffers to send in order; `sent` is called when they are written or the connection fails."""
 
     buffers: list[bytes | bytearray | memoryview]
     sent: Callable[[], None] | None = None

@@ -30,7 +30,9 @@ _LARGE_REPLY_BYTES: Final = 256 * 1024
 _STALL_S: Final = 30.0
 """Timeout for a partial request while others wait for its memory. Live clients retransmit much sooner."""
 _SLICE_BYTES: Final = 1024 * 1024 + 64 * 1024
-"""What clients ask of a partition by default, with what goes around it: a third of a millisecond. Smaller slices cost readers more."""
+"""The default partition fetch size plus overhead, which takes about 0.3 ms to write. Smaller slices
+cost readers more.
+"""
 
 
 class Dispatch(Protocol):
@@ -76,12 +78,12 @@ class _KafkaConnection(asyncio.BufferedProtocol):
         return self._dispatching or bool(self._pending)
 
     def is_idle_since(self, oldest_s: float) -> bool:
-        """No traffic since then, and neither a request in work nor one whose answer the client still takes."""
+        """No traffic since then, no request in progress and no response being read."""
         waits_for_client = not self.busy or not self._drained.is_set()
         return waits_for_client and self._last_active_s < oldest_s
 
     def holds_up_others_since(self, oldest_s: float) -> bool:
-        """No traffic since then, in the middle of a request, while others wait for the room that is kept for it."""
+        """Stalled in mid-request since then, while others wait for its reserved budget."""
         return self._state.holds_up_others and self.is_idle_since(oldest_s)
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -125,7 +127,7 @@ class _KafkaConnection(asyncio.BufferedProtocol):
         self._drained.clear()
 
     def resume_writing(self) -> None:
-        # A slow reader of a large answer reads anyway.
+        # A client that reads a large response slowly is still active.
         self._touch()
         self._drained.set()
 
@@ -221,7 +223,7 @@ class _KafkaConnection(asyncio.BufferedProtocol):
             await self._drained.wait()
 
     def drain(self) -> None:
-        """The broker stops: what is in work is answered soon, and nothing else."""
+        """Finishes the requests in progress and accepts no more."""
         self._client.hurry()
         self._arrived.set()
 
@@ -243,7 +245,8 @@ def _weight(reply: Reply | Deferred[Reply]) -> int:
 class KafkaServer:
     """Accepts connections of one listener; an async context manager.
 
-    Leaving it stops accepting, lets requests in work finish for `drain_timeout_s` and closes all connections.
+    Leaving it stops accepting, lets requests in progress finish for `drain_timeout_s` and closes
+    all connections.
     """
 
     def __init__(
@@ -298,7 +301,7 @@ class KafkaServer:
 
     @property
     def busy_count(self) -> int:
-        """Connections with a request in work."""
+        """Connections with a request in progress."""
         return sum(connection.busy for connection in self._connections)
 
     async def __aenter__(self) -> Self:
@@ -329,7 +332,9 @@ class KafkaServer:
                 await self._server.wait_closed()
 
     async def close_idle(self) -> None:
-        """Closes connections without traffic for `connections.max.idle.ms`, or that hold up others; called now and then."""
+        """Closes connections without traffic for `connections.max.idle.ms`, or that block others;
+        called periodically.
+        """
         now_s = asyncio.get_running_loop().time()
         for connection in tuple(self._connections):
             if connection.holds_up_others_since(now_s - self._max_stall_s):
@@ -357,7 +362,7 @@ class KafkaServer:
         worker.add_done_callback(self._workers.discard)
 
     def forget(self, connection: _KafkaConnection) -> None:
-        """The connection is gone; its worker ends when it has answered what it had received."""
+        """Removes a closed connection; its worker first finishes the requests already received."""
         self._connections.discard(connection)
         connections_changed(-1)
 

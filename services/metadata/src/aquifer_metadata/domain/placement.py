@@ -90,11 +90,12 @@ def check_assignments(
     known: frozenset[int],
     most: int | None,
 ) -> None:
-    """Refuses replicas that a caller chose and that cannot be.
+    """Validates a manual replica assignment.
 
     Raises:
-        InvalidRequestError: partitions are not consecutive (INVALID_PARTITIONS); replicas are empty, doubled, unknown or
-            of unequal number, or more than `most` (INVALID_REPLICATION_FACTOR).
+        InvalidRequestError: partitions are not consecutive (INVALID_PARTITIONS); replicas are
+            empty, duplicated, unknown or of unequal number, or more than `most`
+            (INVALID_REPLICATION_FACTOR).
     """
     expected = list(range(first_partition, first_partition + len(assignments)))
     if sorted(assignments) != expected:
@@ -113,10 +114,10 @@ def check_assignments(
 
 
 def check_replicas(partition: int, replicas: Sequence[int], known: frozenset[int]) -> None:
-    """Refuses replicas that are empty, doubled or unknown.
+    """Refuses replicas that are empty, duplicated or unknown.
 
     Raises:
-        InvalidRequestError: they are (INVALID_REPLICATION_FACTOR).
+        InvalidRequestError: the replicas are invalid (INVALID_REPLICATION_FACTOR).
     """
     if not replicas or len(set(replicas)) != len(replicas) or not known.issuperset(replicas):
         raise InvalidRequestError(

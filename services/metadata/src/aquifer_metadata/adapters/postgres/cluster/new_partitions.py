@@ -19,7 +19,7 @@ class TopicDefaults:
     """Defaults of new topics.
 
     Attributes:
-        max_partitions: most partitions of one topic.
+        max_partitions: maximum partitions per topic.
         max_replication_factor: most replicas of a partition; None for no limit.
     """
 
@@ -30,7 +30,7 @@ class TopicDefaults:
 
 
 class PartitionFactory:
-    """Makes the partitions of new and growing topics; writes nothing."""
+    """Builds the partitions of new and growing topics; writes nothing."""
 
     def __init__(self, defaults: TopicDefaults) -> None:
         self._defaults = defaults
@@ -39,17 +39,19 @@ class PartitionFactory:
         """All partitions of a new topic.
 
         Raises:
-            InvalidRequestError: they cannot be (INVALID_PARTITIONS, INVALID_REPLICATION_FACTOR).
+            InvalidRequestError: the request is invalid (INVALID_PARTITIONS,
+                INVALID_REPLICATION_FACTOR).
         """
         return await self._placed(connection, await self._replicas_of_new(connection, new))
 
     async def of_grown(
         self, connection: AsyncConnection, found: TopicInfo, new: NewPartitions
     ) -> tuple[PartitionInfo, ...]:
-        """The partitions that a topic gets in addition.
+        """The partitions to add to a topic.
 
         Raises:
-            InvalidRequestError: they cannot be (INVALID_PARTITIONS, INVALID_REPLICATION_FACTOR).
+            InvalidRequestError: the request is invalid (INVALID_PARTITIONS,
+                INVALID_REPLICATION_FACTOR).
         """
         return await self._placed(connection, await self._replicas_of_grown(connection, found, new))
 
