@@ -219,7 +219,7 @@ def _asked(body: Any) -> list[_Named]:
 
 
 def _timeout_s(services: BrokerServices, body: Any) -> float:
-    """The client's timeout, clamped between the time for one call and our own timeout."""
+    """The client's timeout, capped at `request.timeout.ms`, which also replaces a non-positive one."""
     ours_ms = services.config.request_timeout_ms
     asked_ms = millis(body.timeout)
     return (min(asked_ms, ours_ms) if asked_ms > 0 else ours_ms) / 1000

@@ -273,7 +273,7 @@ class IndexFile:
             ends += clipped(entries[number:end], head.last_offset)
             number = end
         self._note_entries(entries)
-        self._segments.write_bytes(b"")  # the file counts as empty until it is fully loaded
+        self._segments.write_bytes(b"")  # no segment counts until all files are rewritten
         self._log.write_bytes(log[: self.size_bytes])
         self._offsets.write_bytes(encode_remote_offset_index(chunks, self.base_offset))
         self._times.write_bytes(encode_remote_time_index(ends, self.base_offset))
