@@ -57,11 +57,11 @@ class CoordinatedOffsets:
                 raise GroupRefusedError(ErrorCode.not_coordinator) from error
             raise
         except ConcurrentUpdateError as error:
-            await self._look_again(error)
+            await self._await_current_view(error)
             return False
         return True
 
-    async def _look_again(self, error: ConcurrentUpdateError) -> None:
+    async def _await_current_view(self, error: ConcurrentUpdateError) -> None:
         version = error.metadata.get("clusterVersion")
         if version is None:
             raise UnavailableError(error.message) from error

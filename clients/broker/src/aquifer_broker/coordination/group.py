@@ -195,7 +195,7 @@ class Group:
         member.answer_sync(SyncResult(error=ErrorCode.rebalance_in_progress))
         member.sync_reply = reply
         if member.member_id == self.members.leader_id:
-            self._take_assignments(request.assignments, now_ms)
+            self._apply_assignments(request.assignments, now_ms)
 
     def _refuse_sync(self, request: SyncRequest) -> ErrorCode:
         error = self._check_member(request.identity, request.generation_id)
@@ -220,7 +220,7 @@ class Group:
             ErrorCode.none if generation_id == self.generation_id else ErrorCode.illegal_generation
         )
 
-    def _take_assignments(self, assignments: dict[str, bytes], now_ms: int) -> None:
+    def _apply_assignments(self, assignments: dict[str, bytes], now_ms: int) -> None:
         self.state = GroupState.STABLE
         for member in self.members:
             member.assignment = assignments.get(member.member_id, b"")
@@ -316,7 +316,7 @@ class Group:
         if self._initial_remaining_ms is None and self.members.all_joined:
             self._complete_join(now_ms)
 
-    def _join_time_is_over(self, now_ms: int) -> None:
+    def _on_join_timeout(self, now_ms: int) -> None:
         if self._initial_remaining_ms and self._member_added:
             delay_ms = min(self._settings.initial_rebalance_delay_ms, self._initial_remaining_ms)
             self._initial_remaining_ms -= delay_ms
@@ -404,11 +404,11 @@ class Group:
             if member.may_expire and member.session_deadline_ms <= now_ms:
                 self._remove(member, now_ms)
         if self._join_deadline_ms is not None and self._join_deadline_ms <= now_ms:
-            self._join_time_is_over(now_ms)
+            self._on_join_timeout(now_ms)
         if self._sync_deadline_ms is not None and self._sync_deadline_ms <= now_ms:
-            self._sync_time_is_over(now_ms)
+            self._on_sync_timeout(now_ms)
 
-    def _sync_time_is_over(self, now_ms: int) -> None:
+    def _on_sync_timeout(self, now_ms: int) -> None:
         """Removes members that missed the SyncGroup deadline, and rebalances (KAFKA-13419)."""
         self._sync_deadline_ms = None
         late = [member for member in self.members if member.must_sync]

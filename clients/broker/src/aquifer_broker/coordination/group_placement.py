@@ -44,7 +44,7 @@ class GroupPlacement:
     def registered_as(self, broker_epoch: int) -> None:
         """Record a new lease; another broker may have coordinated the groups since the previous one."""
         self._broker_epoch = broker_epoch
-        self._tell(lambda _: True)
+        self._notify(lambda _: True)
 
     def coordinator(self, group_id: str) -> BrokerInfo | None:
         """The broker that coordinates a group; None: no live broker is known."""
@@ -87,12 +87,12 @@ class GroupPlacement:
         self._newest_epoch = max(
             (broker.broker_epoch for broker in self._view.brokers.values()), default=0
         )
-        self._tell(lambda group_id: not self._stayed(group_id, candidates))
+        self._notify(lambda group_id: not self._stayed(group_id, candidates))
 
     def _stayed(self, group_id: str, candidates: Collection[int]) -> bool:
         stays = coordinator_of(group_id, candidates) == self._node_id
         return stays and self.refusal(group_id) is ErrorCode.none
 
-    def _tell(self, moved: Moved) -> None:
+    def _notify(self, moved: Moved) -> None:
         for listener in tuple(self._listeners):
             listener(moved)

@@ -60,7 +60,7 @@ class OffsetCleanup:
         """
         deleted_topics = dict(self._deleted_topics)
         stored = await self._groups.offsets.list_groups()
-        self._look_for_empty(stored)
+        self._track_empty_groups(stored)
         for group_id in stored:
             with suppress(GroupRefusedError):
                 await self._clean(group_id, deleted_topics)
@@ -68,7 +68,7 @@ class OffsetCleanup:
             if self._deleted_topics.get(topic) == deleted_ms:
                 del self._deleted_topics[topic]
 
-    def _look_for_empty(self, stored: Sequence[str]) -> None:
+    def _track_empty_groups(self, stored: Sequence[str]) -> None:
         """Records when groups became empty, and drops those without offsets."""
         now_s = self._clock.monotonic_s()
         with_offsets = {each for each in stored if not self._groups.refusal(each)}

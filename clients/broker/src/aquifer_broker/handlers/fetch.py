@@ -42,7 +42,7 @@ class FetchHandler:
             return await self._replica_fetch(call)
         if getattr(body, "session_id", 0) != 0:
             return {"error_code": ErrorCode.fetch_session_id_not_found, "responses": ()}
-        async with self._enough(call, self._targets(body)) as reads:
+        async with self._read_min_bytes(call, self._targets(body)) as reads:
             self._services.hot.fetched(
                 call.client,
                 local=any(read.size_bytes for read in reads),
@@ -89,7 +89,7 @@ class FetchHandler:
         return targets
 
     @asynccontextmanager
-    async def _enough(
+    async def _read_min_bytes(
         self, call: Call, targets: Sequence[FetchTarget]
     ) -> AsyncIterator[Sequence[PartitionRead]]:
         """Reads until `min_bytes` or the timeout. Records are released while waiting, and read again."""

@@ -46,7 +46,7 @@ async def read_remote(services: BrokerServices, reads: Sequence[PartitionRead]) 
             task.cancel()
     await asyncio.gather(*tasks, return_exceptions=True)
     for task in pending:
-        _tell_if_stalled(services, tasks[task])
+        _report_if_stalled(services, tasks[task])
     return _throttle_ms(remote, [task.result() for task in tasks.keys() - pending])
 
 
@@ -66,7 +66,7 @@ def _throttle_ms(
     )
 
 
-def _tell_if_stalled(services: BrokerServices, read: PartitionRead) -> None:
+def _report_if_stalled(services: BrokerServices, read: PartitionRead) -> None:
     assert services.remote is not None
     assert read.remote is not None
     if services.remote.is_stalled(read.remote):

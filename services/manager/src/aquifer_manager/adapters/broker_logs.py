@@ -48,7 +48,7 @@ class GrpcBrokerLogs:
         self._call_timeout_s = call_timeout_s
         self._copy_timeout_s = copy_timeout_s
         self._copy_stall_timeout_s = copy_stall_timeout_s
-        self._silence = _Silence()
+        self._silence = _UnresponsiveBroker()
 
     async def describe_logs(self, queries: Sequence[LogQuery]) -> list[LogDescription | None]:
         """See `BrokerLogs`. A broker that just did not respond is not asked again for a moment (PEER_UNAVAILABLE)."""
@@ -148,7 +148,7 @@ class GrpcBrokerLogs:
                 yield wal_convert.report_from_pb(each.report)
 
 
-class _Silence:
+class _UnresponsiveBroker:
     """Remembers that a broker did not respond.
 
     Every task starts by describing its log, so the tasks of one frozen broker would otherwise occupy all

@@ -72,7 +72,7 @@ def manager_parts(
         telemetry: spans and counters.
         require_store: raises if storage uses the wrong store.
     """
-    made = _Workshop(
+    made = _PartsFactory(
         settings,
         storage,
         metadata,
@@ -111,7 +111,7 @@ def manager_parts(
     )
 
 
-class _Workshop:
+class _PartsFactory:
     """Builds the components that share the registry, copier and deleter."""
 
     def __init__(

@@ -37,7 +37,7 @@ def delete_expired_segments(
         OSError: The disk failed.
     """
     decision = decide_local_retention(
-        _facts(state), _policy(state), reason, resources.clock.now_ms()
+        _summaries(state), _policy(state), reason, resources.clock.now_ms()
     )
     expired = islice(state.segments.oldest_first(), decision.segments)
     doomed = list(takewhile(partial(_may_delete, state), expired))
@@ -54,7 +54,7 @@ def preview_retention(state: LogState, now_ms: int) -> RetentionPreview:
     """Returns what retention would delete permanently if expiration were not paused."""
     config = state.config
     policy = replace(_policy(state), delete=config.delete and not config.copied_to_remote)
-    segments = list(_facts(state))
+    segments = list(_summaries(state))
     count = decide_local_retention(segments, policy, RetentionReason.SIZE, now_ms).segments
     count += decide_local_retention(segments[count:], policy, RetentionReason.TIME, now_ms).segments
     end = (segments[count - 1].next_base_offset or state.log_end_offset) if count else 0
@@ -62,7 +62,7 @@ def preview_retention(state: LogState, now_ms: int) -> RetentionPreview:
     return RetentionPreview(config.retention_ms, config.retention_bytes, count, size_bytes, end - 1)
 
 
-def _facts(state: LogState) -> Iterator[SegmentSummary]:
+def _summaries(state: LogState) -> Iterator[SegmentSummary]:
     """Lazy, because the scan usually stops at the first of up to thousands of segments."""
     for segment, following in pairwise(chain(state.segments.oldest_first(), [None])):
         assert segment is not None

@@ -138,12 +138,12 @@ class Announcer:
         # Set first: a change while the calls below are in progress asks for another look.
         self._compare_due_s = time.monotonic() + _COMPARE_INTERVAL_S
         try:
-            await self._send_news()
+            await self._send_pending()
         except BaseException:
             self._compare_due_s = 0.0
             raise
 
-    async def _send_news(self) -> None:
+    async def _send_pending(self) -> None:
         news = difference(self._hosted(), self._announced)
         await self._stop(news.stopped)
         for start in range(0, len(news.roles), _ROLES_A_CALL):

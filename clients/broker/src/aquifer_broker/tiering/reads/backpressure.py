@@ -97,7 +97,7 @@ class ReadBackpressure:
         """Samples one window; repeated while there are reads."""
         if not self.places.most_used:
             self._limit.quiet(_IDLE_S)
-            self._say()
+            self._publish_limit()
             return
         hot = self._hot.is_within(_HOT_FOR_S)
         began_s = time.perf_counter()
@@ -115,7 +115,7 @@ class ReadBackpressure:
             self._limit.seen(window)
         else:
             self._limit.quiet(took_s)
-        self._say()
+        self._publish_limit()
         self.places.reset_most_used()
         self.places.wake()
         self.loop.wake()
@@ -127,7 +127,7 @@ class ReadBackpressure:
             late_s.append(await self._delay_s())
         return late_s
 
-    def _say(self) -> None:
+    def _publish_limit(self) -> None:
         """Publishes the limit, and logs when throttling starts or ends."""
         _LIMIT.set(self._limit.value)
         if self._limit.lowered != self._said_lowered:

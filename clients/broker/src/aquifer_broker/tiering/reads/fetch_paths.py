@@ -89,7 +89,7 @@ class DirectFetchPath:
             plan, pieces = await self._read(wanted, deadline_s)
             if plan.segment is None:
                 return FetchedRecords(plan=plan, pieces=())
-            if pieces or not await self._is_hole(plan.segment, plan, request):
+            if pieces or not await self._is_gap(plan.segment, plan, request):
                 size_bytes = sum(map(len, pieces))
                 _FETCHED.add(size_bytes, {semconv.TOPIC.key: request.topic_id_partition.topic})
                 return FetchedRecords(plan=plan, pieces=pieces)
@@ -151,7 +151,7 @@ class DirectFetchPath:
         )
         return [piece async for piece in records]
 
-    async def _is_hole(
+    async def _is_gap(
         self, segment: RemoteLogSegmentMetadata, plan: FetchPlan, request: RemoteFetch
     ) -> bool:
         """Distinguish "no batch is left in the segment" from "the first batch is larger than allowed"."""

@@ -118,7 +118,7 @@ class RemoteReads:
         """
         read = self._serving(request) or self._start_demanded(request, reader)
         if not read.place.held and not read.task.done():
-            self._give_way_to(read)
+            self._prioritize(read)
         read.waiting += 1
         try:
             brought = await asyncio.shield(read.task)
@@ -135,7 +135,7 @@ class RemoteReads:
         if not read.waiting and (not part.size_bytes or part.end_offset >= brought.run.end_offset):
             self._forget(read)
         if part.size_bytes:
-            self._go_on(request, reader, part, brought)
+            self._advance_reader(request, reader, part, brought)
         return ReadRecords(plan=brought.plan, part=part)
 
     async def close(self) -> None:
@@ -181,7 +181,7 @@ class RemoteReads:
             return request
         return replace(request, rest_bytes=rest_bytes)
 
-    def _give_way_to(self, wanted: _Read) -> None:
+    def _prioritize(self, wanted: _Read) -> None:
         """A reader that waits for this read will not collect its completed reads until this one is done."""
         for read in self._reads:
             if read.reader is wanted.reader and read.task.done():
@@ -214,7 +214,7 @@ class RemoteReads:
             span.set_attribute(semconv.BYTES.key, run.size_bytes)
         return _Brought(plan=fetched.plan, run=run, took_s=loop.time() - began_s)
 
-    def _go_on(
+    def _advance_reader(
         self, request: RemoteFetch, reader: object | None, part: RunPart, brought: _Brought
     ) -> None:
         """Records a reader's next offset, and reads ahead once it has consumed half of the buffer."""

@@ -46,7 +46,7 @@ class TieredRemoteLog:
         committed = request.isolation is FetchIsolation.TXN_COMMITTED
         read = await self._read_settled(request)
         if read.plan.segment is None:
-            return await _read_behind_hole(request)
+            return await _read_after_gap(request)
         return RemoteRead(
             records=_chain(read.part.pieces),
             aborted_transactions=_aborted(request, read) if committed else None,
@@ -117,7 +117,7 @@ class TieredRemoteLog:
         self._announcer.log_start_raised(log.topic_id_partition, leader_epoch, log.log_start_offset)
 
 
-async def _read_behind_hole(request: RemoteReadRequest) -> RemoteRead:
+async def _read_after_gap(request: RemoteReadRequest) -> RemoteRead:
     """No remote batch is left at or after the offset: the next one is the first of the local log."""
     log = request.log
     read = await log.read(

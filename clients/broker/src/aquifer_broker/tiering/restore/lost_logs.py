@@ -168,7 +168,7 @@ class LostLogs:
                     await work(item)
                 except Exception as error:
                     errors.append(error)
-                    self._tell(item.topic_id_partition, str(error))
+                    self._report(item.topic_id_partition, str(error))
                 else:
                     self._reasons.pop(item.topic_id_partition, None)
 
@@ -177,7 +177,7 @@ class LostLogs:
                 group.create_task(one(item))
         return errors
 
-    def _tell(self, topic_id_partition: TopicIdPartition, reason: str) -> None:
+    def _report(self, topic_id_partition: TopicIdPartition, reason: str) -> None:
         """Log once per new reason; the loop logs repeated failures itself."""
         if self._reasons.get(topic_id_partition) != reason:
             self._reasons[topic_id_partition] = reason

@@ -123,8 +123,8 @@ class CopyRun:
         try:
             async with asyncio.TaskGroup() as group:
                 for candidate in candidates:
-                    place = await self._place_for(candidate)
-                    if place is None or not self._has_begun(group, candidate, place):
+                    place = await self._slot_for(candidate)
+                    if place is None or not self._try_start(group, candidate, place):
                         break
         except BaseExceptionGroup as failures:
             raise failures.exceptions[0] from None
@@ -135,7 +135,7 @@ class CopyRun:
         wait_s = max(self._turn_at_s - self._parts.clock.monotonic_s(), 0.0)
         return TaskOutcome(actions=actions, deferred=Deferral.COPY_QUOTA, retry_in_s=wait_s)
 
-    async def _place_for(self, candidate: RolledSegment) -> UploadSlot | None:
+    async def _slot_for(self, candidate: RolledSegment) -> UploadSlot | None:
         """Waits for a slot for the next copy; None if no more copies should start."""
         while True:
             self._changed.clear()
@@ -160,9 +160,9 @@ class CopyRun:
         if self._is_own_place_taken:
             return self._parts.uploads.extra_slot(self._assignment.address)
         self._is_own_place_taken = True
-        return UploadSlot(self._leave_own_place)
+        return UploadSlot(self._release_own_slot)
 
-    def _leave_own_place(self) -> None:
+    def _release_own_slot(self) -> None:
         self._is_own_place_taken = False
 
     async def _is_turn(self, candidate: RolledSegment, place: UploadSlot) -> bool:
@@ -181,7 +181,7 @@ class CopyRun:
         self._turn_at_s = clock.monotonic_s() + wait_s
         return False
 
-    def _has_begun(
+    def _try_start(
         self, group: asyncio.TaskGroup, candidate: RolledSegment, place: UploadSlot
     ) -> bool:
         """Starts a copy; False if it would violate the offset constraints."""
@@ -248,7 +248,7 @@ class CopyRun:
         topic = self._assignment.topic_id_partition.topic
         parts.telemetry.count("copy.bytes", flight.segment.segment_size_bytes, topic)
         if parts.clock.monotonic_s() - work.told_s >= _TELL_INTERVAL_S:
-            await self._tell()
+            await self._notify_broker()
 
     def _has_ended(self, flight: _Flight) -> None:
         flight.landed()
@@ -261,7 +261,7 @@ class CopyRun:
             flight.unknown = flight.segment.segment_id.id in self._work.uncommitted
             self._work.probing = True
 
-    async def _tell(self) -> None:
+    async def _notify_broker(self) -> None:
         """Report the highest remote offset to the broker."""
         copied = max(each.segment.end_offset for each in self._flights if each.committed)
         if copied > self._told and self._parts.registry.is_current(self._assignment):
@@ -279,7 +279,7 @@ class CopyRun:
         failure = failures[0] if failures else self._failure
         try:
             if any(flight.committed for flight in self._flights):
-                await self._tell()
+                await self._notify_broker()
         except AquiferError as error:
             failure = failure or error
             logger.warning(

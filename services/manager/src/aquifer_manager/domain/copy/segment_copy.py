@@ -151,7 +151,7 @@ class SegmentCopy:
             work.uncommitted[segment.segment_id.id] = stored
             del work.failed[segment.segment_id.id]
         else:
-            await self._try_to_take_back(work, segment, segment.broker_id, sure=True)
+            await self._try_roll_back(work, segment, segment.broker_id, sure=True)
 
     async def settle(self, work: PartitionWork, broker_id: int) -> None:
         """Finish the work of earlier runs: commit stored copies and roll back failed ones.
@@ -162,7 +162,7 @@ class SegmentCopy:
         for uncommitted in list(work.uncommitted.values()):
             await self._commit(work, uncommitted, repeated=True)
         for segment in list(work.failed.values()):
-            await self._take_back(work, segment, broker_id, sure=False)
+            await self._roll_back(work, segment, broker_id, sure=False)
 
     async def _add(self, segment: RemoteLogSegmentMetadata, assignment: Assignment) -> None:
         try:
@@ -206,7 +206,7 @@ class SegmentCopy:
                 error=str(error),
             )
             sure = isinstance(error, AquiferError) and not isinstance(error, RETRIABLE)
-            await self._try_to_take_back(assignment.work, segment, assignment.broker_id, sure=sure)
+            await self._try_roll_back(assignment.work, segment, assignment.broker_id, sure=sure)
             raise
 
     async def _commit(
@@ -250,17 +250,17 @@ class SegmentCopy:
                 del work.uncommitted[later.metadata.segment_id.id]
                 self.leave(work, later)
         work.failed[segment.segment_id.id] = segment
-        await self._try_to_take_back(work, segment, segment.broker_id, sure=True)
+        await self._try_roll_back(work, segment, segment.broker_id, sure=True)
 
-    async def _try_to_take_back(
+    async def _try_roll_back(
         self, work: PartitionWork, segment: RemoteLogSegmentMetadata, broker_id: int, *, sure: bool
     ) -> None:
         try:
-            await self._take_back(work, segment, broker_id, sure=sure)
+            await self._roll_back(work, segment, broker_id, sure=sure)
         except Exception as error:
             self._left_over(segment, error)
 
-    async def _take_back(
+    async def _roll_back(
         self, work: PartitionWork, segment: RemoteLogSegmentMetadata, broker_id: int, *, sure: bool
     ) -> None:
         """Rolls back an unfinished copy. Once it is marked, expiration completes the deletion if this fails.

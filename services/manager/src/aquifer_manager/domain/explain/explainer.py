@@ -83,12 +83,12 @@ class Explainer:
 
     async def explain_partition(self, tip: TopicIdPartition) -> list[Explanation]:
         """Explain the oldest local and remote segments, unfinished ones, and the first cold offset."""
-        facts = await self._facts(tip, MostOverdue())
+        facts = await self._collect_evidence(tip, MostOverdue())
         local = _oldest_local(facts)
         unfinished = [each for each in facts.chosen() if each.state is not _FINISHED]
         oldest = [each for each in facts.chosen() if each.state is _FINISHED]
-        answers = _local_answers(facts, lambda segment: segment in local)
-        answers += _remote_answers(facts, [*unfinished, *oldest])
+        answers = _local_explanations(facts, lambda segment: segment in local)
+        answers += _remote_explanations(facts, [*unfinished, *oldest])
         log = facts.log
         if not isinstance(log, Unknown) and log.log_start_offset < log.local_log_start_offset:
             answers.append(await self._reading.explain(tip, facts, log.log_start_offset))
@@ -96,11 +96,11 @@ class Explainer:
 
     async def explain_offset(self, tip: TopicIdPartition, offset: int) -> list[Explanation]:
         """The segments that hold an offset."""
-        facts = await self._facts(tip, Holding(offset), to_offset=offset)
-        answers = _local_answers(
+        facts = await self._collect_evidence(tip, Holding(offset), to_offset=offset)
+        answers = _local_explanations(
             facts, lambda segment: segment.start_offset <= offset <= segment.end_offset
         )
-        answers += _remote_answers(facts, facts.chosen())
+        answers += _remote_explanations(facts, facts.chosen())
         answers.append(await self._reading.explain(tip, facts, offset))
         return answers
 
@@ -113,7 +113,7 @@ class Explainer:
             RemoteResourceNotFoundError: metadata does not have it (SEGMENT_NOT_FOUND).
             AquiferError: the metadata request failed.
         """
-        facts = await self._facts(tip, OneSegment(segment_id))
+        facts = await self._collect_evidence(tip, OneSegment(segment_id))
         if isinstance(facts.listing, Unknown) and facts.listing.error is not None:
             raise facts.listing.error
         found = facts.chosen()
@@ -125,14 +125,14 @@ class Explainer:
         start = found[0].start_offset
         if not isinstance(facts.log, Unknown):
             start = min(max(start, facts.log.log_start_offset), found[0].end_offset)
-        answers = _local_answers(
+        answers = _local_explanations(
             facts, lambda segment: segment.start_offset <= start <= segment.end_offset
         )
-        answers += _remote_answers(facts, found)
+        answers += _remote_explanations(facts, found)
         answers.append(await self._reading.explain(tip, facts, start))
         return answers
 
-    async def _facts(
+    async def _collect_evidence(
         self, tip: TopicIdPartition, choice: Choice, *, to_offset: int | None = None
     ) -> Evidence:
         """Collect the current evidence."""
@@ -235,7 +235,9 @@ def _oldest_local(facts: Evidence) -> list[LocalSegment]:
     return [segments[0], alone[0]]
 
 
-def _local_answers(facts: Evidence, wanted: Callable[[LocalSegment], bool]) -> list[Explanation]:
+def _local_explanations(
+    facts: Evidence, wanted: Callable[[LocalSegment], bool]
+) -> list[Explanation]:
     log = facts.log
     if isinstance(log, Unknown):
         return [_unknown(WhyQuestion.STILL_LOCAL, log)]
@@ -244,7 +246,9 @@ def _local_answers(facts: Evidence, wanted: Callable[[LocalSegment], bool]) -> l
     ]
 
 
-def _remote_answers(facts: Evidence, segments: list[RemoteLogSegmentMetadata]) -> list[Explanation]:
+def _remote_explanations(
+    facts: Evidence, segments: list[RemoteLogSegmentMetadata]
+) -> list[Explanation]:
     if isinstance(facts.listing, Unknown):
         return [_unknown(WhyQuestion.NOT_DELETED, facts.listing)]
     return [explain_not_deleted(facts, segment) for segment in segments]

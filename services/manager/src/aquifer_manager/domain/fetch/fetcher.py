@@ -193,7 +193,7 @@ class FetchService:
             if reading.plan is not None:
                 return
             plan = found
-            if not await self._is_hole(request, plan):
+            if not await self._is_gap(request, plan):
                 break
             plan = await self._following(request, segment)
         if plan is None:
@@ -314,7 +314,7 @@ class FetchService:
         except RETRIABLE:
             return None  # read-ahead is optional
 
-    async def _is_hole(self, request: FetchRequest, plan: FetchPlan) -> bool:
+    async def _is_gap(self, request: FetchRequest, plan: FetchPlan) -> bool:
         """Distinguish "no batch is left in the segment" from "the first batch is larger than allowed"."""
         if request.min_one_batch or plan.segment is None:
             return True

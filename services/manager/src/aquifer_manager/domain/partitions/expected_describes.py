@@ -51,12 +51,12 @@ class ExpectedDescribes:
         looked_s_ago = self._clock.monotonic_s() - self._looked_s
         used_up = self._truncated and not self._by_address.get(address)
         if looked_s_ago >= self._horizon_s * (_USED_UP_SHARE if used_up else _REFRESH_SHARE):
-            self._look()
+            self._scan()
         questions = self._by_address.get(address)
         while questions:
             yield questions.popleft()
 
-    def _look(self) -> None:
+    def _scan(self) -> None:
         due = self._due_within(self._horizon_s, _MOST_TASKS)
         self._truncated = len(due) >= _MOST_TASKS
         self._looked_s = self._clock.monotonic_s()

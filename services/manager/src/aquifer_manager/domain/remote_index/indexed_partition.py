@@ -90,11 +90,11 @@ class IndexedPartition:
         """Adopt the lineage, drop entries below the log start and return the end of the covered range."""
         if self.reached is None or self.reached.lineage != wanted.lineage:
             self.nothing_until = 0
-            await self.use(lambda index: _take_lineage(index, wanted))
+            await self.use(lambda index: _apply_lineage(index, wanted))
         return await self.use(lambda index: _clean(index, wanted.log_start_offset))
 
 
-def _take_lineage(index: RemoteIndex, wanted: Coverage) -> None:
+def _apply_lineage(index: RemoteIndex, wanted: Coverage) -> None:
     """Truncates the index where the lineage diverges, and records the new lineage."""
     if index.lineage:
         start = max(index.lineage[0].start_offset, wanted.log_start_offset)

@@ -212,7 +212,7 @@ class RemoteIndexes:
 
     async def _bring_on(self, partition: IndexedPartition, wanted: Coverage) -> bool:
         """A few segments more; returns whether that is all."""
-        await self._settle_doubt(partition, wanted)
+        await self._revalidate(partition, wanted)
         end = await partition.begin(wanted)
         for _ in range(_SEGMENTS_A_TURN):
             offset = max(end + 1, wanted.log_start_offset, partition.nothing_until)
@@ -229,7 +229,7 @@ class RemoteIndexes:
             end = await self._append(partition, wanted, segment, offset)
         return False
 
-    async def _settle_doubt(self, partition: IndexedPartition, wanted: Coverage) -> None:
+    async def _revalidate(self, partition: IndexedPartition, wanted: Coverage) -> None:
         """Truncates at an entry that no longer matches metadata; the rest is rebuilt."""
         offset = partition.doubted
         epoch = None if offset is None else wanted.epoch_at(offset)

@@ -54,7 +54,7 @@ class PausedTasks:
         # A listing started before a change would overwrite it in the cache.
         self._in_turn = asyncio.Lock()
         self._looks: RequestBatcher[None, None] = RequestBatcher(
-            self._look, most_at_once=1, most_together=_MOST_TOGETHER, is_of_one=lambda _: False
+            self._refresh, most_at_once=1, most_together=_MOST_TOGETHER, is_of_one=lambda _: False
         )
 
     def watch(self, on_resumed: Callable[[Collection[PauseTarget]], None]) -> None:
@@ -117,7 +117,7 @@ class PausedTasks:
                 await self._metadata.pause_tasks(targets, paused_by=paused_by, reason=reason)
                 self._durable = new | self._durable
         except PausesUnsupportedError:
-            self._tell_unsupported()
+            self._warn_unsupported()
             return False
         except RETRIABLE as error:
             raise _untold("paused at this manager only", error) from error
@@ -143,7 +143,7 @@ class PausedTasks:
                     await self._metadata.resume_tasks(targets)
                     self._durable = _without(self._durable, targets)
             except PausesUnsupportedError:
-                self._tell_unsupported()
+                self._warn_unsupported()
                 durable = False
             except RETRIABLE as error:
                 raise _untold("still paused", error) from error
@@ -152,7 +152,7 @@ class PausedTasks:
         self._on_resumed(targets)
         return durable
 
-    async def _look(self, asked: Sequence[None]) -> list[None]:
+    async def _refresh(self, asked: Sequence[None]) -> list[None]:
         assert self._metadata is not None
         async with self._in_turn:
             asked_s = self._clock.monotonic_s()
@@ -160,7 +160,7 @@ class PausedTasks:
                 async with closing(self._metadata.list_task_pauses()) as listing:
                     found = {pause.target: pause async for pause in listing}
             except PausesUnsupportedError:
-                self._tell_unsupported()
+                self._warn_unsupported()
             else:
                 self._take(found)
             self._asked_s = asked_s
@@ -179,7 +179,7 @@ class PausedTasks:
     def _release(self, targets: Collection[PauseTarget]) -> None:
         self._held = _without(self._held, targets)
 
-    def _tell_unsupported(self) -> None:
+    def _warn_unsupported(self) -> None:
         if not self._told_unsupported:
             self._told_unsupported = True
             logger.warning("pauses_in_memory_only", remedy="upgrade the metadata service")

@@ -88,7 +88,7 @@ class ScrubTask:
         with self._telemetry.span("scrub", tip, {"deep": int(deep), "heal": int(heal)}):
             unlisted, all_listed = await self._unlisted(tip)
             checked = await self._checked(tip, deep=deep)
-            suspects, coverages = await self._looked_at_again(tip, unlisted, checked)
+            suspects, coverages = await self._rechecked(tip, unlisted, checked)
             log = await self._healing.leader_log(tip)
             actions = await self._extra(unlisted, coverages, log)
             actions += [
@@ -138,7 +138,7 @@ class ScrubTask:
                 last = segment.start_offset
         return last
 
-    async def _looked_at_again(
+    async def _rechecked(
         self, tip: TopicIdPartition, unlisted: list[RemoteLogSegmentMetadata], checked: _Checked
     ) -> tuple[list[TaskAction], Coverages]:
         """Findings whose segments are still finished in metadata, and the coverage of intact segments."""

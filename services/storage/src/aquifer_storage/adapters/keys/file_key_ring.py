@@ -30,7 +30,7 @@ class _Loaded:
 
 
 @dataclass(slots=True)
-class _Look:
+class _FileStates:
     """The files of one load of the ring, with their state before it."""
 
     files: tuple[Path, ...] = ()
@@ -55,7 +55,7 @@ class FileKeyRing:
     def __init__(self, path: Path) -> None:
         self._path = path
         self._loaded: _Loaded | None = None
-        self._look = _Look()
+        self._look = _FileStates()
         self._complaint = ""
         self._lock = asyncio.Lock()
 
@@ -125,7 +125,7 @@ class FileKeyRing:
             return loaded
 
     async def _load(self) -> _Loaded:
-        look = _Look()
+        look = _FileStates()
         try:
             loaded = await asyncio.to_thread(self._read_files, look)
         except InvalidConfigurationError:
@@ -136,7 +136,7 @@ class FileKeyRing:
         logger.info("key_ring_read", active=loaded.active, keys=sorted(loaded.keys))
         return loaded
 
-    def _read_files(self, look: _Look) -> _Loaded:
+    def _read_files(self, look: _FileStates) -> _Loaded:
         look.at(self._path)
         active, names = _parse(self._read(self._path, look), self._path)
         files = {key_id: self._path.parent / name for key_id, name in names.items()}
@@ -147,7 +147,7 @@ class FileKeyRing:
         }
         return _Loaded(active=active, keys=keys)
 
-    def _read(self, path: Path, look: _Look) -> bytes:
+    def _read(self, path: Path, look: _FileStates) -> bytes:
         try:
             return path.read_bytes()
         except OSError as error:

@@ -190,7 +190,7 @@ class Database:
             async with AsyncExitStack() as stack:
                 with self._pool.wait():
                     connection = await _connected(self.engine)
-                stack.push_async_callback(self._give_back, connection)
+                stack.push_async_callback(self._release, connection)
                 # Behind a pooler even one statement needs a transaction, which carries the timeouts.
                 pooled = is_pooled(connection)
                 if pooled or transaction is not None:
@@ -211,7 +211,7 @@ class Database:
         except OSError as error:
             raise self._unavailable(f"the database cannot be reached: {error}") from error
 
-    async def _give_back(self, connection: AsyncConnection) -> None:
+    async def _release(self, connection: AsyncConnection) -> None:
         """Returns a connection to the pool even if the caller is cancelled, so that it does not leak."""
         returned = asyncio.create_task(connection.close())
         self._returns.add(returned)

@@ -50,7 +50,7 @@ class WatchPoll:
         self._signal = signal
         self._watched: dict[str, _Watched] = {}
         self._loop = SupervisedLoop(
-            "poll of watched partitions", self._look, interval_s=poll_s, backoff_max_s=poll_s
+            "poll of watched partitions", self._poll_once, interval_s=poll_s, backoff_max_s=poll_s
         )
 
     @contextmanager
@@ -74,7 +74,7 @@ class WatchPoll:
         """Ensure that the poll is running; idempotent."""
         await self._signal.poll_with(self._loop)
 
-    async def _look(self) -> None:
+    async def _poll_once(self) -> None:
         watched = iter(list(self._watched.values()))
         while batch := list(islice(watched, _BATCH)):
             for each, version in await self._moved(batch):
