@@ -115,7 +115,7 @@ async def test_a_segment_with_little_more_than_asked_for_is_read_to_its_end(read
 async def test_where_transactions_were_aborted_no_more_is_read_than_was_asked_for(
     reader: Reader,
 ) -> None:
-    """The plan names what was aborted in so many bytes."""
+    """The plan lists aborted transactions only for the requested size."""
     ended = AbortedTransaction(producer_id=7, first_offset=5, last_offset=8, last_stable_offset=9)
     segment = await reader.put(0, 9, aborted=(ended,))
     read = await reader.read(0, max_bytes=1, rest_bytes=segment.segment_size_bytes)

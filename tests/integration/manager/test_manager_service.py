@@ -147,7 +147,7 @@ async def test_failed_run_returns_its_error(bench: ManagerBench) -> None:
 
 
 async def test_the_copy_lag_rises_while_copies_fail(bench: ManagerBench) -> None:
-    """KAFKA-19995: lag is known whether copies succeed or not."""
+    """KAFKA-19995: lag is reported whether copies succeed or not."""
     log = prepared_log(bench)
     bench.broker.faults.inject("copy_segment", Fault(times=10**6))
     await bench.register()
@@ -332,7 +332,7 @@ async def test_changed_settings_take_effect_at_once(bench: ManagerBench) -> None
 
 
 async def test_an_upload_without_progress_is_aborted(tmp_path: Path) -> None:
-    """Hang mid-upload; the copy is taken back and tried again."""
+    """Hang mid-upload; the copy is rolled back and tried again."""
     async with manager_bench(tmp_path, copy_stall_timeout_ms=500) as bench:
         log = prepared_log(bench)
         upload = bench.broker.upload

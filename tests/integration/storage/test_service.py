@@ -110,7 +110,7 @@ SMALL_PARTS = {
 async def test_after_a_kill_in_the_middle_of_a_copy_it_can_be_repeated_or_deleted(
     s3_server: S3Endpoint, bucket: str, then: str
 ) -> None:
-    """Kill -9 leaves nothing that a repeat or a deletion does not put right."""
+    """A retry or a deletion cleans up after kill -9."""
     beside = s3_client(s3_server, bucket)
     log = builders.renumbered_log(24 * MIB, builders.record_batch(100, 16, 8_000), 100)
     segment = builders.segment(log)

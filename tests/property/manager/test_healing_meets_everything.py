@@ -1,7 +1,7 @@
 """Healing scrubs race with two managers' copies, deletions and scrubs, lost objects and DeleteRecords.
 
-Whatever meets whatever: what is at or above the log start is in a finished segment whose objects are there, or still local; and
-nothing is left in the store that metadata does not know (SR-16, SR-25).
+In any interleaving, every record from the log start is in a finished, stored segment or still
+local, and the store ends with no unknown objects (SR-16, SR-25).
 """
 
 import asyncio

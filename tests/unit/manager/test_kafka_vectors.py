@@ -1,4 +1,4 @@
-"""Vectors of Kafka's own tests of its RemoteLogManager that no other test here has (Kafka's RemoteLogManager)."""
+"""Vectors from Kafka's RemoteLogManager tests that no other test here covers."""
 
 import asyncio
 
@@ -145,7 +145,7 @@ async def test_a_deletion_cancelled_between_two_segments_resumes_with_the_next_r
 
 
 async def test_copies_that_are_not_finished_do_not_count_in_the_size(world: TaskWorld) -> None:
-    """A COPY_SEGMENT_STARTED leftover makes nothing else go."""
+    """A COPY_SEGMENT_STARTED leftover causes no other deletion."""
     log: SimulatedLog = world.leading()
     world.roll(log, 2)
     await world.copy()

@@ -61,7 +61,7 @@ def test_misspelt_and_impossible_settings_stop_the_start(
 def test_settings_that_contradict_each_other_stop_the_start(
     monkeypatch: pytest.MonkeyPatch, settings: dict[str, str], named: str
 ) -> None:
-    """An upload in use that is taken for a crashed one's is a copy that never succeeds."""
+    """If a live upload could be swept as abandoned, its copy would never succeed."""
     for name, value in settings.items():
         monkeypatch.setenv(PREFIX + name, value)
     with pytest.raises(InvalidConfigurationError, match=named):

@@ -54,7 +54,7 @@ class Clock(Protocol):
 
 
 class RemoteStorageManager(ABC):
-    """Segment bytes in remote storage (Kafka's `RemoteStorageManager`, Kafka's RemoteStorageManager).
+    """Stores segment data in remote storage (Kafka's `RemoteStorageManager`).
 
     Every method may be called concurrently and raises `RemoteStorageUnavailableError` when the store does not respond.
     """

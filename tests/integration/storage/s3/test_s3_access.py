@@ -47,7 +47,7 @@ def file_options(endpoint: str, bucket: str, path: Path) -> S3Options:
 async def test_credentials_rotate_under_load_without_an_error(
     faulty_s3: FaultyS3, bucket: str, tmp_path: Path
 ) -> None:
-    """The store takes both while the file changes, then the old ones no more."""
+    """The store accepts both key pairs during the change, then only the new one."""
     path = tmp_path / "credentials"
     write(path, OLD)
     faulty_s3.accept(OLD)

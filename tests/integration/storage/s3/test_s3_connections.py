@@ -1,4 +1,4 @@
-"""Readers and writers share few connections to the store without waiting for each other in a circle."""
+"""Readers and writers share few connections to the store without deadlock."""
 
 import asyncio
 import os

@@ -286,7 +286,7 @@ async def test_a_run_cancelled_with_copies_in_every_state_leaves_them_to_the_nex
 async def test_next_manager_resolves_copies_of_stopped_one(
     world: TaskWorld,
 ) -> None:
-    """Several dangling copies, stored or not, go when the next manager begins."""
+    """Several dangling copies, stored or not, are deleted when the next manager begins."""
     rolled(world, 4)
     uploads = GatedUploads(world.broker)
     run = copying(world)

@@ -33,7 +33,7 @@ def to_state(state: RemoteLogSegmentState) -> Callable[..., bool]:
 async def test_a_fenced_copy_is_rolled_back_and_the_partition_waits_for_its_leader(
     world: TaskWorld,
 ) -> None:
-    """SR-22: a zombie leader cannot finish a copy; its objects go."""
+    """SR-22: a zombie leader cannot finish a copy; its objects are deleted."""
     log = world.leading()
     world.roll(log, 2)
 

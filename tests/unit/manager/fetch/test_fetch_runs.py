@@ -1,4 +1,4 @@
-"""Plans that more than one read may go by (SR-19, Kafka's RemoteLogReader, RemoteLogManager)."""
+"""Reusable fetch plans (SR-19, Kafka's RemoteLogReader, RemoteLogManager)."""
 
 import pytest
 from aquifer_core.errors import OffsetOutOfRangeError, RemoteResourceNotFoundError

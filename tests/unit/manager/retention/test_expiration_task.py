@@ -120,7 +120,7 @@ async def test_overlapping_copies_are_both_deleted(world: TaskWorld) -> None:
 
 
 async def test_the_log_start_is_raised_before_anything_is_deleted(world: TaskWorld) -> None:
-    """Readers are not sent to segments that are about to go."""
+    """Readers are not sent to segments that are about to be deleted."""
     log = await copied(world, 2, TopicConfig(retention_ms=0))
     seen: list[int] = []
 

@@ -1,4 +1,6 @@
-"""Size retention counts every record once, also while the broker does not know yet what is remote (SR-11, Kafka's RLMExpirationTask)."""
+"""Size retention counts every record once, even while the broker's remote offset is stale (SR-11,
+Kafka's RLMExpirationTask).
+"""
 
 import asyncio
 from dataclasses import dataclass

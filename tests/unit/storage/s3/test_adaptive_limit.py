@@ -1,4 +1,4 @@
-"""Requests that a store refuses become fewer, and more again when it takes them."""
+"""Concurrency drops while a store rejects requests, and recovers afterwards."""
 
 import asyncio
 from collections.abc import AsyncIterator

@@ -147,7 +147,8 @@ class BrokerLease:
         try:
             if not self._is_lost and await self._is_renewed(self._lease):
                 return
-            # As long as it has no response it may have happened: the epoch of before would be taken for that of a broker replaced.
+            # An unanswered registration may have succeeded, and the previous epoch would then look
+            # superseded.
             self._is_lost = True
             self._lease = await self._register()
             self._is_lost = False

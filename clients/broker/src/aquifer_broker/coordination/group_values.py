@@ -127,18 +127,18 @@ class Member:
         return next((data for name, data in self.protocols if name == protocol_name), b"")
 
     def answer_join(self, result: JoinResult) -> None:
-        """Returns a waiting JoinGroup, if there is one."""
+        """Completes a pending JoinGroup, if any."""
         reply, self.join_reply = self.join_reply, None
         if reply is not None:
             reply(result)
 
     def answer_sync(self, result: SyncResult) -> None:
-        """Returns a waiting SyncGroup, if there is one."""
+        """Completes a pending SyncGroup, if any."""
         reply, self.sync_reply = self.sync_reply, None
         if reply is not None:
             reply(result)
 
     @property
     def may_expire(self) -> bool:
-        """A member that waits for a response cannot send heartbeats; a new one is not waited for without end."""
+        """A member that waits for a response cannot send heartbeats; only a new one still expires."""
         return self.is_new or (self.join_reply is None and self.sync_reply is None)

@@ -56,7 +56,7 @@ class OffsetCleanup:
         """One pass.
 
         Raises:
-            UnavailableError: the metadata service does not respond; what was not cleaned is, next time.
+            UnavailableError: the metadata service does not respond; the next run continues.
         """
         deleted_topics = dict(self._deleted_topics)
         stored = await self._groups.offsets.list_groups()

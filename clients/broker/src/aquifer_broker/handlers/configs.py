@@ -72,7 +72,7 @@ def _named_twice(configs: Sequence[Any]) -> str | None:
 
 
 class DescribeConfigsHandler:
-    """Returns DescribeConfigs v1 to v4."""
+    """Handles DescribeConfigs v1 to v4."""
 
     def __init__(self, services: BrokerServices) -> None:
         self._services = services
@@ -118,7 +118,7 @@ class DescribeConfigsHandler:
 
 
 class IncrementalAlterConfigsHandler:
-    """Returns IncrementalAlterConfigs v0 and v1."""
+    """Handles IncrementalAlterConfigs v0 and v1."""
 
     def __init__(self, services: BrokerServices) -> None:
         self._alteration = ConfigAlteration(services)
@@ -139,7 +139,7 @@ class IncrementalAlterConfigsHandler:
 
 
 class AlterConfigsHandler:
-    """Returns AlterConfigs v0 to v2: what is not named goes back to its default."""
+    """Handles AlterConfigs v0 to v2; omitted configs are reset to their defaults."""
 
     def __init__(self, services: BrokerServices) -> None:
         self._alteration = ConfigAlteration(services)

@@ -30,7 +30,9 @@ _DOWNLOAD_POLL_S: Final = 0.1
 
 
 class FetchHandler:
-    """Returns Fetch v4 to v17. Only followers get sessions; a consumer that asks for one gets session id 0 (KIP-227)."""
+    """Handles Fetch v4 to v17. Only followers get sessions; a consumer that asks for one gets
+    session id 0 (KIP-227).
+    """
 
     def __init__(self, services: BrokerServices) -> None:
         self._services = services
@@ -158,7 +160,7 @@ async def _wait_for_records(
     deadline_s: float,
     client: Client,
 ) -> None:
-    """Returns when so many bytes became readable since the reads, at the deadline, or when the client left."""
+    """Returns when enough new bytes are readable, at the deadline, or when the client disconnects."""
     moved = asyncio.Event()
     with ExitStack() as undo:
         undo.callback(client.watch(moved.set))

@@ -17,7 +17,7 @@ _TYPE = "classic"
 
 
 class DescribeGroupsHandler:
-    """Returns DescribeGroups v0 to v6."""
+    """Handles DescribeGroups v0 to v6."""
 
     def __init__(self, services: BrokerServices) -> None:
         self._services = services
@@ -54,7 +54,7 @@ class DescribeGroupsHandler:
 
 
 class ListGroupsHandler:
-    """Returns ListGroups v0 to v5."""
+    """Handles ListGroups v0 to v5."""
 
     def __init__(self, services: BrokerServices) -> None:
         self._services = services
@@ -101,7 +101,7 @@ class ListGroupsHandler:
 
 
 class DeleteGroupsHandler:
-    """Returns DeleteGroups v0 to v2."""
+    """Handles DeleteGroups v0 to v2."""
 
     def __init__(self, services: BrokerServices) -> None:
         self._services = services

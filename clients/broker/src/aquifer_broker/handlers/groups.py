@@ -19,7 +19,7 @@ class _KeyType(IntEnum):
 
 
 class FindCoordinatorHandler:
-    """Returns FindCoordinator v0 to v6."""
+    """Handles FindCoordinator v0 to v6."""
 
     def __init__(self, services: BrokerServices) -> None:
         self._services = services
@@ -58,7 +58,7 @@ class FindCoordinatorHandler:
 
 
 class JoinGroupHandler:
-    """Returns JoinGroup v0 to v9."""
+    """Handles JoinGroup v0 to v9."""
 
     def __init__(self, services: BrokerServices) -> None:
         self._services = services
@@ -107,7 +107,7 @@ class JoinGroupHandler:
 
 
 class SyncGroupHandler:
-    """Returns SyncGroup v0 to v5."""
+    """Handles SyncGroup v0 to v5."""
 
     def __init__(self, services: BrokerServices) -> None:
         self._services = services
@@ -137,7 +137,7 @@ class SyncGroupHandler:
 
 
 class HeartbeatHandler:
-    """Returns Heartbeat v0 to v4."""
+    """Handles Heartbeat v0 to v4."""
 
     def __init__(self, services: BrokerServices) -> None:
         self._services = services
@@ -152,7 +152,7 @@ class HeartbeatHandler:
 
 
 class LeaveGroupHandler:
-    """Returns LeaveGroup v0 to v5."""
+    """Handles LeaveGroup v0 to v5."""
 
     def __init__(self, services: BrokerServices) -> None:
         self._services = services

@@ -74,7 +74,7 @@ class _Found:
 
 
 class ListOffsetsHandler:
-    """Returns ListOffsets v1 to v11."""
+    """Handles ListOffsets v1 to v11."""
 
     def __init__(self, services: BrokerServices) -> None:
         self._services = services

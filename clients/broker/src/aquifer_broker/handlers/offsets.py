@@ -19,7 +19,7 @@ logger = structlog.get_logger(__name__)
 
 
 class OffsetCommitHandler:
-    """Returns OffsetCommit v2 to v10."""
+    """Handles OffsetCommit v2 to v10."""
 
     def __init__(self, services: BrokerServices) -> None:
         self._services = services
@@ -85,7 +85,7 @@ class OffsetCommitHandler:
 
 
 class OffsetFetchHandler:
-    """Returns OffsetFetch v1 to v10."""
+    """Handles OffsetFetch v1 to v10."""
 
     def __init__(self, services: BrokerServices) -> None:
         self._services = services
@@ -193,7 +193,7 @@ class OffsetFetchHandler:
 
 
 class OffsetDeleteHandler:
-    """Returns OffsetDelete v0 (KIP-496)."""
+    """Handles OffsetDelete v0 (KIP-496)."""
 
     def __init__(self, services: BrokerServices) -> None:
         self._services = services

@@ -34,7 +34,7 @@ _ACKS: Final = (0, 1, _ALL)
 
 
 class ProduceHandler:
-    """Returns Produce v3 to v13."""
+    """Handles Produce v3 to v13."""
 
     def __init__(self, services: BrokerServices) -> None:
         self._services = services

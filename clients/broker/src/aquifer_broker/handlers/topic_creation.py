@@ -31,7 +31,7 @@ def check_topic_name(name: str) -> str | None:
 
 
 class TopicCreation:
-    """Creates topics, on request and by asking for their metadata; an async context manager, which ends what is in progress."""
+    """Creates topics, explicitly or automatically. Exiting the context cancels creations in progress."""
 
     def __init__(self, services: BrokerServices) -> None:
         self._services = services

@@ -28,7 +28,7 @@ _CREATED_CONFIG: Final = ("name", "value", "read_only", "config_source", "is_sen
 
 
 class CreateTopicsHandler:
-    """Returns CreateTopics v2 to v7."""
+    """Handles CreateTopics v2 to v7."""
 
     def __init__(self, services: BrokerServices, creation: TopicCreation) -> None:
         self._services = services
@@ -85,7 +85,7 @@ class CreateTopicsHandler:
 
 
 class DeleteTopicsHandler:
-    """Returns DeleteTopics v1 to v6."""
+    """Handles DeleteTopics v1 to v6."""
 
     def __init__(self, services: BrokerServices) -> None:
         self._services = services
@@ -144,7 +144,7 @@ class DeleteTopicsHandler:
 
 
 class CreatePartitionsHandler:
-    """Returns CreatePartitions v0 to v3."""
+    """Handles CreatePartitions v0 to v3."""
 
     def __init__(self, services: BrokerServices) -> None:
         self._services = services

@@ -208,7 +208,7 @@ class LogManager:
         return strays
 
     async def move_log(self, topic: str, partition: int, log_dir: Path) -> None:
-        """Begins to move a log to another log dir; it serves on meanwhile (AlterReplicaLogDirs). Idempotent.
+        """Starts moving a log to another log dir while it keeps serving (AlterReplicaLogDirs). Idempotent.
 
         Raises:
             RemoteResourceNotFoundError: (PARTITION_NOT_FOUND) the log is not open here.

@@ -108,7 +108,7 @@ class PartitionLog:
         It counts as replicated until `set_replicated` says otherwise.
 
         Raises:
-            TooManyOpenFilesError: It may be loaded again when there is one.
+            TooManyOpenFilesError: Loading can be retried when a descriptor is free.
             LogStorageError: The log dir failed.
         """
         with resources.guard, needs_free_file(directory):
@@ -256,7 +256,7 @@ class PartitionLog:
         return self._restructuring.locked()
 
     def upper_bound(self, isolation: FetchIsolation) -> int:
-        """The offset, exclusive, up to which a read with this isolation goes."""
+        """The exclusive upper offset bound of a read with this isolation."""
         return self._state.upper_bound(isolation)
 
     def size_between(self, start_offset: int, end_offset: int) -> int:

@@ -296,7 +296,7 @@ class KafkaServer:
 
     @property
     def worker_count(self) -> int:
-        """Connections that are served, those too whose client left before its response."""
+        """Connections being served, including those whose client has already disconnected."""
         return len(self._workers)
 
     @property

@@ -40,7 +40,7 @@ class CallOptions:
 
 
 class Attempts:
-    """Hands out endpoints sequentially until the call succeeds or cannot be repeated."""
+    """Hands out endpoints sequentially until the call succeeds or cannot be retried."""
 
     def __init__(
         self, resolver: Resolver, policy: RetryPolicy, options: CallOptions, record: CallRecord

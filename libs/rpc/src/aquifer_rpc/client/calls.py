@@ -221,6 +221,6 @@ def _ours(method: Any) -> Method:
 
 
 def _cancel(call: Any | None) -> None:
-    """Ends a call that is still in progress, whatever the reason it is left for."""
+    """Cancels a call that is still in progress."""
     if call is not None:
         call.cancel()

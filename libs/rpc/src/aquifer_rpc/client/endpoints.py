@@ -65,7 +65,7 @@ class Endpoints:
         return sorted(ordered, key=lambda each: each.down_until_s > now_s)
 
     def mark_down(self, endpoint: Endpoint) -> None:
-        """Notes that an endpoint did not respond; it is asked last for a while."""
+        """Marks an endpoint as unavailable, so that it is tried last for a while."""
         endpoint.down_until_s = time.monotonic() + self._down_s
 
     def mark_up(self, endpoint: Endpoint) -> None:

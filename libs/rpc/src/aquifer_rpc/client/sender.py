@@ -27,7 +27,8 @@ class Sender:
     async def send(self, messages: AsyncIterable[Any]) -> None:
         """Sends every message and half-closes the stream; returns as soon as the call ends.
 
-        The next message may be far, and a call that its channel cancels in its first moments leaves a writer waiting forever.
+        The next message may take long, and a call that its channel cancels at the start would leave
+        the writer waiting forever.
 
         Raises:
             AioRpcError: the connection failed.

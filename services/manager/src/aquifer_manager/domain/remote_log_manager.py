@@ -106,7 +106,7 @@ class RemoteLogManager:
         led = self._registry.lead(broker_id, leaders)
         changed |= led
         self._reschedule(changed)
-        # A leader that is gone, or a fence, has left its backoff behind.
+        # Reset the backoff left by a previous or fenced leader.
         self._scheduler.due_now(
             TaskKey(tip, kind) for tip in led for kind in (TaskType.COPY, TaskType.EXPIRATION)
         )

@@ -1,4 +1,4 @@
-"""GroupStateService: converts, calls, converts back."""
+"""gRPC adapter of GroupStateService."""
 
 from aquifer.metadata.v1 import group_state_service_pb2 as pb
 from aquifer.metadata.v1.cluster_metadata_service_pb2 import GroupCoordinator

@@ -1,4 +1,4 @@
-"""RemoteStoreService: converts, calls, converts back."""
+"""gRPC adapter of RemoteStoreService."""
 
 from collections.abc import AsyncIterator
 from dataclasses import asdict

@@ -69,7 +69,7 @@ async def swap_segments(
         try:
             await on_disk(os.fsync, descriptor)
         finally:
-            # Also when cancelled: the log must not change while a committed swap is pending.
+            # Even when cancelled: the log must not change while a committed swap is pending.
             delete_segments(state, resources, old[1:], "compaction")
             resources.cleaner.schedule(
                 old[0].mark_deleted(), state.config.file_delete_delay_ms, old[0].release

@@ -91,7 +91,8 @@ def rebuild_producer_state(
         try:
             _replay(segment, producers, end_offset)
         except CorruptRecordError as error:
-            # Damage to a segment that was flushed; a read will meet it. Producers behind it are known anyway.
+            # Corruption in a flushed segment, which a read will report. Later segments are still
+            # replayed.
             path = str(segment.log_file.path)
             logger.warning("producers_lost_to_damage", path=path, error=str(error))
         if following is not None:

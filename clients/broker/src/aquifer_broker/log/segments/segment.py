@@ -179,7 +179,7 @@ class LogSegment:
         return self.time_index_file.save() or changed
 
     def finish(self) -> bool:
-        """Ends growing: the last time index entry, index files complete; returns whether that changed a file."""
+        """Closes the segment for appends and completes its indexes; returns whether that changed a file."""
         changed = self.prepare_end()
         self.offset_index_file.finish()
         self.time_index_file.finish()

@@ -101,7 +101,7 @@ class Announcer:
         """Registers if needed and sends all pending changes.
 
         Raises:
-            AquiferError: The manager did not respond or refused; what was not sent is sent by the next run.
+            AquiferError: The manager did not respond or refused; the next run sends the rest.
         """
         for _ in range(_TRIES):
             try:
@@ -135,7 +135,7 @@ class Announcer:
     async def _announce(self) -> None:
         if time.monotonic() < self._compare_due_s:
             return
-        # Set first: a change while the calls below are in progress asks for another look.
+        # Set first, so that a change during the calls below triggers another comparison.
         self._compare_due_s = time.monotonic() + _COMPARE_INTERVAL_S
         try:
             await self._send_pending()

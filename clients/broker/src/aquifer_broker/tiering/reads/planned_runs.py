@@ -99,7 +99,7 @@ class PlannedRuns:
         return self._now_s() + self._ttl_s
 
     def keep(self, request: RemoteFetch, plan: FetchPlan, until_s: float) -> None:
-        """Remembers a response, if it is of use to more than the one read."""
+        """Caches a plan if it is reusable."""
         if not plan.reusable or plan.segment is None:
             return
         spans = tuple(_spans(request.leader_epoch, plan.segment, *plan.following))

@@ -72,11 +72,11 @@ class _Read:
 
 
 class RemoteReads:
-    """Reads in progress, reads done whose asker had gone, and what was read ahead.
+    """Reads in flight, uncollected results, and read-ahead.
 
-    A consumer whose fetch expired asks for the same offset again; it then joins the read in progress, or gets
-    what that had brought. So a store slower than `remote.fetch.max.wait.ms` delays consumers and does not
-    starve them.
+    A consumer whose fetch expired asks for the same offset again; it then joins the read in
+    progress, or gets its result. So a store slower than `remote.fetch.max.wait.ms` delays consumers
+    and does not starve them.
 
     Sequential consumers get read-ahead: one large read is much cheaper than many small ones, and the next
     starts while the previous is consumed. All reads share one byte budget, at most half of it for read-ahead.

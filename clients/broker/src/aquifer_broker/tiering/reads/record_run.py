@@ -85,7 +85,7 @@ class RecordRun:
         return position
 
     def _walk(self, position: int) -> Iterator[tuple[int, int]]:
-        """Offset behind each batch from a boundary on, and its end."""
+        """Next offset and end position of each batch, from a batch boundary."""
         size_bytes, unpack = self.size_bytes, _HEADER.unpack_from
         number = bisect_right(self._starts, position) - 1
         while position < size_bytes:

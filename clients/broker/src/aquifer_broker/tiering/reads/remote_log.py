@@ -57,7 +57,7 @@ class TieredRemoteLog:
         return self._silence.is_stalled(request.log.topic_id_partition)
 
     async def _read_settled(self, request: RemoteReadRequest) -> ReadRecords:
-        """Reads so that what the local log adds to the response is all that the response lacks.
+        """Reads until the remote result and the local log together are complete.
 
         The remote read finds the aborted transactions, and the record after a gap, below the local
         log. The local log is searched afterwards. If its start has moved in between, something

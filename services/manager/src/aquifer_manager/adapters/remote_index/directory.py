@@ -60,7 +60,7 @@ class IndexDirectory:
             try:
                 last = IndexFile.recover(path, base)
             except CorruptIndexError:
-                # Nothing of it is left, and nothing behind it: it starts over.
+                # Neither this file nor any later one remains, so start over.
                 IndexFile(path, base).delete()
         if last is not None:
             index._files = [*(IndexFile.load(path, base) for base in bases), last]

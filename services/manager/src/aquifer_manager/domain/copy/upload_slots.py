@@ -19,7 +19,7 @@ _CALLED_FOR_S: Final = 5.0
 
 
 class Upload:
-    """An upload in progress; counts as standing still when nothing was sent for a while."""
+    """An upload in progress; counts as stalled when nothing was sent for a while."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock

@@ -30,7 +30,7 @@ _REASONS: Final = {
 
 
 def reason_of_error(error_reason: str, otherwise: WhyReason) -> WhyReason:
-    """The response that an error's reason stands for."""
+    """The explanation that corresponds to an error's reason."""
     return {each.value: reason for each, reason in _REASONS.items()}.get(error_reason, otherwise)
 
 

@@ -69,7 +69,7 @@ class WhyReason(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Explanation:
-    """A response about offsets, both inclusive; an end below the start stands for no offsets.
+    """An explanation for an inclusive offset range, which is empty if its end is below its start.
 
     Attributes:
         segment_id: the remote segment concerned.

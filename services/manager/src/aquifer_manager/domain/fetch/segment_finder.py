@@ -36,7 +36,7 @@ class _UnknownHereError(Exception):
 
 
 class SegmentFinder:
-    """Returns readers. A partition that has a local index waits for metadata for a short time only."""
+    """Finds segments for readers. With a local index, it waits only briefly for metadata."""
 
     def __init__(
         self,

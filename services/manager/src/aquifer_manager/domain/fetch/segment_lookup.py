@@ -22,7 +22,7 @@ class _Found:
 
 
 class SegmentLookup:
-    """Lookups by (leader epoch, offset). Found segments are remembered for a short time, absent ones never, hints apart.
+    """Lookups by (leader epoch, offset). Hits are cached briefly; misses only for hints.
 
     A cached segment may have been deleted; a reader that misses its objects retries with `fresh`.
     """
@@ -59,7 +59,7 @@ class SegmentLookup:
             leader_epoch: the offset's epoch in the caller's lineage.
             offset: the offset to find.
             local_log_start_offset: see `SegmentFinder.at`.
-            fresh: asks metadata even when the response is remembered.
+            fresh: bypasses the cache.
         """
         if not fresh and (known := self._remembered(tip, leader_epoch, offset)) is not None:
             return known

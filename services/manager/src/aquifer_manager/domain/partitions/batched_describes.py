@@ -23,7 +23,7 @@ from aquifer_core.segment import CopyResult, RemoteLogSegmentMetadata
 from aquifer_manager.domain.ports import BrokerConnections, BrokerLogs, LogDescription, LogQuery
 
 _CALLS_AHEAD: Final = 2
-"""Returns kept at most, as a number of full calls."""
+"""Maximum cached responses, as a number of full calls."""
 
 Expected = Callable[[str], Iterable[LogQuery]]
 

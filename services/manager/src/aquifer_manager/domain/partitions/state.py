@@ -94,7 +94,7 @@ class PartitionWork:
     constraint_violations: int = 0
 
     def begin_epoch(self, leader_epoch: int) -> None:
-        """Forgets what was derived for another leader epoch, and any fence. Copies in progress stay."""
+        """Clears the state of another leader epoch, and any fence. Copies in progress stay."""
         self.quiet = None
         if leader_epoch != self.leader_epoch:
             self.announced = False

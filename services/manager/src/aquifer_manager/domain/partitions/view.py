@@ -74,7 +74,7 @@ def copy_lag(
     now_ms: int,
     lagging: tuple[int, int] | None = None,
 ) -> CopyLag:
-    """The lag of a log, from its rolled segments and from what is remote: whether copies succeed or not.
+    """The lag of a log, from its rolled segments and highest remote offset, even while copies fail.
 
     Args:
         segments: rolled ones, oldest first.

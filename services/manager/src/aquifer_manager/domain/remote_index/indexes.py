@@ -269,7 +269,7 @@ class RemoteIndexes:
         segment: RemoteLogSegmentMetadata,
         offset: int,
     ) -> int:
-        """Appends a segment from an offset on; returns where what is covered ends."""
+        """Appends a segment from an offset; returns the new end of the covered range."""
         copied = self._take(partition, segment.start_offset)
         if copied is not None and copied[0].segment_id == segment.segment_id:
             data = copied[1]

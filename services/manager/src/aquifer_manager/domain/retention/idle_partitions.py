@@ -93,7 +93,7 @@ class IdlePartitions:
         """Recheck versions in metadata; the next run examines partitions that changed.
 
         Raises:
-            AquiferError: metadata did not respond. What is not confirmed for long is not trusted.
+            AquiferError: metadata did not respond. Unconfirmed versions eventually expire.
         """
         quiet = {
             partition.topic_id_partition: (partition.work, partition.work.quiet)

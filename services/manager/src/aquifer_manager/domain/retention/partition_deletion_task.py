@@ -32,7 +32,7 @@ _SegmentState = RemoteLogSegmentState
 
 
 class PartitionDeletionTask:
-    """STARTED, every segment deleted, FINISHED, for a partition that is marked. Retried forever."""
+    """Deletes a marked partition: records STARTED, deletes every segment, records FINISHED. Retried forever."""
 
     def __init__(
         self,

@@ -71,7 +71,7 @@ class PartitionDeletions:
         """Schedules a task for each unfinished deletion; called periodically.
 
         Raises:
-            RemoteStorageUnavailableError: metadata does not respond; the next look finds the same.
+            RemoteStorageUnavailableError: metadata does not respond; the next poll finds the same.
         """
         found = 0
         async with closing(self._metadata.list_partition_deletions()) as listing:

@@ -84,7 +84,7 @@ class PausedTasks:
         """Refresh from metadata; called periodically.
 
         Raises:
-            AquiferError: metadata did not respond. What was known stays known.
+            AquiferError: metadata did not respond. The cached pauses are kept.
         """
         if self._metadata is not None:
             await self._looks.answer(None)

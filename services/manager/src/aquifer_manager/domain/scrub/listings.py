@@ -18,7 +18,7 @@ logger = structlog.get_logger(__name__)
 async def unlisted_segments(
     storage: RemoteStorageManager, metadata: RemoteLogMetadataManager, tip: TopicIdPartition
 ) -> AsyncIterator[RemoteLogSegmentMetadata]:
-    """Stored segments that metadata did not list when it was asked; it may know them anyway, so look again at each.
+    """Stored segments missing from metadata's listing. The listing may be stale, so check each again.
 
     The store lists segments by offset; one that is out of order is reported as unlisted.
 

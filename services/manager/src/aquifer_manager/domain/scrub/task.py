@@ -30,7 +30,7 @@ logger = structlog.get_logger(__name__)
 _FINISHED: Final = RemoteLogSegmentState.COPY_SEGMENT_FINISHED
 
 _MOST_FINDINGS: Final = 2500
-"""Of one run and each side; their messages fit in a response."""
+"""Limit per run and per listing, so that the findings fit in one response."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

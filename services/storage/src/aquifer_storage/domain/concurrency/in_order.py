@@ -14,7 +14,7 @@ async def in_order(
 ) -> AsyncGenerator[R, None]:
     """Process up to `at_once` items concurrently and yield the results in order.
 
-    Close the generator: that ends what is in progress. So does the first work that raises.
+    Closing the generator, or the first failure, cancels the work in flight.
     """
     running: deque[asyncio.Task[R]] = deque()
     try:

@@ -118,7 +118,7 @@ class SegmentTransforms:
         return self.key_ring
 
     async def close(self) -> None:
-        """End what is in progress."""
+        """Cancel the work in flight."""
         await self._ciphers.close()
         if self.key_ring is not None:
             await self.key_ring.close()

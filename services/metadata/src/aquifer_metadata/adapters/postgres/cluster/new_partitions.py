@@ -20,7 +20,7 @@ class TopicDefaults:
 
     Attributes:
         max_partitions: maximum partitions per topic.
-        max_replication_factor: most replicas of a partition; None for no limit.
+        max_replication_factor: maximum replicas of a partition; None for no limit.
     """
 
     num_partitions: int = 1
