@@ -19,6 +19,7 @@ public enum Property {
     TLS_KEY_FILE("aquifer.tls.key.file", null, "PEM file (PKCS#8) of the broker's private key; set it together with the certificate."),
     TLS_SERVER_NAME("aquifer.tls.server.name", null, "Name expected in the services' certificates; unset: the host of the endpoint."),
     TLS_RELOAD_MS("aquifer.tls.reload.ms", "5000", "Minimum interval between checks for changed TLS files, made when a call starts."),
+    TOKEN_FILE("aquifer.token.file", null, "File with the bearer token to send. Requires TLS, and is reloaded like the TLS files."),
     DEADLINE_MS("aquifer.deadline.ms", "30000", "Deadline of a unary call (metadata, deletion), including retries."),
     COPY_DEADLINE_MS("aquifer.copy.deadline.ms", "600000", "Deadline for copying one segment."),
     FETCH_DEADLINE_MS("aquifer.fetch.deadline.ms", "600000", "Deadline of one read of a segment or index, from opening to closing it."),

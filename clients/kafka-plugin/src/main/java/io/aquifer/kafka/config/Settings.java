@@ -157,6 +157,9 @@ public final class Settings {
         if (!enable.equals("true") && !enable.equals("false")) {
             throw new SettingsException(Property.TLS_ENABLE.key() + "=" + enable + ": use true or false");
         }
+        if (isSet(Property.TOKEN_FILE) && !tls()) {
+            throw new SettingsException(Property.TOKEN_FILE.key() + " requires TLS; also set " + Property.TLS_CA_FILE.key());
+        }
         text(Property.TLS_SERVER_NAME).filter(each -> !HostPort.isHost(each)).ifPresent(each -> {
             throw new SettingsException(Property.TLS_SERVER_NAME.key() + "=" + each + ": use a host name that appears in the certificates");
         });

@@ -6,6 +6,7 @@ import io.aquifer.kafka.config.Settings;
 import io.grpc.ManagedChannel;
 import io.grpc.netty.NettyChannelBuilder;
 import io.netty.channel.ChannelOption;
+import java.util.Optional;
 import java.util.concurrent.TimeUnit;
 
 /** Makes connections as settings ask for. */
@@ -13,9 +14,11 @@ final class ChannelFactory {
     private static final int MAX_MESSAGE_BYTES = 4 * 1024 * 1024;
 
     private final Settings settings;
+    private final Optional<BearerToken> token;
 
     ChannelFactory(Settings settings) {
         this.settings = settings;
+        this.token = settings.file(Property.TOKEN_FILE).map(file -> new BearerToken(file, settings.duration(Property.TLS_RELOAD_MS)));
     }
 
     /**
@@ -41,6 +44,7 @@ final class ChannelFactory {
             return builder.usePlaintext().build();
         }
         settings.text(Property.TLS_SERVER_NAME).ifPresent(builder::overrideAuthority);
+        token.ifPresent(each -> builder.intercept(each));
         return builder.sslContext(material.context()).build();
     }
 }

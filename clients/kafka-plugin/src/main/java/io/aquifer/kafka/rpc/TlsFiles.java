@@ -21,7 +21,6 @@ import org.slf4j.LoggerFactory;
  * does. Safe for any number of threads.
  */
 final class TlsFiles {
-    private static final Logger LOG = LoggerFactory.getLogger(TlsFiles.class);
     private static final String STATE = "fileKey,size,lastModifiedTime";
     // What permissions were before may be what is put right.
     private static final String STATE_ON_UNIX = "unix:fileKey,size,lastModifiedTime,ctime";
@@ -107,16 +106,21 @@ final class TlsFiles {
         if (changed || refused) {
             refused = false;
             reads.incrementAndGet();
-            LOG.info("The TLS files {} were reloaded; new connections use them", names());
+            log().info("The TLS files {} were reloaded; new connections use them", names());
         }
     }
 
     private void refuse(RuntimeException error) {
         refusals.incrementAndGet();
         if (!refused) {
-            LOG.warn("The TLS files {} are invalid; the previous ones stay in use: {}", names(), error.getMessage());
+            log().warn("The TLS files {} are invalid; the previous ones stay in use: {}", names(), error.getMessage());
         }
         refused = true;
+    }
+
+    // Not a constant: the check command reads the files outside a broker, which is what supplies slf4j.
+    private static Logger log() {
+        return LoggerFactory.getLogger(TlsFiles.class);
     }
 
     private List<Path> names() {
