@@ -25,6 +25,7 @@ _TARGET_FIELDS: Final = frozenset(
     | {"resource_type", "resource_name", "key", "key_id", "broker_id", "replicas", "total_count"}
     | {"offset", "start_offset", "end_offset", "log_start_offset", "state", "type"}
     | {"delete_remote", "dry_run", "validate_only", "heal", "unclean", "resume"}
+    | {"principal", "host", "operation", "permission_type", "pattern_type", "mechanism"}
 )
 
 _refusals: Final[defaultdict[str, TokenBucket]] = defaultdict(
