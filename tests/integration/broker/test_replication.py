@@ -9,7 +9,9 @@ from aquifer_broker.config.replication_keys import RACK_AWARE_SELECTOR
 from aquifer_broker.peers.identity import INTER_BROKER_ENDPOINT
 from aquifer_broker.peers.messages import REQUEST_HEADER, RequestKind
 from aquifer_broker.protocol.versions import ApiKey
+from confluent_kafka import Producer
 from fixtures.broker_logs import client_batch
+from fixtures.broker_node import bootstrap
 from fixtures.polling import eventually
 from fixtures.replicated_brokers import ReplicatedBrokers, produce, receive_produce, send_produce
 from fixtures.tls_authority import Authority
@@ -125,6 +127,24 @@ async def test_lagging_follower_leaves_the_isr(cluster):
     topic = await cluster.create(1, 2)
     assert await produce(topic, client_batch()) == (OK, 0)
     assert cluster.metadata.topics["t"].partitions[0].isr == (1,)
+
+
+async def test_librdkafka_resumes_after_every_lease_has_expired(cluster):
+    await cluster.start(1)
+    await cluster.create(1)
+    producer = Producer({"bootstrap.servers": bootstrap(cluster.nodes[1])})
+    producer.produce("t", b"before")
+    assert await asyncio.to_thread(producer.flush, 60) == 0
+
+    await cluster.metadata.expire(1)
+    await eventually(lambda: not cluster.partition(1).is_leader)
+    described = await asyncio.to_thread(producer.list_topics, "t", 60)
+    await cluster.metadata.register_broker(cluster.metadata.brokers[1])
+
+    producer.produce("t", b"after")
+    assert await asyncio.to_thread(producer.flush, 60) == 0
+    assert cluster.log(1).log_end_offset == 2
+    assert (list(described.brokers), described.topics["t"].partitions[0].leader) == ([1], -1)
 
 
 async def test_former_leader_truncates_what_was_not_replicated(cluster):

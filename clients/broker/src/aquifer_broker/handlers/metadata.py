@@ -64,16 +64,26 @@ class MetadataHandler:
     async def __call__(self, call: Call) -> Answer:
         """Describes brokers and topics; unknown topics are created when both sides allow it."""
         view = self._services.view
-        listener = call.client.listener
-        brokers = [broker_entry(broker, listener) for broker in view.live_brokers()]
         return {
-            "brokers": [broker for broker in brokers if broker is not None],
+            "brokers": self._brokers(call.client.listener),
             "cluster_id": view.cluster_id,
             # Every broker takes administrative requests; the nearest is the one asked.
             "controller_id": self._services.config.node_id,
             "topics": await self._topics(call),
             "error_code": ErrorCode.none,
         }
+
+    def _brokers(self, listener: str) -> list[dict[str, Any]]:
+        """The live brokers or, if every lease has expired, this one.
+
+        librdkafka forgets the brokers that a response omits, and does not reconnect if none is left.
+        """
+        view = self._services.view
+        entries = [broker_entry(broker, listener) for broker in view.live_brokers()]
+        own = view.brokers.get(self._services.config.node_id)
+        if not any(entries) and own is not None:
+            entries = [broker_entry(own, listener)]
+        return [entry for entry in entries if entry is not None]
 
     async def _topics(self, call: Call) -> list[dict[str, Any]]:
         requested = call.body.topics
