@@ -17,7 +17,7 @@ from aquifer_metadata.app import running_server
 from aquifer_rpc.channel import connect
 from aquifer_rpc.client.calls import call_unary
 from fixtures.broker_process import BrokerProcess, running, wire, write_properties
-from fixtures.cluster_calls import snapshot
+from fixtures.cluster_calls import fence, snapshot
 from fixtures.kafka_wire import KafkaWire
 from fixtures.metadata_service import metadata_settings
 from fixtures.polling import eventually
@@ -134,7 +134,7 @@ async def committed(stub: Any) -> list[int]:
 async def test_a_coordinator_frozen_beyond_its_lease_commits_nothing_over_its_successor(
     tmp_path: Path, database_dsn: str
 ) -> None:
-    settings = metadata_settings(database_dsn, broker_lease_ms=3_000)
+    settings = metadata_settings(database_dsn)
     async with (
         running_server(settings) as server,
         connect(f"127.0.0.1:{server.port}") as channel,
@@ -152,6 +152,7 @@ async def test_a_coordinator_frozen_beyond_its_lease_commits_nothing_over_its_su
         await eventually(lambda: _is_done(before.commit(10)), timeout_s=WAIT_S)
         with frozen(broker):
             await before.send_commit(11)
+            await fence(stub, FROZEN)
             await eventually(after.join, timeout_s=WAIT_S, interval_s=0.2)
             await eventually(lambda: _is_done(after.commit(100)), timeout_s=WAIT_S)
         assert await before.outcome() != 0

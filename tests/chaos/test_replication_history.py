@@ -12,11 +12,16 @@ from history.workloads import Workload, standard_workloads
 async def test_only_the_topic_with_a_broken_election_rule_loses_records(tmp_path):
     # Lets an empty replica lead ahead of complete ones: the checker has to notice.
     broken = Workload("broken", unclean_leader_election_enable="true")
+    # The leases outlast the stalls of a busy machine, so the faults end them explicitly.
     rounds = [
-        [Injection(faults.isolate, 1)],
-        [Injection(faults.pause, 2), Injection(faults.kill, 3)],
+        [Injection(faults.isolate, 1, 4), Injection(faults.fence, 1, delay_s=1)],
+        [
+            Injection(faults.pause, 2, 4),
+            Injection(faults.fence, 2, delay_s=1),
+            Injection(faults.kill, 3),
+        ],
         [Injection(faults.kill_all_and_wipe_one, 1)],
     ]
-    violations = await run_history(tmp_path, [*standard_workloads(), broken], rounds)
+    violations = await run_history(tmp_path, [*standard_workloads(), broken], rounds, lease_s=15)
     assert violations.pop("broken").keys() >= {(0, "lost"), (1, "lost"), (2, "lost")}
     assert violations == {}

@@ -51,9 +51,9 @@ async def lose_page_cache(cluster, broker_id, _):
 async def kill_all_and_wipe_one(cluster, broker_id, _):
     """The wiped broker returns first, and is the only live one until it has reported its logs."""
     others = [each for each in BROKER_IDS if each != broker_id]
-    await asyncio.gather(
-        wipe_disk(cluster, broker_id, 0), *(cluster.kill(f"broker-{each}") for each in others)
-    )
+    await asyncio.gather(*(cluster.kill(f"broker-{each}") for each in BROKER_IDS))
+    shutil.rmtree(cluster.log_dir(broker_id))
+    await asyncio.gather(cluster.broker(broker_id).start(), cluster.fence(*others))
 
     def elections_are_over(snapshot):
         unclean = [
@@ -68,6 +68,10 @@ async def kill_all_and_wipe_one(cluster, broker_id, _):
 
     await cluster.until(elections_are_over)
     await asyncio.gather(*(cluster.broker(each).start() for each in others))
+
+
+async def fence(cluster, broker_id, _):
+    await cluster.fence(broker_id)
 
 
 async def pause(cluster, broker_id, duration_s):

@@ -7,11 +7,11 @@ import time
 from collections import ChainMap, Counter
 from contextlib import ExitStack
 
-from history.cluster import running_cluster
+from history.cluster import LEASE_S, running_cluster
 from history.faults import DESTRUCTIVE
 
 
-async def run_history(data_dir, workloads, rounds):
+async def run_history(data_dir, workloads, rounds, lease_s=LEASE_S):
     """Returns the violations by topic, with up to five examples each.
 
     Fails if a partition does not accept records again after a round, or a process exits by itself.
@@ -23,7 +23,7 @@ async def run_history(data_dir, workloads, rounds):
     async def on_all(call):
         return await asyncio.gather(*(asyncio.to_thread(call, each) for each in workloads))
 
-    async with running_cluster(data_dir, properties) as cluster:
+    async with running_cluster(data_dir, properties, lease_s) as cluster:
         await on_all(lambda workload: workload.create(cluster.bootstrap))
         with ExitStack() as clients:
             for workload in workloads:

@@ -1,6 +1,5 @@
 """The broker as a process, with the real metadata service."""
 
-import asyncio
 import os
 import shutil
 import signal
@@ -11,7 +10,7 @@ from typing import Any
 
 import confluent_kafka
 import pytest
-from aquifer_broker.cluster.metadata_client import GrpcClusterMetadata
+from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadataServiceStub
 from aquifer_core.formats.record_batch import iter_batches
 from aquifer_metadata.app import running_server
 from aquifer_rpc.channel import connect
@@ -19,6 +18,7 @@ from aquifer_rpc.server.lifecycle import GrpcServer
 from confluent_kafka.admin import AdminClient, NewPartitions, NewTopic
 from fixtures.broker_logs import client_batch
 from fixtures.broker_process import running, wire, write_properties
+from fixtures.cluster_calls import fence
 from fixtures.kafka_clients import consume, create_topic, in_thread, poll_messages, produce
 from fixtures.metadata_process import free_addresses
 from fixtures.metadata_process import running as running_metadata
@@ -240,18 +240,10 @@ async def test_serving_goes_on_while_the_metadata_service_cannot_be_reached(
             assert await broker.stop() == 0
 
 
-async def wait_for_expiry(server: GrpcServer, broker_id: int) -> None:
-    """Wait until the metadata service counts a broker as dead."""
-    async with asyncio.timeout(WAIT_S), connect(f"127.0.0.1:{server.port}") as channel:
-        async for update in GrpcClusterMetadata(channel).watch(0):
-            if any(each.broker_id == broker_id and not each.alive for each in update.brokers):
-                return
-
-
 async def test_a_lost_lease_is_taken_again_with_a_higher_leader_epoch(
     tmp_path: Path, database_dsn: str
 ) -> None:
-    settings = metadata_settings(database_dsn, broker_lease_ms=3_000)
+    settings = metadata_settings(database_dsn)
     async with running_server(settings) as server, TcpProxy(server.port) as proxy:
         properties = write_properties(
             tmp_path / "server.properties", aquifer_metadata_endpoints=proxy.address
@@ -260,10 +252,10 @@ async def test_a_lost_lease_is_taken_again_with_a_higher_leader_epoch(
             address = await broker.address()
             await in_thread(produce, address, "t", VALUES)
             await proxy.refuse()
-            await wait_for_expiry(server, 1)
+            async with connect(f"127.0.0.1:{server.port}") as channel:
+                await fence(ClusterMetadataServiceStub(channel), 1)
             proxy.resume()
             await broker.line_with("lease_lost")
-            # A busy machine may lose a lease earlier too.
             while '"leader_epoch": 0' in await broker.line_with('"leader": 1'):
                 continue
             assert await in_thread(produce, address, "t", [b"more"]) == [1000]

@@ -1,19 +1,16 @@
 """ClusterMetadataService through gRPC, on a real PostgreSQL: leases of brokers, and the leadership that goes with them."""
 
-import psycopg
 import pytest
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
-from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadataServiceStub
 from aquifer_core.errors import (
     PreconditionError,
     RemoteResourceNotFoundError,
 )
 from aquifer_core.ids import KafkaUuid
 from aquifer_metadata.app import running_server
-from aquifer_rpc.channel import connect
 from aquifer_rpc.client.calls import call_unary
 from fixtures.cluster_calls import Stub, create, partition_of, register
-from fixtures.metadata_service import metadata_settings
+from fixtures.metadata_service import metadata_settings, set_lease_ends
 from fixtures.polling import eventually
 
 
@@ -79,43 +76,24 @@ async def test_a_clean_shutdown_moves_leadership_to_an_in_sync_replica_and_the_l
     assert (now.leader, now.leader_epoch) == (follower, 3)
 
 
-async def test_a_dead_broker_is_noticed_though_the_clock_of_the_database_was_set_back(
-    metadata_dsn: str,
-) -> None:
-    """Its lease ends in an hour by that clock; nobody renews it. Those who do stay alive."""
-    settings = metadata_settings(metadata_dsn, broker_lease_ms=3_000)
-    async with running_server(settings) as server, connect(f"127.0.0.1:{server.port}") as channel:
-        stub = ClusterMetadataServiceStub(channel)
-        await register(stub, 1)
-        await create(stub, "orders")
-        async with await psycopg.AsyncConnection.connect(metadata_dsn) as connection:
-            await connection.execute(
-                "UPDATE broker SET lease_expires_at = lease_expires_at + interval '1 hour'"
-            )
-
-        async def leaderless() -> bool:
-            return (await partition_of(stub, "orders")).leader == -1
-
-        await eventually(leaderless)
-
-
-@pytest.mark.parametrize("broker_id", [0, 1])
+@pytest.mark.parametrize(
+    ("broker_id", "ends_in_s"),
+    [(0, 0), (1, 0), pytest.param(1, 3_600, id="the database clock was set back")],
+)
 async def test_an_expired_lease_costs_the_leadership_and_a_heartbeat_says_so(
-    metadata_dsn: str, broker_id: int
+    cluster_stub: Stub, metadata_dsn: str, broker_id: int, ends_in_s: int
 ) -> None:
-    """Kafka's brokers may be counted from 0."""
-    settings = metadata_settings(metadata_dsn, broker_lease_ms=3_000)
-    async with running_server(settings) as server, connect(f"127.0.0.1:{server.port}") as channel:
-        stub = ClusterMetadataServiceStub(channel)
-        lease = await register(stub, broker_id)
-        await create(stub, "orders")
-        beat = pb.HeartbeatRequest(broker_id=broker_id, broker_epoch=lease.broker_epoch)
-        assert (await call_unary(stub.Heartbeat, beat)).lease_ms == 3_000
+    lease = await register(cluster_stub, broker_id)
+    await create(cluster_stub, "orders")
+    beat = pb.HeartbeatRequest(broker_id=broker_id, broker_epoch=lease.broker_epoch)
+    assert (await call_unary(cluster_stub.Heartbeat, beat)).lease_ms == 9_000
+    await set_lease_ends(metadata_dsn, in_s=ends_in_s)
 
-        async def leaderless() -> bool:
-            return (await partition_of(stub, "orders")).leader == -1
+    async def leaderless() -> bool:
+        return (await partition_of(cluster_stub, "orders")).leader == -1
 
+    async with running_server(metadata_settings(metadata_dsn, broker_lease_ms=2_000)):
         await eventually(leaderless)
-        with pytest.raises(RemoteResourceNotFoundError) as refused:
-            await call_unary(stub.Heartbeat, beat)
-        assert refused.value.reason == "BROKER_NOT_FOUND"
+    with pytest.raises(RemoteResourceNotFoundError) as refused:
+        await call_unary(cluster_stub.Heartbeat, beat)
+    assert refused.value.reason == "BROKER_NOT_FOUND"

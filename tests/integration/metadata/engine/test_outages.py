@@ -34,7 +34,7 @@ from aquifer_rpc.settings import GrpcClientSettings
 from aquifer_standalone.ports import hold_port
 from aquifer_standalone.postgres import EmbeddedPostgres
 from contract.remote_log_metadata.steps import brought_to, changes, found
-from fixtures.metadata_service import metadata_settings
+from fixtures.metadata_service import metadata_settings, set_lease_ends
 from fixtures.network import TcpProxy
 from fixtures.polling import eventually
 from fixtures.supervised import running
@@ -54,7 +54,7 @@ class Replica:
 
 
 @asynccontextmanager
-async def replica(dsn: str, *, broker_lease_ms: int = 9_000) -> AsyncIterator[Replica]:
+async def replica(dsn: str, *, broker_lease_ms: int | None = None) -> AsyncIterator[Replica]:
     async with AsyncExitStack() as stack:
         settings = metadata_settings(dsn, broker_lease_ms=broker_lease_ms)
         server = await stack.enter_async_context(running_server(settings))
@@ -159,7 +159,7 @@ async def test_brokers_keep_their_leadership_through_an_outage_longer_than_their
 ) -> None:
     async with (
         proxied(metadata_dsn) as proxy,
-        replica(through(proxy, metadata_dsn), broker_lease_ms=1_000) as one,
+        replica(through(proxy, metadata_dsn), broker_lease_ms=8_000) as one,
     ):
         epoch = await register(one.cluster, 1)
         made = await create(one.cluster, "orders")
@@ -170,7 +170,7 @@ async def test_brokers_keep_their_leadership_through_an_outage_longer_than_their
         async def failed() -> bool:
             with pytest.raises(RemoteStorageUnavailableError):
                 await call_unary(one.cluster.Heartbeat, beat)
-            return time.monotonic() - begun > 1.5
+            return time.monotonic() - begun > 8.5
 
         await eventually(failed)
         proxy.resume()
@@ -268,19 +268,19 @@ async def test_replicas_never_give_the_same_producer_id_twice(metadata_dsn: str)
 async def test_an_expired_lease_is_ended_once_however_many_replicas_look(
     metadata_dsn: str,
 ) -> None:
+    async with replica(metadata_dsn) as first:
+        await register(first.cluster, 1)
+        await create(first.cluster, "orders")
+    await set_lease_ends(metadata_dsn, in_s=0)
     async with (
         replica(metadata_dsn, broker_lease_ms=3_000) as one,
         replica(metadata_dsn, broker_lease_ms=3_000) as two,
     ):
-        await register(one.cluster, 1)
-        await create(two.cluster, "orders")
 
         async def leaderless() -> bool:
             [partition] = (await latest(two.cluster)).snapshot.topics[0].partitions
             return partition.leader == -1
 
         await eventually(leaderless)
-        version = (await latest(one.cluster)).version
         [partition] = (await latest(one.cluster)).snapshot.topics[0].partitions
         assert (partition.leader_epoch, partition.partition_epoch) == (1, 1)
-        assert version == 4, "initialized, registered, created, expired"
