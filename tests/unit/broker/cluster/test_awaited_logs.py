@@ -63,13 +63,17 @@ async def broker(tmp_path: Path) -> AsyncIterator[Broker]:
             yield made
 
 
+def awaited_in_order(broker):
+    return sorted(broker.partitions.awaited.logs(), key=lambda each: each.topic_id_partition)
+
+
 async def test_nothing_is_hosted_before_it_is_confirmed(broker: Broker) -> None:
     await broker.create()
     assert broker.hosted() == []
     assert broker.partitions.leader("events", 3) is ErrorCode.not_leader_or_follower
     assert not await broker.partitions.wait_settled(0.01)
 
-    chosen = broker.partitions.awaited.logs()[3]
+    chosen = awaited_in_order(broker)[3]
     await broker.partitions.confirm(chosen)
     await eventually(lambda: broker.hosted() == [3], WAIT_S)
     await broker.partitions.confirm(chosen)
@@ -84,7 +88,7 @@ async def test_log_confirmed_during_topic_creation_is_hosted(
     broker: Broker,
 ) -> None:
     await broker.create()
-    first, *others = broker.partitions.awaited.logs()
+    first, *others = awaited_in_order(broker)
     async with asyncio.TaskGroup() as group:
 
         def confirm_first(hosted: Partition) -> None:

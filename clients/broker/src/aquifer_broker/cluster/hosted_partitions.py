@@ -1,7 +1,7 @@
 """Reconciles local logs with the cluster metadata and tracks partition leadership."""
 
 import asyncio
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from typing import Final
 
@@ -25,6 +25,8 @@ logger = structlog.get_logger(__name__)
 
 _RETRY_S: Final = 1.0
 _INTERVAL_S: Final = 60.0
+_CONCURRENT_LOGS: Final = 16
+"""Opening a log mostly waits for fsync, and concurrent calls share journal commits."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -253,35 +255,51 @@ class HostedPartitions:
                 await self._remove(topic.id_of(each.partition), deleted=True)
             self._deleted.pop(0)
         while self._dirty:
-            name = next(iter(self._dirty))
-            # First: what changes while the topic is applied has to be applied after it.
-            del self._dirty[name]
+            # A topic that changes while it is applied has to be applied again.
+            names, self._dirty = self._dirty, {}
             try:
-                if (topic_now := self._view.topic(name)) is not None:
-                    await self._apply_topic(topic_now)
+                await self._apply_topics(names)
             except BaseException:
-                self._dirty[name] = None
+                self._dirty |= names
                 raise
         self._settled.set()
 
-    async def _apply_topic(self, topic: TopicInfo) -> None:
-        config = effective_log_config(topic.configs, self._defaults)
-        self._logs.update_topic_config(topic.name, config)
-        for each in topic.partitions:
-            topic_id_partition = topic.id_of(each.partition)
-            # The view moves on while logs are opened, and a replica must never be deleted on a stale assignment.
-            info = self._current(topic_id_partition)
-            if info is None:
-                continue
-            if self._node_id in info.replicas:
-                try:
-                    await self._host(topic_id_partition, info, config)
-                except LogStorageError as error:
-                    logger.warning(
-                        "partition_offline", partition=str(topic_id_partition), error=str(error)
-                    )
-            else:
-                await self._remove(topic_id_partition, deleted=False)
+    async def _apply_topics(self, names: Iterable[str]) -> None:
+        pending = self._configured_partitions(names)
+
+        async def work() -> None:
+            for topic_id_partition, config in pending:
+                await self._apply_partition(topic_id_partition, config)
+
+        workers = (work() for _ in range(_CONCURRENT_LOGS))
+        for outcome in await asyncio.gather(*workers, return_exceptions=True):
+            if outcome is not None:
+                raise outcome
+
+    def _configured_partitions(
+        self, names: Iterable[str]
+    ) -> Iterator[tuple[TopicIdPartition, LogConfig]]:
+        for name in names:
+            if (topic := self._view.topic(name)) is not None:
+                config = effective_log_config(topic.configs, self._defaults)
+                self._logs.update_topic_config(name, config)
+                for each in topic.partitions:
+                    yield topic.id_of(each.partition), config
+
+    async def _apply_partition(
+        self, topic_id_partition: TopicIdPartition, config: LogConfig
+    ) -> None:
+        # The view moves on while logs are opened, and a replica must never be deleted on a stale assignment.
+        info = self._current(topic_id_partition)
+        if info is None:
+            return
+        if self._node_id not in info.replicas:
+            await self._remove(topic_id_partition, deleted=False)
+            return
+        try:
+            await self._host(topic_id_partition, info, config)
+        except LogStorageError as error:
+            logger.warning("partition_offline", partition=str(topic_id_partition), error=str(error))
 
     async def _host(
         self, topic_id_partition: TopicIdPartition, info: PartitionInfo, config: LogConfig

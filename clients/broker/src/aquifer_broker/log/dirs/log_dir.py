@@ -141,7 +141,8 @@ class LogDir:
         self.checkpoints.save_forgotten((topic, partition))
         path = self.path / partition_directory(topic, partition)
         path.mkdir(exist_ok=True)
-        write_atomically(path / PARTITION_METADATA_NAME, format_partition_metadata(topic_id))
+        if read_topic_id(path) != topic_id:
+            write_atomically(path / PARTITION_METADATA_NAME, format_partition_metadata(topic_id))
         fsync_directory(self.path)
         return path
 

@@ -58,6 +58,8 @@ class LogDirSet:
         self._missing: Sequence[str] = ()
         self._given_up: frozenset[KafkaUuid] = frozenset()
         self._homes: dict[_Key, LogDir] = {}
+        # Chosen for new logs that `prepare` has not finished.
+        self._chosen: dict[_Key, LogDir] = {}
         self._topic_ids: dict[_Key, KafkaUuid | None] = {}
         self._rivals = ConflictingLogs(self._may_be_behind)
         self._refused: dict[_Key, str] = {}
@@ -189,8 +191,10 @@ class LogDirSet:
             return self.find(wanted)
         if not self.online:
             raise LogStorageError("every log dir is offline")
-        load = Counter(id(each) for each in self._homes.values())
-        return min(self.online, key=lambda each: load[id(each)])
+        # A copy, because threads prepare other logs meanwhile.
+        load = Counter((self._chosen | self._homes).values())
+        home = self._chosen[key] = min(self.online, key=load.__getitem__)
+        return home
 
     def prepare(self, home: LogDir, topic_id_partition: TopicIdPartition) -> Path:
         """The directory of a partition in its home, made if need be. Blocks.
@@ -202,6 +206,7 @@ class LogDirSet:
         path = home.create_partition(*key, topic_id_partition.topic_id)
         self._homes[key] = home
         self._topic_ids[key] = topic_id_partition.topic_id
+        self._chosen.pop(key, None)
         self._refused.pop(key, None)
         return path
 
