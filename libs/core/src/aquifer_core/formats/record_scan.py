@@ -1,6 +1,7 @@
 """Structural check of a batch's records without materializing them; runs on every produce."""
 
 from aquifer_core.errors import CorruptRecordError
+from aquifer_core.formats._record_runs import MIN_RUN, scan_run
 from aquifer_core.formats.varint import append_varint, read_varint, read_varlong
 
 __all__ = ["renumber_records", "scan_records"]
@@ -18,12 +19,12 @@ def scan_records(data: bytes, count: int) -> tuple[set[int], bool, bool]:  # noq
     Raises:
         CorruptRecordError: A record is malformed, or the count is wrong.
     """
-    deltas: set[int] = set()
-    keyed = sequential = True
-    at = index = 0
-    previous = -1
+    first, at, deltas, keyed = _scan_runs(data, count)
+    sequential = True
+    index = first
+    previous = previous_wide = -1
     try:
-        for index in range(count):
+        for index in range(first, count):
             # Record length. The lowest bit of a varint is its sign.
             byte = data[at]
             if not byte & 0x81:
@@ -39,10 +40,15 @@ def scan_records(data: bytes, count: int) -> tuple[set[int], bool, bool]:  # noq
             byte = data[at + 1]
             if byte == previous:
                 at += 2
+            elif byte >= 0x80 and byte << 8 | data[at + 2] == previous_wide:
+                at += 3
             else:
+                if byte < 0x80:
+                    previous = byte
+                elif data[at + 2] < 0x80:
+                    previous_wide = byte << 8 | data[at + 2]
                 delta, at = read_varlong(data, at + 1)
                 deltas.add(delta)
-                previous = byte if byte < 0x80 else -1
             # Offset delta.
             byte = data[at]
             if byte < 0x80:
@@ -83,6 +89,22 @@ def scan_records(data: bytes, count: int) -> tuple[set[int], bool, bool]:  # noq
     if at != len(data):
         raise CorruptRecordError(f"{count} records take {at} bytes, but the batch has {len(data)}")
     return deltas, keyed, sequential
+
+
+def _scan_runs(data: bytes, count: int) -> tuple[int, int, set[int], bool]:
+    """Checks the leading records of equal layout; returns their count, end, deltas and keyedness."""
+    deltas: set[int] = set()
+    keyed = True
+    index = at = short_runs = 0
+    # Growing timestamp and offset deltas each end a run early.
+    while (
+        count - index >= MIN_RUN and short_runs <= 2 and (run := scan_run(data, at, index, count))
+    ):
+        index, at = index + run.records, run.end
+        deltas |= run.timestamp_deltas
+        keyed &= run.keyed
+        short_runs += run.records < MIN_RUN
+    return index, at, deltas, keyed
 
 
 def _skip_headers(data: bytes, at: int) -> int:

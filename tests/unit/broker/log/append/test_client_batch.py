@@ -76,24 +76,46 @@ def test_batch_that_expands_beyond_the_limit_is_rejected():
         validate_client_batch(sent, LogConfig(), BASE_MS)
 
 
-def test_scan_agrees_with_the_decoder_on_damaged_records():
+@pytest.mark.parametrize(
+    ("records", "attempts"),
+    [
+        pytest.param(
+            [
+                replace(each, value=bytes(each.offset * 33), headers=(("h", None),) * each.offset)
+                for each in records_at(0, 0, 900)
+            ],
+            5000,
+            id="different sizes",
+        ),
+        pytest.param(
+            [
+                replace(each, headers=(("h", b""),))
+                for each in records_at(*[0] * 100, *[70, 71] * 20)
+            ],
+            1500,
+            id="equal sizes",
+        ),
+        pytest.param(records_at(*range(8300), key=None), 5, id="three-byte deltas"),
+    ],
+)
+def test_scan_agrees_with_the_decoder_on_damaged_records(records, attempts):
     rng = random.Random(1)
-    records = [
-        replace(each, value=bytes(each.offset * 33), headers=(("h", None),) * each.offset)
-        for each in records_at(0, 0, 900)
-    ]
-    valid = raw_batch(records)
-    for _ in range(5000):
+    valid, count = raw_batch(records), len(records)
+    for attempt in range(attempts):
         damaged = bytearray(valid)
-        damaged[rng.randrange(61, len(valid))] = rng.randrange(256)
+        if attempt:
+            damaged[rng.randrange(61, len(valid))] = rng.randrange(rng.choice([4, 256]))
         try:
             decoded = list(open_batch(RecordBatch(damaged)))
         except CorruptRecordError:
             with pytest.raises(CorruptRecordError):
-                scan_records(bytes(damaged[61:]), 3)
+                scan_records(bytes(damaged[61:]), count)
         else:
-            assert scan_records(bytes(damaged[61:]), 3) == (
+            assert scan_records(bytes(damaged[61:]), count) == (
                 {each.timestamp_ms for each in decoded},
                 all(each.key is not None for each in decoded),
-                [each.offset for each in decoded] == [0, 1, 2],
+                [each.offset for each in decoded] == list(range(count)),
             )
+    for data, claimed in ((valid[61:], count - 1), (valid[61:], count + 40), (valid[61:-1], count)):
+        with pytest.raises(CorruptRecordError):
+            scan_records(data, claimed)
