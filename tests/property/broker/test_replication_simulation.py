@@ -33,6 +33,37 @@ def test_simulation_detects_a_broken_rule(tmp_path, monkeypatch, rule, broken):
         run_seeds()
 
 
+@pytest.mark.parametrize("wiped", [None, 1, 3])
+def test_inherited_record_survives_the_crash_of_all_replicas_and_one_lost_disk(tmp_path, wiped):
+    async def scenario(cluster):
+        async def depose(node_id, successor):
+            await cluster.metadata.expire(node_id)
+            await eventually(lambda: cluster.brokers[successor].partition.is_leader)
+
+        await cluster.start(1, 2, 3)
+        await cluster.create((1, 2, 3), {"min.insync.replicas": "2"})
+        kept, diverged = (client_batch(producer_id=each, epoch=0, sequence=0) for each in (7, 8))
+        cluster.held = {(1, 2), (2, 1), (2, 3), (3, 2)}
+        assert await cluster.produce(1, kept, timeout_s=0.5) is None
+        await depose(1, successor=2)
+        assert await cluster.produce(2, diverged, timeout_s=0.1) is None
+        await cluster.crash(2)
+        await depose(2, successor=3)
+        await cluster.metadata.register_broker(cluster.brokers[1].info)
+        await eventually(lambda: len(cluster.brokers[3].partition.info.isr) == 2)
+        # The retry is a duplicate, so broker 3 acknowledges it without writing in its own epoch.
+        assert await cluster.produce(3, kept) == 0
+
+        for node_id in (1, 3):
+            await cluster.crash(node_id, "disk" if node_id == wiped else None)
+        cluster.held.clear()
+        await cluster.start(2, 1, 3)
+        await eventually(lambda: len(cluster.state.isr) == 3)
+        assert [each.batches() for each in cluster.brokers.values()] == [{0: (7, 0)}] * 3
+
+    simulate(tmp_path, 0, scenario)
+
+
 def test_idle_partitions_are_left_out_of_fetches_and_stay_in_sync(tmp_path):
     async def scenario(cluster):
         await cluster.start(1, 2)

@@ -213,11 +213,11 @@ def test_a_reassignment_to_in_sync_replicas_is_done_at_once() -> None:
         pytest.param(5, [(2, 6), (1, 6, 3), (1, 6)], 2, id="successor never started"),
         pytest.param(4, [(2, 6), (1, 6, 3), (-1, 0)], 2, id="follower wiped"),
         pytest.param(4, [(2, 6), (1, 6, 3), (3, 7)], 3, id="leader lost its own records"),
-        pytest.param(4, [(1, 5, 2), (-1, 0), (1, 6)], 3, id="wiped after an empty epoch"),
-        pytest.param(5, [(-1, 0), (1, 6, 3), (2, 6)], 3, id="later leader wiped"),
+        pytest.param(4, [(1, 5, 2), (-1, 0), (1, 6, 3)], 3, id="wiped after an empty epoch"),
+        pytest.param(5, [(-1, 0), (1, 6, 3), (2, 6, 4)], 3, id="later leader wiped"),
     ],
 )
-def test_log_comparison_considers_epochs_led_without_records(epoch, ends, winner):
+def test_log_comparison_considers_epochs_without_records(epoch, ends, winner):
     partition = leadership.recovering(replace(PARTITION, leader_epoch=epoch))
     for broker_id, end in enumerate(ends, 1):
         partition = report(partition, broker_id, end)

@@ -5,8 +5,8 @@ import shutil
 from dataclasses import replace
 
 import pytest
-from aquifer_broker.log.leader_start import read_log_end
 from aquifer_broker.log.manager import LogManager
+from aquifer_broker.log.synced_epoch import read_log_end
 from aquifer_broker.replication.follower import FollowerLog
 from aquifer_broker.replication.partition import Partition, PartitionContext
 from aquifer_core.cluster import PartitionInfo, PartitionResult
@@ -49,8 +49,8 @@ class Broker:
             client_batch(count), leader_epoch=self.partition.leader_epoch, require_min_isr=True
         )
 
-    def fetch(self, replica_id, offset, broker_epoch=BROKER_EPOCH):
-        self.partition.record_fetch(replica_id, broker_epoch, offset, 0)
+    def fetch(self, replica_id, offset, broker_epoch=BROKER_EPOCH, *, is_synced=True):
+        self.partition.record_fetch(replica_id, broker_epoch, offset, 0, is_synced=is_synced)
 
     def elect(self, leader):
         info = self.partition.info
@@ -186,7 +186,7 @@ async def test_truncation_cuts_whole_batches_and_survives_a_power_cut(broker, tm
     assert [path.stat().st_size for path in left.glob("*.log")] == [len(client_batch(3))]
 
 
-async def test_epoch_led_without_records_survives_restarts_but_not_truncation(broker, tmp_path):
+async def test_epoch_led_without_records_survives_restarts_but_not_a_lost_tail(broker, tmp_path):
     await broker.append()
     await broker.append()
     broker.elect(2)
@@ -201,9 +201,9 @@ async def test_epoch_led_without_records_survives_restarts_but_not_truncation(br
     assert read_log_end(broker.log).led_epoch == 0
 
 
-async def test_inherited_records_are_not_committed_until_the_leader_start_is_saved(broker):
+async def test_inherited_records_are_not_committed_until_the_synced_epoch_is_saved(broker):
     await broker.append()
-    obstacle = broker.log.directory / "leader-start"
+    obstacle = broker.log.directory / "synced-epoch"
     obstacle.mkdir()
     broker.elect(1)
     broker.fetch(2, 1)
@@ -211,3 +211,27 @@ async def test_inherited_records_are_not_committed_until_the_leader_start_is_sav
     obstacle.rmdir()
     broker.partition.check_followers()
     assert broker.log.high_watermark == 1
+
+
+async def test_follower_counts_only_once_it_has_recorded_the_epoch(broker):
+    await broker.append()
+    broker.elect(1)
+    for replica_id in (2, 3):
+        broker.fetch(replica_id, 1, is_synced=False)
+    assert (broker.log.high_watermark, broker.proposals) == (0, [])
+    broker.now_s = 11
+    broker.partition.check_followers()
+    assert [change.isr for change, _ in broker.proposals] == [(1,)]
+
+
+async def test_truncation_by_the_leader_keeps_the_rank_of_a_log(broker):
+    await broker.append()
+    broker.elect(1)
+    await broker.append()
+    broker.elect(2)
+    follower = FollowerLog(broker.partition)
+    await follower.mark_synced()
+    broker.elect(3)
+    await FollowerLog(broker.partition).truncate(0, 1)
+    end = read_log_end(broker.log)
+    assert (end.leader_epoch, end.offset, end.led_epoch) == (0, 1, 2)

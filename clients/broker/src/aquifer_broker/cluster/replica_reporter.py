@@ -11,8 +11,8 @@ from aquifer_rpc.process.supervised import SupervisedLoop
 from aquifer_broker.cluster.ports import ClusterMetadata
 from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.log.errors import LogStorageError
-from aquifer_broker.log.leader_start import read_log_end
 from aquifer_broker.log.manager import LogManager
+from aquifer_broker.log.synced_epoch import read_log_end
 
 _BATCH_SIZE: Final = 1_000
 

@@ -9,7 +9,7 @@ from aquifer_core.formats.checksum import Buffer
 from aquifer_core.formats.record_batch import RecordBatch
 from aquifer_core.formats.transaction_index import AbortedTransaction
 
-LEADER_START_NAME: Final = "leader-start"
+SYNCED_EPOCH_NAME: Final = "synced-epoch"
 
 
 class AppendOrigin(IntEnum):

@@ -44,6 +44,10 @@ class _Entry:
     sent_watermarks: tuple[int, int] | None = None
 
     @property
+    def is_synced(self) -> bool:
+        return self.position.last_fetched_epoch == self.position.current_leader_epoch
+
+    @property
     def watermarks(self) -> tuple[int, int]:
         return self.partition.log.high_watermark, self.partition.log.log_start_offset
 
@@ -196,6 +200,7 @@ class FetchSessions:
                 request.replica_state.replica_epoch,
                 entry.position.fetch_offset,
                 entry.position.log_start_offset,
+                is_synced=entry.is_synced,
             )
             session.mark(entry)
 
@@ -259,7 +264,8 @@ class FetchSessions:
                 wait_s = min(wait_s, await self._read(session, entry, response))
             else:
                 session.changed.pop(entry, None)
-                if entry.watermarks != entry.sent_watermarks:
+                # An entry without records tells the follower that it has the whole log.
+                if entry.watermarks != entry.sent_watermarks or not entry.is_synced:
                     moved[entry] = None
                     wait_s = min(wait_s, _WATERMARK_LINGER_S)
         return wait_s

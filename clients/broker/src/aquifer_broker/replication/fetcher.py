@@ -230,12 +230,11 @@ class ReplicaFetcher:
                 return None
             max_bytes = throttle.limit(max_bytes)
         followed.sent_offset, followed.sent_start_offset = log.log_end_offset, log.log_start_offset
-        epoch = log.latest_epoch
         return {
             "partition": followed.key[1],
             "current_leader_epoch": follower.leader_epoch,
             "fetch_offset": followed.sent_offset,
-            "last_fetched_epoch": -1 if epoch is None else epoch,
+            "last_fetched_epoch": follower.last_fetched_epoch,
             "log_start_offset": followed.sent_start_offset,
             "partition_max_bytes": max_bytes,
         }
@@ -262,6 +261,9 @@ class ReplicaFetcher:
             if self._context.throttle.applies(follower.partition, self._context.node_id):
                 self._context.throttle.record(len(data.records))
             await follower.append(data.records, followed.sent_offset)
+        elif follower.last_fetched_epoch != follower.leader_epoch:
+            await follower.mark_synced()
+            self._changed[followed.key] = None
         await follower.adopt_watermarks(data.high_watermark, data.log_start_offset)
         followed.failures, followed.last_error = 0, ""
         if data.records or log.log_start_offset != followed.sent_start_offset:

@@ -7,8 +7,11 @@ from aquifer_core.errors import OffsetOutOfRangeError, StaleLeaderEpochError, Un
 from aquifer_core.formats.record_batch import iter_batches
 from kio.schema.errors import ErrorCode
 
+from aquifer_broker.log.atomic_file import fsync_directory, fsync_path
+from aquifer_broker.log.disk_work import on_disk
 from aquifer_broker.log.partition_log import PartitionLog
-from aquifer_broker.log.values import AppendOrigin
+from aquifer_broker.log.synced_epoch import read_log_end, save_synced_epoch
+from aquifer_broker.log.values import SYNCED_EPOCH_NAME, AppendOrigin
 from aquifer_broker.peers.client import Peer
 from aquifer_broker.protocol.versions import ApiKey
 from aquifer_broker.replication.partition import Partition, Role
@@ -42,6 +45,7 @@ class FollowerLog:
         self.log = partition.log
         self.leader_epoch = partition.leader_epoch
         self._is_closed = False
+        self._synced_offset = -1
 
     def close(self) -> None:
         """Ends following: responses still in flight are discarded."""
@@ -56,6 +60,20 @@ class FollowerLog:
             and partition.role is Role.FOLLOWER
             and partition.leader_epoch == self.leader_epoch
         )
+
+    @property
+    def last_fetched_epoch(self) -> int:
+        """The epoch to report to the leader, which counts this replica once that is its own."""
+        if self._synced_offset == self.log.log_end_offset:
+            return self.leader_epoch
+        epoch = self.log.latest_epoch
+        return -1 if epoch is None else epoch
+
+    async def mark_synced(self) -> None:
+        """Records that the log equals the leader's, which has no record of its own epoch yet."""
+        offset = self.log.log_end_offset
+        await self._save_synced_epoch(self.leader_epoch, offset)
+        self._synced_offset = offset
 
     async def append(self, records: bytes, fetch_offset: int) -> None:
         """Appends the leader's batches, which were fetched from `fetch_offset`."""
@@ -94,6 +112,10 @@ class FollowerLog:
                 min(offset, log.log_start_offset), admit=self._admit
             )
         else:
+            if offset < log.log_end_offset:
+                # Only uncommitted records go, so the log keeps its rank in a comparison.
+                end = read_log_end(log)
+                await self._save_synced_epoch(max(end.leader_epoch, end.led_epoch), offset)
             await log.truncate_to(offset, admit=self._admit)
 
     async def restart_at(self, leader_start_offset: int) -> None:
@@ -135,6 +157,15 @@ class FollowerLog:
             log_start_offset=leader_start_offset,
             admit=self._admit,
         )
+
+    async def _save_synced_epoch(self, epoch: int, end_offset: int) -> None:
+        log = self.log
+        await log.wait_restructured()
+        self._admit()
+        save_synced_epoch(log, epoch, end_offset)
+        if log.config.flush_messages == 1:
+            await on_disk(fsync_path, log.directory / SYNCED_EPOCH_NAME)
+            await on_disk(fsync_directory, log.directory)
 
     async def _earliest_local(self, leader: Peer) -> tuple[int, int]:
         tip = self.log.topic_id_partition

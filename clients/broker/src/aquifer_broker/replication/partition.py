@@ -14,8 +14,8 @@ from aquifer_core.formats.checksum import Buffer
 from aquifer_core.formats.record_batch import RecordBatch
 from kio.schema.errors import ErrorCode
 
-from aquifer_broker.log.leader_start import save_leader_start
 from aquifer_broker.log.partition_log import PartitionLog
+from aquifer_broker.log.synced_epoch import save_synced_epoch
 from aquifer_broker.log.values import AppendInfo, AppendOrigin
 from aquifer_broker.log.waiters import LogWaiters
 
@@ -71,12 +71,14 @@ class Follower:
     Attributes:
         caught_up_s: The latest time at which it had the leader's whole log.
         log_end_offset: -1 until it has fetched without diverging.
+        is_synced: Its disk shows that it has caught up in this epoch, so its log would win a comparison with older ones.
         joining_until_s: Until when the high watermark waits for it although it is outside the ISR.
     """
 
     caught_up_s: float
     log_end_offset: int = -1
     log_start_offset: int = -1
+    is_synced: bool = False
     broker_epoch: int = -1
     last_fetch_s: float = -inf
     leader_end_at_last_fetch: float = inf
@@ -105,6 +107,7 @@ class Partition:
         self._next_proposal_s = -inf
         self._known_end_offset = log.log_end_offset
         self._pending_acks: dict[OnCommit, int] = {}
+        self._lowest_pending = inf
         self._waiters = LogWaiters()
         self._unsubscribe = log.subscribe(self._on_log_moved)
 
@@ -272,6 +275,7 @@ class Partition:
             callback(ErrorCode.none)
         else:
             self._pending_acks[callback] = last_offset
+            self._lowest_pending = min(self._lowest_pending, last_offset)
 
     def cancel_on_commit(self, callback: OnCommit) -> None:
         """Forgets a callback of `on_commit`. Idempotent."""
@@ -287,7 +291,13 @@ class Partition:
         return None
 
     def record_fetch(
-        self, replica_id: int, broker_epoch: int, fetch_offset: int, log_start_offset: int
+        self,
+        replica_id: int,
+        broker_epoch: int,
+        fetch_offset: int,
+        log_start_offset: int,
+        *,
+        is_synced: bool,
     ) -> None:
         """Records the position of a follower that fetched in the current epoch without diverging."""
         follower = self._followers[replica_id]
@@ -300,11 +310,11 @@ class Partition:
         elif keeps_up:
             follower.caught_up_s = max(follower.caught_up_s, follower.last_fetch_s)
         start_moved = follower.log_start_offset != log_start_offset
-        follower.broker_epoch = broker_epoch
+        follower.broker_epoch, follower.is_synced = broker_epoch, is_synced
         follower.log_end_offset, follower.log_start_offset = fetch_offset, log_start_offset
         follower.last_fetch_s, follower.leader_end_at_last_fetch = now_s, end_offset
         if replica_id not in self.info.isr and self._live_epoch(replica_id) == broker_epoch:
-            if fetch_offset >= max(self.log.high_watermark, self.epoch_start_offset):
+            if is_synced and fetch_offset >= max(self.log.high_watermark, self.epoch_start_offset):
                 follower.caught_up_s = now_s
                 self._propose((*self.info.isr, replica_id))
             elif keeps_up:
@@ -322,7 +332,7 @@ class Partition:
         lagging = [
             broker_id
             for broker_id, follower in self._followers.items()
-            if follower.log_end_offset != self._known_end_offset
+            if (follower.log_end_offset != self._known_end_offset or not follower.is_synced)
             and follower.caught_up_s < oldest_s
             and broker_id in isr
         ]
@@ -413,7 +423,7 @@ class Partition:
         isr = self.maximal_isr
         for broker_id, follower in self._followers.items():
             if broker_id in isr or self._context.now_s() < follower.joining_until_s:
-                candidate = min(candidate, follower.log_end_offset)
+                candidate = min(candidate, follower.log_end_offset if follower.is_synced else -1)
         if candidate <= current or not self._save_start():
             return False
         log.set_high_watermark(candidate)
@@ -421,17 +431,25 @@ class Partition:
 
     def _save_start(self) -> bool:
         """Whether a log comparison after a crash would know of this leadership; nothing is committed before."""
-        if not self._is_start_saved:
-            self._is_start_saved = not self._followers or save_leader_start(
-                self.log, self.leader_epoch
-            )
-        return self._is_start_saved
+        if self._followers and not self._is_start_saved:
+            try:
+                save_synced_epoch(self.log, self.leader_epoch, self.epoch_start_offset)
+            except OSError as error:
+                logger.warning(
+                    "synced_epoch_not_saved", directory=str(self.log.directory), error=str(error)
+                )
+                return False
+            self._is_start_saved = True
+        return True
 
     def _complete_acks(self) -> None:
         if self.is_under_min_isr:
             bound, outcome = inf, ErrorCode.not_enough_replicas_after_append
         else:
             bound, outcome = self.log.high_watermark, ErrorCode.none
+        if bound <= self._lowest_pending:
+            return
+        self._lowest_pending = bound
         for callback in [each for each, offset in self._pending_acks.items() if offset < bound]:
             if self._pending_acks.pop(callback, None) is not None:
                 callback(outcome)

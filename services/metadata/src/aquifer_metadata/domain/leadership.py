@@ -246,36 +246,15 @@ def _led_by_best_log(partition: PartitionInfo, available: tuple[int, ...]) -> Pa
     ends = {each: partition.log_ends[each] for each in _among(available, partition.log_ends)}
     # A log emptied by retention has no last epoch, but everything below its end was committed.
     committed = max((end.offset for end in ends.values() if end.leader_epoch < 0), default=0)
-    superseded = _superseded_epochs(partition)
+    epochs = {each: max(end.leader_epoch, end.led_epoch) for each, end in ends.items()}
     leader = max(
         ends,
-        key=lambda each: (
-            ends[each].offset >= committed,
-            ends[each].leader_epoch not in superseded,
-            ends[each],
-        ),
+        key=lambda each: (ends[each].offset >= committed, epochs[each], ends[each].offset),
         default=available[0],
     )
     # After a database rebuild the logs know higher epochs than the metadata.
-    epoch = max(
-        [partition.leader_epoch, *(max(end.leader_epoch, end.led_epoch) for end in ends.values())]
-    )
+    epoch = max([partition.leader_epoch, *epochs.values()])
     return replace(_with_members(partition, {leader}), leader=leader, leader_epoch=epoch)
-
-
-def _superseded_epochs(partition: PartitionInfo) -> range:
-    """Epochs with no committed record, because the last leader was elected without any of them."""
-    ends = partition.log_ends
-    last = max(ends.values(), key=lambda end: end.led_epoch, default=None)
-    if last is None:
-        return range(0)
-    # Becoming leaderless takes one epoch. If more have passed, a replica that is now absent or
-    # empty may have led later.
-    if last.led_epoch + 1 != partition.leader_epoch and not all(
-        each in ends and ends[each].offset > 0 for each in partition.last_known_isr
-    ):
-        return range(0)
-    return range(last.leader_epoch + 1, last.led_epoch)
 
 
 def _completed(partition: PartitionInfo, live: Collection[int]) -> PartitionInfo:

@@ -13,6 +13,7 @@ from aquifer_broker.log.errors import TooManyOpenFilesError
 from aquifer_broker.log.producers.snapshots import snapshot_path
 from aquifer_broker.log.segments.segment import LogSegment
 from aquifer_broker.log.state import LogState
+from aquifer_broker.log.values import SYNCED_EPOCH_NAME
 
 
 async def flush_log(state: LogState, offset: int) -> None:
@@ -67,10 +68,15 @@ async def _save_leader_epochs(state: LogState) -> None:
     text = format_leader_epochs(state.leader_epochs.entries)
     state.epochs_saved = True
     try:
-        await on_disk(write_atomically, state.directory / LEADER_EPOCH_CHECKPOINT_NAME, text)
+        await on_disk(_write_epochs, state, text)
     except (OSError, TooManyOpenFilesError):
         state.epochs_saved = False
         raise
+
+
+def _write_epochs(state: LogState, text: bytes) -> None:
+    fsync_path(state.directory / SYNCED_EPOCH_NAME)
+    write_atomically(state.directory / LEADER_EPOCH_CHECKPOINT_NAME, text)
 
 
 def _fsync(state: LogState, segments: Sequence[LogSegment], descriptors: Sequence[int]) -> None:
@@ -78,4 +84,5 @@ def _fsync(state: LogState, segments: Sequence[LogSegment], descriptors: Sequenc
         os.fdatasync(descriptor)
         segment.fsync_indexes()
         fsync_path(snapshot_path(state.directory, segment.base_offset))
+    fsync_path(state.directory / SYNCED_EPOCH_NAME)
     fsync_directory(state.directory)

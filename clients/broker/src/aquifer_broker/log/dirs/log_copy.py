@@ -24,7 +24,7 @@ from aquifer_broker.log.producers.snapshots import snapshot_path
 from aquifer_broker.log.recovery.remote_check import is_check_due, require_check
 from aquifer_broker.log.segments.segment import LogSegment
 from aquifer_broker.log.state import LogState
-from aquifer_broker.log.values import LEADER_START_NAME
+from aquifer_broker.log.values import SYNCED_EPOCH_NAME
 
 _PIECE_BYTES: Final = 4 << 20
 _THROTTLE_CHECK_S: Final = 0.5
@@ -124,7 +124,7 @@ class LogCopy:
                     write_atomically(self.target / path.name, _read(path))
         topic_id = self._state.topic_id_partition.topic_id
         write_atomically(self.target / LEADER_EPOCH_CHECKPOINT_NAME, epochs)
-        if (path := self._state.directory / LEADER_START_NAME).exists():
+        if (path := self._state.directory / SYNCED_EPOCH_NAME).exists():
             write_atomically(self.target / path.name, _read(path))
         if is_check_due(self._state.directory):
             require_check(self.target)

@@ -1,0 +1,55 @@
+"""Records the latest leader epoch in which a log held everything that the leader was elected with.
+
+A leader can commit inherited records without writing any, so batches alone do not show which log
+is the most recent. This file stands in for the missing batch, on the leader and on its followers.
+The leader epoch checkpoint cannot: loading and following both drop an epoch without records.
+Like a batch, the file reaches the disk when the log is flushed.
+"""
+
+import os
+import struct
+from contextlib import suppress
+from dataclasses import replace
+from typing import Final
+
+from aquifer_core.cluster import LogEnd
+
+from aquifer_broker.log.partition_log import PartitionLog
+from aquifer_broker.log.values import SYNCED_EPOCH_NAME
+
+# The synced epoch, then the last record's epoch and the end offset of the prefix that it applies to.
+_FORMAT: Final = struct.Struct(">iiq")
+
+
+def save_synced_epoch(log: PartitionLog, epoch: int, end_offset: int) -> None:
+    """Records that the log up to `end_offset` holds every record committed before `epoch`.
+
+    Raises:
+        OSError: The file cannot be written.
+    """
+    last_epoch = _epoch_before(log, end_offset)
+    if 0 <= last_epoch < epoch:
+        # Overwritten in place, so a killed process leaves the old or the new value.
+        descriptor = os.open(log.directory / SYNCED_EPOCH_NAME, os.O_WRONLY | os.O_CREAT, 0o666)
+        with os.fdopen(descriptor, "wb") as file:
+            file.write(_FORMAT.pack(epoch, last_epoch, end_offset))
+
+
+def read_log_end(log: PartitionLog) -> LogEnd:
+    """The log's end as elections compare it. The file counts only while the log has its prefix.
+
+    Raises:
+        OSError: The file exists but cannot be read.
+    """
+    end = LogEnd(leader_epoch=_epoch_before(log, log.log_end_offset), offset=log.log_end_offset)
+    with suppress(FileNotFoundError, struct.error):
+        epoch, last_epoch, offset = _FORMAT.unpack((log.directory / SYNCED_EPOCH_NAME).read_bytes())
+        has_prefix = offset <= end.offset and _epoch_before(log, offset) == last_epoch
+        if has_prefix and epoch > end.leader_epoch:
+            return replace(end, led_epoch=epoch)
+    return end
+
+
+def _epoch_before(log: PartitionLog, offset: int) -> int:
+    epoch = log.leader_epochs.epoch_for_offset(offset - 1)
+    return -1 if epoch is None else epoch
