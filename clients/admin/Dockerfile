@@ -9,14 +9,16 @@ COPY deploy/docker/third_party.py deploy/docker/
 COPY protos/pyproject.toml protos/
 COPY libs/core/pyproject.toml libs/core/
 COPY libs/rpc/pyproject.toml libs/rpc/
+COPY clients/python/pyproject.toml clients/python/
 COPY clients/admin/pyproject.toml clients/admin/
-RUN python deploy/docker/third_party.py protos libs/core libs/rpc clients/admin > third-party.txt \
+RUN python deploy/docker/third_party.py protos libs/core libs/rpc clients/python clients/admin > third-party.txt \
     && /venv/bin/pip install -c constraints.txt -r third-party.txt
 COPY protos protos
 COPY libs/core libs/core
 COPY libs/rpc libs/rpc
+COPY clients/python clients/python
 COPY clients/admin clients/admin
-RUN pip wheel --no-deps --no-build-isolation --wheel-dir /wheels ./protos ./libs/core ./libs/rpc ./clients/admin \
+RUN pip wheel --no-deps --no-build-isolation --wheel-dir /wheels ./protos ./libs/core ./libs/rpc ./clients/python ./clients/admin \
     && /venv/bin/pip install --no-deps /wheels/*.whl \
     && /venv/bin/pip check
 

@@ -6,7 +6,6 @@ from typing import Any
 
 import pytest
 from aquifer.common.v1 import partition_pb2, segment_pb2
-from aquifer_admin.metadata_topic.codec import decode, encode
 from aquifer_admin.metadata_topic.highest import peaks_of_gone
 from aquifer_admin.metadata_topic.moving import (
     DELETED,
@@ -18,13 +17,14 @@ from aquifer_admin.metadata_topic.moving import (
     plan,
     segment_key,
 )
-from aquifer_admin.metadata_topic.records import (
+from aquifer_admin.metadata_topic.topic import topic_id_text
+from aquifer_client.topic_metadata.codec import decode, encode
+from aquifer_client.topic_metadata.records import (
     PartitionDelete,
     Record,
     Segment,
     Update,
 )
-from aquifer_admin.metadata_topic.topic import topic_id_text
 from aquifer_core.errors import CorruptRecordError
 from aquifer_core.ids import KafkaUuid
 from confluent_kafka import Uuid

@@ -24,6 +24,7 @@ def test_public_names_are_exactly_as_pinned() -> None:
         "TaskState",
         "TaskType",
         "Topic",
+        "TopicBasedRemoteLogMetadataManager",
         "TopicResult",
     ]
 

@@ -16,6 +16,7 @@ from aquifer_core.errors import (
     AquiferError,
     ErrorReason,
     InvalidRequestError,
+    PreconditionError,
     RemoteResourceNotFoundError,
     UnavailableError,
 )
@@ -146,6 +147,13 @@ async def read_segments(
     request = facts_pb2.ListRemoteLogSegmentsRequest(topic_id_partition=partition)
     async with aclosing(peer.read(stub.ListRemoteLogSegments, request)) as pages:
         return [segment async for page in pages for segment in page.segments]
+
+
+def needs_postgresql(error: AquiferError) -> bool:
+    """Whether a request for segments was rejected because their metadata is in the metadata topic."""
+    return (
+        isinstance(error, PreconditionError) and error.reason is ErrorReason.INVALID_CONFIGURATION
+    )
 
 
 async def read_segments_at(

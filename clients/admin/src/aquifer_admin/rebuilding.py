@@ -13,7 +13,7 @@ from aquifer.storage.v1.remote_storage_service_pb2_grpc import RemoteStorageServ
 from aquifer_core.errors import CorruptDataError, InvalidRequestError, PreconditionError
 from rich.progress import Progress
 
-from aquifer_admin.cluster import in_parallel, read_segments
+from aquifer_admin.cluster import in_parallel, needs_postgresql, read_segments
 from aquifer_admin.connection import Peer
 from aquifer_admin.rebuild_plan import (
     FINISHED,
@@ -60,12 +60,28 @@ async def read_holdings(peer: Peer, topic: str | None, progress: Progress) -> Ho
 
 
 async def plan(
-    peer: Peer, segments: Sequence[segment_pb2.StoredSegment], *, offline: bool = False
+    peer: Peer,
+    segments: Sequence[segment_pb2.StoredSegment],
+    *,
+    offline: bool = False,
+    replaces_topic: bool = False,
 ) -> dict[PartitionKey, list[PlannedSegment]]:
-    """Plans an action for each stored segment, by partition."""
+    """Plans an action for each stored segment, by partition.
+
+    With `replaces_topic`, partitions whose metadata is still in the metadata topic count as empty.
+    """
+
+    async def read_known(key: PartitionKey) -> list[segment_pb2.RemoteLogSegmentMetadata]:
+        try:
+            return await read_segments(peer, _partition(key))
+        except PreconditionError as error:
+            if replaces_topic and needs_postgresql(error):
+                return []
+            raise
+
     stored = by_partition(segments)
     keys = sorted(stored)
-    known = await in_parallel(read_segments(peer, _partition(key)) for key in keys)
+    known = await in_parallel(map(read_known, keys))
     now_ms = time.time_ns() // 1_000_000
     return {
         key: plan_partition(stored[key], rows, now_ms, offline=offline)

@@ -9,6 +9,7 @@ from aquifer_core.clock import SystemClock
 from aquifer_core.cluster import REPLICATION_FEATURE, BrokerInfo
 from aquifer_core.errors import AquiferError, InvalidConfigurationError
 from aquifer_core.ids import KafkaUuid
+from aquifer_core.metadata_topic import METADATA_TOPIC_FEATURE
 from aquifer_core.transactions import TRANSACTIONS_FEATURE
 from aquifer_rpc.channel import connect
 from aquifer_rpc.process.supervised import SupervisedLoop
@@ -51,6 +52,7 @@ from aquifer_broker.share.manager import ShareManager
 from aquifer_broker.transactions.components import Transactions
 
 if TYPE_CHECKING:
+    from aquifer_broker.tiering.metadata_topic import MetadataTopicKeeper
     from aquifer_broker.tiering.tiering import TieringComponents
 
 logger = structlog.get_logger(__name__)
@@ -79,6 +81,7 @@ class BrokerNode:
         self._serving = asyncio.Event()
         self._metadata = metadata
         self._plugins: Plugins | None = None
+        self._metadata_topic: MetadataTopicKeeper | None = None
         self._tls: ListenerTls | None = None
         self._made_services: BrokerServices | None = None
         self._running = AsyncExitStack()
@@ -164,6 +167,8 @@ class BrokerNode:
         await self._take_part_in_elections(starting, services)
         await starting.enter_async_context(services.producer_ids.loop)
         await self._await_registration(lease, partitions)
+        if self._metadata_topic is not None:
+            await starting.enter_async_context(self._metadata_topic.loop)
         logger.info(
             "broker_ready",
             node_id=self.config.node_id,
@@ -263,6 +268,9 @@ class BrokerNode:
 
         while not await self.view.wait_until(visible, _REGISTRATION_WAIT_S):
             logger.warning("waiting_for_registration", broker_epoch=lease.broker_epoch)
+        if self._metadata_topic is not None:
+            await self._metadata_topic.create()
+            self._serving.set()  # tiered logs wait for lookups in a topic that this broker may lead
         await partitions.wait_settled(_REGISTRATION_WAIT_S)
         self._serving.set()
 
@@ -274,17 +282,17 @@ class BrokerNode:
             return None
         from aquifer_broker.tiering.tiering import TieringComponents  # noqa: PLC0415
 
-        return await starting.enter_async_context(
-            TieringComponents(
-                config=self.config,
-                cluster_id=self.view.cluster_id or "",
-                logs=services.logs,
-                partitions=services.partitions,
-                storage_class=self._plugins[0],
-                metadata_class=self._plugins[1],
-                hot=services.hot,
-            )
+        tiering = TieringComponents(
+            config=self.config,
+            cluster_id=self.view.cluster_id or "",
+            logs=services.logs,
+            partitions=services.partitions,
+            storage_class=self._plugins[0],
+            metadata_class=self._plugins[1],
+            hot=services.hot,
         )
+        self._metadata_topic = await tiering.check_metadata_backend(starting, services)
+        return await starting.enter_async_context(tiering)
 
     async def _replicate(
         self,
@@ -443,6 +451,7 @@ class BrokerNode:
             features=(
                 REPLICATION_FEATURE,
                 TRANSACTIONS_FEATURE,
+                *((METADATA_TOPIC_FEATURE,) if self._metadata_topic else ()),
             ),
             previous_broker_epoch=logs.previous_broker_epoch(),
             endpoints=await endpoints_told(

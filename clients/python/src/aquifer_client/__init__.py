@@ -1,9 +1,12 @@
 """Typed async clients of the Aquifer services.
 
-`GrpcRemoteStorageManager` and `GrpcRemoteLogMetadataManager` implement the plugin interfaces.
+`GrpcRemoteStorageManager` and `GrpcRemoteLogMetadataManager` implement the plugin interfaces, as does
+`TopicBasedRemoteLogMetadataManager`.
 `RemoteLogManagerClient` and `ClusterMetadataClient` are for inspection and administration. Errors,
 identifiers and segment types come from `aquifer_core`.
 """
+
+from typing import TYPE_CHECKING
 
 from aquifer_client._cluster import ClusterMetadataClient
 from aquifer_client._cluster_values import (
@@ -29,6 +32,9 @@ from aquifer_client._manager_values import (
 from aquifer_client._metadata import GrpcRemoteLogMetadataManager
 from aquifer_client._storage import GrpcRemoteStorageManager
 
+if TYPE_CHECKING:
+    from aquifer_client.topic_metadata.manager import TopicBasedRemoteLogMetadataManager
+
 __all__ = [
     "Broker",
     "ClusterMetadataClient",
@@ -48,5 +54,15 @@ __all__ = [
     "TaskState",
     "TaskType",
     "Topic",
+    "TopicBasedRemoteLogMetadataManager",
     "TopicResult",
 ]
+
+
+def __getattr__(name: str) -> object:
+    if name != "TopicBasedRemoteLogMetadataManager":
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+    # Imported on use: kio and aiokafka would slow down the start of every process.
+    from aquifer_client.topic_metadata import manager  # noqa: PLC0415
+
+    return manager.TopicBasedRemoteLogMetadataManager

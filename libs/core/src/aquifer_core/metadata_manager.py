@@ -3,6 +3,7 @@
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Collection, Mapping
 from dataclasses import dataclass
+from typing import ClassVar
 
 from aquifer_core.ids import RemoteLogSegmentId, TopicIdPartition
 from aquifer_core.retention_values import RetentionPlan, RetentionPolicy
@@ -60,6 +61,9 @@ class RemoteLogMetadataManager(ABC):
     Strongly consistent: every read sees all completed writes. If the metadata is unavailable, methods raise
     `RemoteStorageUnavailableError` and never return an empty result.
     """
+
+    uses_metadata_topic: ClassVar[bool] = False
+    """Whether it keeps the metadata in the cluster's metadata topic. A broker and its manager must agree."""
 
     @abstractmethod
     async def configure(self, configs: Mapping[str, str]) -> None:
@@ -220,3 +224,7 @@ class RemoteLogMetadataManager(ABC):
     ) -> None:
         """The KIP draft's name for `add_remote_log_segment_metadata`."""
         await self.add_remote_log_segment_metadata(metadata, leader_epoch=leader_epoch)
+
+    async def register_partition(self, topic_id_partition: TopicIdPartition) -> None:
+        """The KIP draft's `register`: start caching a partition's metadata, as a follower does."""
+        await self.on_partition_leadership_changes({}, [topic_id_partition])

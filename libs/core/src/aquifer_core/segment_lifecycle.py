@@ -109,6 +109,23 @@ def check_update(update: RemoteLogSegmentMetadataUpdate, source: RemoteLogSegmen
         )
 
 
+def refuse_late_deletion(
+    update: RemoteLogSegmentMetadataUpdate, before: RemoteLogSegmentState
+) -> None:
+    """For a partition that is not being deleted: protects new copies from a delayed run of an earlier deletion.
+
+    Raises:
+        PreconditionError: the update deletes the segment because its partition is deleted (INVALID_PARTITION_TRANSITION).
+    """
+    deleting = RemoteLogSegmentState.DELETE_SEGMENT_STARTED
+    if (update.reason, update.state) == ("PARTITION_DELETED", deleting) and before is not deleting:
+        raise PreconditionError(
+            f"{update.segment_id.topic_id_partition} is no longer being deleted; its segments are kept",
+            reason=ErrorReason.INVALID_PARTITION_TRANSITION,
+            metadata={"from": RemotePartitionDeleteState.DELETE_PARTITION_FINISHED.name, "to": ""},
+        )
+
+
 def check_update_of_unknown(
     update: RemoteLogSegmentMetadataUpdate, last_state: RemoteLogSegmentState | None
 ) -> None:

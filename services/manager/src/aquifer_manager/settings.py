@@ -3,6 +3,7 @@
 from pathlib import Path
 from typing import Self
 
+from aquifer_core.metadata_topic import TOPIC_MANAGER
 from aquifer_rpc.settings import Group, GrpcClientSettings, ServiceSettings
 from pydantic import Field, model_validator
 
@@ -31,7 +32,7 @@ class RoleSettings(Group):
     @property
     def is_grpc(self) -> bool:
         """Whether the plugin is a client of an Aquifer service."""
-        return self.class_name in (_GRPC_STORAGE, _GRPC_METADATA)
+        return self.class_name in (_GRPC_STORAGE, _GRPC_METADATA, TOPIC_MANAGER)
 
     def configs(self) -> dict[str, str]:
         """Properties for `configure`."""
@@ -47,7 +48,7 @@ class ManagerSettings(ServiceSettings):
     storage: RoleSettings = RoleSettings(class_name=_GRPC_STORAGE)
     """`remote.log.storage.manager.class.name` and `remote.log.storage.*`."""
     metadata: RoleSettings = RoleSettings(class_name=_GRPC_METADATA)
-    """`remote.log.metadata.manager.class.name` and `remote.log.metadata.*`."""
+    """`remote.log.metadata.manager.class.name` and `remote.log.metadata.*`. For brokers that leave the class unset, use `aquifer_client.TopicBasedRemoteLogMetadataManager`."""
     broker_client: GrpcClientSettings = GrpcClientSettings(max_attempts=2)
     """Client settings for the brokers' BrokerLogService."""
     broker_plaintext_ports: tuple[int, ...] = ()

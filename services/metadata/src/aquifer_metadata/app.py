@@ -15,6 +15,9 @@ from aquifer.metadata.v1.cluster_recovery_service_pb2_grpc import (
     add_ClusterRecoveryServiceServicer_to_server,
 )
 from aquifer.metadata.v1.group_state_service_pb2_grpc import add_GroupStateServiceServicer_to_server
+from aquifer.metadata.v1.metadata_topic_service_pb2_grpc import (
+    add_MetadataTopicServiceServicer_to_server,
+)
 from aquifer.metadata.v1.remote_log_metadata_service_pb2_grpc import (
     add_RemoteLogMetadataServiceServicer_to_server,
 )
@@ -40,6 +43,7 @@ from aquifer_metadata.adapters.postgres.cluster.configs import SqlConfigStore
 from aquifer_metadata.adapters.postgres.cluster.group_states import SqlGroupStateStore
 from aquifer_metadata.adapters.postgres.cluster.groups import SqlGroupStore
 from aquifer_metadata.adapters.postgres.cluster.health import PartitionHealth
+from aquifer_metadata.adapters.postgres.cluster.metadata_topic import SqlMetadataTopicStore
 from aquifer_metadata.adapters.postgres.cluster.new_partitions import TopicDefaults
 from aquifer_metadata.adapters.postgres.cluster.partitions import SqlPartitionStore
 from aquifer_metadata.adapters.postgres.cluster.topics import SqlTopicStore
@@ -66,6 +70,7 @@ from aquifer_metadata.servicer.cluster_metadata_servicer import (
 )
 from aquifer_metadata.servicer.cluster_recovery_servicer import ClusterRecoveryServicer
 from aquifer_metadata.servicer.group_state_servicer import GroupStateServicer
+from aquifer_metadata.servicer.metadata_topic_servicer import MetadataTopicServicer
 from aquifer_metadata.servicer.remote_log_history_servicer import RemoteLogHistoryServicer
 from aquifer_metadata.servicer.remote_store_servicer import RemoteStoreServicer
 from aquifer_metadata.servicer.transaction_servicer import TransactionServicer
@@ -133,10 +138,22 @@ async def running_server(settings: MetadataSettings) -> AsyncIterator[GrpcServer
             database, signal, max_partitions=settings.cluster.max_partitions_per_topic
         )
         server.add(add_ClusterRecoveryServiceServicer_to_server, ClusterRecoveryServicer(recovery))
+        metadata_topic = SqlMetadataTopicStore(
+            database, signal, _topic_defaults(settings), SystemClock()
+        )
+        server.add(
+            add_MetadataTopicServiceServicer_to_server, MetadataTopicServicer(metadata_topic)
+        )
+        ownership = metadata_topic.ownership
+        await stack.enter_async_context(
+            SupervisedLoop(
+                "metadata back end", ownership.refresh, interval_s=1.0, backoff_max_s=2.0
+            )
+        )
         manager = _remote_log_manager(settings, database, signal)
         server.add(
             add_RemoteLogMetadataServiceServicer_to_server,
-            RemoteLogHistoryServicer(manager, manager.past),
+            RemoteLogHistoryServicer(manager, manager.past, ownership),
         )
         await stack.enter_async_context(_lease_loop(settings, stores.brokers))
         await stack.enter_async_context(
@@ -162,16 +179,20 @@ def database_options(settings: MetadataSettings) -> DatabaseOptions:
     )
 
 
-def _cluster_stores(
-    settings: MetadataSettings, database: Database, signal: ChangeSignal
-) -> ClusterStores:
+def _topic_defaults(settings: MetadataSettings) -> TopicDefaults:
     cluster = settings.cluster
-    defaults = TopicDefaults(
+    return TopicDefaults(
         num_partitions=cluster.default_partitions,
         replication_factor=cluster.default_replication_factor,
         max_partitions=cluster.max_partitions_per_topic,
         max_replication_factor=cluster.max_replication_factor,
     )
+
+
+def _cluster_stores(
+    settings: MetadataSettings, database: Database, signal: ChangeSignal
+) -> ClusterStores:
+    cluster, defaults = settings.cluster, _topic_defaults(settings)
     return ClusterStores(
         brokers=SqlBrokerStore(database, signal, lease_ms=cluster.broker_lease_ms),
         topics=SqlTopicStore(

@@ -5,6 +5,7 @@ from collections import Counter
 from typing import Annotated
 
 import typer
+from aquifer_core.metadata_topic import TopicState, state_of
 
 from aquifer_admin.bounds import MAX_INT32
 from aquifer_admin.cluster import in_parallel, read_snapshot, topic_in
@@ -12,6 +13,7 @@ from aquifer_admin.command import command
 from aquifer_admin.commands import metadata_topic
 from aquifer_admin.connection import Role, Session
 from aquifer_admin.documents import Document
+from aquifer_admin.metadata_topic.state import read_topic_in_use, set_state
 from aquifer_admin.rebuild_plan import Action, PartitionKey, PlannedSegment, find_gaps
 from aquifer_admin.rebuilding import Holdings, apply, plan, read_holdings
 from aquifer_admin.recovery import expiration
@@ -111,6 +113,7 @@ async def rebuild(
 
     Stop brokers and managers first; while brokers are running, only segments are added. Expiration stays paused until
     `aquifer metadata confirm`. May be repeated. Exit code 1 if a manifest is corrupt or a segment is rejected; the rest is restored.
+    A cluster that used the metadata topic continues on PostgreSQL.
     """
     metadata, storage = session.peer(Role.METADATA), session.peer(Role.STORAGE)
     segments_only = segments_only or topic is not None
@@ -124,9 +127,12 @@ async def rebuild(
     if state is not None and not segments_only:
         current_id = "" if offline else state.cluster_id
         manifests = await find_manifests(storage, current_id=current_id, wanted_id=cluster_id)
+    replaced = await read_topic_in_use(metadata) if offline and not segments_only else None
     with progress_by_count() as progress:
         holdings = await read_holdings(storage, topic, progress)
-        planned = await plan(metadata, holdings.segments, offline=offline)
+        planned = await plan(
+            metadata, holdings.segments, offline=offline, replaces_topic=bool(replaced)
+        )
         if state is not None and manifests is not None:
             copiers = {each[-1].metadata.broker_id for each in planned.values()}
             restore = await plan_restore(
@@ -134,6 +140,9 @@ async def rebuild(
             )
             if not (offline or brokers or state.outdated or restore.result.source == "manifest"):
                 restore = None
+        if write and replaced is not None:
+            await set_state(metadata, replaced, state_of(replaced), TopicState.RETIRED)
+            planned = await plan(metadata, holdings.segments, offline=offline)
         # Segments first: a broker that starts with some of them missing would raise its log start offset.
         refused = await apply(metadata, planned, progress) if write else {}
         if write and restore is not None:

@@ -1,14 +1,17 @@
-"""`aquifer metadata import` and `export`: between Kafka's own metadata topic and the metadata service."""
+"""`aquifer metadata import` and `export`: between a metadata topic and PostgreSQL."""
 
 from collections import Counter
 from collections.abc import Mapping, Sequence
-from typing import Annotated
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 from aquifer_core.errors import RemoteResourceNotFoundError
+from aquifer_core.ids import TopicIdPartition
+from aquifer_core.metadata_topic import USE_POSTGRESQL, USE_TOPIC
 from rich.progress import Progress
 
 from aquifer_admin.bounds import MAX_REPLICAS
+from aquifer_admin.cluster import read_snapshot
 from aquifer_admin.command import command
 from aquifer_admin.connection import Role, Session
 from aquifer_admin.documents import Document
@@ -31,6 +34,9 @@ from aquifer_admin.metadata_topic.service import (
 )
 from aquifer_admin.metadata_topic.topic import MetadataTopic
 from aquifer_admin.render import Column, Report, progress_by_count, stacked, table
+
+if TYPE_CHECKING:
+    from aquifer_admin.metadata_topic.node_cluster import ClusterMove
 
 _PARTITION = (
     Column(key="topic", header="TOPIC"),
@@ -79,14 +85,18 @@ async def import_topic(
     topic: TopicOption = None,
     write: ApplyOption = False,
 ) -> Report:
-    """Import a Kafka cluster's `__remote_log_metadata` topic before switching to the plugin.
+    """Import segment metadata from `__remote_log_metadata` into PostgreSQL. Safe to repeat.
 
-    Safe to repeat: known segments are kept and deleted ones are removed. The highest offset of a
+    Broker nodes: also switches the whole cluster to PostgreSQL, or cancels an unfinished export.
+
+    Apache Kafka: known segments are kept and deleted ones are removed. The highest offset of a
     leader epoch is kept even if all its segments are deleted ("remember"), provided the topic still
     records it. Exits with 1 if a segment is rejected; the others are still imported.
     """
     peer = session.peer(Role.METADATA)
     kafka = _topic(session, bootstrap_server, kafka_property)
+    if nodes := await _node_cluster(session, kafka, kafka_property, topic, {}):
+        return _move_report("import", await nodes.to_postgresql(write=write), written=write)
     with progress_by_count() as progress:
         read = _of_topic(await _read(kafka, progress), topic)
         wanted = read.segments
@@ -99,7 +109,7 @@ async def import_topic(
         planned = plan(wanted, present, peaks)
         bar = progress.add_task("writing metadata", total=_count(planned))
         refused = await write_moves(peer, planned, lambda: progress.advance(bar)) if write else {}
-    return _report("import", planned, written=write, refused=refused)
+    return _report("import", _rows(planned), written=write, refused=refused)
 
 
 async def export_topic(
@@ -116,19 +126,33 @@ async def export_topic(
             help="Replication factor of the metadata topic, if it must be created.",
         ),
     ] = 3,
+    metadata_topic: Annotated[
+        str | None, typer.Option(help="Broker nodes: remote.log.metadata.topic.name.")
+    ] = None,
+    partitions: Annotated[
+        int | None, typer.Option(help="Broker nodes: remote.log.metadata.topic.num.partitions.")
+    ] = None,
     write: ApplyOption = False,
 ) -> Report:
-    """Export metadata to a Kafka cluster's `__remote_log_metadata` topic before switching back.
+    """Export segment metadata from PostgreSQL to `__remote_log_metadata`. Safe to repeat.
 
-    Creates the topic with 50 partitions if it is missing. Safe to repeat.
+    Creates the topic, by default with 50 partitions. Broker nodes: also switches the whole cluster to it.
     """
     peer = session.peer(Role.METADATA)
     kafka = _topic(session, bootstrap_server, kafka_property)
+    settings = {
+        "name": metadata_topic,
+        "num.partitions": partitions,
+        "replication.factor": replication_factor,
+    }
+    if nodes := await _node_cluster(session, kafka, kafka_property, topic, settings):
+        return _move_report("export", await nodes.to_topic(write=write), written=write)
+    if (metadata_topic, partitions) != (None, None):
+        raise typer.BadParameter("--metadata-topic and --partitions apply only to broker nodes")
     if write:
         await in_thread(kafka.make, replication_factor)
     with progress_by_count() as progress:
-        partitions = await in_thread(kafka.user_partitions, topic)
-        wanted = await known_segments(peer, partitions)
+        wanted = await known_segments(peer, await in_thread(kafka.user_partitions, topic))
         present = _of_topic(await _read_if_made(kafka, progress), topic).segments
         gone = [each for key, each in present.items() if key not in wanted]
         planned = plan(wanted | await deleted_segments(peer, gone), present)
@@ -139,17 +163,64 @@ async def export_topic(
             await in_thread(
                 kafka.write, records, lambda number: progress.update(bar, completed=number)
             )
-    return _report("export", planned, written=write, refused={})
+    return _report("export", _rows(planned), written=write, refused={})
 
 
 def _topic(session: Session, bootstrap: str, properties: Sequence[str] | None) -> MetadataTopic:
+    given = _properties(properties) | {"bootstrap.servers": bootstrap}
+    return MetadataTopic(given, session.options.timeout_s)
+
+
+def _properties(properties: Sequence[str] | None) -> dict[str, str]:
     given = {}
     for each in properties or ():
         key, separator, value = each.partition("=")
         if not separator:
             raise typer.BadParameter(f"expected KEY=VALUE, got {each!r}", param_hint="--property")
         given[key] = value
-    return MetadataTopic({**given, "bootstrap.servers": bootstrap}, session.options.timeout_s)
+    return given
+
+
+async def _node_cluster(
+    session: Session,
+    kafka: MetadataTopic,
+    client: Sequence[str] | None,
+    topic: str | None,
+    settings: Mapping[str, object],
+) -> "ClusterMove | None":
+    """None if the brokers are not this metadata service's broker nodes."""
+    peer = session.peer(Role.METADATA)
+    cluster_id, addresses = await in_thread(kafka.describe_cluster)
+    snapshot = await read_snapshot(peer)
+    # The id alone is not enough: broker nodes can recover the cluster of an Apache Kafka.
+    known = {f"{each.host}:{each.port}" for node in snapshot.brokers for each in node.endpoints}
+    if cluster_id != snapshot.cluster_id or known.isdisjoint(addresses):
+        return None
+    if topic is not None:
+        raise typer.BadParameter("broker nodes move all topics together", param_hint="--topic")
+    # Imported on use: kio and aiokafka would slow down the start of every command.
+    from aquifer_admin.metadata_topic.node_cluster import ClusterMove  # noqa: PLC0415
+
+    given = _properties(client) | {"bootstrap.servers": ",".join(addresses)}
+    return ClusterMove(
+        peer,
+        {
+            "consume.wait.ms": str(max(1, round(session.options.timeout_s * 1000))),
+            **{f"common.client.{key}": value for key, value in given.items()},
+            **{f"topic.{key}": str(value) for key, value in settings.items() if value is not None},
+        },
+    )
+
+
+def _move_report(verb: str, counts: Mapping[TopicIdPartition, int], *, written: bool) -> Report:
+    rows = [
+        _row((tip.topic, str(tip.topic_id), tip.partition), ()) | {str(Action.ADD): count}
+        for tip, count in sorted(counts.items())
+    ]
+    report = _report(verb, rows, written=written, refused={})
+    remedy = USE_TOPIC if verb == "export" else USE_POSTGRESQL
+    step = f"{'Now' if written else 'Afterwards'} {remedy}, then restart the brokers and managers."
+    return Report(document=report.document, body=stacked(report.body, step))
 
 
 async def _read(kafka: MetadataTopic, progress: Progress) -> ReplayedMetadata:
@@ -180,12 +251,11 @@ def _count(planned: Mapping[PartitionKey, Sequence[Move]]) -> int:
 
 def _report(
     verb: str,
-    planned: Mapping[PartitionKey, Sequence[Move]],
+    rows: list[Document],
     *,
     written: bool,
     refused: Mapping[str, str],
 ) -> Report:
-    rows = [_row(key, moves) for key, moves in sorted(planned.items())]
     refusals = [{"segment_id": each, "error": text} for each, text in refused.items()]
     document: Document = {
         "ok": not refusals,
@@ -201,6 +271,10 @@ def _report(
     if refusals:
         parts.append(table("Refused", _REFUSED, refusals))
     return Report(document=document, body=stacked(*parts), exit_code=int(bool(refusals)))
+
+
+def _rows(planned: Mapping[PartitionKey, Sequence[Move]]) -> list[Document]:
+    return [_row(key, moves) for key, moves in sorted(planned.items())]
 
 
 def _row(key: PartitionKey, moves: Sequence[Move]) -> Document:

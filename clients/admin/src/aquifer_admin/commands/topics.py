@@ -10,12 +10,13 @@ from aquifer.common.v1 import segment_pb2
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as cluster_pb2
 from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadataServiceStub
 from aquifer_core.config.topic import DISKLESS_ENABLE
-from aquifer_core.errors import AquiferError
+from aquifer_core.errors import AquiferError, PreconditionError
 
 from aquifer_admin import documents
 from aquifer_admin.bounds import MAX_INT32, MAX_REPLICAS
 from aquifer_admin.cluster import (
     find_topic,
+    needs_postgresql,
     partitions_of,
     read_segments_of_all,
     read_snapshot,
@@ -93,12 +94,22 @@ async def describe(
     row = documents.topic(found)
     ordered = sorted(found.partitions, key=lambda each: each.partition)
     partitions = [documents.topic_partition(each) for each in ordered]
-    listings = await read_segments_of_all(peer, partitions_of(found))
-    for partition, listing in zip(partitions, listings, strict=True):
-        _set_sizes(partition, listing)
-    _set_sizes(row, [segment for listing in listings for segment in listing])
+    caption = None
+    try:
+        listings = await read_segments_of_all(peer, partitions_of(found))
+    except PreconditionError as error:
+        if not needs_postgresql(error):
+            raise
+        caption = "Remote sizes need segment metadata in PostgreSQL."
+        for each in (row, *partitions):
+            each["remote_segments"] = each["remote_bytes"] = None
+    else:
+        for partition, listing in zip(partitions, listings, strict=True):
+            _set_sizes(partition, listing)
+        _set_sizes(row, [segment for listing in listings for segment in listing])
     body = stacked(
-        details("Topic", (*_TOPIC, _CONFIGS), row), table("Partitions", _PARTITION, partitions)
+        details("Topic", (*_TOPIC, _CONFIGS), row),
+        table("Partitions", _PARTITION, partitions, caption=caption),
     )
     return Report(document={"topic": {**row, "partitions": partitions}}, body=body)
 

@@ -3,8 +3,9 @@
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 
+from aquifer_client.topic_metadata.records import Segment
+
 from aquifer_admin.metadata_topic.moving import DELETING, SegmentKey
-from aquifer_admin.metadata_topic.records import Segment
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

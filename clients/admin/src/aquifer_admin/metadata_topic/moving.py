@@ -6,8 +6,7 @@ from enum import StrEnum
 from typing import Final
 
 from aquifer.common.v1 import segment_pb2
-
-from aquifer_admin.metadata_topic.records import PartitionDelete, Record, Segment, State, Update
+from aquifer_client.topic_metadata.records import PartitionDelete, Record, Segment, State, Update
 
 STARTED: Final = segment_pb2.REMOTE_LOG_SEGMENT_STATE_COPY_SEGMENT_STARTED
 FINISHED: Final = segment_pb2.REMOTE_LOG_SEGMENT_STATE_COPY_SEGMENT_FINISHED

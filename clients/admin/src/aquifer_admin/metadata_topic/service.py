@@ -5,6 +5,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from aquifer.common.v1 import partition_pb2
 from aquifer.metadata.v1 import remote_log_metadata_service_pb2 as facts_pb2
 from aquifer.metadata.v1.remote_log_metadata_service_pb2_grpc import RemoteLogMetadataServiceStub
+from aquifer_client.topic_metadata.records import Segment, Update
 from aquifer_core.errors import InvalidRequestError, PreconditionError
 
 from aquifer_admin.cluster import in_parallel, read_segments_of_all
@@ -18,7 +19,6 @@ from aquifer_admin.metadata_topic.moving import (
     SegmentKey,
     segment_key,
 )
-from aquifer_admin.metadata_topic.records import Segment, Update
 
 _REASON = "imported from the metadata topic"
 

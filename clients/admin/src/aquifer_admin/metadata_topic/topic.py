@@ -5,6 +5,7 @@ from collections.abc import Callable, Iterable, Mapping
 from contextlib import AbstractContextManager
 from typing import Any, Final
 
+from aquifer_client.topic_metadata.records import Record, Segment, Update
 from aquifer_core.errors import (
     CorruptRecordError,
     DeadlineExceededError,
@@ -28,7 +29,6 @@ from confluent_kafka.admin import AdminClient
 from confluent_kafka.cimpl import NewTopic
 
 from aquifer_admin.metadata_topic.failures import told
-from aquifer_admin.metadata_topic.records import Record, Segment, Update
 
 NAME: Final = "__remote_log_metadata"
 _PARTITIONS: Final = 50
@@ -53,6 +53,14 @@ class MetadataTopic:
     def __init__(self, properties: Mapping[str, str], timeout_s: float) -> None:
         self._properties: dict[str, Any] = {**properties, "log_level": 0}
         self._timeout_s = timeout_s
+
+    def describe_cluster(self) -> tuple[str, list[str]]:
+        """The cluster id and the brokers' advertised addresses."""
+        with self._failures():
+            found = AdminClient(self._properties).list_topics(timeout=self._timeout_s)
+        return str(found.cluster_id), [
+            f"{each.host}:{each.port}" for each in found.brokers.values()
+        ]
 
     def read(self, progress: Callable[[int], None]) -> list[Record]:
         """Every record up to the topic's current end, in order within each partition.
@@ -167,7 +175,7 @@ class MetadataTopic:
 
 def _take(message: Message, values: dict[int, list[Record]], waiting: set[int]) -> None:
     # Imported on use: loading kio would double the start-up time of every command.
-    from aquifer_admin.metadata_topic.codec import decode  # noqa: PLC0415
+    from aquifer_client.topic_metadata.codec import decode  # noqa: PLC0415
 
     error, partition = message.error(), message.partition()
     if error is None:
@@ -185,7 +193,7 @@ def _take(message: Message, values: dict[int, list[Record]], waiting: set[int]) 
 
 
 def _append(producer: Producer, record: Segment | Update, partitions: int) -> None:
-    from aquifer_admin.metadata_topic.codec import encode  # noqa: PLC0415
+    from aquifer_client.topic_metadata.codec import encode  # noqa: PLC0415
 
     where = record.segment_id.topic_id_partition
     number = kafka_metadata_partition(KafkaUuid.parse(where.topic_id), where.partition, partitions)

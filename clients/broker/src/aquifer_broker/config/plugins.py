@@ -1,11 +1,10 @@
 """Validates the configured storage and metadata plugin classes."""
 
-from aquifer_core.errors import InvalidConfigurationError
+from aquifer_core.metadata_topic import TOPIC_MANAGER
 from aquifer_core.plugins import load_plugin_class
 from aquifer_core.ports import RemoteLogMetadataManager, RemoteStorageManager
 
 from aquifer_broker.config.broker_config import BrokerConfig
-from aquifer_broker.config.remote_keys import GRPC_METADATA_MANAGER
 
 Plugins = tuple[type[RemoteStorageManager], type[RemoteLogMetadataManager]]
 
@@ -21,13 +20,7 @@ def check_plugins(config: BrokerConfig) -> Plugins | None:
     storage_key = "remote.log.storage.manager.class.name"
     metadata_key = "remote.log.metadata.manager.class.name"
     storage = load_plugin_class(config.values[storage_key], RemoteStorageManager, storage_key)
-    if config.values[metadata_key] is None:
-        raise InvalidConfigurationError(
-            f"{metadata_key} is missing: Kafka's default, the topic-based manager, is not"
-            f" available; set it to {GRPC_METADATA_MANAGER}",
-            metadata={"key": metadata_key, "value": ""},
-        )
     metadata = load_plugin_class(
-        config.values[metadata_key], RemoteLogMetadataManager, metadata_key
+        config.values[metadata_key] or TOPIC_MANAGER, RemoteLogMetadataManager, metadata_key
     )
     return storage, metadata

@@ -34,7 +34,7 @@ REMOTE_DEFINITIONS: Final = (
         "remote.log.storage.enable",
         _B,
         False,
-        "Enables tiered storage. If false, the broker loads no storage plugin and does not connect to the manager.",
+        "Enables tiered storage. Off by default for backward compatibility: the broker then loads no storage plugin and does not connect to the manager.",
         aliases=("remote.log.storage.system.enable",),
     ),
     define(
@@ -48,7 +48,7 @@ REMOTE_DEFINITIONS: Final = (
         "remote.log.metadata.manager.class.name",
         _CLASS,
         None,
-        f"Dotted path of the RemoteLogMetadataManager, for example {GRPC_METADATA_MANAGER}.",
+        f"Dotted path of the RemoteLogMetadataManager class; `{GRPC_METADATA_MANAGER}` uses PostgreSQL. If unset, segment metadata is kept in an internal topic.",
         validator=not_empty,
     ),
     define(

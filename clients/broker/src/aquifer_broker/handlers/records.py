@@ -6,6 +6,7 @@ from typing import Any
 
 import structlog
 from aquifer_core.errors import AquiferError
+from aquifer_core.metadata_topic import TopicState, state_of
 from kio.schema.errors import ErrorCode
 
 from aquifer_broker.handlers.error_codes import error_code_of
@@ -78,7 +79,8 @@ class DeleteRecordsHandler:
         return deletions
 
     async def _delete(self, topic: str, partition: int, offset: int) -> _Deletion | ErrorCode:
-        if topic in INTERNAL_TOPICS:
+        holds_metadata = state_of(self._services.view.topic(topic)) is not TopicState.RETIRED
+        if topic in INTERNAL_TOPICS or holds_metadata:
             return ErrorCode.invalid_topic_exception
         hosted = self._services.partitions.leader(topic, partition)
         if isinstance(hosted, ErrorCode):

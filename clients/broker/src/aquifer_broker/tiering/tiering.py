@@ -9,6 +9,8 @@ import structlog
 from aquifer.broker.v1.broker_log_service_pb2_grpc import (
     add_BrokerLogServiceServicer_to_server,
 )
+from aquifer_client.topic_metadata.config import TopicManagerConfig
+from aquifer_client.topic_metadata.subscriptions import subscription_loop
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.ports import RemoteLogMetadataManager, RemoteStorageManager
 from aquifer_rpc.channel import connect
@@ -36,6 +38,7 @@ from aquifer_broker.tiering.copy.broker_log_servicer import BrokerLogServicer
 from aquifer_broker.tiering.manager.announcer import Announcer
 from aquifer_broker.tiering.manager.client import ManagerClient
 from aquifer_broker.tiering.manager.hosted_roles import HostedRoles
+from aquifer_broker.tiering.metadata_topic import MetadataTopicKeeper, check_topic_unused
 from aquifer_broker.tiering.plugin_properties import plugin_properties
 from aquifer_broker.tiering.reads.backpressure import ReadBackpressure
 from aquifer_broker.tiering.reads.fetch_paths import DirectFetchPath, FetchPath, ManagerFetchPath
@@ -144,6 +147,31 @@ class TieringComponents:
     async def __aexit__(self, *_: object) -> None:
         await self._running.aclose()
 
+    async def check_metadata_backend(
+        self, running: AsyncExitStack, services: BrokerServices
+    ) -> MetadataTopicKeeper | None:
+        """Returns the keeper of the metadata topic, if this broker uses one. Call it before entering.
+
+        Raises:
+            InvalidConfigurationError: The cluster uses another back end.
+        """
+        if not self._metadata_class.uses_metadata_topic:
+            check_topic_unused(services.view)
+            return None
+        config = self._config
+        channel = await running.enter_async_context(
+            connect(config.metadata_endpoints, settings=client_settings(config.values))
+        )
+        keeper = MetadataTopicKeeper(
+            TopicManagerConfig.parse(self._metadata_properties()),
+            channel,
+            node_id=config.node_id,
+            view=services.view,
+            cluster=services.metadata,
+        )
+        await keeper.check()
+        return keeper
+
     async def start_diskless(self, running: AsyncExitStack, services: BrokerServices) -> None:
         """Enables diskless topics if the broker can reach the storage service; `running` stops them."""
         values = self._config.values
@@ -185,7 +213,12 @@ class TieringComponents:
         channel = await starting.enter_async_context(
             connect(config.manager_endpoints, settings=settings)
         )
-        manager = ManagerClient(channel, broker_id=config.node_id, incarnation=KafkaUuid.random())
+        manager = ManagerClient(
+            channel,
+            broker_id=config.node_id,
+            incarnation=KafkaUuid.random(),
+            uses_metadata_topic=metadata.uses_metadata_topic,
+        )
         silence = StallDetector(_STALLED_AFTER_S)
         read_yield = await self._read_yield(starting)
         reads = RemoteReads(
@@ -198,6 +231,8 @@ class TieringComponents:
         )
         starting.push_async_callback(reads.close)
         roles = HostedRoles(self._partitions)
+        if metadata.uses_metadata_topic:
+            await starting.enter_async_context(subscription_loop(metadata, self._tiered_partitions))
         broker_logs = BrokerLogs(roles.find, storage)
         self._diskless_parts = (metadata, manager, broker_logs)
         self._server = await starting.enter_async_context(self._broker_log_server(broker_logs))
@@ -214,6 +249,10 @@ class TieringComponents:
         await starting.enter_async_context(
             LostLogs(self._partitions, metadata, storage, completed=announcer.changed)
         )
+
+    def _tiered_partitions(self) -> list[TopicIdPartition]:
+        hosted = self._partitions.hosted()
+        return [each.topic_id_partition for each in hosted if each.log.tiering_enabled]
 
     async def _read_yield(self, starting: AsyncExitStack) -> ReadBackpressure | None:
         target_ms = self._config.values[_YIELD_KEY]
@@ -239,8 +278,8 @@ class TieringComponents:
         properties = plugin_properties(
             self._config.metadata_manager_configs(self._cluster_id), METADATA_PREFIX
         )
-        if self._config.values["remote.log.metadata.manager.class.name"] == GRPC_METADATA_MANAGER:
-            # One service stores both cluster and segment metadata.
+        class_name = self._config.values["remote.log.metadata.manager.class.name"]
+        if class_name == GRPC_METADATA_MANAGER or self._metadata_class.uses_metadata_topic:
             properties.setdefault("endpoints", ",".join(self._config.metadata_endpoints))
             return self._with_tls(properties)
         return properties

@@ -375,6 +375,10 @@ KAFKA_FETCH_BYTES: Final = Metric(
     doc="Bytes of record batches sent to clients, local and remote ones.",
     attributes=(TOPIC,),
 )
+METADATA_TOPIC_SPAN: Final = Span(
+    name="metadata topic/{request}",
+    doc="A Kafka request of the topic-based metadata manager.",
+)
 DISKLESS_STAGE: Final = Attribute(key="aquifer.stage", doc="`gather`, `put` or `commit`.")
 KAFKA_ERROR: Final = Attribute(key="aquifer.kafka.error", doc="Kafka error code, by name.")
 DISKLESS_PRODUCE_SPAN: Final = Span(

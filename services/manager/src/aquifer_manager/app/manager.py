@@ -12,6 +12,8 @@ from aquifer.manager.v1.remote_log_manager_service_pb2_grpc import (
 )
 from aquifer.manager.v1.wal_manager_service_pb2_grpc import add_WalManagerServiceServicer_to_server
 from aquifer_client import RemoteRoleConfig
+from aquifer_client.topic_metadata.config import TopicManagerConfig
+from aquifer_client.topic_metadata.subscriptions import subscription_loop
 from aquifer_client.wal import GrpcWalStore
 from aquifer_core.clock import SystemClock
 from aquifer_core.errors import AquiferError, ErrorReason
@@ -52,7 +54,7 @@ from aquifer_manager.domain.scheduling.tasks import TaskState
 from aquifer_manager.domain.wal_file_manager import WalFileManager
 from aquifer_manager.servicer import RemoteLogManagerServicer
 from aquifer_manager.servicer.wal_servicer import WalManagerServicer
-from aquifer_manager.settings import ManagerSettings
+from aquifer_manager.settings import ManagerSettings, RoleSettings
 
 logger = structlog.get_logger(__name__)
 
@@ -210,6 +212,13 @@ class Manager:
         await stack.enter_async_context(self._loop("remote indexes", remote_indexes.update, 1.0))
         observe_s = settings.observe_interval_ms / 1000
         await stack.enter_async_context(self._loop("logs", parts.observer.observe, observe_s))
+        if metadata.uses_metadata_topic:
+            registered = parts.registry.partitions
+            await stack.enter_async_context(
+                subscription_loop(
+                    metadata, lambda: (each.topic_id_partition for each in registered())
+                )
+            )
         if channels:
             await self._start_manifest_writer(stack, channels)
             wal = WalFileManager(
@@ -228,7 +237,7 @@ class Manager:
             logger.info("cluster_manifest_disabled", requires="the metadata and storage services")
             logger.info("wal_deletion_disabled", requires="the metadata and storage services")
             return []
-        configs = [RemoteRoleConfig.parse(role.configs()) for role in roles]
+        configs = [_service_config(role) for role in roles]
         channels = [connect(each.endpoints, settings=each.client_settings()) for each in configs]
         for channel in channels:
             stack.push_async_callback(channel.close)
@@ -286,6 +295,7 @@ class Manager:
             timestamps,
             incarnation=str(KafkaUuid.random()),
             default_timeout_s=settings.fetch_timeout_ms / 1000,
+            uses_metadata_topic=metadata.uses_metadata_topic,
         )
 
     def _loop(
@@ -303,6 +313,11 @@ async def _if_supported(body: Callable[[], Awaitable[None]]) -> None:
             raise
 
 
+def _service_config(role: RoleSettings) -> RemoteRoleConfig:
+    """A plugin's connection settings, without those of the metadata topic."""
+    return RemoteRoleConfig.parse(TopicManagerConfig.parse(role.configs()).service)
+
+
 async def _storage(settings: ManagerSettings, stack: AsyncExitStack) -> RemoteStorageManager:
     key = "remote.log.storage.manager.class.name"
     role: RemoteStorageManager = create_plugin(
@@ -318,7 +333,11 @@ async def _metadata(settings: ManagerSettings, stack: AsyncExitStack) -> RemoteL
     role: RemoteLogMetadataManager = create_plugin(
         settings.metadata.class_name, RemoteLogMetadataManager, key
     )
-    await role.configure(settings.metadata.configs())
+    configs = settings.metadata.configs()
+    if role.uses_metadata_topic:
+        settings.data_dir.mkdir(parents=True, exist_ok=True)
+        configs.setdefault("log.dir", str(settings.data_dir))
+    await role.configure(configs)
     stack.push_async_callback(role.close)
     return role
 

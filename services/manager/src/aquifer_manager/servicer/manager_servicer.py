@@ -7,6 +7,7 @@ from typing import Any, Final
 import grpc.aio
 from aquifer.manager.v1 import remote_log_manager_service_pb2 as pb
 from aquifer.manager.v1 import remote_log_manager_service_pb2_grpc as pb_grpc
+from aquifer_core.metadata_topic import check_same_backend
 from aquifer_rpc import convert
 from aquifer_rpc.large_messages import encoded_data
 
@@ -35,6 +36,7 @@ class RemoteLogManagerServicer(pb_grpc.RemoteLogManagerServiceServicer):
         *,
         incarnation: str,
         default_timeout_s: float,
+        uses_metadata_topic: bool = False,
     ) -> None:
         """Initialize.
 
@@ -44,11 +46,13 @@ class RemoteLogManagerServicer(pb_grpc.RemoteLogManagerServiceServicer):
             timestamps: offsets by time.
             incarnation: this process's incarnation id.
             default_timeout_s: for callers that gave no deadline.
+            uses_metadata_topic: brokers that differ in this cannot register.
         """
         self._manager = manager
         self._fetches = fetches
         self._timestamps = timestamps
         self._incarnation = incarnation
+        self._uses_metadata_topic = uses_metadata_topic
         self._default_timeout_s = default_timeout_s
 
     async def RegisterBroker(
@@ -56,10 +60,18 @@ class RemoteLogManagerServicer(pb_grpc.RemoteLogManagerServiceServicer):
     ) -> pb.RegisterBrokerResponse:
         """See the .proto file."""
         del context
+        check_same_backend(
+            broker_uses_topic=request.uses_metadata_topic,
+            manager_uses_topic=self._uses_metadata_topic,
+        )
         lease_ms = self._manager.register_broker(
             request.broker_id, request.incarnation, request.broker_log_address
         )
-        return pb.RegisterBrokerResponse(lease_ms=lease_ms, manager_incarnation=self._incarnation)
+        return pb.RegisterBrokerResponse(
+            lease_ms=lease_ms,
+            manager_incarnation=self._incarnation,
+            uses_metadata_topic=self._uses_metadata_topic,
+        )
 
     async def Heartbeat(
         self, request: pb.HeartbeatRequest, context: Context

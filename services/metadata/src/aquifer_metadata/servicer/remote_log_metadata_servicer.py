@@ -4,11 +4,13 @@ from collections.abc import AsyncIterator
 from typing import Any, TypeAlias
 
 import grpc.aio
+from aquifer.common.v1 import partition_pb2
 from aquifer.metadata.v1 import remote_log_metadata_service_pb2 as pb
 from aquifer.metadata.v1.remote_log_metadata_service_pb2_grpc import (
     RemoteLogMetadataServiceServicer,
 )
 from aquifer_core.errors import PreconditionError
+from aquifer_core.ids import TopicIdPartition
 from aquifer_core.partition_summary import PartitionSummaries
 from aquifer_core.ports import RemoteLogMetadataManager
 from aquifer_core.segment import RemoteLogSegmentMetadata
@@ -16,6 +18,7 @@ from aquifer_core.segment_listings import segments_from
 from aquifer_core.segment_run import SegmentRuns
 from aquifer_rpc import convert
 
+from aquifer_metadata.domain.metadata_topic import SegmentOwnership
 from aquifer_metadata.servicer.partition_summaries import summaries_from_request, summary_to_pb
 from aquifer_metadata.servicer.task_pauses import pages_of_pauses, update_pauses
 
@@ -29,15 +32,31 @@ PAGE_SIZE = 500
 class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
     """Serves any RemoteLogMetadataManager."""
 
-    def __init__(self, manager: RemoteLogMetadataManager) -> None:
+    def __init__(
+        self, manager: RemoteLogMetadataManager, ownership: SegmentOwnership | None = None
+    ) -> None:
         self._manager = manager
+        self._ownership = ownership
+
+    async def _check_owned(self, *partitions: TopicIdPartition, write: bool = False) -> None:
+        if self._ownership is not None:
+            await self._ownership.check(partitions, write=write)
+
+    async def _owned(
+        self, message: partition_pb2.TopicIdPartition, *, write: bool = False
+    ) -> TopicIdPartition:
+        tip = convert.tip_from_pb(message)
+        await self._check_owned(tip, write=write)
+        return tip
 
     async def AddRemoteLogSegmentMetadata(
         self, request: pb.AddRemoteLogSegmentMetadataRequest, context: Context
     ) -> pb.AddRemoteLogSegmentMetadataResponse:
         """See the .proto file."""
+        segment = convert.segment_metadata_from_pb(request.metadata)
+        await self._check_owned(segment.topic_id_partition, write=True)
         await self._manager.add_remote_log_segment_metadata(
-            convert.segment_metadata_from_pb(request.metadata), leader_epoch=_leader_epoch(request)
+            segment, leader_epoch=_leader_epoch(request)
         )
         return pb.AddRemoteLogSegmentMetadataResponse()
 
@@ -45,8 +64,10 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
         self, request: pb.UpdateRemoteLogSegmentMetadataRequest, context: Context
     ) -> pb.UpdateRemoteLogSegmentMetadataResponse:
         """See the .proto file."""
+        update = convert.segment_update_from_pb(request.update)
+        await self._check_owned(update.segment_id.topic_id_partition, write=True)
         await self._manager.update_remote_log_segment_metadata(
-            convert.segment_update_from_pb(request.update), leader_epoch=_leader_epoch(request)
+            update, leader_epoch=_leader_epoch(request)
         )
         return pb.UpdateRemoteLogSegmentMetadataResponse()
 
@@ -55,7 +76,7 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
     ) -> pb.GetRemoteLogSegmentMetadataResponse:
         """See the .proto file."""
         found = await self._manager.remote_log_segment_metadata(
-            convert.tip_from_pb(request.topic_id_partition), request.leader_epoch, request.offset
+            await self._owned(request.topic_id_partition), request.leader_epoch, request.offset
         )
         return pb.GetRemoteLogSegmentMetadataResponse(metadata=_to_pb(found))
 
@@ -64,7 +85,7 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
     ) -> pb.GetHighestOffsetForEpochResponse:
         """See the .proto file."""
         offset = await self._manager.highest_offset_for_epoch(
-            convert.tip_from_pb(request.topic_id_partition), request.leader_epoch
+            await self._owned(request.topic_id_partition), request.leader_epoch
         )
         return pb.GetHighestOffsetForEpochResponse(offset=offset)
 
@@ -94,7 +115,7 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
         self, request: pb.ListRemoteLogSegmentsRequest, context: Context
     ) -> AsyncIterator[pb.ListRemoteLogSegmentsResponse]:
         """See the .proto file."""
-        tip, leader_epoch = convert.tip_from_pb(request.topic_id_partition), _leader_epoch(request)
+        tip, leader_epoch = await self._owned(request.topic_id_partition), _leader_epoch(request)
         segments = (
             segments_from(self._manager, tip, request.from_start_offset)
             if leader_epoch is None
@@ -114,7 +135,7 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
     ) -> pb.GetRemoteLogSizeResponse:
         """See the .proto file."""
         size_bytes = await self._manager.remote_log_size(
-            convert.tip_from_pb(request.topic_id_partition), request.leader_epoch
+            await self._owned(request.topic_id_partition), request.leader_epoch
         )
         return pb.GetRemoteLogSizeResponse(size_bytes=size_bytes)
 
@@ -123,7 +144,7 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
     ) -> pb.GetNextSegmentWithTxnIndexResponse:
         """See the .proto file."""
         found = await self._manager.next_segment_with_txn_index(
-            convert.tip_from_pb(request.topic_id_partition), request.leader_epoch, request.offset
+            await self._owned(request.topic_id_partition), request.leader_epoch, request.offset
         )
         return pb.GetNextSegmentWithTxnIndexResponse(metadata=_to_pb(found))
 
@@ -134,7 +155,7 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
         if not isinstance(self._manager, SegmentRuns):
             raise PreconditionError("the metadata backend does not support segment runs")
         found = await self._manager.segment_run(
-            convert.tip_from_pb(request.topic_id_partition),
+            await self._owned(request.topic_id_partition),
             request.leader_epoch,
             request.offset,
             request.max_bytes,
@@ -149,7 +170,7 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
     ) -> pb.FindSegmentForTimestampResponse:
         """See the .proto file."""
         found = await self._manager.find_segment_for_timestamp(
-            convert.tip_from_pb(request.topic_id_partition),
+            await self._owned(request.topic_id_partition),
             convert.lineage_from_pb(request.lineage),
             request.timestamp_ms,
             request.min_end_offset,
@@ -180,14 +201,14 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
 
     async def IsReady(self, request: pb.IsReadyRequest, context: Context) -> pb.IsReadyResponse:
         """See the .proto file."""
-        tip = convert.tip_from_pb(request.topic_id_partition)
+        tip = await self._owned(request.topic_id_partition)
         return pb.IsReadyResponse(ready=await self._manager.is_ready(tip))
 
     async def GetEarliestLogOffset(
         self, request: pb.GetEarliestLogOffsetRequest, context: Context
     ) -> pb.GetEarliestLogOffsetResponse:
         """See the .proto file."""
-        tip = convert.tip_from_pb(request.topic_id_partition)
+        tip = await self._owned(request.topic_id_partition)
         return pb.GetEarliestLogOffsetResponse(offset=await self._manager.earliest_log_offset(tip))
 
     async def UpdateEarliestLogOffset(
@@ -195,7 +216,9 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
     ) -> pb.UpdateEarliestLogOffsetResponse:
         """See the .proto file."""
         await self._manager.update_earliest_log_offset(
-            convert.tip_from_pb(request.topic_id_partition), request.offset, request.leader_epoch
+            await self._owned(request.topic_id_partition, write=True),
+            request.offset,
+            request.leader_epoch,
         )
         return pb.UpdateEarliestLogOffsetResponse()
 
@@ -204,7 +227,7 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
     ) -> pb.ListRetentionCandidatesResponse:
         """See the .proto file."""
         plan = await self._manager.list_retention_candidates(
-            convert.tip_from_pb(request.topic_id_partition),
+            await self._owned(request.topic_id_partition),
             convert.lineage_from_pb(request.lineage),
             convert.retention_policy_from_pb(request.policy),
             request.now_ms,
@@ -218,6 +241,7 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
         if not isinstance(self._manager, PartitionSummaries):
             raise PreconditionError("the metadata backend does not support partition summaries")
         asked = summaries_from_request(request)
+        await self._check_owned(*(tip for tip, _ in asked))
         found = await self._manager.partition_summaries(asked)
         return pb.SummarizePartitionsResponse(
             partitions=[
@@ -244,7 +268,7 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
         self, request: pb.WatchPartitionRequest, context: Context
     ) -> AsyncIterator[pb.WatchPartitionResponse]:
         """See the .proto file."""
-        tip = convert.tip_from_pb(request.topic_id_partition)
+        tip = await self._owned(request.topic_id_partition)
         async for change in self._manager.watch_partition(tip, request.from_version):
             yield convert.partition_change_to_pb(change)
 
@@ -252,7 +276,9 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
         self, request: pb.GetSegmentHistoryRequest, context: Context
     ) -> pb.GetSegmentHistoryResponse:
         """See the .proto file."""
-        events = await self._manager.segment_history(convert.segment_id_from_pb(request.segment_id))
+        segment_id = convert.segment_id_from_pb(request.segment_id)
+        await self._check_owned(segment_id.topic_id_partition)
+        events = await self._manager.segment_history(segment_id)
         return pb.GetSegmentHistoryResponse(
             events=[convert.segment_event_to_pb(event) for event in events]
         )

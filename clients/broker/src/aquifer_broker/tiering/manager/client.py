@@ -12,6 +12,7 @@ from aquifer.manager.v1.wal_manager_service_pb2 import RegisterWalFileRequest
 from aquifer.manager.v1.wal_manager_service_pb2_grpc import WalManagerServiceStub
 from aquifer_core.errors import InternalError
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
+from aquifer_core.metadata_topic import check_same_backend
 from aquifer_core.wal import WalFile, WalFileId
 from aquifer_rpc import convert, wal_convert
 from aquifer_rpc.channel import Channel
@@ -70,7 +71,14 @@ class ManagerClient:
     index cache.
     """
 
-    def __init__(self, channel: Channel, *, broker_id: int, incarnation: KafkaUuid) -> None:
+    def __init__(
+        self,
+        channel: Channel,
+        *,
+        broker_id: int,
+        incarnation: KafkaUuid,
+        uses_metadata_topic: bool = False,
+    ) -> None:
         self._stub: RemoteLogManagerServiceAsyncStub = RemoteLogManagerServiceStub(channel)
         self._fetch = channel.unary_stream(
             f"/{_SERVICE}/Fetch",
@@ -81,6 +89,7 @@ class ManagerClient:
         )
         self._wal = WalManagerServiceStub(channel)
         self._broker_id = broker_id
+        self._uses_metadata_topic = uses_metadata_topic
         self._incarnation = str(incarnation)
         self._affinity = f"broker {broker_id}".encode()
 
@@ -92,10 +101,16 @@ class ManagerClient:
                 broker_id=self._broker_id,
                 incarnation=self._incarnation,
                 broker_log_address=broker_log_address,
+                uses_metadata_topic=self._uses_metadata_topic,
             ),
             deadline_s=_CALL_DEADLINE_S,
             retry=False,
             affinity=self._affinity,
+        )
+        # A manager of an earlier release does not check.
+        check_same_backend(
+            broker_uses_topic=self._uses_metadata_topic,
+            manager_uses_topic=answer.uses_metadata_topic,
         )
         return Registration(
             lease_ms=answer.lease_ms, manager_incarnation=answer.manager_incarnation

@@ -290,22 +290,26 @@ class RegisterBrokerRequest(_message.Message):
     BROKER_ID_FIELD_NUMBER: _builtins.int
     INCARNATION_FIELD_NUMBER: _builtins.int
     BROKER_LOG_ADDRESS_FIELD_NUMBER: _builtins.int
+    USES_METADATA_TOPIC_FIELD_NUMBER: _builtins.int
     broker_id: _builtins.int
     """Broker id."""
     incarnation: _builtins.str
     """Id of the process's incarnation in Kafka's 22-character form."""
     broker_log_address: _builtins.str
     """`host:port` of its BrokerLogService."""
+    uses_metadata_topic: _builtins.bool
+    """Whether the broker keeps segment metadata in the metadata topic."""
     def __init__(
         self,
         *,
         broker_id: _builtins.int = ...,
         incarnation: _builtins.str = ...,
         broker_log_address: _builtins.str = ...,
+        uses_metadata_topic: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["broker_id", b"broker_id", "broker_log_address", b"broker_log_address", "incarnation", b"incarnation"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["broker_id", b"broker_id", "broker_log_address", b"broker_log_address", "incarnation", b"incarnation", "uses_metadata_topic", b"uses_metadata_topic"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -319,19 +323,23 @@ class RegisterBrokerResponse(_message.Message):
 
     LEASE_MS_FIELD_NUMBER: _builtins.int
     MANAGER_INCARNATION_FIELD_NUMBER: _builtins.int
+    USES_METADATA_TOPIC_FIELD_NUMBER: _builtins.int
     lease_ms: _builtins.int
     """The broker is unregistered after this long without a heartbeat."""
     manager_incarnation: _builtins.str
     """Id of this manager's incarnation. When it changes, announce all partitions again."""
+    uses_metadata_topic: _builtins.bool
+    """Whether the manager keeps segment metadata in the metadata topic."""
     def __init__(
         self,
         *,
         lease_ms: _builtins.int = ...,
         manager_incarnation: _builtins.str = ...,
+        uses_metadata_topic: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["lease_ms", b"lease_ms", "manager_incarnation", b"manager_incarnation"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["lease_ms", b"lease_ms", "manager_incarnation", b"manager_incarnation", "uses_metadata_topic", b"uses_metadata_topic"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

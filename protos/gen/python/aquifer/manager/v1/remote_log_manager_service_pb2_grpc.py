@@ -139,7 +139,8 @@ class RemoteLogManagerServiceServicer:
         """Registers a broker with the address of its BrokerLogService. Discards the announcements of an
         earlier incarnation. Idempotent for one incarnation.
 
-        Errors: only the common ones.
+        Errors:
+        * `FAILED_PRECONDITION` (INVALID_CONFIGURATION): broker and manager use different metadata back ends.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -45,7 +45,8 @@ class RemoteLogManagerServiceStub:
     """Registers a broker with the address of its BrokerLogService. Discards the announcements of an
     earlier incarnation. Idempotent for one incarnation.
 
-    Errors: only the common ones.
+    Errors:
+    * `FAILED_PRECONDITION` (INVALID_CONFIGURATION): broker and manager use different metadata back ends.
     """
     Heartbeat: _grpc.UnaryUnaryMultiCallable[_remote_log_manager_service_pb2.HeartbeatRequest, _remote_log_manager_service_pb2.HeartbeatResponse]
     """Renews the registration, and triggers the copy tasks of partitions with newly rolled segments.
@@ -162,7 +163,8 @@ class RemoteLogManagerServiceAsyncStub(RemoteLogManagerServiceStub):
     """Registers a broker with the address of its BrokerLogService. Discards the announcements of an
     earlier incarnation. Idempotent for one incarnation.
 
-    Errors: only the common ones.
+    Errors:
+    * `FAILED_PRECONDITION` (INVALID_CONFIGURATION): broker and manager use different metadata back ends.
     """
     Heartbeat: _aio.UnaryUnaryMultiCallable[_remote_log_manager_service_pb2.HeartbeatRequest, _remote_log_manager_service_pb2.HeartbeatResponse]  # type: ignore[assignment]
     """Renews the registration, and triggers the copy tasks of partitions with newly rolled segments.
@@ -282,7 +284,8 @@ class RemoteLogManagerServiceServicer(metaclass=_abc_1.ABCMeta):
         """Registers a broker with the address of its BrokerLogService. Discards the announcements of an
         earlier incarnation. Idempotent for one incarnation.
 
-        Errors: only the common ones.
+        Errors:
+        * `FAILED_PRECONDITION` (INVALID_CONFIGURATION): broker and manager use different metadata back ends.
         """
 
     @_abc_1.abstractmethod

@@ -22,6 +22,7 @@ from aquifer_metadata.adapters.postgres.remote_log.deletions import mark_topic
 from aquifer_metadata.adapters.postgres.tables import broker_config, topic
 from aquifer_metadata.domain import leadership
 from aquifer_metadata.domain.cluster import ConfigResource, ConfigResourceType
+from aquifer_metadata.domain.metadata_topic import check_protected_configs
 from aquifer_metadata.domain.topic_config import (
     REMOTE_STORAGE_ENABLE,
     UNCLEAN_ELECTION,
@@ -63,6 +64,7 @@ class SqlConfigStore:
             configs = apply_changes(before, changes)
             if resource.type is ConfigResourceType.TOPIC:
                 configs |= implied_configs(configs, before)
+                check_protected_configs(before, configs)
                 check_topic_configs(configs, before=before)
                 await self._switch_tiering(
                     connection,

@@ -8,17 +8,13 @@ import uuid
 from typing import Any, Final
 
 from aquifer_core.errors import ErrorReason, PreconditionError
-from aquifer_core.segment import RemoteLogSegmentMetadataUpdate
-from aquifer_core.state import RemoteLogSegmentState, RemotePartitionDeleteState
+from aquifer_core.state import RemotePartitionDeleteState
 from sqlalchemy import text
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.remote_log.rows import Columns
 
 _FINISHED: Final = int(RemotePartitionDeleteState.DELETE_PARTITION_FINISHED)
-_DELETING: Final = RemoteLogSegmentState.DELETE_SEGMENT_STARTED
-_PARTITION_DELETED: Final = "PARTITION_DELETED"
-"""The history reason for segments deleted with their partition."""
 
 # Same lock order as deletions and leader changes.
 _DELETIONS: Final = text("""
@@ -60,26 +56,6 @@ async def reopen(
     """Reset fully deleted partitions so that they accept segments again."""
     values: dict[str, Any] = {"topic_id": topic_id, "now_ms": now_ms, "trace_id": trace_id}
     await connection.execute(_REOPEN, values)
-
-
-def refuse_late_deletion(
-    update: RemoteLogSegmentMetadataUpdate, before: RemoteLogSegmentState
-) -> None:
-    """Stops a late request of a finished partition deletion from deleting newer segments.
-
-    Args:
-        update: of a segment of a partition that is not being deleted.
-        before: the segment's state.
-
-    Raises:
-        PreconditionError: it deletes the segment because the partition is deleted (INVALID_PARTITION_TRANSITION).
-    """
-    if (update.reason, update.state) == (_PARTITION_DELETED, _DELETING) and before is not _DELETING:
-        raise PreconditionError(
-            f"{update.segment_id.topic_id_partition} is no longer being deleted; its segments are kept",
-            reason=ErrorReason.INVALID_PARTITION_TRANSITION,
-            metadata={"from": RemotePartitionDeleteState(_FINISHED).name, "to": ""},
-        )
 
 
 def _not_yet(row: Columns) -> PreconditionError:

@@ -34,14 +34,17 @@ from aquifer_metadata.adapters.postgres.cluster.rows import (
 from aquifer_metadata.adapters.postgres.engine.change_signal import CLUSTER, ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database, Work
 from aquifer_metadata.adapters.postgres.remote_log.deletions import mark_topic
+from aquifer_metadata.adapters.postgres.remote_log.ownership import STATE_IN_USE
 from aquifer_metadata.adapters.postgres.tables import (
     group_offset,
+    remote_log_partition,
     remote_log_segment,
     share_state,
     topic,
     topic_partition,
 )
 from aquifer_metadata.domain.cluster import TopicResults
+from aquifer_metadata.domain.metadata_topic import check_protected_configs, in_use_error
 from aquifer_metadata.domain.topic_config import REMOTE_STORAGE_ENABLE, check_topic_configs
 from aquifer_metadata.domain.topic_names import check_topic_name, collision_name
 
@@ -109,6 +112,7 @@ class SqlTopicStore:
         try:
             check_topic_name(new.name)
             check_topic_configs(new.configs)
+            check_protected_configs({}, new.configs)
             if (recovered := await _find_recovered(changes.connection, new)) is not None:
                 return await self._configure_recovered(changes, recovered, new, validate_only)
             await self._refuse_existing(changes.connection, new.name)
@@ -124,7 +128,7 @@ class SqlTopicStore:
             configs=await _initial_configs(changes.connection, new),
         )
         if not validate_only:
-            await _insert_topic(changes, made)
+            await insert_topic(changes, made)
             await self._take_deletion_back(changes, new)
         return TopicResult(name=new.name, topic_id=made.topic_id, topic=made)
 
@@ -135,6 +139,7 @@ class SqlTopicStore:
         configs = {**found.configs, **new.configs}
         configs |= implied_configs(configs, found.configs)
         check_topic_configs(configs, before=found.configs)
+        check_protected_configs(found.configs, configs)
         if new.num_partitions > len(found.partitions):
             more = NewPartitions(name=new.name, total_count=new.num_partitions)
             grown = await self._grown(changes, more, validate_only)
@@ -190,6 +195,8 @@ class SqlTopicStore:
             return TopicResult.failed(
                 name, _no_topic(name or str(topic_id)), None if name else topic_id
             )
+        if error := in_use_error(found.name, found.configs):
+            return TopicResult.failed(found.name, error, None if name else topic_id)
         connection = changes.connection
         await mark_topic(
             connection,
@@ -214,6 +221,8 @@ class SqlTopicStore:
     ) -> TopicResult:
         try:
             found = await _topic(changes.connection, topic.c.name == new.name, new.name)
+            if refusal := in_use_error(found.name, found.configs):
+                raise refusal
             added = await self._maker.of_grown(changes.connection, found, new)
         except AquiferError as error:
             return TopicResult.failed(new.name, error)
@@ -247,13 +256,16 @@ async def _find_recovered(connection: AsyncConnection, new: NewTopic) -> TopicIn
 async def _initial_configs(connection: AsyncConnection, new: NewTopic) -> dict[str, str]:
     """Pauses expiration if existing remote segments would fall under the default retention."""
     if new.topic_id is not None and "retention.ms" not in new.configs:
-        has_segments = exists().where(remote_log_segment.c.topic_id == to_uuid(new.topic_id))
+        uses_topic = await connection.scalar(STATE_IN_USE)
+        evidence = remote_log_partition if uses_topic else remote_log_segment
+        has_segments = exists().where(evidence.c.topic_id == to_uuid(new.topic_id))
         if await connection.scalar(select(has_segments)):
             return {EXPIRATION_PAUSED: "true", **new.configs}
     return dict(new.configs)
 
 
-async def _insert_topic(changes: ClusterTransaction, made: TopicInfo) -> None:
+async def insert_topic(changes: ClusterTransaction, made: TopicInfo) -> None:
+    """Stores a validated topic."""
     topic_id = to_uuid(made.topic_id)
     await changes.connection.execute(
         insert(topic).values(

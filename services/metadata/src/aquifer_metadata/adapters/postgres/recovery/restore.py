@@ -5,6 +5,7 @@ from typing import Final
 
 from aquifer_core.cluster import NO_LEADER, PartitionInfo, TopicInfo
 from aquifer_core.errors import ErrorReason, PreconditionError
+from aquifer_core.metadata_topic import STATE_CONFIG, TopicState
 from aquifer_core.recovery import EXPIRATION_PAUSED, RESTORE_VERSION_GAP
 from sqlalchemy import delete, insert, text
 from sqlalchemy.ext.asyncio import AsyncConnection
@@ -151,12 +152,18 @@ async def _copy_tables(connection: AsyncConnection, manifest: ClusterManifest) -
             await connection.execute(insert(COPIED_TABLES[name]), rows)
 
 
+def _restored_configs(configs: dict[str, str]) -> dict[str, str]:
+    """Segments are rebuilt into PostgreSQL, so a metadata topic, which may be lost too, is retired."""
+    retired = {STATE_CONFIG: TopicState.RETIRED.value} if STATE_CONFIG in configs else {}
+    return configs | retired | {EXPIRATION_PAUSED: "true"}
+
+
 async def _restore_topics(connection: AsyncConnection, manifest: ClusterManifest) -> None:
     topics = [
         TopicInfo(
             topic_id=from_uuid(topic.topic_id),
             name=topic.name,
-            configs=topic.configs | {EXPIRATION_PAUSED: "true"},
+            configs=_restored_configs(topic.configs),
             partitions=tuple(
                 PartitionInfo(
                     isr=(), leader=NO_LEADER, **each.model_dump(exclude={"log_start_offset"})

@@ -16,7 +16,6 @@ from aquifer_core.segment import (
 from aquifer_core.state import RemoteLogSegmentState, RemotePartitionDeleteState
 from sqlalchemy.ext.asyncio import AsyncConnection
 
-from aquifer_metadata.adapters.postgres.cluster import tiering_switch
 from aquifer_metadata.adapters.postgres.engine.change_signal import ChangeSignal, partition_signal
 from aquifer_metadata.adapters.postgres.engine.database import Database, Work
 from aquifer_metadata.adapters.postgres.engine.driver_statement import DriverStatement
@@ -97,7 +96,7 @@ class RemoteLogWrites:
                 return False
             lifecycle.check_update(update, before.state)
             if _delete_state(partition) is None:
-                tiering_switch.refuse_late_deletion(update, before.state)
+                lifecycle.refuse_late_deletion(update, before.state)
             after = before.with_update(update)
             if after == before:
                 return False

@@ -11,7 +11,7 @@ from kio.serial import readers, writers
 from kio.serial.errors import SerialError
 from kio.static.primitive import i8, i32, i64, uvarint
 
-from aquifer_admin.metadata_topic.records import PartitionDelete, Record, Segment, State, Update
+from aquifer_client.topic_metadata.records import PartitionDelete, Record, Segment, State, Update
 
 T = TypeVar("T")
 

@@ -1,0 +1,137 @@
+"""Creates and replicates the metadata topic, and keeps a broker from starting on the wrong back end."""
+
+from collections.abc import Sequence
+from typing import Final
+
+import structlog
+from aquifer.metadata.v1.metadata_topic_service_pb2 import CreateMetadataTopicRequest
+from aquifer.metadata.v1.metadata_topic_service_pb2_grpc import MetadataTopicServiceStub
+from aquifer_client.topic_metadata.config import TopicManagerConfig
+from aquifer_core.cluster import BrokerInfo, PartitionInfo
+from aquifer_core.errors import (
+    AquiferError,
+    InvalidConfigurationError,
+    InvalidRequestError,
+    PreconditionError,
+)
+from aquifer_core.metadata_topic import (
+    METADATA_TOPIC_FEATURE,
+    USE_POSTGRESQL,
+    USE_TOPIC,
+    TopicState,
+    find_metadata_topic,
+    state_of,
+)
+from aquifer_rpc.channel import Channel
+from aquifer_rpc.client.calls import call_unary
+from aquifer_rpc.cluster_convert import new_topic_to_pb
+from aquifer_rpc.errors import is_unimplemented
+from aquifer_rpc.process.supervised import SupervisedLoop
+
+from aquifer_broker.cluster.ports import ClusterMetadata
+from aquifer_broker.cluster.view import ClusterView
+
+logger = structlog.get_logger(__name__)
+
+_VISIBLE_WAIT_S: Final = 10.0
+
+
+def check_topic_unused(view: ClusterView) -> None:
+    """Raise `InvalidConfigurationError` if the cluster uses the topic. During a move, either setting may start."""
+    if state_of(find_metadata_topic(view.topics.values())) in (TopicState.NEW, TopicState.ACTIVE):
+        raise InvalidConfigurationError(
+            f"this cluster has its segment metadata in the metadata topic; {USE_TOPIC}."
+            " To change that, run `aquifer metadata import` afterwards"
+        )
+
+
+class MetadataTopicKeeper:
+    """The first broker creates the topic, possibly alone, so `loop` adds replicas as others join."""
+
+    def __init__(
+        self,
+        config: TopicManagerConfig,
+        channel: Channel,
+        *,
+        node_id: int,
+        view: ClusterView,
+        cluster: ClusterMetadata,
+    ) -> None:
+        self._config = config
+        self._service = MetadataTopicServiceStub(channel)
+        self._node_id = node_id
+        self._view = view
+        self._cluster = cluster
+        self.loop = SupervisedLoop("metadata topic replicas", self._add_replicas, interval_s=1.0)
+
+    async def check(self) -> None:
+        """Raise `InvalidConfigurationError` if this broker must not use the topic."""
+        topic = find_metadata_topic(self._view.topics.values())
+        if topic is not None and state_of(topic) is not TopicState.RETIRED:
+            self._config.check_matches(topic)
+            return
+        await self._create(validate_only=True)
+        for each in self._view.live_brokers():
+            is_tiering_peer = each.broker_log_address and each.broker_id != self._node_id
+            if is_tiering_peer and METADATA_TOPIC_FEATURE not in each.features:
+                raise InvalidConfigurationError(
+                    f"broker {each.broker_id} does not use the metadata topic; {USE_POSTGRESQL}"
+                )
+
+    async def create(self) -> None:
+        """Create the topic if it is missing. The broker must be registered."""
+        await self._create(validate_only=False)
+        await self._view.wait_until(
+            lambda: find_metadata_topic(self._view.topics.values()) is not None, _VISIBLE_WAIT_S
+        )
+        await self.check()  # another broker may have created it with other settings
+        if (brokers := len(self._view.brokers)) < self._config.replication_factor:
+            logger.warning(
+                "metadata_topic_lacks_brokers",
+                brokers=brokers,
+                replication_factor=self._config.replication_factor,
+            )
+
+    async def _create(self, *, validate_only: bool) -> None:
+        request = CreateMetadataTopicRequest(
+            topic=new_topic_to_pb(self._config.new_topic()), validate_only=validate_only
+        )
+        try:
+            await call_unary(self._service.CreateMetadataTopic, request)
+        except PreconditionError as error:
+            raise InvalidConfigurationError(error.message) from error
+        except InvalidRequestError as error:
+            raise InvalidConfigurationError(f"remote.log.metadata.topic.*: {error}") from error
+        except AquiferError as error:
+            if not is_unimplemented(error):
+                raise
+            raise InvalidConfigurationError(
+                f"the metadata service predates the metadata topic; upgrade it, or {USE_POSTGRESQL}"
+            ) from error
+
+    async def _add_replicas(self) -> None:
+        topic, live = find_metadata_topic(self._view.topics.values()), self._view.live_brokers()
+        keepers = [each.broker_id for each in live if METADATA_TOPIC_FEATURE in each.features]
+        if topic is None or keepers[:1] != [self._node_id]:
+            return
+        factor = min(self._config.replication_factor, len(live))
+        targets = {
+            (topic.name, each.partition): _extended(each, live, factor)
+            for each in topic.partitions
+            if len(each.replicas) < factor and not each.target_replicas
+        }
+        for result in await self._cluster.reassign(targets) if targets else ():
+            if result.error is not None:
+                raise InvalidRequestError(f"cannot add replicas to {topic.name}: {result.error}")
+
+
+def _extended(partition: PartitionInfo, live: Sequence[BrokerInfo], factor: int) -> tuple[int, ...]:
+    """Add brokers, from unused racks first, and spread the preferred leaders."""
+    replicas = set(partition.replicas)
+    while len(replicas) < factor:
+        racks = {each.rack for each in live if each.broker_id in replicas}
+        free = [each for each in live if each.broker_id not in replicas]
+        free = [each for each in free if each.rack not in racks] or free
+        replicas.add(free[partition.partition % len(free)].broker_id)
+    ordered, first = sorted(replicas), partition.partition % factor
+    return (*ordered[first:], *ordered[:first])

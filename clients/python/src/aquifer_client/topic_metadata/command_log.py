@@ -1,0 +1,340 @@
+"""The metadata topic as a replicated state machine.
+
+A write appends a command and returns its outcome from replay. A read first replays up to the high watermark.
+A partition of the metadata topic is called a source here, to tell it from user partitions.
+"""
+
+import asyncio
+import os
+import sqlite3
+import time
+from collections import defaultdict
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from contextlib import AsyncExitStack
+from dataclasses import astuple, dataclass
+from functools import partial
+from typing import Final, Self, TypeAlias, TypeVar
+
+import structlog
+from aquifer.metadata.v1 import metadata_topic_record_pb2 as pb
+from aquifer.metadata.v1.metadata_topic_service_pb2 import ActivateMetadataTopicRequest
+from aquifer.metadata.v1.metadata_topic_service_pb2_grpc import MetadataTopicServiceStub
+from aquifer_core.backoff import Backoff
+from aquifer_core.cluster import TopicInfo
+from aquifer_core.errors import AquiferError, CorruptRecordError, UnavailableError
+from aquifer_core.formats.record_batch import iter_batches, validate_crc
+from aquifer_core.formats.record_decompression import open_batch
+from aquifer_core.formats.records import Record
+from aquifer_core.ids import TopicIdPartition
+from aquifer_core.java_hash import metadata_partition
+from aquifer_core.metadata_topic import USE_POSTGRESQL, TopicState, state_of
+from aquifer_core.segment import RemoteLogSegmentMetadata
+from aquifer_rpc.client.calls import call_unary
+from aquifer_rpc.process.supervised import SupervisedLoop
+from google.protobuf.message import DecodeError
+from grpc.aio import Channel
+
+from aquifer_client.topic_metadata.cache_file import CacheFile
+from aquifer_client.topic_metadata.codec import encode
+from aquifer_client.topic_metadata.config import TopicManagerConfig
+from aquifer_client.topic_metadata.errors import not_ready, records_lost
+from aquifer_client.topic_metadata.kafka_log import KafkaLog
+from aquifer_client.topic_metadata.partition_view import PAGE_SIZE, PartitionView
+from aquifer_client.topic_metadata.records import Segment, Update
+from aquifer_client.topic_metadata.replay import apply_command
+
+logger = structlog.get_logger(__name__)
+
+T = TypeVar("T")
+Command: TypeAlias = tuple[pb.MetadataCommand, Segment | Update | None]
+
+_HEADER: Final = "aquifer"
+_BACKOFF: Final = Backoff.between(0.05, 1.0)
+_SEALED: Final = "it was closed by `aquifer metadata import`"
+
+
+@dataclass(slots=True)
+class _Position:
+    """The committed offset of a source, stored in the transaction that applies its records."""
+
+    next_offset: int = 0
+    last_key: bytes | None = None
+    has_header: bool = False
+    sealed: bool = False
+
+    @classmethod
+    def load(cls, database: sqlite3.Connection, source: int) -> Self:
+        query = "SELECT next_offset, last_key, has_header, sealed FROM position WHERE source = ?"
+        return cls(*database.execute(query, (source,)).fetchone() or ())
+
+
+class CommandLog:
+    """An async context manager that does not wait for the topic. Calls raise `RemoteStorageUnavailableError` until it is ready.
+
+    Attributes:
+        assigned: user partitions whose sources are consumed in the background.
+        records_read: records applied since the start.
+        state: the only state in which the topic is used.
+    """
+
+    def __init__(
+        self, channel: Channel, config: TopicManagerConfig, state: TopicState = TopicState.ACTIVE
+    ) -> None:
+        self.assigned: set[TopicIdPartition] = set()
+        self.records_read = 0
+        self._config = config
+        self.state = state
+        self._service = MetadataTopicServiceStub(channel)
+        self._kafka = KafkaLog(channel, config)
+        self._cache = CacheFile(config.cache_file)
+        self._behind: set[int] = set()
+        self._reading: defaultdict[int, asyncio.Lock] = defaultdict(asyncio.Lock)
+        self._replaying = asyncio.Lock()  # lets lookups run between batches
+        self._outcomes: dict[bytes | None, list[AquiferError | None]] = {}
+        self._leaders = SupervisedLoop(
+            "metadata topic leaders", self._kafka.refresh, interval_s=2, backoff_max_s=2
+        )
+        self._consumer = SupervisedLoop(
+            "metadata topic consumer", self._consume, interval_s=1, backoff_max_s=2
+        )
+        self._running = AsyncExitStack()
+
+    async def __aenter__(self) -> Self:
+        self._running.push_async_callback(self._cache.close)
+        self._running.push_async_callback(self._kafka.close)
+        await self._running.enter_async_context(self._leaders)
+        await self._running.enter_async_context(self._consumer)
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self._running.aclose()
+
+    async def read(self, tip: TopicIdPartition, query: Callable[[PartitionView], T]) -> T:
+        """Query a state that includes every write completed before the call."""
+
+        async def attempt(topic: TopicInfo) -> T:
+            source = _source(topic, tip)
+            end = await self._sync(topic, source)
+
+            def work(database: sqlite3.Connection) -> T:
+                position = _Position.load(database, source)
+                if position.next_offset < end:
+                    raise not_ready("its local cache is being rebuilt")
+                if not position.has_header:
+                    raise records_lost(source)
+                if position.sealed and self.state is not TopicState.IMPORTING:
+                    raise not_ready(_SEALED, transient=False)
+                return query(PartitionView(database, source, tip))
+
+            return await self._cache.run(str(topic.topic_id), work)
+
+        return await self._retry(attempt)
+
+    async def pages(
+        self, tip: TopicIdPartition, start_offset: int = 0
+    ) -> AsyncIterator[list[RemoteLogSegmentMetadata]]:
+        """A partition's segments by start offset."""
+        after = None
+        while page := await self.read(
+            tip, partial(PartitionView.page, start_offset=start_offset, after=after)
+        ):
+            yield page
+            if len(page) < PAGE_SIZE:
+                return
+            start_offset, after = page[-1].start_offset, page[-1].segment_id
+
+    async def write(self, tip: TopicIdPartition, *commands: Command) -> None:
+        """Append commands and raise the first rejection. Commands are idempotent, so a retry may append them twice."""
+        await self._write(lambda topic: _source(topic, tip), commands)
+
+    async def broadcast(self, topic: TopicInfo, kind: "pb.CommandKind.ValueType") -> None:
+        """Append a header or a seal to every source."""
+
+        async def write(source: int) -> None:
+            await self._write(lambda _: source, [_marker(topic, kind)])
+
+        await gather_all(map(write, range(len(topic.partitions))))
+
+    async def _write(
+        self, source_in: Callable[[TopicInfo], int], commands: Sequence[Command]
+    ) -> None:
+        records = _records(commands)
+        outcomes = [self._outcomes.setdefault(each.key, []) for each in records]
+
+        async def attempt(topic: TopicInfo) -> None:
+            source = source_in(topic)
+            await self._sync(topic, source)  # appends nothing to a source that has lost records
+            if not all(outcomes):
+                await self._catch_up(topic, source, await self._kafka.append(source, records))
+            if not all(outcomes):
+                raise records_lost(source)
+
+        try:
+            await self._retry(attempt)
+        finally:
+            for each in records:
+                del self._outcomes[each.key]
+        for first, *_ in outcomes:
+            if first is not None:
+                raise first
+
+    async def _retry(self, attempt: Callable[[TopicInfo], Awaitable[T]]) -> T:
+        failure: AquiferError = not_ready("this process is still catching up with it")
+        failures = 0
+        try:
+            async with asyncio.timeout(self._config.wait_s):
+                while True:
+                    try:
+                        return await attempt(await self._topic())
+                    except UnavailableError as error:
+                        self._leaders.wake()
+                        if error.retry_after_ms is None:
+                            raise
+                        failure, failures = error, failures + 1
+                    await asyncio.sleep(_BACKOFF.delay_s(failures))
+        except TimeoutError:
+            raise failure from None
+
+    async def _topic(self) -> TopicInfo:
+        if self._kafka.topic is None:
+            await self._kafka.refresh()
+        topic, state = self._kafka.topic, state_of(self._kafka.topic)
+        if topic is None or state is TopicState.RETIRED:
+            raise not_ready(f"the cluster does not use one; start its brokers, or {USE_POSTGRESQL}")
+        if state is not self.state:
+            self._consumer.wake()
+            raise not_ready(f"its state is {state}")
+        self._config.check_matches(topic)
+        return topic
+
+    async def _consume(self) -> None:
+        if (topic := self._kafka.topic) is None:
+            return
+        every_source = range(len(topic.partitions))
+        if state_of(topic) is TopicState.NEW:
+            await gather_all(self._initialize(topic, each) for each in every_source)
+            request = ActivateMetadataTopicRequest(topic_id=str(topic.topic_id))
+            await call_unary(self._service.ActivateMetadataTopic, request)
+            await self._kafka.refresh()
+        elif state_of(topic) is self.state:
+            sources = self._behind.intersection(every_source) | {
+                _source(topic, each) for each in self.assigned
+            }
+            await gather_all(self._sync(topic, each) for each in sources)
+
+    async def _initialize(self, topic: TopicInfo, source: int) -> None:
+        await self._sync(topic, source)
+        if not (await self._position(topic, source)).has_header:
+            await self._kafka.append(source, _records([_marker(topic, pb.COMMAND_KIND_HEADER)]))
+
+    async def _position(self, topic: TopicInfo, source: int) -> _Position:
+        return await self._cache.run(str(topic.topic_id), partial(_Position.load, source=source))
+
+    async def _sync(self, topic: TopicInfo, source: int) -> int:
+        known = (await self._position(topic, source)).next_offset
+        end = await self._kafka.end_offset(source)
+        if end < known:
+            raise records_lost(source)
+        if end > known:
+            self._behind.add(source)  # the consumer continues if this call runs out of time
+            await self._catch_up(topic, source, end)
+        self._behind.discard(source)
+        return end
+
+    async def _catch_up(self, topic: TopicInfo, source: int, end: int) -> None:
+        async with self._reading[source]:
+            reached = (await self._position(topic, source)).next_offset
+            offset = max(
+                0, reached - 1
+            )  # the overlap shows whether the log was truncated and refilled
+            while reached < end:
+                batches = await self._kafka.fetch(source, offset)
+                async with self._replaying:
+                    work = partial(self._replay, topic, source, batches)
+                    offset = reached = await self._cache.run(str(topic.topic_id), work)
+
+    def _replay(
+        self, topic: TopicInfo, source: int, batches: bytes, database: sqlite3.Connection
+    ) -> int:
+        position = _Position.load(database, source)
+        for batch in iter_batches(batches):
+            validate_crc(batch)
+            if batch.base_offset > position.next_offset:
+                raise not_ready(
+                    f"offset {position.next_offset} of its partition {source} is unread"
+                )
+            for record in open_batch(batch):
+                if record.offset == position.next_offset - 1 and record.key != position.last_key:
+                    raise records_lost(source)
+                if record.offset >= position.next_offset:
+                    outcome = _apply(database, topic, source, position, record)
+                    self._outcomes.get(record.key, []).append(outcome)
+                    position.next_offset, position.last_key = record.offset + 1, record.key
+                    self.records_read += 1
+        row = (source, str(topic.topic_id), *astuple(position))
+        database.execute("REPLACE INTO position VALUES (?, ?, ?, ?, ?, ?)", row)
+        return position.next_offset
+
+
+async def gather_all(calls: Iterable[Awaitable[T]]) -> list[T]:
+    """Run all calls to their end, then raise the first failure."""
+    results = []
+    for each in await asyncio.gather(*calls, return_exceptions=True):
+        if isinstance(each, BaseException):
+            raise each
+        results.append(each)
+    return results
+
+
+def _apply(
+    database: sqlite3.Connection, topic: TopicInfo, source: int, position: _Position, record: Record
+) -> AquiferError | None:
+    """Return the command's rejection, if any."""
+    command = _command(record)
+    if command.kind not in pb.CommandKind.values():
+        raise not_ready("it has records of a newer release; upgrade this process", transient=False)
+    if command.kind == pb.COMMAND_KIND_UNSPECIFIED:
+        logger.warning("foreign_metadata_record", partition=source, offset=record.offset)
+        return CorruptRecordError("the record has no command")
+    if command.kind == pb.COMMAND_KIND_HEADER:
+        position.has_header |= command.topic_id == str(topic.topic_id)
+    elif not position.has_header:
+        return records_lost(source)
+    elif command.kind == pb.COMMAND_KIND_SEAL:
+        position.sealed = True
+    elif position.sealed:
+        return not_ready(_SEALED, transient=False)
+    else:
+        try:
+            apply_command(database, source, len(topic.partitions), command, record)
+        except AquiferError as error:
+            return error
+    return None
+
+
+def _command(record: Record) -> pb.MetadataCommand:
+    try:
+        return pb.MetadataCommand.FromString(dict(record.headers).get(_HEADER) or b"")
+    except DecodeError:
+        return pb.MetadataCommand()
+
+
+def _marker(topic: TopicInfo, kind: "pb.CommandKind.ValueType") -> Command:
+    return pb.MetadataCommand(kind=kind, topic_id=str(topic.topic_id)), None
+
+
+def _records(commands: Sequence[Command]) -> list[Record]:
+    return [
+        Record(
+            offset=offset,
+            timestamp_ms=time.time_ns() // 1_000_000,
+            key=os.urandom(16),
+            value=None if value is None else encode(value),
+            headers=((_HEADER, command.SerializeToString()),),
+        )
+        for offset, (command, value) in enumerate(commands)
+    ]
+
+
+def _source(topic: TopicInfo, tip: TopicIdPartition) -> int:
+    return metadata_partition(tip.topic, tip.partition, len(topic.partitions))

@@ -1,0 +1,97 @@
+"""Properties of the topic-based manager, without their prefix `remote.log.metadata.`."""
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Final, Self
+
+from aquifer_core.cluster import NewTopic, TopicInfo
+from aquifer_core.errors import InvalidConfigurationError
+from aquifer_core.metadata_topic import DEFAULT_NAME, DEFAULT_PARTITIONS, DEFAULT_REPLICATION_FACTOR
+
+from aquifer_client.kafka_security import security_arguments
+
+CACHE_FILE: Final = "remote-log-metadata.sqlite"
+_CLIENT_PREFIX: Final = "common.client."
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TopicManagerConfig:
+    """Parsed properties.
+
+    Attributes:
+        name, partitions: None accepts those of an existing topic.
+        listener: None selects the one that advertises `bootstrap_servers`, or else each broker's first.
+        cache_file: None keeps the cache in a temporary file.
+        service: the remaining properties, for the connection to the metadata service.
+    """
+
+    name: str | None
+    partitions: int | None
+    replication_factor: int
+    listener: str | None
+    bootstrap_servers: frozenset[str]
+    wait_s: float
+    cache_file: Path | None
+    security: Mapping[str, str] = field(repr=False)
+    service: Mapping[str, str] = field(repr=False)
+
+    @classmethod
+    def parse(cls, configs: Mapping[str, str]) -> Self:
+        """Raise `InvalidConfigurationError` for an invalid property."""
+        rest = dict(configs)
+        servers = rest.pop(f"{_CLIENT_PREFIX}bootstrap.servers", "")
+        security = {
+            key.removeprefix(_CLIENT_PREFIX): rest.pop(key)
+            for key in list(rest)
+            if key.startswith(_CLIENT_PREFIX)
+        }
+        security_arguments(security)
+        if rest.pop("topic.retention.ms", "-1").strip() != "-1":
+            raise _invalid(
+                "topic.retention.ms", "must be -1, or remote segments would be forgotten"
+            )
+        directory = rest.get("log.dir")
+        return cls(
+            name=rest.pop("topic.name", "").strip() or None,
+            partitions=_count(rest, "topic.num.partitions", 10_000),
+            replication_factor=_count(rest, "topic.replication.factor", 32_767)
+            or DEFAULT_REPLICATION_FACTOR,
+            listener=rest.pop("manager.listener.name", "").strip().upper() or None,
+            bootstrap_servers=frozenset(servers.replace(",", " ").split()),
+            wait_s=(_count(rest, "consume.wait.ms", 2**31 - 1) or 10_000) / 1000,
+            cache_file=Path(directory, CACHE_FILE) if directory else None,
+            security=security,
+            service=rest,
+        )
+
+    def new_topic(self) -> NewTopic:
+        """The topic to create if there is none."""
+        return NewTopic(
+            name=self.name or DEFAULT_NAME,
+            num_partitions=self.partitions or DEFAULT_PARTITIONS,
+            replication_factor=self.replication_factor,
+        )
+
+    def check_matches(self, topic: TopicInfo) -> None:
+        """Raise `InvalidConfigurationError` if a property contradicts the existing topic."""
+        for key, given, actual in (
+            ("topic.name", self.name, topic.name),
+            ("topic.num.partitions", self.partitions, len(topic.partitions)),
+        ):
+            if given not in (None, actual):
+                raise _invalid(key, f"cannot change once the topic exists; set it to {actual}")
+
+
+def _count(rest: dict[str, str], key: str, limit: int) -> int | None:
+    if key not in rest:
+        return None
+    text = rest.pop(key).strip()
+    if not text.isdecimal() or len(text) > 10 or not 0 < int(text) <= limit:
+        raise _invalid(key, f"must be an integer from 1 to {limit}, not {text!r}")
+    return int(text)
+
+
+def _invalid(key: str, problem: str) -> InvalidConfigurationError:
+    key = f"remote.log.metadata.{key}"
+    return InvalidConfigurationError(f"{key} {problem}", metadata={"key": key})

@@ -1,0 +1,237 @@
+"""The cache's schema, and the queries on one user partition."""
+
+import sqlite3
+import zlib
+from collections.abc import Iterator, Mapping
+from itertools import islice
+from typing import Final
+
+from aquifer.metadata.v1 import remote_log_metadata_service_pb2 as pb
+from aquifer_core.ids import RemoteLogSegmentId, TopicIdPartition
+from aquifer_core.leader_epoch import (
+    build_filtered_leader_epoch_map,
+    is_segment_within_leader_epochs,
+)
+from aquifer_core.partition_summary import PartitionSummary
+from aquifer_core.ports import PartitionChange, SegmentEvent
+from aquifer_core.segment import RemoteLogSegmentMetadata
+from aquifer_core.segment_lifecycle import partition_gone
+from aquifer_core.segment_run import MAX_RUN_SEGMENTS, SegmentRun, trimmed_run
+from aquifer_core.state import RemoteLogSegmentState, RemotePartitionDeleteState
+from aquifer_rpc import convert
+
+PAGE_SIZE: Final = 500
+SCHEMA_VERSION: Final = 1
+# `source` is a partition of the metadata topic. A `span` is one leader epoch of a finished segment. It is visible
+# unless another covers it, so visible spans rise in both offsets.
+SCHEMA: Final = f"""
+BEGIN;
+CREATE TABLE position (source INTEGER PRIMARY KEY, topic_id TEXT, next_offset INT, last_key BLOB, has_header INT, sealed INT);
+CREATE TABLE user_partition (id INTEGER PRIMARY KEY, name TEXT UNIQUE, version INT, leader_epoch INT, earliest INT,
+  delete_state INT, delete_version INT);
+CREATE TABLE event (id INTEGER PRIMARY KEY, part INT, version INT, subject BLOB, change BLOB, history BLOB);
+CREATE INDEX event_by_subject ON event (subject);
+CREATE INDEX event_by_version ON event (part, version);
+CREATE TABLE segment (part INT, start_offset INT, subject BLOB, event INT, end_offset INT, finished INT, max_timestamp_ms INT,
+  age_ms INT, PRIMARY KEY (part, start_offset, subject)) WITHOUT ROWID;
+CREATE TABLE span (part INT, epoch INT, start_offset INT, subject BLOB, end_offset INT, version INT, has_txn INT, visible INT,
+  PRIMARY KEY (part, epoch, start_offset, subject)) WITHOUT ROWID;
+CREATE INDEX span_with_txn ON span (part, epoch, start_offset) WHERE has_txn;
+CREATE TABLE highest (part INT, epoch INT, end_offset INT, PRIMARY KEY (part, epoch)) WITHOUT ROWID;
+PRAGMA user_version = {SCHEMA_VERSION};
+COMMIT;
+"""
+_SEGMENTS: Final = (
+    "SELECT change FROM segment s CROSS JOIN event e ON e.id = s.event WHERE s.part = ?"
+)
+
+
+def with_checksum(data: bytes) -> bytes:
+    """Prefix a CRC, since SQLite checks only its own structures."""
+    return zlib.crc32(data).to_bytes(4) + data
+
+
+def decode_segment(change: bytes) -> RemoteLogSegmentMetadata:
+    """Parse an element of `PartitionView.encoded_segments`."""
+    return convert.segment_metadata_from_pb(pb.WatchPartitionResponse.FromString(change).segment)
+
+
+class PartitionView:
+    """Valid within one call in the cache's thread. Methods are named after those of the manager that they serve."""
+
+    def __init__(self, database: sqlite3.Connection, source: int, tip: TopicIdPartition) -> None:
+        self._sql = database.execute
+        self._source = source
+        self._tip = tip
+        query = "SELECT id, version, leader_epoch, earliest, delete_state, delete_version FROM user_partition WHERE name = ?"
+        row = self._sql(query, (str(tip),)).fetchone() or (None, 0, None, None, None, 0)
+        self._id: int | None = row[0]
+        self.version: int = row[1]
+        self.leader_epoch: int | None = row[2]
+        self.earliest_log_offset: int | None = row[3]
+        self.delete_state = None if row[4] is None else RemotePartitionDeleteState(row[4])
+        self._delete_version: int = row[5]
+
+    @property
+    def is_deleted(self) -> bool:
+        """Whether its deletion has finished."""
+        return self.delete_state is RemotePartitionDeleteState.DELETE_PARTITION_FINISHED
+
+    def segment_at(self, epoch: int, offset: int) -> RemoteLogSegmentMetadata | None:
+        """The finished segment that holds an offset."""
+        if self.is_deleted:
+            raise partition_gone(self._tip)
+        _, end, subject = self._floor(epoch, offset)
+        return self._segment(subject) if subject and offset <= end else None
+
+    def run(self, epoch: int, offset: int, max_bytes: int) -> SegmentRun:
+        """Consecutive segments from an offset."""
+        if self.is_deleted:
+            raise partition_gone(self._tip)
+        spans = islice(self._chain(epoch, offset), MAX_RUN_SEGMENTS)
+        chain = [(start, end, self._segment(subject)) for start, end, subject, _ in spans]
+        return SegmentRun(
+            segments=tuple(trimmed_run(chain, offset, max_bytes)),
+            may_have_transactions=bool(chain) and self._has_transactions(epoch, offset),
+        )
+
+    def next_with_txn_index(self, epoch: int, offset: int) -> RemoteLogSegmentMetadata | None:
+        """The first segment of an unbroken chain that may have a transaction index."""
+        chain = self._chain(epoch, offset) if self._has_transactions(epoch, offset) else ()
+        return next((self._segment(subject) for _, _, subject, has_txn in chain if has_txn), None)
+
+    def by_timestamp(
+        self, lineage: Mapping[int, int], timestamp_ms: int, min_end_offset: int
+    ) -> RemoteLogSegmentMetadata | None:
+        """The first finished segment of a lineage that reaches a time."""
+        filtered = build_filtered_leader_epoch_map(lineage)
+        for (change,) in self._sql(
+            f"{_SEGMENTS} AND finished AND max_timestamp_ms >= ? AND end_offset >= ? ORDER BY start_offset, end_offset DESC, s.subject",
+            (self._id, timestamp_ms, min_end_offset),
+        ):
+            found = decode_segment(_verified(change))
+            if is_segment_within_leader_epochs(
+                segment_leader_epochs=found.segment_leader_epochs,
+                end_offset=found.end_offset,
+                log_end_offset=2**63 - 1,
+                lineage=filtered,
+            ):
+                return found
+        return None
+
+    def page(
+        self, start_offset: int = 0, after: RemoteLogSegmentId | None = None
+    ) -> list[RemoteLogSegmentMetadata]:
+        """Up to `PAGE_SIZE` segments by start offset and id."""
+        rows = self._sql(
+            f"{_SEGMENTS} AND (start_offset, s.subject) > (?, ?) ORDER BY start_offset, s.subject LIMIT {PAGE_SIZE}",
+            (self._id, start_offset, self._subject(after) if after else b""),
+        )
+        return [decode_segment(_verified(change)) for (change,) in rows]
+
+    def encoded_segments(self) -> list[bytes]:
+        """All segments, to be decoded outside the cache's thread."""
+        return [_verified(change) for (change,) in self._sql(_SEGMENTS, (self._id,))]
+
+    def highest_offsets(self) -> dict[int, int]:
+        """Highest copied offset by leader epoch."""
+        return dict(self._sql("SELECT epoch, end_offset FROM highest WHERE part = ?", (self._id,)))
+
+    def summary(self) -> PartitionSummary:
+        """Counts and bounds."""
+        count, unfinished, oldest_ms, end = self._sql(
+            "SELECT count(*), ifnull(sum(NOT finished), 0), ifnull(min(age_ms), -1), ifnull(max(end_offset), -1) FROM segment WHERE part = ?",
+            (self._id,),
+        ).fetchone()
+        return PartitionSummary(
+            version=self.version,
+            earliest_log_offset=self.earliest_log_offset,
+            segments=count,
+            unfinished_segments=unfinished,
+            oldest_timestamp_ms=oldest_ms,
+            highest_end_offset=end,
+            highest_offsets=self.highest_offsets(),
+        )
+
+    def history(self, segment_id: RemoteLogSegmentId) -> list[SegmentEvent]:
+        """A segment's state changes."""
+        rows = self._sql(
+            "SELECT history FROM event INDEXED BY event_by_subject WHERE subject = ? AND part = ? ORDER BY id",
+            (self._subject(segment_id), self._id),
+        )
+        events = (pb.SegmentEvent.FromString(_verified(each)) for (each,) in rows)
+        return [convert.segment_event_from_pb(each, segment_id) for each in events]
+
+    def changes(self, after_version: int) -> tuple[list[PartitionChange], int]:
+        """A page of changes and the version to continue from; after 0, those that make up the present state."""
+        query = "SELECT change FROM event WHERE part = ? AND version > ?"
+        if after_version:
+            rows = self._sql(
+                f"{query} ORDER BY version LIMIT {PAGE_SIZE}", (self._id, after_version)
+            )
+            changes = [_change(each) for (each,) in rows]
+            return changes, changes[-1].version if changes else after_version
+        rows = self._sql(
+            "SELECT change, max(version) FROM event WHERE part = ? GROUP BY subject ORDER BY 2",
+            (self._id,),
+        )
+        return list(filter(self._is_present, (_change(each) for each, _ in rows))), self.version
+
+    def _is_present(self, change: PartitionChange) -> bool:
+        if change.segment is not None:
+            return change.segment.state is not RemoteLogSegmentState.DELETE_SEGMENT_FINISHED
+        if change.earliest_log_offset is not None:
+            return self.earliest_log_offset is not None
+        return change.delete_state is not None
+
+    def _subject(self, segment_id: RemoteLogSegmentId) -> bytes:
+        """Scoped to the source, so that no result depends on which other sources were read."""
+        return self._source.to_bytes(2) + segment_id.id.raw
+
+    def _latest(self, subject: bytes) -> RemoteLogSegmentMetadata | None:
+        row = self._sql(
+            "SELECT change FROM event WHERE subject = ? ORDER BY id DESC LIMIT 1", (subject,)
+        ).fetchone()
+        return decode_segment(_verified(row[0])) if row else None
+
+    def _segment(self, subject: bytes) -> RemoteLogSegmentMetadata:
+        if (found := self._latest(subject)) is None:
+            raise sqlite3.DatabaseError("a span refers to a missing segment")
+        return found
+
+    def _floor(self, epoch: int, offset: int) -> tuple[int, int, bytes]:
+        """The last visible span that starts at or below an offset."""
+        return self._sql(
+            "SELECT start_offset, end_offset, subject FROM span WHERE part = ? AND epoch = ? AND start_offset <= ?"
+            " AND visible ORDER BY start_offset DESC LIMIT 1",
+            (self._id, epoch, offset),
+        ).fetchone() or (0, -1, b"")
+
+    def _chain(self, epoch: int, offset: int) -> Iterator[tuple[int, int, bytes, bool]]:
+        reached = offset - 1
+        for start, end, subject, has_txn in self._sql(
+            "SELECT start_offset, end_offset, subject, has_txn FROM span WHERE part = ? AND epoch = ? AND start_offset >= ?"
+            " AND visible ORDER BY start_offset",
+            (self._id, epoch, self._floor(epoch, offset)[0]),
+        ):
+            if not start <= reached + 1 <= end:
+                return
+            yield start, end, subject, has_txn
+            reached = end
+
+    def _has_transactions(self, epoch: int, offset: int) -> bool:
+        rows = self._sql(
+            "SELECT 1 FROM span INDEXED BY span_with_txn WHERE has_txn AND visible AND part = ? AND (epoch, start_offset) >= (?, ?) LIMIT 1",
+            (self._id, epoch, self._floor(epoch, offset)[0]),
+        )
+        return rows.fetchone() is not None
+
+
+def _change(stored: bytes) -> PartitionChange:
+    return convert.partition_change_from_pb(pb.WatchPartitionResponse.FromString(_verified(stored)))
+
+
+def _verified(stored: object) -> bytes:
+    if not isinstance(stored, bytes) or with_checksum(stored[4:]) != stored:
+        raise sqlite3.DatabaseError("a row does not match its checksum")
+    return stored[4:]

@@ -1,0 +1,260 @@
+"""Creates the metadata topic and moves segment metadata to and from it."""
+
+from dataclasses import replace
+from typing import Final
+
+from aquifer_core.cluster import BrokerInfo, NewTopic, TopicInfo
+from aquifer_core.errors import ConcurrentUpdateError, InvalidRequestError
+from aquifer_core.ids import KafkaUuid, TopicIdPartition
+from aquifer_core.metadata_topic import (
+    STATE_CONFIG,
+    USE_POSTGRESQL,
+    PartitionSnapshot,
+    TopicState,
+    find_metadata_topic,
+    state_of,
+    wrong_backend,
+)
+from aquifer_core.ports import Clock
+from aquifer_core.state import RemoteLogSegmentState, RemotePartitionDeleteState
+from sqlalchemy import delete, exists, insert, select, text, update
+from sqlalchemy.ext.asyncio import AsyncConnection
+
+from aquifer_metadata.adapters.postgres import tables
+from aquifer_metadata.adapters.postgres.cluster import change_log
+from aquifer_metadata.adapters.postgres.cluster.change_log import ClusterTransaction
+from aquifer_metadata.adapters.postgres.cluster.new_partitions import (
+    PartitionFactory,
+    TopicDefaults,
+)
+from aquifer_metadata.adapters.postgres.cluster.rows import (
+    from_uuid,
+    load_brokers,
+    load_topics,
+    to_uuid,
+)
+from aquifer_metadata.adapters.postgres.cluster.topics import insert_topic
+from aquifer_metadata.adapters.postgres.engine.change_signal import CLUSTER, ChangeSignal
+from aquifer_metadata.adapters.postgres.engine.database import Database, Work
+from aquifer_metadata.adapters.postgres.remote_log import references, write_statements
+from aquifer_metadata.adapters.postgres.remote_log.ownership import SqlSegmentOwnership
+from aquifer_metadata.adapters.postgres.remote_log.rows import partition_key, segment_values
+from aquifer_metadata.adapters.postgres.tables import remote_log_partition, topic
+from aquifer_metadata.domain.metadata_topic import check_transition, initial_configs
+from aquifer_metadata.domain.topic_names import check_topic_name, collision_name
+
+_OURS: Final = f"""(
+  SELECT * FROM remote_log_partition p WHERE coalesce(
+    delete_state < {RemotePartitionDeleteState.DELETE_PARTITION_FINISHED:d},
+    EXISTS (SELECT FROM topic t WHERE t.topic_id = p.topic_id))) ours"""
+_SEGMENTS: Final = f"{_OURS} JOIN remote_log_segment USING (topic_id, partition)"
+_PARTITIONS: Final = text(f"SELECT * FROM {_OURS} ORDER BY topic, topic_id, partition")
+_HAS_METADATA: Final = text(f"""
+SELECT EXISTS (SELECT FROM {_SEGMENTS}) OR EXISTS (SELECT FROM {_OURS} WHERE earliest_log_offset IS NOT NULL)
+""")
+_VERSION_SUM: Final = text(f"SELECT mod(coalesce(sum(version), 0), {2**63}) FROM {_OURS}")
+_SEGMENT_COUNT: Final = text(f"SELECT count(*) FROM {_SEGMENTS}")
+
+
+class SqlMetadataTopicStore:
+    """Implements `MetadataTopicStore`."""
+
+    def __init__(
+        self, database: Database, signal: ChangeSignal, defaults: TopicDefaults, clock: Clock
+    ) -> None:
+        self._database = database
+        self._signal = signal
+        self._defaults = defaults
+        self._clock = clock
+        self.ownership = SqlSegmentOwnership(database)
+
+    async def describe(self) -> tuple[TopicInfo | None, list[BrokerInfo]]:
+        """See `MetadataTopicStore`."""
+
+        async def work(connection: AsyncConnection) -> tuple[TopicInfo | None, list[BrokerInfo]]:
+            live = [each for each in await load_brokers(connection) if each.alive]
+            return await _find(connection), live
+
+        return await self._database.snapshot(work)
+
+    async def create(self, new: NewTopic, *, validate_only: bool) -> None:
+        """See `MetadataTopicStore`."""
+
+        async def work(connection: AsyncConnection) -> None:
+            changes = await change_log.begin(connection)
+            found = await _find(connection)
+            if state_of(found) is not TopicState.RETIRED:
+                return
+            if found is not None or await connection.scalar(_HAS_METADATA):
+                raise wrong_backend(
+                    f"this cluster has its segment metadata in PostgreSQL; {USE_POSTGRESQL}."
+                    " To change that, run `aquifer metadata export` afterwards"
+                )
+            await _check_name(connection, new.name)
+            if not validate_only:
+                await self._insert(changes, new, TopicState.NEW)
+
+        await self._change(work)
+
+    async def begin_export(self, new: NewTopic) -> None:
+        """See `MetadataTopicStore`."""
+
+        async def work(connection: AsyncConnection) -> None:
+            changes = await change_log.begin(connection)
+            if (found := await _find(connection)) is not None:
+                if state_of(found) not in (TopicState.EXPORTING, TopicState.RETIRED):
+                    raise wrong_backend(f"the segment metadata is already in {found.name!r}")
+                topic_id = to_uuid(found.topic_id)
+                for table in (tables.topic_partition, topic):
+                    await connection.execute(delete(table).filter_by(topic_id=topic_id))
+                changes.deleted_topic_ids.add(topic_id)
+            await _check_name(connection, new.name)
+            await self._insert(changes, new, TopicState.EXPORTING)
+
+        await self._change(work)
+
+    async def set_state(
+        self, topic_id: KafkaUuid, source: TopicState, target: TopicState, checksum: int | None
+    ) -> None:
+        """See `MetadataTopicStore`."""
+        check_transition(source, target)
+
+        async def work(connection: AsyncConnection) -> None:
+            changes = await change_log.begin(connection)
+            if await _lock_state(connection, topic_id, source, target) == target:
+                return
+            query = _VERSION_SUM if source is TopicState.EXPORTING else _SEGMENT_COUNT
+            if checksum is not None and checksum != await connection.scalar(query):
+                raise ConcurrentUpdateError("the segment metadata changed while it was moved")
+            configs = topic.c.configs.concat({STATE_CONFIG: target.value})
+            statement = update(topic).filter_by(topic_id=to_uuid(topic_id))
+            await connection.execute(statement.values(configs=configs))
+            changes.topic_ids.add(to_uuid(topic_id))
+            await changes.finish()
+
+        await self._change(work)
+
+    async def deletion(
+        self, tip: TopicIdPartition
+    ) -> tuple[RemotePartitionDeleteState | None, int]:
+        """See `MetadataTopicStore`."""
+        columns = remote_log_partition.c
+        query = select(columns.delete_state, columns.version).filter_by(**partition_key(tip).values)
+        row = (await self._database.read(lambda each: each.execute(query))).one_or_none()
+        state, version = row or (None, 0)
+        return None if state is None else RemotePartitionDeleteState(state), version
+
+    async def partitions(self) -> list[tuple[TopicIdPartition, int, int]]:
+        """See `MetadataTopicStore`."""
+        return [
+            (
+                TopicIdPartition(from_uuid(row.topic_id), row.topic, row.partition),
+                row.version,
+                row.highest_leader_epoch,
+            )
+            for row in await self._database.read(lambda each: each.execute(_PARTITIONS))
+        ]
+
+    async def replace(
+        self, topic_id: KafkaUuid, state: TopicState, page: PartitionSnapshot
+    ) -> None:
+        """See `MetadataTopicStore`."""
+        tip = page.topic_id_partition
+        if state not in (TopicState.ACTIVE, TopicState.IMPORTING):
+            raise InvalidRequestError(f"metadata cannot be replaced in state {state}")
+        if any(each.topic_id_partition != tip for each in page.segments):
+            raise InvalidRequestError(f"a segment does not belong to {tip}")
+        now_ms = self._clock.now_ms()
+        partition = partition_key(tip).values | {"topic": tip.topic, "leader_epoch": -1}
+        origin = {
+            "writer_leader_epoch": None,
+            "trace_id": "",
+            "now_ms": now_ms,
+            "reason": "imported from the metadata topic",
+        }
+
+        async def work(connection: AsyncConnection) -> None:
+            await _lock_state(connection, topic_id, state)
+            if not page.segments:
+                await connection.execute(write_statements.TAKE_PARTITION, partition)
+                await _reset(connection, page, now_ms)
+            for segment in page.segments:
+                version = await connection.scalar(write_statements.TAKE_PARTITION, partition)
+                values = segment_values(segment) | origin | {"version": version}
+                added = await connection.scalar(write_statements.ADD, values)
+                if added and segment.state is RemoteLogSegmentState.COPY_SEGMENT_FINISHED:
+                    await references.reference(connection, values)
+
+        await self._database.write(work)
+
+    async def _insert(self, changes: ClusterTransaction, new: NewTopic, state: TopicState) -> None:
+        live = sum(each.alive for each in await load_brokers(changes.connection))
+        factor = min(new.replication_factor, live, self._defaults.max_replication_factor or live)
+        partitions = await PartitionFactory(self._defaults).of_new(
+            changes.connection, replace(new, replication_factor=max(1, factor))
+        )
+        configs = initial_configs(state, new.replication_factor)
+        await insert_topic(
+            changes,
+            TopicInfo(
+                topic_id=KafkaUuid.random(), name=new.name, partitions=partitions, configs=configs
+            ),
+        )
+        await changes.finish()
+
+    async def _change(self, work: Work[None]) -> None:
+        await self._database.write(work)
+        self.ownership.invalidate()
+        self._signal.changed(CLUSTER)
+
+
+async def _find(connection: AsyncConnection) -> TopicInfo | None:
+    return find_metadata_topic(await load_topics(connection, topic.c.configs.has_key(STATE_CONFIG)))
+
+
+async def _check_name(connection: AsyncConnection, name: str) -> None:
+    check_topic_name(name)
+    if await connection.scalar(
+        select(exists().where(topic.c.collision_name == collision_name(name)))
+    ):
+        raise wrong_backend(
+            f"an ordinary topic has the name {name!r}; delete it, or choose another"
+            " remote.log.metadata.topic.name (--metadata-topic for an export)"
+        )
+
+
+async def _lock_state(
+    connection: AsyncConnection, topic_id: KafkaUuid, *expected: TopicState
+) -> str:
+    query = select(topic.c.configs[STATE_CONFIG].astext).where(
+        topic.c.topic_id == to_uuid(topic_id)
+    )
+    state = str(await connection.scalar(query.with_for_update()) or "deleted")
+    if state not in expected:
+        raise ConcurrentUpdateError(f"the metadata topic is {state}, not {expected[0]}")
+    return state
+
+
+async def _reset(connection: AsyncConnection, page: PartitionSnapshot, now_ms: int) -> None:
+    key = partition_key(page.topic_id_partition).values
+    await connection.execute(
+        update(remote_log_partition)
+        .filter_by(**key)
+        .values(
+            earliest_log_offset=page.earliest_log_offset,
+            history_from_version=remote_log_partition.c.version,
+            history_from_ms=now_ms,
+        )
+    )
+    for table in (
+        tables.remote_log_segment,
+        tables.remote_log_segment_epoch,
+        tables.remote_log_segment_event,
+        tables.remote_log_epoch,
+    ):
+        await connection.execute(delete(table).filter_by(**key))
+    if rows := [
+        key | {"leader_epoch": epoch, "highest_offset": offset}
+        for epoch, offset in page.highest_offsets.items()
+    ]:
+        await connection.execute(insert(tables.remote_log_epoch), rows)

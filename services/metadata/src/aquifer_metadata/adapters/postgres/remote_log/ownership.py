@@ -1,0 +1,66 @@
+"""Rejects requests for segments whose metadata is in the metadata topic.
+
+An empty or stale result from PostgreSQL would let a misconfigured manager delete their objects.
+"""
+
+import time
+from collections.abc import Sequence
+from typing import Final
+
+from aquifer_core.ids import TopicIdPartition
+from aquifer_core.metadata_topic import STATE_CACHE_S, STATE_CONFIG, TopicState, wrong_backend
+from sqlalchemy import text
+from sqlalchemy.ext.asyncio import AsyncConnection
+
+from aquifer_metadata.adapters.postgres.engine.database import Database
+from aquifer_metadata.adapters.postgres.remote_log.rows import partition_key
+
+STATE_IN_USE: Final = text(f"""
+SELECT configs ->> '{STATE_CONFIG}' FROM topic WHERE configs ->> '{STATE_CONFIG}' <> '{TopicState.RETIRED}'
+""")
+# Apache Kafka clusters may share the database. They have no topic rows and record no partition deletions.
+_IS_OURS: Final = text("""
+SELECT EXISTS (SELECT FROM topic WHERE topic_id = ANY(:ids))
+  OR EXISTS (SELECT FROM remote_log_partition WHERE topic_id = ANY(:ids) AND delete_state IS NOT NULL)
+""")
+
+
+class SqlSegmentOwnership:
+    """Implements `SegmentOwnership`. Without a metadata topic, a check costs no query while `refresh` runs regularly."""
+
+    def __init__(self, database: Database) -> None:
+        self._database = database
+        self._no_topic_until_s = 0.0
+        self._invalidated_s = 0.0
+
+    def invalidate(self) -> None:
+        """Forget the cached state."""
+        self._no_topic_until_s, self._invalidated_s = 0.0, time.monotonic()
+
+    async def refresh(self) -> str | None:
+        """Read the state of the topic in use, if any."""
+        started_s = time.monotonic()
+        state: str | None = await self._database.read(lambda each: each.scalar(STATE_IN_USE))
+        if state is not None:
+            self.invalidate()
+        elif started_s > self._invalidated_s:
+            self._no_topic_until_s = started_s + STATE_CACHE_S
+        return state
+
+    async def check(self, partitions: Sequence[TopicIdPartition], *, write: bool) -> None:
+        """See `SegmentOwnership`."""
+        if time.monotonic() < self._no_topic_until_s:
+            return
+        state = await self.refresh()
+        if state is None or (state == TopicState.EXPORTING and not write):
+            return
+
+        async def is_ours(connection: AsyncConnection) -> bool:
+            ids = [partition_key(each).topic_id for each in partitions]
+            return bool(await connection.scalar(_IS_OURS, {"ids": ids}))
+
+        if await self._database.read(is_ours):
+            raise wrong_backend(
+                f"this needs segment metadata in PostgreSQL, but the cluster uses the metadata topic ({state});"
+                " see remote.log.metadata.manager.class.name, or move it with `aquifer metadata import`"
+            )
