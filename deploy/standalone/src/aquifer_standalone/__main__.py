@@ -77,8 +77,18 @@ def _parser() -> argparse.ArgumentParser:
         default=Store.EMBEDDED.value,
         help="object store to start; minio must be on PATH",
     )
+    demo.add_argument(
+        "--metadata",
+        choices=["postgresql", "topic"],
+        default="postgresql",
+        help="where segment metadata is kept (default: postgresql)",
+    )
     demo.set_defaults(
-        run=lambda a: asyncio.run(run_demo(a.input, a.data, a.megabytes, Store(a.store)))
+        run=lambda a: asyncio.run(
+            run_demo(
+                a.input, a.data, a.megabytes, Store(a.store), metadata_topic=a.metadata == "topic"
+            )
+        )
     )
 
     diskless = commands.add_parser(

@@ -9,6 +9,8 @@ from pathlib import Path
 from types import TracebackType
 from typing import Final, Self
 
+from aquifer_core.metadata_topic import TOPIC_MANAGER
+
 from aquifer_standalone.backends import Backends, Database, Store
 from aquifer_standalone.kafka.cluster import KafkaCluster, KafkaSettings
 from aquifer_standalone.kept_text import kept_text
@@ -50,6 +52,7 @@ class StackSettings:
         kafka: an Apache Kafka cluster that uses the storage and the metadata service through the plugin.
         backends: the object store and the database. Existing ones are not started: the environment, `storage` or `metadata` names them.
         secure: TLS, authentication and authorization on the services and broker nodes.
+        metadata_topic: the broker nodes keep segment metadata in a topic instead of PostgreSQL.
         stable_ports: the ports of the README instead of free ones.
         otlp_endpoint: where traces and metrics go, as http://host:port; None: nowhere.
         fsync: False trades safety against power loss for speed.
@@ -62,6 +65,7 @@ class StackSettings:
     kafka: KafkaSettings | None = None
     backends: Backends = field(default_factory=Backends)
     secure: bool = False
+    metadata_topic: bool = False
     stable_ports: bool = False
     otlp_endpoint: str | None = None
     fsync: bool = True
@@ -244,11 +248,13 @@ class Stack:
         }
 
     def _manager_environment(self) -> dict[str, str]:
+        topic = {"AQUIFER_MANAGER_METADATA__CLASS_NAME": TOPIC_MANAGER}
         return {
             "AQUIFER_MANAGER_STORAGE__ENDPOINTS": self.address("storage"),
             "AQUIFER_MANAGER_METADATA__ENDPOINTS": self.address("metadata"),
             "AQUIFER_MANAGER_DATA_DIR": str(self._root / "manager"),
             "AQUIFER_MANAGER_DELETION_FAILURE_BOOTSTRAP_SERVERS": self.bootstrap,
+            **(topic if self.settings.metadata_topic else {}),
             **self.settings.manager,
         }
 
@@ -300,6 +306,8 @@ class Stack:
             properties |= self.credentials.broker_properties(
                 self.address("broker", number), self.address("broker-internal", number)
             )
+        if self.settings.metadata_topic:
+            del properties["remote.log.metadata.manager.class.name"]
         return properties | dict(self.settings.broker)
 
 

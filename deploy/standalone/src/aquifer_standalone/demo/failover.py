@@ -6,6 +6,7 @@ import time
 from collections.abc import Callable
 from typing import Final
 
+from aquifer_core.metadata_topic import DEFAULT_NAME
 from confluent_kafka.admin import AdminClient, PartitionMetadata
 
 from aquifer_standalone.demo.steps import CLIENT_S, console
@@ -14,6 +15,17 @@ from aquifer_standalone.stack import Stack
 
 _DEADLINE_S: Final = 120.0
 _POLL_S: Final = 0.2
+
+
+async def show_metadata_topic(suite: Stack) -> None:
+    """Wait until the metadata topic would survive the loss of a broker."""
+    replicas = suite.settings.brokers
+    found = await _wait_for_partitions(
+        suite.bootstrap, DEFAULT_NAME, "replicated", lambda each: len(each.isrs) == replicas
+    )
+    console.print(
+        f"segment metadata in [bold]{DEFAULT_NAME}[/]: {len(found)} partitions, replication factor {replicas}"
+    )
 
 
 async def kill_leader(suite: Stack, topic: str, tiers: TierWatch) -> str:

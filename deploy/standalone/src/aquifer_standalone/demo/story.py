@@ -9,7 +9,7 @@ from confluent_kafka import Consumer, TopicPartition
 
 from aquifer_standalone.backends import Backends, Store
 from aquifer_standalone.demo.dataset import MIB, Line, default_bytes, load_lines, timestamp_ms
-from aquifer_standalone.demo.failover import kill_leader
+from aquifer_standalone.demo.failover import kill_leader, show_metadata_topic
 from aquifer_standalone.demo.steps import (
     CLIENT_S,
     compare,
@@ -34,7 +34,12 @@ _BROKERS: Final = 3
 
 
 async def run_demo(
-    source: Path | None, data_dir: Path | None, megabytes: int | None, store: Store = Store.EMBEDDED
+    source: Path | None,
+    data_dir: Path | None,
+    megabytes: int | None,
+    store: Store = Store.EMBEDDED,
+    *,
+    metadata_topic: bool = False,
 ) -> int:
     """Runs the demo on fresh servers.
 
@@ -43,6 +48,7 @@ async def run_demo(
         data_dir: where to keep the data afterwards; None for a temporary folder.
         megabytes: least amount to tier, in MiB; None chooses by the size of the records.
         store: the object store to start.
+        metadata_topic: keep segment metadata in `__remote_log_metadata` instead of PostgreSQL.
 
     Returns:
         0 if every record was read back unchanged, otherwise 1.
@@ -56,6 +62,7 @@ async def run_demo(
                 data_dir=folder,
                 brokers=_BROKERS,
                 backends=Backends(store=store),
+                metadata_topic=metadata_topic,
                 otlp_endpoint=collector.endpoint,
                 manager={"AQUIFER_MANAGER_TASK_INTERVAL_MS": "1000"},
             )
@@ -64,6 +71,8 @@ async def run_demo(
                 count = len(suite.supervisor.status())
                 console.rule("[bold]Aquifer: a Kafka log out to object storage and back")
                 console.print(f"{count} processes ready in {time.monotonic() - started:.1f} s")
+                if metadata_topic:
+                    await show_metadata_topic(suite)
                 async with ManagerTierWatch.open(suite, TOPIC, PARTITIONS) as tiers:
                     return await _story(suite, tiers, collector, lines, wanted_bytes)
 
