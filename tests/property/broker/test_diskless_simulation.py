@@ -78,6 +78,18 @@ async def test_files_close_when_idle_by_rate_and_by_size(cluster):
 
 
 @simulated
+async def test_file_keeps_filling_while_uploads_are_backlogged(cluster):
+    await cluster.open(diskless_wal_buffer_bytes="100000")
+    cluster.store.put_delays_s = [5]
+    sent = []
+    for size in (60_000, 10, 10, 10):
+        sent.append(await cluster.send(1, client_batch(value=bytes(size))))
+        await asyncio.sleep(1)
+    assert await offsets(sent) == [0, 1, 2, 3]
+    assert len(cluster.store.files) == 2
+
+
+@simulated
 async def test_overtaking_upload_waits_for_its_predecessor_only(cluster):
     """DL-4, DL-14."""
     await cluster.open(diskless_wal_file_bytes="1")

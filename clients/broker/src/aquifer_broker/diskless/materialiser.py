@@ -33,6 +33,7 @@ _DOWNLOAD_BYTES: Final = 4 << 20
 _DOWNLOAD_BATCHES: Final = 256
 _MEMORY_BYTES: Final = 32 << 20
 _RETRY_S: Final = 1.0
+_FOLLOW_DELAY_S: Final = 0.05
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -98,8 +99,8 @@ class Materialiser:
     async def _follow(self) -> None:
         log = self._log
         try:
-            # Lets the acknowledgements of these records go out first.
-            await asyncio.sleep(0.005)
+            # Lets the file's other partitions be acknowledged first. A consumer does not wait for this.
+            await asyncio.sleep(_FOLLOW_DELAY_S)
             while located := log.diskless.locate(
                 self._followed_offset, FetchIsolation.HIGH_WATERMARK
             ):

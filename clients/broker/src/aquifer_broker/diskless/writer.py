@@ -84,6 +84,7 @@ class WalWriter:
         """`values` are the broker's settings; `on_stored` must not block."""
         self.buffer = WeightedSemaphore(values["diskless.wal.buffer.bytes"])
         self._file_bytes: int = values["diskless.wal.file.bytes"]
+        self._backlog_bytes: int = values["diskless.wal.buffer.bytes"] // 2
         self._interval_s: float = 1 / values["diskless.wal.puts.per.second"]
         self._node_id = node_id
         self._view = view
@@ -100,7 +101,7 @@ class WalWriter:
             _FAILED_STREAMS, _FAILURE_MEMORY_S, self._loop.time
         )
         self._gathered: list[tuple[_Entry, RecordBatch]] = []
-        self._gathered_bytes = 0
+        self._gathered_bytes = self._uploading_bytes = 0
         self._opened_s = self._closed_s = -inf
         self._timer: asyncio.TimerHandle | None = None
 
@@ -129,9 +130,8 @@ class WalWriter:
         if not self._gathered:
             self._opened_s = self._loop.time()
             due_s = max(self._opened_s, self._closed_s + self._interval_s)
-            self._timer = self._loop.call_at(due_s, self._close_file)
-        # A view would keep the whole request in memory.
-        self._gathered.append((entry, RecordBatch(bytes(batch.data))))
+            self._timer = self._loop.call_at(due_s, self._close_due_file)
+        self._gathered.append((entry, _detached(batch)))
         self._gathered_bytes += batch.size_bytes
         if self._gathered_bytes >= self._file_bytes or len(self._gathered) >= _MAX_FILE_BATCHES:
             self._close_file()
@@ -167,11 +167,18 @@ class WalWriter:
             return False
         return True
 
+    def _close_due_file(self) -> None:
+        """While uploads are backlogged, a small file would only cost another request, so it stays open."""
+        self._timer = None
+        if self._uploading_bytes <= self._backlog_bytes:
+            self._close_file()
+
     def _close_file(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
         self._closed_s = self._loop.time()
         telemetry.record_stage("gather", self._closed_s - self._opened_s)
+        self._uploading_bytes += self._gathered_bytes
         self._tasks.start(self._upload(self._gathered, self._gathered_bytes))
         self._gathered, self._gathered_bytes = [], 0
 
@@ -202,6 +209,9 @@ class WalWriter:
                 self._commit_stored(gathered)
             finally:
                 self.buffer.release(size_bytes)
+                self._uploading_bytes -= size_bytes
+                if self._gathered and self._timer is None:
+                    self._close_due_file()
 
     async def _put(self, file: WalFileId, gathered: _Gathered) -> None:
         sections = [
@@ -280,6 +290,13 @@ class WalWriter:
             self._committer.abandon(entry.sent)
         self.buffer.release(_ENTRY_BYTES)
         _set_result(entry, result)
+
+
+def _detached(batch: RecordBatch) -> RecordBatch:
+    """Copies a batch only if it is a view that would keep a larger buffer in memory."""
+    owner = memoryview(batch.data).obj
+    is_whole = isinstance(owner, bytes) and len(owner) == batch.size_bytes
+    return batch if is_whole else RecordBatch(bytes(batch.data))
 
 
 def _key(partition: TopicIdPartition, batch: RecordBatch, connection: Hashable) -> _StreamKey:
