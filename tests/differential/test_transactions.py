@@ -102,7 +102,7 @@ async def test_fencing_and_invalid_requests(compare, protocol):
         await record("fenced produce", old.produce(topic, b"b"))
         await record("fenced offset", old.send_offset(group, topic, 1, add=False))
         await record("fenced commit", old.end(commit=True))
-        await record("fenced marker", old.write_marker(topic, commit=True, coordinator_epoch=0))
+        await record("fenced marker", old.write_marker(topic, commit=False, coordinator_epoch=0))
         for version in (1, 2):
             await record(f"fenced add v{version}", old.add(topic, version))
             await record(f"fenced abort v{version}", old.end(commit=False, version=version))

@@ -1,235 +1,28 @@
 """Every advertised version of every API is parsed and answered."""
 
-import datetime
 import uuid
-from typing import Any, Final
+from typing import Final
 
 import pytest
 from aquifer_broker.app import BrokerNode
 from aquifer_broker.protocol.versions import SUPPORTED, ApiKey
+from fixtures.api_requests import MEMBER, SECOND, error_codes, values_of
 from fixtures.kafka_wire import KafkaWire
 from kio.schema.errors import ErrorCode
 
-SECOND: Final = datetime.timedelta(seconds=1)
 VERSIONS: Final = [
     (api_key, version)
     for api_key, versions in SUPPORTED.items()
     for version in range(versions.lowest, versions.highest + 1)
 ]
 
-MEMBER: Final = {"group_id": "g", "generation_id": 1, "member_id": "m", "group_instance_id": None}
-
-
-def values_of(api_key: ApiKey, topic_id: uuid.UUID) -> dict[str, Any]:
-    """Return values for every version at once; each takes what it has."""
-    topic = {"name": "t", "topic": "t", "topic_id": topic_id}
-    producer = {"transactional_id": "x", "producer_id": 7, "producer_epoch": 0}
-    added = {**producer, "topics": [{"name": "t", "partitions": [0]}]}
-    indexes = {"topics": [{"name": "t", "partition_indexes": [1]}]}
-    joining = {
-        "member_id": "m",
-        "member_epoch": 0,
-        "rebalance_timeout": SECOND,
-        "subscribed_topic_names": ["t"],
-        "topic_partitions": [],
-    }
-    partition = {"partition_index": 0, "acknowledgement_batches": [], "start_offset": 0}
-    share = {
-        "group_id": "share",
-        "member_id": "m",
-        "topics": [{**topic, "topic_name": "t", "partitions": [partition]}],
-    }
-    values: dict[ApiKey, dict[str, Any]] = {
-        ApiKey.PRODUCE: {
-            "transactional_id": None,
-            "acks": -1,
-            "timeout": SECOND,
-            "topic_data": [{**topic, "partition_data": [{"index": 0, "records": b""}]}],
-        },
-        ApiKey.FETCH: {
-            "replica_id": -1,
-            "max_wait": SECOND * 0,
-            "min_bytes": 0,
-            "isolation_level": 1,
-            "topics": [
-                {
-                    **topic,
-                    "partitions": [
-                        {"partition": 0, "fetch_offset": 0, "partition_max_bytes": 1000}
-                    ],
-                }
-            ],
-            "forgotten_topics_data": [],
-        },
-        ApiKey.LIST_OFFSETS: {
-            "replica_id": -1,
-            "isolation_level": 0,
-            "timeout": SECOND,
-            "topics": [{**topic, "partitions": [{"partition_index": 0, "timestamp": -1}]}],
-        },
-        ApiKey.METADATA: {
-            "topics": [{"name": "t", "topic_id": None}],
-            "include_topic_authorized_operations": False,
-            "include_cluster_authorized_operations": False,
-        },
-        ApiKey.OFFSET_COMMIT: {
-            "group_id": "g",
-            "member_id": "",
-            "topics": [
-                {
-                    **topic,
-                    "partitions": [
-                        {"partition_index": 0, "committed_offset": 5, "committed_metadata": "x"}
-                    ],
-                }
-            ],
-        },
-        ApiKey.OFFSET_FETCH: {
-            "group_id": "g",
-            "topics": [{**topic, "partition_indexes": [0]}],
-            "groups": [{"group_id": "g", "topics": [{**topic, "partition_indexes": [0]}]}],
-        },
-        ApiKey.FIND_COORDINATOR: {"key": "g", "coordinator_keys": ["g"]},
-        ApiKey.JOIN_GROUP: {
-            "group_id": "g",
-            "session_timeout": SECOND * 10,
-            "rebalance_timeout": SECOND * 10,
-            "member_id": "",
-            "protocol_type": "consumer",
-            "protocols": [{"name": "range", "metadata": b"m"}],
-        },
-        ApiKey.HEARTBEAT: MEMBER,
-        ApiKey.LEAVE_GROUP: {**MEMBER, "members": [MEMBER]},
-        ApiKey.SYNC_GROUP: {
-            **MEMBER,
-            "protocol_type": "consumer",
-            "protocol_name": "range",
-            "assignments": [{"member_id": "m", "assignment": b"a"}],
-        },
-        ApiKey.DESCRIBE_GROUPS: {"groups": ["g"], "include_authorized_operations": False},
-        ApiKey.LIST_GROUPS: {"states_filter": [], "types_filter": []},
-        ApiKey.API_VERSIONS: {"client_software_name": "wire", "client_software_version": "1"},
-        ApiKey.CREATE_TOPICS: {
-            "topics": [
-                {
-                    "name": "new",
-                    "num_partitions": 1,
-                    "replication_factor": 1,
-                    "assignments": [],
-                    "configs": [{"name": "retention.ms", "value": "1000"}],
-                }
-            ],
-            "timeout": SECOND,
-            "validate_only": True,
-        },
-        ApiKey.DELETE_TOPICS: {
-            "topic_names": ["none"],
-            "topics": [{"name": "none", "topic_id": None}],
-            "timeout": SECOND,
-        },
-        ApiKey.DELETE_RECORDS: {
-            "topics": [{**topic, "partitions": [{"partition_index": 0, "offset": 0}]}],
-            "timeout": SECOND,
-        },
-        ApiKey.INIT_PRODUCER_ID: {"transactional_id": None, "transaction_timeout": SECOND},
-        ApiKey.OFFSET_FOR_LEADER_EPOCH: {
-            "topics": [{**topic, "partitions": [{"partition": 0, "leader_epoch": 0}]}]
-        },
-        ApiKey.ADD_PARTITIONS_TO_TXN: {
-            "transactions": [added],
-            **{f"v3_and_below_{name}": value for name, value in added.items()},
-        },
-        ApiKey.ADD_OFFSETS_TO_TXN: {**producer, "group_id": "g"},
-        ApiKey.END_TXN: {**producer, "committed": True},
-        ApiKey.WRITE_TXN_MARKERS: {
-            "markers": [
-                {**producer, **indexes, "transaction_result": False, "coordinator_epoch": 0}
-            ]
-        },
-        ApiKey.TXN_OFFSET_COMMIT: {
-            **producer,
-            "group_id": "g",
-            "topics": [
-                {
-                    "name": "t",
-                    "partitions": [
-                        {"partition_index": 0, "committed_offset": 0, "committed_metadata": None}
-                    ],
-                }
-            ],
-        },
-        ApiKey.DESCRIBE_PRODUCERS: indexes,
-        ApiKey.DESCRIBE_TRANSACTIONS: {"transactional_ids": ["x"]},
-        ApiKey.LIST_TRANSACTIONS: {},
-        ApiKey.DESCRIBE_CONFIGS: {
-            "resources": [{"resource_type": 2, "resource_name": "t"}],
-            "include_synonyms": True,
-            "include_documentation": True,
-        },
-        ApiKey.ALTER_CONFIGS: {
-            "resources": [{"resource_type": 2, "resource_name": "t", "configs": []}],
-            "validate_only": True,
-        },
-        ApiKey.DESCRIBE_LOG_DIRS: {"topics": None},
-        ApiKey.CREATE_PARTITIONS: {
-            "topics": [{"name": "t", "count": 3, "assignments": None}],
-            "timeout": SECOND,
-            "validate_only": True,
-        },
-        ApiKey.DELETE_GROUPS: {"groups_names": ["none"]},
-        ApiKey.INCREMENTAL_ALTER_CONFIGS: {
-            "resources": [{"resource_type": 2, "resource_name": "t", "configs": []}],
-            "validate_only": True,
-        },
-        ApiKey.OFFSET_DELETE: {
-            "group_id": "none",
-            "topics": [{**topic, "partitions": [{"partition_index": 0}]}],
-        },
-        ApiKey.DESCRIBE_CLUSTER: {
-            "include_cluster_authorized_operations": False,
-            "include_fenced_brokers": True,
-        },
-        ApiKey.ALTER_REPLICA_LOG_DIRS: {
-            "dirs": [{"path": "/none", "topics": [{**topic, "partitions": [0]}]}]
-        },
-        ApiKey.ELECT_LEADERS: {
-            "election_type": 0,
-            "topic_partitions": [{**topic, "partitions": [0]}],
-        },
-        ApiKey.ALTER_PARTITION_REASSIGNMENTS: {
-            "topics": [{**topic, "partitions": [{"partition_index": 0, "replicas": None}]}]
-        },
-        ApiKey.LIST_PARTITION_REASSIGNMENTS: {"topics": None},
-        ApiKey.DESCRIBE_TOPIC_PARTITIONS: {"topics": [topic]},
-        ApiKey.CONSUMER_GROUP_HEARTBEAT: {**joining, "group_id": "consumer"},
-        ApiKey.CONSUMER_GROUP_DESCRIBE: {
-            "group_ids": ["consumer"],
-            "include_authorized_operations": False,
-        },
-        ApiKey.SHARE_GROUP_HEARTBEAT: {**joining, "group_id": "share"},
-        ApiKey.SHARE_GROUP_DESCRIBE: {
-            "group_ids": ["share"],
-            "include_authorized_operations": False,
-        },
-        ApiKey.SHARE_FETCH: {
-            **share,
-            "share_session_epoch": 0,
-            "max_wait": SECOND * 0,
-            "min_bytes": 0,
-            "max_records": 1,
-            "batch_size": 1,
-            "forgotten_topics_data": [],
-        },
-        ApiKey.LIST_CONFIG_RESOURCES: {},
-        ApiKey.SHARE_ACKNOWLEDGE: {**share, "share_session_epoch": 0},
-        ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS: {"groups": [{"group_id": "share", "topics": None}]},
-        ApiKey.ALTER_SHARE_GROUP_OFFSETS: {**share, "group_id": "idle"},
-        ApiKey.DELETE_SHARE_GROUP_OFFSETS: {**share, "group_id": "idle"},
-    }
-    return values[api_key]
-
-
 EXPECTED: Final = {
+    ApiKey.SASL_HANDSHAKE: ErrorCode.illegal_sasl_state,
+    ApiKey.SASL_AUTHENTICATE: ErrorCode.illegal_sasl_state,
+    ApiKey.DESCRIBE_ACLS: ErrorCode.security_disabled,
+    ApiKey.CREATE_ACLS: ErrorCode.security_disabled,
+    ApiKey.DELETE_ACLS: ErrorCode.security_disabled,
+    ApiKey.ALTER_USER_SCRAM_CREDENTIALS: ErrorCode.resource_not_found,
     ApiKey.SHARE_ACKNOWLEDGE: ErrorCode.invalid_share_session_epoch,
     ApiKey.ADD_PARTITIONS_TO_TXN: ErrorCode.invalid_producer_id_mapping,
     ApiKey.ADD_OFFSETS_TO_TXN: ErrorCode.invalid_producer_id_mapping,
@@ -247,17 +40,6 @@ EXPECTED: Final = {
     ApiKey.DELETE_GROUPS: ErrorCode.group_id_not_found,
     ApiKey.OFFSET_DELETE: ErrorCode.group_id_not_found,
 }
-
-
-def error_codes(value: Any) -> list[ErrorCode]:
-    """Return every error code of a response, however deep."""
-    if isinstance(value, ErrorCode):
-        return [value]
-    if isinstance(value, tuple):
-        return [code for item in value for code in error_codes(item)]
-    if hasattr(value, "__slots__") and hasattr(value, "__version__"):
-        return [code for name in value.__slots__ for code in error_codes(getattr(value, name))]
-    return []
 
 
 async def create(wire: KafkaWire, name: str) -> uuid.UUID:

@@ -97,7 +97,7 @@ async def test_a_new_coordinator_completes_a_prepared_transaction(node_cluster, 
     await cluster.start(2)
     await producer.until_state("CompleteCommit")
     await producer.send("t", b"b")
-    late = await producer.write_marker("t", commit=True, coordinator_epoch=0)
+    late = await producer.write_marker("t", commit=False, coordinator_epoch=0)
 
     assert late is ErrorCode.transaction_coordinator_fenced
     assert await producer.offset(id_coordinated_by(1), "t") == 5

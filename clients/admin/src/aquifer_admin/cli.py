@@ -9,6 +9,7 @@ from aquifer_core import __version__
 from aquifer_core.errors import AquiferError
 
 from aquifer_admin.commands import (
+    access,
     keys,
     metadata,
     partitions,
@@ -33,6 +34,7 @@ app.add_typer(topics.app, name="topics")
 app.add_typer(segments.app, name="segments")
 app.add_typer(partitions.app, name="partitions")
 app.add_typer(store.app, name="store")
+app.add_typer(access.app, name="access")
 app.add_typer(keys.app, name="keys")
 app.add_typer(metadata.app, name="metadata")
 status.add_to(app)

@@ -46,8 +46,8 @@ from aquifer_broker.protocol.budget import ResponseBudget
 from aquifer_broker.protocol.client import Client, Deferred, Reply
 from aquifer_broker.protocol.dispatch import Dispatcher
 from aquifer_broker.protocol.server import KafkaServer
-from aquifer_broker.protocol.tls import ListenerTls
 from aquifer_broker.replication.manager import ReplicaManager
+from aquifer_broker.security.components import Security
 from aquifer_broker.share.manager import ShareManager
 from aquifer_broker.transactions.components import Transactions
 
@@ -82,7 +82,7 @@ class BrokerNode:
         self._metadata = metadata
         self._plugins: Plugins | None = None
         self._metadata_topic: MetadataTopicKeeper | None = None
-        self._tls: ListenerTls | None = None
+        self._security: Security
         self._made_services: BrokerServices | None = None
         self._running = AsyncExitStack()
 
@@ -94,8 +94,7 @@ class BrokerNode:
         for key, reason in self.config.fallbacks.items():
             logger.warning("unsupported_value", key=key, reason=reason)
         self._plugins = check_plugins(self.config)
-        if "SSL" in self.config.security_protocols.values():
-            self._tls = ListenerTls(self.config.values.get)
+        self._security = Security(self.config)
         async with AsyncExitStack() as starting:
             await self._start(starting)
             self._running = starting.pop_all()
@@ -127,6 +126,7 @@ class BrokerNode:
         # Retention runs while logs are opened, so the first of them has to have what is in force.
         config = self._with_dynamic()
         logs = await starting.enter_async_context(self._log_manager(config))
+        await self._security.start(starting, metadata.access, self.view)
         isr_updater = IsrUpdater(metadata)
         await starting.enter_async_context(isr_updater.loop)
         partitions = HostedPartitions(
@@ -173,7 +173,7 @@ class BrokerNode:
             "broker_ready",
             node_id=self.config.node_id,
             listeners={each.name: self.port(each.name) for each in self.config.listeners},
-            inter_broker_port=self.port(inter_broker_listener(self.config)[0]),
+            inter_broker_port=self.port(inter_broker_listener(self.config)),
         )
 
     async def _connect(self, starting: AsyncExitStack) -> ClusterMetadata:
@@ -316,9 +316,13 @@ class BrokerNode:
         partitions: HostedPartitions,
     ) -> BrokerServices:
         values = config.values
-        listener, protocol = inter_broker_listener(config)
+        tls = self._security.tls.get(config.security.inter_broker.name)
         identity = PeerIdentity(
-            self.view, node_id=config.node_id, incarnation=self._incarnation, listener=listener
+            self.view,
+            node_id=config.node_id,
+            incarnation=self._incarnation,
+            listener=inter_broker_listener(config),
+            is_authorized=self._security.may_act_as_broker,
         )
         peers = PeerClient(
             self.view,
@@ -327,7 +331,8 @@ class BrokerNode:
             # A response exceeds its limit by at most one batch, which once fitted into a request.
             max_response_bytes=values["replica.fetch.response.max.bytes"]
             + config.max_request_bytes,
-            tls=self._tls.client_context if self._tls is not None and protocol == "SSL" else None,
+            tls=tls.client_context if tls is not None else None,
+            log_in=self._security.log_in,
         )
         group_configs = GroupConfigs(self.view, values)
         return BrokerServices(
@@ -360,6 +365,7 @@ class BrokerNode:
             ),
             producer_ids=ProducerIdAllocator(metadata, self.config.node_id),
             response_budget=ResponseBudget(self.config.response_budget_bytes),
+            security=self._security,
             identity=identity,
             peers=peers,
             peer_requests=PeerDispatcher(identity),
@@ -438,11 +444,14 @@ class BrokerNode:
             frame: memoryview, client: Client
         ) -> Reply | Deferred[Reply] | None:
             await self._serving.wait()
+            if not client.is_authenticated:
+                reply = await self._security.authenticator.admit(frame, client)
+                return reply or await dispatch(frame, client)
             if services.peer_requests.handles(frame):
                 return await services.peer_requests(frame, client)
             return await dispatch(frame, client)
 
-        self.servers = await listen(starting, dispatch_when_serving, self.config, self._tls)
+        self.servers = await listen(starting, dispatch_when_serving, self.config, self._security)
 
     async def _describe(self, logs: LogManager, broker_log_address: str) -> BrokerInfo:
         return BrokerInfo(

@@ -14,36 +14,31 @@ from aquifer_rpc.process.supervised import SupervisedLoop
 from aquifer_broker.config.broker_config import BrokerConfig
 from aquifer_broker.peers.identity import INTER_BROKER_ENDPOINT
 from aquifer_broker.protocol.server import Dispatch, KafkaServer
-from aquifer_broker.protocol.tls import ListenerTls
+from aquifer_broker.security.components import Security
 
 _REAPER_INTERVAL_S: Final = 10.0
 
 
-def inter_broker_listener(config: BrokerConfig) -> tuple[str, str]:
-    """Name and security protocol of the listener that other brokers connect to."""
-    name = (config.values["inter.broker.listener.name"] or INTER_BROKER_ENDPOINT).upper()
-    protocols = config.security_protocols
-    return name, protocols.get(name, protocols[config.listeners[0].name])
+def inter_broker_listener(config: BrokerConfig) -> str:
+    """The name of the listener that other brokers connect to."""
+    security = config.security
+    return INTER_BROKER_ENDPOINT if security.opens_extra_port else security.inter_broker.name
 
 
 async def listen(
-    starting: AsyncExitStack, dispatch: Dispatch, config: BrokerConfig, tls: ListenerTls | None
+    starting: AsyncExitStack, dispatch: Dispatch, config: BrokerConfig, security: Security
 ) -> dict[str, KafkaServer]:
-    """Opens every listener, by name; `starting` closes them. `tls` is set if any uses SSL."""
-    if tls is not None:
-        await starting.enter_async_context(
-            SupervisedLoop("TLS files of listeners", tls.look, interval_s=tls.interval_s)
-        )
+    """Opens every listener, by name; `starting` closes them."""
     budget = WeightedSemaphore(config.queued_request_bytes)
     max_idle_s = config.connections_max_idle_ms / 1000
     servers: dict[str, KafkaServer] = {}
-    inter_broker, protocol = inter_broker_listener(config)
+    inter_broker = inter_broker_listener(config)
     listeners = {listener.name: listener for listener in config.listeners}
     listeners.setdefault(inter_broker, replace(config.listeners[0], name=inter_broker, port=0))
     # Producers that fill the clients' budget wait for followers, which must not wait for that budget in turn.
     inter_broker_budget = WeightedSemaphore(config.queued_request_bytes)
     for listener in listeners.values():
-        is_secure = config.security_protocols.get(listener.name, protocol) == "SSL"
+        settings = config.security.listeners.get(listener.name, config.security.inter_broker)
         server = KafkaServer(
             dispatch,
             listener=listener.name,
@@ -53,7 +48,10 @@ async def listen(
             request_budget=inter_broker_budget if listener.name == inter_broker else budget,
             max_idle_s=max_idle_s,
             max_connections=config.max_connections,
-            ssl_context=tls.context if tls is not None and is_secure else None,
+            ssl_context=security.tls[settings.name].context if settings.has_tls else None,
+            identify=security.authenticator.identify,
+            max_login_bytes=settings.values["sasl.server.max.receive.size"],
+            login_timeout_s=settings.values["aquifer.authentication.timeout.ms"] / 1000,
         )
         servers[listener.name] = await starting.enter_async_context(server)
         reaper = SupervisedLoop(
@@ -80,7 +78,7 @@ async def endpoints_told(config: BrokerConfig, ports: Mapping[str, int]) -> tupl
         )
         for each in config.advertised_listeners
     }
-    name, _ = inter_broker_listener(config)
+    name = inter_broker_listener(config)
     inter_broker = endpoints.get(name) or replace(
         endpoints[config.listeners[0].name], port=ports[name]
     )

@@ -5,7 +5,7 @@ from typing import Self
 
 from aquifer_core.metadata_topic import TOPIC_MANAGER
 from aquifer_rpc.settings import Group, GrpcClientSettings, ServiceSettings
-from pydantic import Field, model_validator
+from pydantic import Field, SecretStr, model_validator
 
 __all__ = ["ENV_PREFIX", "ManagerSettings", "RoleSettings"]
 
@@ -122,6 +122,8 @@ class ManagerSettings(ServiceSettings):
     """`remote.log.deletion.failure.topic.name`: topic that lists segments whose deletion is failing."""
     deletion_failure_bootstrap_servers: str | None = None
     """Kafka brokers of that topic, host:port; unset: failures are logged and retried, and not published."""
+    deletion_failure_client_properties: dict[str, SecretStr] = Field(default_factory=dict)
+    """Kafka client properties for those brokers, as JSON: `security.protocol`, `sasl.*` and `ssl.*`."""
 
     manifest_interval_ms: int = Field(default=30_000, ge=1)
     """How often group offsets are saved in the cluster manifest. Changes to topics and brokers are saved within two seconds."""

@@ -231,7 +231,7 @@ def _next_step(restore: ClusterRestore | None, *, applied: bool) -> str:
         return "No broker is known. To recover topics from broker disks, name every broker with --broker."
     if not applied:
         return "Check that BROKERS lists every broker (override with --broker), then repeat with --apply."
-    return "Start the managers and all of these brokers. Expiration is paused until `aquifer metadata confirm --apply`."
+    return "Start the managers and all of these brokers. Expiration is paused until `aquifer metadata confirm --apply`. Any ACLs and SCRAM users are suspended until `aquifer access confirm --apply`."
 
 
 def _cluster_row(restore: ClusterRestore) -> Document:

@@ -41,6 +41,7 @@ from aquifer_rpc.cluster_convert import (
 )
 from aquifer_rpc.cluster_parts import whole_changes
 
+from aquifer_broker.cluster.access_client import GrpcAccessStore
 from aquifer_broker.cluster.group_state_client import GrpcGroupStateStore
 from aquifer_broker.cluster.ports import ConfigResource, ProducerIdBlock
 from aquifer_broker.transactions.log_client import GrpcTransactionLog
@@ -67,6 +68,7 @@ class GrpcClusterMetadata:
         self._channel = channel
         self._stub: ClusterMetadataServiceAsyncStub = ClusterMetadataServiceStub(channel)
         self._deadline_s = deadline_s
+        self.access = GrpcAccessStore(channel)
         self.group_states = GrpcGroupStateStore(channel)
         self.transactions = GrpcTransactionLog(channel)
 

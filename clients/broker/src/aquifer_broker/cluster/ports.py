@@ -5,6 +5,7 @@ from dataclasses import dataclass
 from enum import Enum
 from typing import Protocol
 
+from aquifer_core.access import AccessStore
 from aquifer_core.cluster import (
     BrokerInfo,
     ClusterUpdate,
@@ -95,6 +96,11 @@ class ClusterMetadata(OffsetStore, Protocol):
     @property
     def transactions(self) -> TransactionLog:
         """The state of the transaction coordinators."""
+        ...
+
+    @property
+    def access(self) -> AccessStore:
+        """ACLs and SCRAM credentials."""
         ...
 
     @property

@@ -19,6 +19,8 @@ from aquifer_broker.config.listeners import (
     parse_protocol_map,
 )
 from aquifer_broker.config.remote_keys import METADATA_PREFIX, STORAGE_PREFIX
+from aquifer_broker.config.security import SecurityConfig, parse_security
+from aquifer_broker.config.security_keys import listener_of
 from aquifer_broker.config.suite_tls import check_tls
 from aquifer_broker.log.config import LogConfig, parse_server_defaults
 
@@ -41,13 +43,14 @@ class BrokerConfig:
     """
 
     node_id: int
-    values: Mapping[str, Any]
-    properties: Mapping[str, str]
+    values: Mapping[str, Any] = field(repr=False)
+    properties: Mapping[str, str] = field(repr=False)
     unknown_keys: tuple[str, ...]
     keys_without_effect: Mapping[str, str]
     listeners: tuple[Listener, ...]
     advertised_listeners: tuple[Listener, ...]
     security_protocols: Mapping[str, str]
+    security: SecurityConfig
     log_dirs: tuple[Path, ...]
     lost_log_dirs: frozenset[KafkaUuid]
     log_defaults: LogConfig
@@ -77,7 +80,8 @@ class BrokerConfig:
         Raises:
             InvalidConfigurationError: the text names key, value and remedy.
         """
-        properties, fallbacks = with_fallbacks(properties)
+        given = properties
+        properties, fallbacks = with_fallbacks(given)
         values = parse_all(BROKER_DEFINITIONS, properties)
         if values["node.id"] is None:
             raise InvalidConfigurationError(
@@ -94,11 +98,14 @@ class BrokerConfig:
         _check_remote(values)
         check_tls(values, properties)
         listeners = _broker_listeners("listeners", values)
+        map_key = "listener.security.protocol.map"
+        protocols = parse_protocol_map(map_key, values[map_key], listeners)
+        unknown = tuple(key for key in properties if not is_known_key(key))
         return cls(
             node_id=values["node.id"],
             values=values,
             properties=dict(properties),
-            unknown_keys=tuple(key for key in properties if not is_known_key(key)),
+            unknown_keys=unknown,
             keys_without_effect={
                 each.name: each.counts_elsewhere
                 for each in BROKER_DEFINITIONS
@@ -107,11 +114,8 @@ class BrokerConfig:
             fallbacks=fallbacks,
             listeners=listeners,
             advertised_listeners=_advertised(values, listeners),
-            security_protocols=parse_protocol_map(
-                "listener.security.protocol.map",
-                values["listener.security.protocol.map"],
-                listeners,
-            ),
+            security_protocols=protocols,
+            security=parse_security(given, values, protocols, unknown),
             log_dirs=tuple(Path(text) for text in values["log.dirs"]),
             lost_log_dirs=_lost_log_dirs(values),
             log_defaults=parse_server_defaults(properties),
@@ -162,7 +166,11 @@ class BrokerConfig:
 
 def is_known_key(key: str) -> bool:
     """Whether the broker or one of its plugins reads a property."""
-    return key in DEFINITIONS_BY_NAME or key.startswith((STORAGE_PREFIX, METADATA_PREFIX))
+    return (
+        key in DEFINITIONS_BY_NAME
+        or listener_of(key) is not None
+        or key.startswith((STORAGE_PREFIX, METADATA_PREFIX))
+    )
 
 
 def _broker_listeners(key: str, values: Mapping[str, Any]) -> tuple[Listener, ...]:

@@ -10,7 +10,6 @@ from aquifer_core.config.definitions import (
     between,
     define,
     not_empty,
-    one_of,
 )
 
 from aquifer_broker.config.diskless_keys import DISKLESS_DEFINITIONS
@@ -18,6 +17,7 @@ from aquifer_broker.config.group_keys import GROUP_BROKER_DEFINITIONS
 from aquifer_broker.config.log_keys import LOG_DEFINITIONS
 from aquifer_broker.config.remote_keys import REMOTE_DEFINITIONS
 from aquifer_broker.config.replication_keys import REPLICATION_DEFINITIONS
+from aquifer_broker.config.security_keys import SECURITY_DEFINITIONS
 from aquifer_broker.config.suite_keys import SUITE_DEFINITIONS
 from aquifer_broker.config.transaction_keys import TRANSACTION_DEFINITIONS
 
@@ -62,33 +62,13 @@ _NODE: Final = (
         "listener.security.protocol.map",
         _LIST,
         (),
-        "NAME:PROTOCOL pairs; a listener named PLAINTEXT or SSL needs none.",
+        "NAME:PROTOCOL pairs; a listener named PLAINTEXT, SSL, SASL_PLAINTEXT or SASL_SSL needs none.",
     ),
     define(
         "controller.listener.names",
         _LIST,
         (),
         "Listeners of Kafka's KRaft controller. The broker neither opens nor advertises them.",
-    ),
-    define(
-        "ssl.keystore.location",
-        _S,
-        None,
-        "PEM file with the private key and certificate chain of SSL listeners.",
-    ),
-    define("ssl.key.password", _S, None, "Password of the private key.", sensitive=True),
-    define(
-        "ssl.truststore.location",
-        _S,
-        None,
-        "PEM file with the CA certificates used to verify clients.",
-    ),
-    define(
-        "ssl.client.auth",
-        _S,
-        "none",
-        "Whether clients must present a certificate: `none`, `requested` or `required`.",
-        validator=one_of("none", "requested", "required"),
     ),
     define(
         "socket.request.max.bytes",
@@ -240,6 +220,7 @@ _GROUPS: Final = (
 
 BROKER_DEFINITIONS: Final[tuple[Definition, ...]] = (
     *_NODE,
+    *SECURITY_DEFINITIONS,
     *_TOPICS,
     *LOG_DEFINITIONS,
     *REPLICATION_DEFINITIONS,

@@ -10,7 +10,7 @@ from aquifer_core.config.definitions import refusal
 _LISTENER: Final = re.compile(
     r"(?P<name>[A-Za-z0-9_.-]+)://(?P<host>\[[^\]]*\]|[^:\[\]]*):(?P<port>\d+)"
 )
-_PROTOCOLS: Final = ("PLAINTEXT", "SSL")
+PROTOCOLS: Final = ("PLAINTEXT", "SSL", "SASL_PLAINTEXT", "SASL_SSL")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -52,12 +52,12 @@ def parse_protocol_map(
     Raises:
         InvalidConfigurationError: An entry is malformed, or a listener has no supported protocol.
     """
-    protocols = {name: name for name in _PROTOCOLS}
+    protocols = {name: name for name in PROTOCOLS}
     for text in texts:
         name, separator, protocol = map(str.strip, text.partition(":"))
         in_use = any(listener.name == name.upper() for listener in listeners)
-        if not separator or (in_use and protocol.upper() not in _PROTOCOLS):
-            raise refusal(key, text, f"expected NAME:PROTOCOL with one of {', '.join(_PROTOCOLS)}")
+        if not separator or (in_use and protocol.upper() not in PROTOCOLS):
+            raise refusal(key, text, f"expected NAME:PROTOCOL with one of {', '.join(PROTOCOLS)}")
         protocols[name.upper()] = protocol.upper()
     for listener in listeners:
         if listener.name not in protocols:

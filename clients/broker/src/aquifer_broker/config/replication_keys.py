@@ -13,7 +13,7 @@ REPLICATION_DEFINITIONS: Final = (
         "inter.broker.listener.name",
         _S,
         None,
-        "The listener that other brokers connect to. Unset: an extra one on a free port, with the host and security protocol of the first listener.",
+        "The listener that other brokers connect to. Unset: the first listener if there is SASL or an authorizer, and otherwise a copy of it on a free port.",
     ),
     define(
         "ssl.endpoint.identification.algorithm",

@@ -118,6 +118,7 @@ def _heartbeat(call: Call) -> Heartbeat:
         regex=getattr(body, "subscribed_topic_regex", None),
         assignor=getattr(body, "server_assignor", None),
         owned=owned,
+        allows_topic=call.allows_topic,
     )
 
 

@@ -146,6 +146,8 @@ class DescribeTopicPartitionsHandler:
         room = max(1, min(call.body.response_partition_limit, limit))
         topics: list[dict[str, Any]] = []
         for name in sorted(each for each in named or view.topics if each >= first_topic):
+            if call.allows_topic is not None and not call.allows_topic(name):
+                continue
             topic = view.topic(name)
             if topic is None:
                 topics.append(_failed_topic(name, ErrorCode.unknown_topic_or_partition))

@@ -1,6 +1,7 @@
 """All handlers by API."""
 
 from aquifer_broker.coordination.heartbeat.values import GroupType
+from aquifer_broker.handlers.acls import AclHandlers
 from aquifer_broker.handlers.config_resources import ListConfigResourcesHandler
 from aquifer_broker.handlers.configs import (
     AlterConfigsHandler,
@@ -47,6 +48,10 @@ from aquifer_broker.handlers.records import (
     DeleteRecordsHandler,
     OffsetForLeaderEpochHandler,
 )
+from aquifer_broker.handlers.scram_credentials import (
+    ScramCredentialHandlers,
+    describe_client_quotas,
+)
 from aquifer_broker.handlers.services import BrokerServices
 from aquifer_broker.handlers.share_fetch import ShareHandlers
 from aquifer_broker.handlers.share_offsets import ShareOffsetsHandlers
@@ -70,14 +75,25 @@ from aquifer_broker.handlers.transactions import (
 )
 from aquifer_broker.protocol.dispatch import Handler
 from aquifer_broker.protocol.versions import ApiKey
+from aquifer_broker.security.authorization import authorized
 
 
 def build_handlers(services: BrokerServices, creation: TopicCreation) -> dict[ApiKey, Handler]:
-    """One handler for every API of the version table."""
+    """One handler for every API of the version table, each behind its authorization rule."""
+    handlers = {
+        api_key: authorized(services, api_key, handler)
+        for api_key, handler in _handlers(services, creation).items()
+    }
+    # Outside the rule, so that denied fetches are delayed too.
+    return {**handlers, ApiKey.FETCH: FetchBackoff(handlers[ApiKey.FETCH])}
+
+
+def _handlers(services: BrokerServices, creation: TopicCreation) -> dict[ApiKey, Handler]:
+    acls, credentials = AclHandlers(services.security), ScramCredentialHandlers(services.security)
     shares, share_offsets = ShareHandlers(services), ShareOffsetsHandlers(services)
     return {
         ApiKey.PRODUCE: ProduceHandler(services),
-        ApiKey.FETCH: FetchBackoff(FetchHandler(services)),
+        ApiKey.FETCH: FetchHandler(services),
         ApiKey.LIST_OFFSETS: LeaderForwarding(services, ListOffsetsHandler(services)),
         ApiKey.METADATA: MetadataHandler(services, creation),
         ApiKey.OFFSET_COMMIT: OffsetCommitHandler(services),
@@ -128,4 +144,12 @@ def build_handlers(services: BrokerServices, creation: TopicCreation) -> dict[Ap
         ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS: share_offsets.describe,
         ApiKey.ALTER_SHARE_GROUP_OFFSETS: share_offsets.alter,
         ApiKey.DELETE_SHARE_GROUP_OFFSETS: share_offsets.delete,
+        ApiKey.SASL_HANDSHAKE: services.security.authenticator.handshake,
+        ApiKey.SASL_AUTHENTICATE: services.security.authenticator.authenticate,
+        ApiKey.DESCRIBE_ACLS: acls.describe,
+        ApiKey.CREATE_ACLS: acls.create,
+        ApiKey.DELETE_ACLS: acls.delete,
+        ApiKey.DESCRIBE_CLIENT_QUOTAS: describe_client_quotas,
+        ApiKey.DESCRIBE_USER_SCRAM_CREDENTIALS: credentials.describe,
+        ApiKey.ALTER_USER_SCRAM_CREDENTIALS: credentials.alter,
     }

@@ -23,6 +23,7 @@ from aquifer_broker.peers.identity import PeerIdentity
 from aquifer_broker.protocol.budget import ResponseBudget
 from aquifer_broker.protocol.dispatch import Call
 from aquifer_broker.replication.manager import ReplicaManager
+from aquifer_broker.security.components import Security
 from aquifer_broker.share.manager import ShareManager
 from aquifer_broker.transactions.components import Transactions
 
@@ -52,6 +53,7 @@ class BrokerServices:
     shares: ShareManager
     producer_ids: ProducerIdAllocator
     response_budget: ResponseBudget
+    security: Security
     identity: PeerIdentity
     peers: PeerClient
     peer_requests: PeerDispatcher
@@ -63,7 +65,7 @@ class BrokerServices:
 
     def sender_of(self, call: Call) -> int | None:
         """The id of the broker that sent a request; None for any other client."""
-        return self.identity.sender(call.client.listener, call.request.client_id)
+        return self.identity.sender(call.client, call.request.client_id)
 
     def topic_of(self, requested: object) -> TopicInfo | None:
         """The topic that an element of a request names by `topic_id`, or by `name` or `topic` in older versions."""

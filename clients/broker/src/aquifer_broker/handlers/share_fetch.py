@@ -62,10 +62,10 @@ class ShareHandlers:
                 session.fetching.pop(partition_key(topic.topic_id, number), None)
         results = {
             key: {f"acknowledge_{name}": value for name, value in outcome.items()}
-            for key, outcome in (await self._acknowledge(session, body, requested)).items()
+            for key, outcome in (await self._acknowledge(session, call, requested)).items()
         }
         if session.fetching and limits.max_records > 0:
-            for key, outcome in (await self._read(session, limits)).items():
+            for key, outcome in (await self._read(session, call, limits)).items():
                 results.setdefault(key, {}).update(outcome)
         return self._response(body, results, _FETCHED)
 
@@ -80,7 +80,7 @@ class ShareHandlers:
             session = self._session(call)
         except (GroupError, InvalidRequestError) as error:
             return self._response(body, {}, _ACKNOWLEDGED) | error_fields(error)
-        results = await self._acknowledge(session, body, _requested(body))
+        results = await self._acknowledge(session, call, _requested(body))
         return self._response(body, results, _ACKNOWLEDGED)
 
     def _limits(self, body: Any) -> ReadLimits:
@@ -110,8 +110,9 @@ class ShareHandlers:
         )
 
     async def _acknowledge(
-        self, session: ShareSession, body: Any, requested: Mapping[PartitionKey, Sequence[Any]]
+        self, session: ShareSession, call: Call, requested: Mapping[PartitionKey, Sequence[Any]]
     ) -> _Results:
+        body = call.body
         renews = getattr(body, "is_renew_ack", False)
 
         async def apply(key: PartitionKey) -> None:
@@ -122,22 +123,37 @@ class ShareHandlers:
                     raise GroupError(ErrorCode.invalid_record_state, f"the group has {name}=false")
             await self._shares.acknowledge(session, key, acknowledgements)
 
-        failures = await _failures({key: apply(key) for key in requested if requested[key]})
+        keys, failures = self._authorize(call, [key for key in requested if requested[key]])
+        failures |= await _failures({key: apply(key) for key in keys})
         if body.share_session_epoch == CLOSE_EPOCH:
             await self._shares.close(session)
         return {key: failures.get(key, {}) for key in requested}
 
-    async def _read(self, session: ShareSession, limits: ReadLimits) -> _Results:
-        failures = await _failures(
+    def _authorize(
+        self, call: Call, keys: list[PartitionKey]
+    ) -> tuple[list[PartitionKey], _Results]:
+        """The partitions that the client may read, and the errors of the others."""
+        denied: _Results = {}
+        if call.allows_topic is not None:
+            for key in keys:
+                if (topic := self._services.view.topic_by_id(key[0])) is None:
+                    denied[key] = {"error_code": ErrorCode.unknown_topic_id}
+                elif not call.allows_topic(topic.name):
+                    denied[key] = {"error_code": ErrorCode.topic_authorization_failed}
+        return [key for key in keys if key not in denied], denied
+
+    async def _read(self, session: ShareSession, call: Call, limits: ReadLimits) -> _Results:
+        keys, failures = self._authorize(call, list(session.fetching))
+        failures |= await _failures(
             {
                 key: self._shares.attach(session, key, partial(initial_offset, self._services))
-                for key in session.fetching
+                for key in keys
                 if key not in session.attached or not session.attached[key].is_ready
             }
         )
         if failures:
             limits = replace(limits, max_wait_s=min(limits.max_wait_s, _FAILURE_DELAY_S))
-        read = ShareRead(self._services, session, limits)
+        read = ShareRead(self._services, session, limits, keys)
         await read.run()
         if read.results and not any("records" in each for each in read.results.values()):
             await asyncio.sleep(_FAILURE_DELAY_S)

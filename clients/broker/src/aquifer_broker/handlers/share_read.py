@@ -48,7 +48,13 @@ class ShareRead:
         results: Response fields of the partitions with records or an error.
     """
 
-    def __init__(self, services: BrokerServices, session: ShareSession, limits: ReadLimits) -> None:
+    def __init__(
+        self,
+        services: BrokerServices,
+        session: ShareSession,
+        limits: ReadLimits,
+        keys: list[PartitionKey],
+    ) -> None:
         self.results: dict[PartitionKey, dict[str, Any]] = {}
         self._services = services
         self._session = session
@@ -62,9 +68,7 @@ class ShareRead:
             else FetchIsolation.HIGH_WATERMARK
         )
         self._shares = {
-            key: share
-            for key in session.fetching
-            if (share := session.attached.get(key)) and share.is_ready
+            key: share for key in keys if (share := session.attached.get(key)) and share.is_ready
         }
 
     async def run(self) -> None:

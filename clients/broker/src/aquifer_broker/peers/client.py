@@ -1,9 +1,11 @@
 """The client with which a broker calls other brokers."""
 
 import asyncio
+import math
 import ssl
+import time
 from collections import deque
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from typing import Any, Final, Protocol, Self, cast
 
@@ -22,6 +24,8 @@ _TRACER: Final = trace.get_tracer("aquifer_broker")
 _CONNECT_TIMEOUT_S: Final = 10.0
 _MAX_IN_FLIGHT: Final = 64
 
+SendRequest = Callable[[ApiKey, int, Mapping[str, Any]], Awaitable[Any]]
+
 
 class Peer(Protocol):
     """One connection to a broker, opened on demand. Concurrent requests are pipelined in the order of the calls.
@@ -39,6 +43,7 @@ class Peer(Protocol):
 class _Connection(asyncio.BufferedProtocol):
     def __init__(self, max_response_bytes: int) -> None:
         self.is_closed = False
+        self.login_due_s = -math.inf
         self._decoder = FrameDecoder(max_response_bytes)
         self._in_flight: deque[tuple[int, asyncio.Future[memoryview]]] = deque()
         self._transport: asyncio.Transport
@@ -140,6 +145,8 @@ class _Lane:
                 async with self._connecting:
                     if self._connection is None or self._connection.is_closed:
                         self._connection = await self._client.connect(self._broker_id)
+                    if time.monotonic() >= self._connection.login_due_s:
+                        await self._log_in(self._connection)
                     response = self._connection.send(correlation_id, buffers)
                 return await response
         except TimeoutError as error:
@@ -148,6 +155,19 @@ class _Lane:
             raise self._unavailable(reason) from error
         except OSError as error:
             raise self._unavailable(str(error)) from error
+
+    async def _log_in(self, connection: _Connection) -> None:
+        async def request(api_key: ApiKey, version: int, values: Mapping[str, Any]) -> Any:
+            # The usual client id is a secret, and the other side is not authenticated yet.
+            buffers = encode_request(api_key, version, 0, "aquifer-broker", values)
+            return decode_response(api_key, version, await connection.send(0, buffers))
+
+        try:
+            lifetime_ms = await self._client.log_in(request)
+        except BaseException:
+            connection.abort("authentication did not complete")
+            raise
+        connection.login_due_s = time.monotonic() + (lifetime_ms / 1000 / 2 or math.inf)
 
     def _next_id(self) -> int:
         self._correlation_id = (self._correlation_id + 1) % 2**31
@@ -169,9 +189,14 @@ class PeerClient:
         client_id: str,
         timeout_s: float,
         max_response_bytes: int,
+        log_in: Callable[[SendRequest], Awaitable[int]],
         tls: Callable[[], ssl.SSLContext] | None = None,
     ) -> None:
-        """`timeout_s` is the deadline of every request; `tls` returns the context for a new connection."""
+        """`timeout_s` is the deadline of every request; `tls` returns the context for a new connection.
+
+        `log_in` authenticates a connection and returns the session's lifetime in ms, or 0.
+        """
+        self.log_in = log_in
         self.client_id = client_id
         self.timeout_s = timeout_s
         self._view = view

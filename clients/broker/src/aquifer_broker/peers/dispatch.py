@@ -3,6 +3,7 @@
 from collections.abc import Awaitable, Callable
 from typing import Final
 
+from aquifer_rpc.auth.audit import audit
 from kio.schema.errors import ErrorCode
 from opentelemetry import propagate, trace
 
@@ -41,8 +42,15 @@ class PeerDispatcher:
         """
         kind, version, correlation_id, id_bytes, trace_bytes = REQUEST_HEADER.unpack_from(frame)
         rest = frame[REQUEST_HEADER.size :]
-        sender = self._identity.sender(client.listener, str(rest[:id_bytes], "ascii", "replace"))
+        sender = self._identity.sender(client, str(rest[:id_bytes], "ascii", "replace"))
         if sender is None:
+            audit(
+                principal=client.principal or "",
+                action="InterBrokerRequest",
+                allowed=False,
+                listener=client.listener,
+                client=client.host,
+            )
             raise MalformedRequestError(f"api key {kind} is reserved for registered brokers")
         handler = self._handlers.get(kind)
         if handler is None or version != 0:

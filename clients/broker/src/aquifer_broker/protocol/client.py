@@ -1,8 +1,15 @@
 """Client identity and reply types of a connection."""
 
+import math
+import time
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
-from typing import Final, Generic, TypeVar
+from typing import TYPE_CHECKING, Final, Generic, TypeVar
+
+if TYPE_CHECKING:
+    from aquifer_broker.security.mechanisms import SaslExchange
+
+ANONYMOUS: Final = "User:ANONYMOUS"
 
 T = TypeVar("T")
 U = TypeVar("U")
@@ -21,31 +28,50 @@ class Client:
         hurried: long polls should return now, because the client disconnected or the broker is
             stopping.
         is_broker: another broker has authenticated itself on this connection.
+        principal: None until the client has authenticated.
+        sasl: the authentication in progress.
+        expires_s: monotonic time by which the client must authenticate again.
+        is_rejected: authentication failed; the connection closes after the current response.
         remote_until_s: until then, its local reads count as part of a cold read.
     """
 
     __slots__ = (
         "_on_hurry",
+        "expires_s",
         "failed_fetches",
         "gone",
         "host",
         "hurried",
         "is_broker",
+        "is_rejected",
         "listener",
         "port",
+        "principal",
         "remote_until_s",
+        "sasl",
     )
 
     def __init__(self, *, host: str, port: int, listener: str) -> None:
         self.host = host
         self.port = port
         self.listener = listener
+        self.principal: str | None = ANONYMOUS
+        self.sasl: SaslExchange | None = None
+        self.expires_s = math.inf
+        self.is_rejected = False
         self.gone = False
         self.failed_fetches = 0
         self.is_broker = False
         self.hurried = False
         self.remote_until_s = float("-inf")
         self._on_hurry: set[Callable[[], None]] = set()
+
+    @property
+    def is_authenticated(self) -> bool:
+        """Whether requests other than those of SASL may be served."""
+        return (
+            self.principal is not None and self.sasl is None and time.monotonic() < self.expires_s
+        )
 
     def watch(self, on_hurry: Callable[[], None]) -> Callable[[], None]:
         """Register a callback for when a long poll should end early; return a function that removes it."""

@@ -57,6 +57,10 @@ class ConnectionState:
         waits_for_rest = not self._waiting and self._decoder.partial_frame_bytes > 0
         return waits_for_rest and self._budget.waiting > 0
 
+    def limit_requests(self, max_bytes: int, setting: str) -> None:
+        """See `FrameDecoder.limit`."""
+        self._decoder.limit(max_bytes, setting)
+
     def buffer(self) -> memoryview:
         """Where the next received bytes go."""
         return self._decoder.buffer()

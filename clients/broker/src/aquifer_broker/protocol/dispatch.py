@@ -2,7 +2,7 @@
 
 import asyncio
 import time
-from collections.abc import Awaitable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final, Protocol
@@ -23,10 +23,11 @@ Answer = dict[str, Any]
 
 @dataclass(frozen=True, slots=True)
 class Call:
-    """A request and its client."""
+    """A request and its client. A handler that selects topics itself must apply `allows_topic`, if set."""
 
     request: Request
     client: Client
+    allows_topic: Callable[[str], bool] | None = None
 
     @property
     def body(self) -> Any:

@@ -7,6 +7,7 @@ what that version does not have and converts milliseconds, uuids and datetimes t
 
 import dataclasses
 import datetime
+import functools
 import types
 import typing
 import uuid
@@ -15,6 +16,7 @@ from typing import Any, Final, TypeVar
 
 from aquifer_core.ids import KafkaUuid
 from kio.index import load_response_schema
+from kio.schema.errors import ErrorCode
 from kio.schema.index import api_key_map, schema_name_map
 
 Entity = TypeVar("Entity")
@@ -26,6 +28,10 @@ _LAST_MS: Final = 253_402_300_799_999
 
 _CONVERTERS: Final[dict[type[Any], dict[str, _Convert | None]]] = {}
 _KNOWN_ELSEWHERE: Final[set[tuple[type[Any], str]]] = set()
+
+
+class Sparse(dict[str, Any]):
+    """Values for `build` whose missing fields are null, empty or zero, as in Kafka's error responses."""
 
 
 def millis(duration: datetime.timedelta) -> int:
@@ -48,6 +54,8 @@ def build(entity_type: type[Entity], values: Mapping[str, Any]) -> Entity:
     """
     schema: type[Any] = entity_type
     converters = _converters(schema)
+    if type(values) is Sparse:
+        values = _blank(schema) | values
     arguments: dict[str, Any] = {}
     for name, value in values.items():
         try:
@@ -59,6 +67,29 @@ def build(entity_type: type[Entity], values: Mapping[str, Any]) -> Entity:
     if "throttle_time" in converters and "throttle_time" not in arguments:
         arguments["throttle_time"] = _NO_TIME
     return entity_type(**arguments)
+
+
+@functools.cache
+def _blank(entity_type: type[Any]) -> dict[str, Any]:
+    hints = typing.get_type_hints(entity_type)
+    zeros = {
+        "error_code": ErrorCode.none,
+        "string": "",
+        "bytes": b"",
+        "records": b"",
+        "bool": False,
+    }
+    blank: dict[str, Any] = {}
+    for field in dataclasses.fields(entity_type):
+        if field.default is dataclasses.MISSING:
+            hint = _without_none(hints[field.name])
+            if typing.get_origin(hint) is tuple:
+                blank[field.name] = ()
+            elif hint is not hints[field.name]:
+                blank[field.name] = None
+            else:
+                blank[field.name] = zeros.get(field.metadata["kafka_type"], 0)
+    return blank
 
 
 def _converters(entity_type: type[Any]) -> dict[str, _Convert | None]:

@@ -29,10 +29,12 @@ class FrameDecoder:
         "_frame_filled",
         "_max_frame_bytes",
         "_partial_bytes",
+        "_setting",
     )
 
     def __init__(self, max_frame_bytes: int) -> None:
         self._max_frame_bytes = max_frame_bytes
+        self._setting = "socket.request.max.bytes"
         self._chunk = bytearray(_CHUNK_BYTES)
         self._filled = 0
         self._partial_bytes = 0
@@ -43,6 +45,10 @@ class FrameDecoder:
     def partial_frame_bytes(self) -> int:
         """Full size of the frame that is being received; 0 between frames."""
         return self._partial_bytes
+
+    def limit(self, max_bytes: int, setting: str) -> None:
+        """Sets the maximum size of later frames, and the setting that an error names."""
+        self._max_frame_bytes, self._setting = max_bytes, setting
 
     def buffer(self) -> memoryview:
         """Where the next received bytes go; never empty."""
@@ -95,7 +101,7 @@ class FrameDecoder:
         size, _ = read_int32(view, position)
         if not 0 <= size <= self._max_frame_bytes:
             raise FrameTooLargeError(
-                f"a request of {size} bytes is too large; socket.request.max.bytes is {self._max_frame_bytes}"
+                f"a request of {size} bytes is too large; {self._setting} is {self._max_frame_bytes}"
             )
         return size
 

@@ -3,7 +3,7 @@
 import asyncio
 import ssl
 from collections import deque
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Final, Protocol, Self, cast
 
@@ -66,6 +66,7 @@ class _KafkaConnection(asyncio.BufferedProtocol):
         self._transport: asyncio.Transport
         self._client: Client
         self._last_active_s = 0.0
+        self._login_deadline: asyncio.TimerHandle | None = None
 
     @property
     def host(self) -> str:
@@ -93,10 +94,28 @@ class _KafkaConnection(asyncio.BufferedProtocol):
         peer = self._transport.get_extra_info("peername") or ("unknown", 0)
         self._client = Client(host=peer[0], port=peer[1], listener=self._server.listener)
         self._touch()
+        self._identify()
         self._server.adopt(self)
+
+    def _identify(self) -> None:
+        """Limits a connection in size and time until it has a principal."""
+        server, tls = self._server, self._transport.get_extra_info("ssl_object")
+        server.identify(self._client, tls.getpeercert(binary_form=True) if tls else None)
+        if self._client.principal is None:
+            self._state.limit_requests(server.max_login_bytes, "sasl.server.max.receive.size")
+            self._login_deadline = asyncio.get_running_loop().call_later(
+                server.login_timeout_s, self.abort
+            )
+
+    def _end_login(self) -> None:
+        if self._login_deadline is not None:
+            self._login_deadline.cancel()
+            self._login_deadline = None
+            self._state.limit_requests(self._server.max_request_bytes, "socket.request.max.bytes")
 
     def connection_lost(self, exc: Exception | None) -> None:
         del exc
+        self._end_login()
         self._client.leave()
         self._drained.set()
         self._arrived.set()
@@ -147,7 +166,7 @@ class _KafkaConnection(asyncio.BufferedProtocol):
 
     async def _serve_requests(self) -> None:
         try:
-            while not self._server.draining:
+            while not (self._server.draining or self._client.is_rejected):
                 frame = self._state.next_frame()
                 if frame is not None:
                     await self._answer(frame)
@@ -172,6 +191,8 @@ class _KafkaConnection(asyncio.BufferedProtocol):
                 )
             reply = await self._server.dispatch(frame, self._client)
             del frame
+            if self._client.principal is not None:
+                self._end_login()
             if isinstance(reply, Reply) and not self._pending:
                 await self._send(reply)
             elif reply is not None:
@@ -263,8 +284,14 @@ class KafkaServer:
         max_connections: int = 2**31 - 1,
         drain_timeout_s: float = 5.0,
         ssl_context: ssl.SSLContext | None = None,
+        identify: Callable[[Client, bytes | None], None] = lambda _client, _certificate: None,
+        max_login_bytes: int = 16_384,
+        login_timeout_s: float = 15.0,
     ) -> None:
         self.dispatch = dispatch
+        self.identify = identify
+        self.max_login_bytes = max_login_bytes
+        self.login_timeout_s = login_timeout_s
         self.turns = WriteScheduler()
         self.listener = listener
         self.max_request_bytes = max_request_bytes
@@ -311,6 +338,7 @@ class KafkaServer:
             self._host,
             self._port,
             ssl=self._ssl_context,
+            ssl_handshake_timeout=self.login_timeout_s if self._ssl_context else None,
             backlog=512,
         )
         return self

@@ -1,5 +1,6 @@
 """TLS of the listeners for Kafka clients."""
 
+import base64
 import ssl
 from collections.abc import Callable
 from pathlib import Path
@@ -14,6 +15,7 @@ logger = structlog.get_logger(__name__)
 _KEYSTORE: Final = "ssl.keystore.location"
 _TRUSTSTORE: Final = "ssl.truststore.location"
 _CLIENT_AUTH: Final = "ssl.client.auth"
+_VERSIONS: Final = {"TLSv1.2": ssl.TLSVersion.TLSv1_2, "TLSv1.3": ssl.TLSVersion.TLSv1_3}
 _MODES: Final = {
     "none": ssl.CERT_NONE,
     "requested": ssl.CERT_OPTIONAL,
@@ -32,7 +34,7 @@ class ListenerTls:
         context: for `create_server`.
     """
 
-    def __init__(self, value: Callable[[str], str | None], *, interval_s: float = 5.0) -> None:
+    def __init__(self, value: Callable[[str], Any], *, interval_s: float = 5.0) -> None:
         """Reads the files that the `ssl.*` keys name, which `value` looks up.
 
         Raises:
@@ -40,6 +42,9 @@ class ListenerTls:
         """
         self.interval_s = interval_s
         self._keystore = Path(_needed(_KEYSTORE, value(_KEYSTORE)))
+        self._key = Path(value("aquifer.ssl.key.location") or self._keystore)
+        enabled = value("ssl.enabled.protocols") or _VERSIONS
+        self._versions = [version for name, version in _VERSIONS.items() if name in enabled]
         self._checks_host_name = value("ssl.endpoint.identification.algorithm") != ""
         self._password = value("ssl.key.password")
         self._verify_mode = _MODES[value(_CLIENT_AUTH) or "none"]
@@ -48,7 +53,7 @@ class ListenerTls:
             self._files = TlsFiles(
                 authorities=self._truststore,
                 certificates=self._keystore,
-                key=self._keystore,
+                key=self._key,
                 password=self._password,
                 interval_s=interval_s,
             )
@@ -61,6 +66,12 @@ class ListenerTls:
             ) from error
         self._refused = False
         self.context: ssl.SSLContext = _ReloadingContext(lambda: self._newest)
+
+    @property
+    def certificate(self) -> bytes:
+        """The broker's own certificate, in DER."""
+        _, _, rest = (self._made_of.certificates or b"").partition(b"CERTIFICATE-----")
+        return base64.b64decode(rest.partition(b"-----")[0])
 
     def client_context(self) -> ssl.SSLContext:
         """The context for a new connection to another broker: the same certificate, and the truststore or else the system's CAs."""
@@ -85,14 +96,16 @@ class ListenerTls:
 
     def _make_client_context(self) -> ssl.SSLContext:
         context = ssl.create_default_context(cafile=self._truststore)
-        context.load_cert_chain(self._keystore, password=self._password or "")
+        context.load_cert_chain(self._keystore, self._key, self._password or "")
+        context.minimum_version, context.maximum_version = self._versions[0], self._versions[-1]
         context.check_hostname = self._checks_host_name
         return context
 
     def _made(self) -> ssl.SSLContext:
         context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
         # With no password at all, OpenSSL would ask for one at the terminal.
-        context.load_cert_chain(self._keystore, password=self._password or "")
+        context.load_cert_chain(self._keystore, self._key, self._password or "")
+        context.minimum_version, context.maximum_version = self._versions[0], self._versions[-1]
         if self._truststore is not None:
             context.load_verify_locations(self._truststore)
         context.verify_mode = self._verify_mode

@@ -125,6 +125,7 @@ class Credentials:
         elif name == "manager":
             own |= _prefixed("BROKER_CLIENT__TLS__", pair | {"CA_FILE": ca})
             own["STORAGE__PROPERTIES"] = own["METADATA__PROPERTIES"] = json.dumps(self._tls(name))
+            own["DELETION_FAILURE_CLIENT_PROPERTIES"] = json.dumps(self.librdkafka())
         return _prefixed(f"AQUIFER_{name.upper()}_", own)
 
     def seaweedfs_environment(self) -> dict[str, str]:

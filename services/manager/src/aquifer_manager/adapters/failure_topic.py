@@ -1,11 +1,13 @@
 """Publishes failed deletions to a Kafka topic."""
 
+from collections.abc import Mapping
 from types import TracebackType
 from typing import Any, Final, Self
 
 from aiokafka import AIOKafkaProducer  # type: ignore[import-untyped]
 from aiokafka.admin import AIOKafkaAdminClient, NewTopic  # type: ignore[import-untyped]
 from aiokafka.errors import TopicAlreadyExistsError  # type: ignore[import-untyped]
+from aquifer_client.kafka_security import security_arguments
 
 _CLIENT_ID: Final = "aquifer-manager"
 _TIMEOUT_MS: Final = 10_000
@@ -17,7 +19,11 @@ class KafkaFailureTopic:
     Connects on the first record, so that a manager can start without brokers.
     """
 
-    def __init__(self, bootstrap_servers: str, topic: str) -> None:
+    def __init__(
+        self, bootstrap_servers: str, topic: str, security: Mapping[str, str] | None = None
+    ) -> None:
+        self._security = security or {}
+        security_arguments(self._security)  # invalid properties stop the start
         self._bootstrap_servers = bootstrap_servers
         self._topic = topic
         self._producer: Any = None
@@ -48,6 +54,7 @@ class KafkaFailureTopic:
             client_id=_CLIENT_ID,
             acks="all",
             request_timeout_ms=_TIMEOUT_MS,
+            **security_arguments(self._security),
         )
         try:
             await producer.start()
@@ -61,6 +68,7 @@ class KafkaFailureTopic:
             bootstrap_servers=self._bootstrap_servers,
             client_id=_CLIENT_ID,
             request_timeout_ms=_TIMEOUT_MS,
+            **security_arguments(self._security),
         )
         try:
             await admin.start()

@@ -349,5 +349,12 @@ async def _failure_topic(
     if servers is None:
         return None
     return await stack.enter_async_context(
-        KafkaFailureTopic(servers, settings.deletion_failure_topic_name)
+        KafkaFailureTopic(
+            servers,
+            settings.deletion_failure_topic_name,
+            {
+                key: value.get_secret_value()
+                for key, value in settings.deletion_failure_client_properties.items()
+            },
+        )
     )

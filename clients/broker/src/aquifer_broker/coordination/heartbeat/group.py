@@ -106,6 +106,12 @@ class HeartbeatGroup:
         for name in _UPDATABLE:
             if (value := getattr(request, name)) is not None:
                 setattr(member, name, value)
+        member.hidden_topics = []
+        if member.regex and request.allows_topic is not None:
+            matches = filter(topic_matcher(member.regex), self._topics)
+            member.hidden_topics = sorted(
+                each for each in matches if not request.allows_topic(each)
+            )
         if is_join or member != before:
             self._assign(settings)
         self._reconcile(member, request.owned, now_ms)
@@ -197,7 +203,13 @@ class HeartbeatGroup:
             for regex in {each.regex for each in self.members.values() if each.regex}
         }
         ordered = sorted(self.members.values(), key=lambda each: each.instance_id or each.member_id)
-        return {each.member_id: {*each.topics, *matches.get(each.regex, ())} for each in ordered}
+        return {
+            each.member_id: {
+                *each.topics,
+                *matches.get(each.regex, set()).difference(each.hidden_topics),
+            }
+            for each in ordered
+        }
 
     def _join(self, request: Heartbeat, settings: MembershipSettings) -> Member:
         known = self.members.get(request.member_id)

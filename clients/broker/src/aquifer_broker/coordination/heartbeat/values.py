@@ -1,5 +1,6 @@
 """Requests, members and errors of heartbeat groups."""
 
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Final
@@ -43,6 +44,7 @@ class Heartbeat:
     regex: str | None = None
     assignor: str | None = None
     owned: set[PartitionKey] | None = None
+    allows_topic: Callable[[str], bool] | None = None
     classic_session_timeout_ms: int = 0
 
 
@@ -53,6 +55,7 @@ class Member:
     Attributes:
         min_commit_epoch: The member has lost no partition since this epoch.
         classic_session_timeout_ms: Positive if the member uses the classic protocol.
+        hidden_topics: Matches of `regex` that its principal may not describe.
         target: What the assignor gave it.
         assigned: What it may consume now.
         revoking: What it must release before another member can have it.
@@ -70,6 +73,7 @@ class Member:
     classic_session_timeout_ms: int = 0
     topics: list[str] = field(default_factory=list)
     regex: str = ""
+    hidden_topics: list[str] = field(default_factory=list)
     assignor: str | None = None
     target: set[PartitionKey] = field(default_factory=set)
     assigned: set[PartitionKey] = field(default_factory=set)

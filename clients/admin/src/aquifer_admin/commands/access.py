@@ -1,0 +1,41 @@
+"""`aquifer access`: the stored ACLs and SCRAM users after a recovery."""
+
+from typing import Annotated
+
+import typer
+from aquifer.metadata.v1 import access_control_service_pb2 as pb
+from aquifer.metadata.v1.access_control_service_pb2_grpc import AccessControlServiceStub
+
+from aquifer_admin.command import command
+from aquifer_admin.connection import Role, Session
+from aquifer_admin.render import Report
+
+app = typer.Typer(help="Confirm restored ACLs and SCRAM users.", no_args_is_help=True)
+
+
+@command(app, "confirm")
+async def confirm(
+    session: Session,
+    write: Annotated[
+        bool, typer.Option("--apply", help="End the suspension. The default is a dry run.")
+    ] = False,
+) -> Report:
+    """Show whether ACLs and SCRAM users are suspended after a recovery; with --apply, put them in force."""
+    peer = session.peer(Role.METADATA)
+    stub = AccessControlServiceStub(peer.channel)
+    if write:
+        await peer.ask(stub.ConfirmAccessControl, pb.ConfirmAccessControlRequest())
+    state = await peer.ask(stub.DescribeAccessControl, pb.DescribeAccessControlRequest())
+    status = (
+        "suspended. Review them with kafka-acls and kafka-configs as a super user, then repeat with --apply"
+        if state.suspended
+        else "in force"
+    )
+    return Report(
+        document={
+            "suspended": state.suspended,
+            "acls": state.acls,
+            "credentials": state.credentials,
+        },
+        body=f"{state.acls} ACLs and {state.credentials} SCRAM credentials are {status}.",
+    )

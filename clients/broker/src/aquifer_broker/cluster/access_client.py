@@ -1,0 +1,64 @@
+"""gRPC client of AccessControlService."""
+
+from typing import TYPE_CHECKING, Final
+
+from aquifer.metadata.v1 import access_control_service_pb2 as pb
+from aquifer.metadata.v1.access_control_service_pb2_grpc import AccessControlServiceStub
+from aquifer_core.access import AccessChange, AccessState, Acl, ScramCredential
+from aquifer_core.errors import AquiferError, InvalidConfigurationError, InvalidRequestError
+from aquifer_rpc.access_convert import acl_from_pb, acl_to_pb, credential_from_pb, credential_to_pb
+from aquifer_rpc.channel import Channel
+from aquifer_rpc.client.calls import call_stream, call_unary
+from aquifer_rpc.errors import is_unimplemented
+
+if TYPE_CHECKING:
+    from aquifer.metadata.v1.access_control_service_pb2_grpc import AccessControlServiceAsyncStub
+
+_DEADLINE_S: Final = 20.0
+_MAX_CHANGE_BYTES: Final = 3 << 20
+
+
+class GrpcAccessStore:
+    """Implements `AccessStore`."""
+
+    def __init__(self, channel: Channel) -> None:
+        self._stub: AccessControlServiceAsyncStub = AccessControlServiceStub(channel)
+
+    async def sync(self, seen_version: int, *, cached: bool) -> AccessState | None:
+        """See `AccessStore.sync`."""
+        request = pb.SyncAccessControlRequest(seen_version=seen_version, cached=cached)
+        acls: list[Acl] = []
+        credentials: list[ScramCredential] = []
+        part = None
+        try:
+            async for part in call_stream(
+                self._stub.SyncAccessControl, request, deadline_s=_DEADLINE_S
+            ):
+                acls += map(acl_from_pb, part.acls)
+                credentials += map(credential_from_pb, part.credentials)
+        except AquiferError as error:
+            if is_unimplemented(error):
+                raise InvalidConfigurationError(
+                    "the metadata service cannot store ACLs or SCRAM credentials; upgrade it first"
+                ) from error
+            raise
+        if part is None:
+            return None
+        return AccessState(
+            version=part.version, suspended=part.suspended, acls=acls, credentials=credentials
+        )
+
+    async def alter(self, change: AccessChange) -> None:
+        """See `AccessStore.alter`."""
+        request = pb.AlterAccessControlRequest(
+            added_acls=map(acl_to_pb, change.added_acls),
+            removed_acls=map(acl_to_pb, change.removed_acls),
+            added_credentials=map(credential_to_pb, change.added_credentials),
+            removed_credentials=[
+                pb.ScramCredential(name=name, mechanism=mechanism)
+                for name, mechanism in change.removed_credentials
+            ],
+        )
+        if request.ByteSize() > _MAX_CHANGE_BYTES:
+            raise InvalidRequestError("the change exceeds 3 MiB; split it into several requests")
+        await call_unary(self._stub.AlterAccessControl, request, deadline_s=_DEADLINE_S)

@@ -1,0 +1,236 @@
+"""Validates the security settings of the Kafka listeners. One that cannot be honoured is an error."""
+
+import difflib
+import re
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass, field
+from typing import Any, Final
+
+from aquifer_core.config.definitions import refusal
+from aquifer_core.errors import InvalidConfigurationError
+
+from aquifer_broker.config.jaas import parse_jaas
+from aquifer_broker.config.security_keys import LISTENER_DEFINITIONS, MECHANISMS, listener_of
+from aquifer_broker.security.principals import PrincipalMapper
+
+_UNSUPPORTED: Final = re.compile(
+    r"authorizer\.|principal\.|delegation\.token\.(secret|master)\.key|security\.providers"
+    r"|\.policy\.class\.name|\.connections\.max\.reauth\.ms|^aquifer\.(auth|tls)\."
+)
+# PEM files have no store passwords, and `ssl.protocol` only names a Java provider's algorithm.
+_HARMLESS: Final = re.compile(
+    r"(^|\.)(ssl\.(keystore|truststore)\.password|ssl\.protocol|sasl\.mechanism\.controller\.protocol)$"
+)
+_SWITCHES: Final = ("authorizer.class.name", "connections.max.reauth.ms", "ssl.client.auth")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ListenerSecurity:
+    """The settings of one listener.
+
+    Attributes:
+        values: The broker's values with the listener's overrides.
+        jaas: The options of each enabled SASL mechanism; empty on other listeners.
+    """
+
+    name: str
+    protocol: str
+    values: Mapping[str, Any] = field(repr=False)
+    jaas: Mapping[str, Mapping[str, str]] = field(repr=False)
+    mapper: PrincipalMapper = field(compare=False)
+
+    @property
+    def has_tls(self) -> bool:
+        """Whether connections are encrypted."""
+        return self.protocol.endswith("SSL")
+
+    @property
+    def authenticates(self) -> bool:
+        """Whether every client must prove an identity."""
+        return bool(self.jaas) or (self.has_tls and self.values["ssl.client.auth"] == "required")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SecurityConfig:
+    """The security settings of a broker.
+
+    Attributes:
+        enabled: There is an authorizer or a SASL listener.
+        inter_broker: The listener whose settings apply between brokers.
+        opens_extra_port: Brokers connect to a copy of that listener on a free port.
+        mechanism: The SASL mechanism used towards other brokers, if any.
+    """
+
+    listeners: Mapping[str, ListenerSecurity]
+    enabled: bool
+    authorizes: bool
+    super_users: frozenset[str]
+    inter_broker: ListenerSecurity
+    opens_extra_port: bool
+    mechanism: str | None
+
+
+def parse_security(
+    properties: Mapping[str, str],
+    values: Mapping[str, Any],
+    protocols: Mapping[str, str],
+    unknown_keys: Iterable[str],
+) -> SecurityConfig:
+    """Resolves the settings of each listener in `protocols`.
+
+    Raises:
+        InvalidConfigurationError: Names the key and the remedy, and never a secret.
+    """
+    _check_supported(properties, values, protocols, set(unknown_keys))
+    listeners = {
+        name: _listener(name, each, properties, values) for name, each in protocols.items()
+    }
+    authorizes = bool(values["authorizer.class.name"])
+    enabled = authorizes or any(each.jaas for each in listeners.values())
+    key = "inter.broker.listener.name"
+    if enabled and properties.get(key) and not values[key]:
+        raise refusal(key, properties[key], f"must be one of {', '.join(listeners)}")
+    candidates = [listeners[values[key].upper()]] if values[key] else list(listeners.values())
+    if protocol := values["security.inter.broker.protocol"]:
+        candidates = [each for each in candidates if each.protocol == protocol.upper()]
+        if not candidates:
+            raise refusal(
+                "security.inter.broker.protocol",
+                protocol,
+                f"set {key} to a listener with that protocol",
+            )
+    return SecurityConfig(
+        listeners=listeners,
+        enabled=enabled,
+        authorizes=authorizes,
+        super_users=_super_users(values["super.users"]) if authorizes else frozenset(),
+        inter_broker=candidates[0],
+        opens_extra_port=not (enabled or values[key] or protocol),
+        mechanism=_inter_broker_mechanism(candidates[0]),
+    )
+
+
+def invalid_setting(key: str, remedy: str) -> InvalidConfigurationError:
+    """The error for a setting whose value must not be shown."""
+    return InvalidConfigurationError(f"{key} is not valid: {remedy}", metadata={"key": key})
+
+
+def _check_supported(
+    properties: Mapping[str, str],
+    values: Mapping[str, Any],
+    protocols: Mapping[str, str],
+    unknown: set[str],
+) -> None:
+    """TLS and SASL keys matter only if some listener uses that layer."""
+    layers = {part.lower() for each in protocols.values() for part in each.split("_")} - {
+        "plaintext"
+    }
+    controllers = tuple(
+        f"listener.name.{each.lower()}." for each in values["controller.listener.names"]
+    )
+    for key, value in properties.items():
+        lowered = key.lower()
+        if not value or lowered.startswith(controllers) or _HARMLESS.search(key):
+            continue
+        if layers and listener_of(key) not in (None, *protocols):
+            raise invalid_setting(key, f"the listeners are {', '.join(protocols).lower()}")
+        if "sasl" in layers and re.fullmatch(r"(listener\.name\.[^.]+\.)?sasl\.jaas\.config", key):
+            raise invalid_setting(
+                key, "rename it to listener.name.<listener>.<mechanism>.sasl.jaas.config"
+            )
+        if key not in unknown:
+            continue
+        if meant := difflib.get_close_matches(lowered, _SWITCHES, cutoff=0.9):
+            raise invalid_setting(key, f"rename it to {meant[0]}")
+        words = re.sub(r"^listener\.name\.[^.]+\.", "", lowered).split(".")
+        if (layers & set(words[:2]) and words[0] != "zookeeper") or _UNSUPPORTED.search(lowered):
+            raise invalid_setting(
+                key,
+                "this security setting is not supported; correct or remove it (docs/kafka-security.md)",
+            )
+
+
+def _listener(
+    name: str, protocol: str, properties: Mapping[str, str], shared: Mapping[str, Any]
+) -> ListenerSecurity:
+    prefix = f"listener.name.{name.lower()}."
+    values = dict(shared)
+    if protocol == "SASL_SSL":
+        values["ssl.client.auth"] = "none"  # KIP-684
+    for each in LISTENER_DEFINITIONS:
+        if (key := prefix + each.name) in properties:
+            values[each.name] = each.parse(properties[key], key)
+
+    def invalid(key: str, remedy: str) -> InvalidConfigurationError:
+        return invalid_setting(prefix + key if prefix + key in properties else key, remedy)
+
+    mapper = PrincipalMapper("DEFAULT")
+    if protocol.endswith("SSL"):
+        mapper = _check_tls(values, invalid)
+    elif prefix + "ssl.client.auth" in properties and values["ssl.client.auth"] != "none":
+        raise invalid(
+            "ssl.client.auth", f"listener {name} is {protocol}; give it a protocol with TLS"
+        )
+    jaas = {}
+    if protocol.startswith("SASL"):
+        mechanisms = [each.upper() for each in values["sasl.enabled.mechanisms"]]
+        if not mechanisms or not set(mechanisms) <= set(MECHANISMS):
+            raise invalid("sasl.enabled.mechanisms", f"give any of {', '.join(MECHANISMS)}")
+        has_file = bool(values["aquifer.sasl.users.file"])
+        jaas = {each: _jaas(prefix, each, properties, has_file=has_file) for each in mechanisms}
+    return ListenerSecurity(name=name, protocol=protocol, values=values, jaas=jaas, mapper=mapper)
+
+
+def _check_tls(
+    values: Mapping[str, Any], invalid: Callable[[str, str], Exception]
+) -> PrincipalMapper:
+    for key in ("ssl.keystore.type", "ssl.truststore.type"):
+        if values[key].upper() != "PEM":
+            raise invalid(key, "convert the store to PEM and set the type to PEM")
+    if not {"TLSv1.2", "TLSv1.3"} & set(values["ssl.enabled.protocols"]):
+        raise invalid("ssl.enabled.protocols", "include TLSv1.2 or TLSv1.3")
+    try:
+        return PrincipalMapper(values["ssl.principal.mapping.rules"])
+    except ValueError as error:
+        raise invalid("ssl.principal.mapping.rules", str(error)) from None
+
+
+def _jaas(
+    prefix: str, mechanism: str, properties: Mapping[str, str], *, has_file: bool
+) -> dict[str, str]:
+    key = f"{prefix}{mechanism.lower()}.sasl.jaas.config"
+    try:
+        options = parse_jaas(properties[key], mechanism) if key in properties else {}
+    except ValueError as error:
+        raise invalid_setting(key, str(error)) from None
+    if mechanism == "PLAIN" and not (has_file or options):
+        raise invalid_setting(
+            key, "PLAIN has no users; list them in this key or in aquifer.sasl.users.file"
+        )
+    return options
+
+
+def _inter_broker_mechanism(listener: ListenerSecurity) -> str | None:
+    if not listener.jaas:
+        return None
+    key = "sasl.mechanism.inter.broker.protocol"
+    mechanism: str = (listener.values[key] or next(iter(listener.jaas))).upper()
+    if mechanism not in listener.jaas:
+        raise refusal(
+            key, mechanism, f"listener {listener.name} enables {', '.join(listener.jaas)}"
+        )
+    key = "aquifer.sasl.inter.broker.user"
+    if bool(listener.values[key]) == ("username" in listener.jaas[mechanism]):
+        raise invalid_setting(
+            key,
+            f"brokers need one login on listener {listener.name}; set either this key, or username and"
+            f" password in listener.name.{listener.name.lower()}.{mechanism.lower()}.sasl.jaas.config",
+        )
+    return mechanism
+
+
+def _super_users(text: str) -> frozenset[str]:
+    users = frozenset(filter(None, map(str.strip, text.split(";"))))
+    if not all(re.fullmatch(r"User:(?!.*[,\s]User:|\*$)\S.*", each) for each in users):
+        raise refusal("super.users", text, "expected User:name entries separated by semicolons")
+    return users

@@ -1,0 +1,172 @@
+"""The keys of `server.properties` for TLS, SASL and authorization on the Kafka listeners."""
+
+import re
+from typing import Final
+
+from aquifer_core.access import SCRAM_HASHES
+from aquifer_core.config.definitions import ConfigType, at_least, define, one_of
+
+from aquifer_broker.config.listeners import PROTOCOLS
+
+MECHANISMS: Final = (*SCRAM_HASHES, "PLAIN")
+AUTHORIZER: Final = "org.apache.kafka.metadata.authorizer.StandardAuthorizer"
+_AUTHORIZERS: Final = ("", AUTHORIZER, "kafka.security.authorizer.AclAuthorizer")
+_PRINCIPAL_BUILDER: Final = (
+    "org.apache.kafka.common.security.authenticator.DefaultKafkaPrincipalBuilder"
+)
+
+_B, _S, _I, _LIST = ConfigType.BOOLEAN, ConfigType.STRING, ConfigType.INT, ConfigType.LIST
+
+LISTENER_DEFINITIONS: Final = (
+    define(
+        "ssl.keystore.location",
+        _S,
+        None,
+        "PEM file with the private key and certificate chain of TLS listeners.",
+    ),
+    define(
+        "aquifer.ssl.key.location",
+        _S,
+        None,
+        "PEM file with the private key, if `ssl.keystore.location` has only certificates.",
+    ),
+    define("ssl.key.password", _S, None, "Password of the private key.", sensitive=True),
+    define(
+        "ssl.truststore.location",
+        _S,
+        None,
+        "PEM file with the CA certificates used to verify clients and other brokers.",
+    ),
+    define("ssl.keystore.type", _S, "PEM", "Must be `PEM` on a TLS listener."),
+    define("ssl.truststore.type", _S, "PEM", "Must be `PEM` on a TLS listener."),
+    define(
+        "ssl.enabled.protocols",
+        _LIST,
+        ("TLSv1.2", "TLSv1.3"),
+        "TLS versions to accept: `TLSv1.2`, `TLSv1.3` or both.",
+    ),
+    define(
+        "ssl.client.auth",
+        _S,
+        "none",
+        "Whether clients must present a certificate: `none`, `requested` or `required`. On a SASL_SSL listener it needs the listener's prefix.",
+        validator=one_of("none", "requested", "required"),
+    ),
+    define(
+        "ssl.principal.mapping.rules",
+        _S,
+        "DEFAULT",
+        "Rules that turn a certificate's subject into a user name: `RULE:pattern/replacement/[LU]` or `DEFAULT`, separated by commas.",
+    ),
+    define(
+        "sasl.enabled.mechanisms",
+        _LIST,
+        (),
+        "Mechanisms of SASL listeners: any of `SCRAM-SHA-256`, `SCRAM-SHA-512` and `PLAIN`.",
+    ),
+    define(
+        "aquifer.sasl.users.file",
+        _S,
+        None,
+        "File of `name=password` lines, valid for every enabled mechanism and reloaded every 5 s.",
+    ),
+    define(
+        "sasl.server.max.receive.size",
+        _I,
+        16_384,
+        "Maximum request size before a connection has authenticated.",
+        validator=at_least(1024),
+    ),
+    define(
+        "aquifer.authentication.timeout.ms",
+        _I,
+        15_000,
+        "Time allowed for the TLS handshake, and again for SASL.",
+        validator=at_least(1),
+    ),
+    define(
+        "connection.failed.authentication.delay.ms",
+        _I,
+        100,
+        "Delay of the response to a failed SASL authentication.",
+        validator=at_least(0),
+    ),
+    define(
+        "connections.max.reauth.ms",
+        ConfigType.LONG,
+        0,
+        "SASL clients must authenticate again within this time (KIP-368); 0 for never.",
+        validator=at_least(0),
+    ),
+)
+"""These also take the prefix `listener.name.<listener>.`."""
+
+SECURITY_DEFINITIONS: Final = (
+    *LISTENER_DEFINITIONS,
+    define(
+        "sasl.jaas.config",
+        _S,
+        None,
+        "Users of PLAIN, and the login for other brokers. Needs the prefix `listener.name.<listener>.<mechanism>.`.",
+        sensitive=True,
+    ),
+    define(
+        "security.inter.broker.protocol",
+        _S,
+        None,
+        "Security protocol that the inter-broker listener must have; selects that listener if `inter.broker.listener.name` is unset.",
+        validator=lambda value: one_of(*PROTOCOLS)(value.upper()),
+    ),
+    define(
+        "sasl.mechanism.inter.broker.protocol",
+        _S,
+        None,
+        "SASL mechanism used towards other brokers. Unset: the first enabled one.",
+    ),
+    define(
+        "aquifer.sasl.inter.broker.user",
+        _S,
+        None,
+        "The user in `aquifer.sasl.users.file` as which this broker logs in to other brokers.",
+    ),
+    define(
+        "authorizer.class.name",
+        _S,
+        "",
+        f"`{AUTHORIZER}` enforces ACLs. Empty: every client may do everything.",
+        validator=lambda value: (
+            None if value in _AUTHORIZERS else f"the only authorizer is {AUTHORIZER}"
+        ),
+    ),
+    define(
+        "super.users",
+        _S,
+        "",
+        "Principals that need no ACLs, separated by semicolons. Include the brokers'.",
+    ),
+    define(
+        "allow.everyone.if.no.acl.found",
+        _B,
+        False,
+        "Whether a resource without any ACL is open to all.",
+    ),
+    define(
+        "principal.builder.class",
+        _S,
+        _PRINCIPAL_BUILDER,
+        "Only Kafka's default is supported.",
+        validator=one_of(_PRINCIPAL_BUILDER),
+    ),
+)
+
+_LISTENER_KEY: Final = re.compile(
+    r"listener\.name\.(?P<listener>[a-z0-9_.-]+?)\.(?:"
+    + "|".join(re.escape(each.name) for each in LISTENER_DEFINITIONS)
+    + rf"|(?:{'|'.join(MECHANISMS).lower()})\.sasl\.jaas\.config)"
+)
+
+
+def listener_of(key: str) -> str | None:
+    """The listener that a supported `listener.name.` key configures."""
+    match = _LISTENER_KEY.fullmatch(key)
+    return match["listener"].upper() if match else None

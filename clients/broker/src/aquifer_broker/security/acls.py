@@ -1,0 +1,109 @@
+"""Evaluates ACLs with the semantics of Kafka's `StandardAuthorizer`."""
+
+import functools
+import ipaddress
+from collections.abc import Iterable
+from typing import Final
+
+from aquifer_core.access import WILDCARD, Acl, Operation, PatternType, Permission, ResourceType
+
+_IMPLIED_BY: Final = {
+    Operation.DESCRIBE: (Operation.READ, Operation.WRITE, Operation.DELETE, Operation.ALTER),
+    Operation.DESCRIBE_CONFIGS: (Operation.ALTER_CONFIGS,),
+}
+_ANY_USER: Final = "User:*"
+_CACHED_DECISIONS: Final = 32_768
+_MAX_CACHED_NAME: Final = 256
+
+
+class AclIndex:
+    """An immutable set of ACLs. DENY overrides ALLOW; `default` decides for a resource without any ACL."""
+
+    def __init__(self, acls: Iterable[Acl], *, default: bool) -> None:
+        self._default = default
+        self._by_pattern: dict[tuple[int, int, str], dict[str, list[Acl]]] = {}
+        self._topic_samples: dict[str, set[str]] = {}
+        for acl in acls:
+            pattern = (acl.resource_type, acl.pattern_type, acl.resource_name)
+            self._by_pattern.setdefault(pattern, {}).setdefault(acl.principal, []).append(acl)
+            if acl.resource_type == ResourceType.TOPIC and acl.permission_type == Permission.ALLOW:
+                # No ACL's name contains NUL, so it stands for "any other name with this prefix".
+                suffix = "\0" if acl.pattern_type == PatternType.PREFIXED else ""
+                self._topic_samples.setdefault(acl.principal, set()).add(acl.resource_name + suffix)
+        self._prefix_lengths = {
+            len(name) for _, kind, name in self._by_pattern if kind == PatternType.PREFIXED
+        }
+        self._cached = functools.lru_cache(_CACHED_DECISIONS)(self._decide)
+
+    def allows(
+        self,
+        principal: str,
+        host: str,
+        operation: Operation,
+        resource: ResourceType,
+        name: str,
+        *,
+        by_name: bool = False,
+    ) -> bool:
+        """Whether a principal may perform an operation from a host. With `by_name`, only an ACL with that exact name can allow it."""
+        decide = self._cached if len(name) <= _MAX_CACHED_NAME else self._decide
+        return decide(principal, host, operation, resource, name, by_name=by_name)
+
+    def allows_some_topic(self, principal: str, host: str, operation: Operation) -> bool:
+        """Whether any topic name exists for which the operation is allowed (KIP-679)."""
+        names = (
+            "\0",
+            *self._topic_samples.get(principal, ()),
+            *self._topic_samples.get(_ANY_USER, ()),
+        )
+        return any(
+            self.allows(principal, host, operation, ResourceType.TOPIC, each) for each in names
+        )
+
+    def _decide(
+        self,
+        principal: str,
+        host: str,
+        operation: Operation,
+        resource: ResourceType,
+        name: str,
+        *,
+        by_name: bool = False,
+    ) -> bool:
+        patterns = [(resource, PatternType.LITERAL, each) for each in (name, WILDCARD)]
+        patterns += [
+            (resource, PatternType.PREFIXED, name[:each])
+            for each in self._prefix_lengths
+            if each <= len(name)
+        ]
+        found = [self._by_pattern[each] for each in patterns if each in self._by_pattern]
+        matching = [
+            acl
+            for by_principal in found
+            for each in (principal, _ANY_USER)
+            for acl in by_principal.get(each, ())
+            if _covers(acl, operation) and _matches_host(acl.host, host)
+        ]
+        if any(acl.permission_type != Permission.ALLOW for acl in matching):
+            return False
+        if by_name:
+            return any(acl.resource_name == name for acl in matching)
+        return bool(matching) if found else self._default
+
+
+def _covers(acl: Acl, operation: Operation) -> bool:
+    return acl.operation in (operation, Operation.ALL) or (
+        acl.permission_type == Permission.ALLOW and acl.operation in _IMPLIED_BY.get(operation, ())
+    )
+
+
+def _matches_host(pattern: str, host: str) -> bool:
+    if pattern in (WILDCARD, host):
+        return True
+    try:
+        address = ipaddress.ip_address(host)
+        return (getattr(address, "ipv4_mapped", None) or address) in ipaddress.ip_network(
+            pattern, strict=False
+        )
+    except ValueError:
+        return False

@@ -1,0 +1,138 @@
+"""Establishes the principal of each connection, and serves SaslHandshake and SaslAuthenticate."""
+
+import asyncio
+import time
+from collections.abc import Mapping
+from typing import Final
+
+from aquifer_core.errors import InvalidRequestError
+from aquifer_rpc.auth.audit import audit
+from kio.schema.errors import ErrorCode
+
+from aquifer_broker.config.security import SecurityConfig
+from aquifer_broker.protocol.client import ANONYMOUS, Client, Reply
+from aquifer_broker.protocol.dispatch import Answer, Call
+from aquifer_broker.protocol.entities import Sparse
+from aquifer_broker.protocol.versions import ApiKey
+from aquifer_broker.security.cache import AccessCache
+from aquifer_broker.security.principals import subject_of
+from aquifer_broker.security.users import StaticUsers
+
+_BEFORE_AUTHENTICATION: Final = (ApiKey.API_VERSIONS, ApiKey.SASL_HANDSHAKE)
+_MAX_LIFETIME_MS: Final = 2**40
+
+
+class Authenticator:
+    """Authenticates the connections of all listeners. `users` has an entry for each SASL listener."""
+
+    def __init__(
+        self, config: SecurityConfig, users: Mapping[str, StaticUsers], cache: AccessCache
+    ) -> None:
+        self._config = config
+        self._users = users
+        self._cache = cache
+
+    def identify(self, client: Client, certificate: bytes | None) -> None:
+        """Sets the principal of a new connection; `certificate` was verified by TLS."""
+        listener = self._config.listeners.get(client.listener, self._config.inter_broker)
+        if listener.jaas:
+            client.principal = None
+        elif certificate is not None:
+            client.principal = None
+            try:
+                subject = subject_of(certificate)
+            except (ValueError, TypeError):
+                _reject(client, ANONYMOUS, "the certificate's subject is unreadable")
+                return
+            client.principal = listener.mapper.principal(subject)
+            if client.principal is None:
+                _reject(client, subject, "no rule in ssl.principal.mapping.rules matches")
+
+    async def admit(self, frame: memoryview, client: Client) -> Reply | None:
+        """Checks a frame of an unauthenticated connection. Returns None if it is to be dispatched.
+
+        Raises:
+            InvalidRequestError: The connection must be closed.
+        """
+        if client.sasl is not None and client.sasl.is_raw:
+            token = await self._step(client, bytes(frame))
+            if token is not None:
+                return Reply([len(token).to_bytes(4, "big") + token])
+            raise InvalidRequestError("authentication failed")
+        expected = _BEFORE_AUTHENTICATION if client.sasl is None else (ApiKey.SASL_AUTHENTICATE,)
+        if int.from_bytes(frame[:2], "big") in expected:
+            return None
+        reason = "the SASL session expired" if client.principal else "the listener requires SASL"
+        _reject(client, client.principal or ANONYMOUS, reason)
+        raise InvalidRequestError(reason)
+
+    async def handshake(self, call: Call) -> Answer:
+        """Starts an authentication, or a repeated one (KIP-368)."""
+        client, mechanism = call.client, call.body.mechanism
+        if client.listener not in self._users:
+            return Sparse(error_code=ErrorCode.illegal_sasl_state)
+        enabled = tuple(self._config.listeners[client.listener].jaas)
+        if mechanism not in enabled:
+            _reject(client, ANONYMOUS, "the SASL mechanism is not enabled")
+            return {"error_code": ErrorCode.unsupported_sasl_mechanism, "mechanisms": enabled}
+        from aquifer_broker.security.mechanisms import SaslExchange  # noqa: PLC0415
+
+        client.sasl = SaslExchange(
+            mechanism, self._users[client.listener], self._cache.verifier, is_raw=call.version == 0
+        )
+        return {"error_code": ErrorCode.none, "mechanisms": enabled}
+
+    async def authenticate(self, call: Call) -> Answer:
+        """Processes one token. After a failure the connection is closed."""
+        client = call.client
+        if client.sasl is None:
+            return Sparse(
+                error_code=ErrorCode.illegal_sasl_state,
+                error_message="no SASL handshake is in progress",
+            )
+        token = await self._step(client, call.body.auth_bytes)
+        if token is None:
+            return Sparse(
+                error_code=ErrorCode.sasl_authentication_failed,
+                error_message="Authentication failed: invalid user name or password",
+            )
+        return Sparse(
+            auth_bytes=token,
+            session_lifetime=self._lifetime_ms(client) if client.is_authenticated else 0,
+        )
+
+    async def _step(self, client: Client, token: bytes) -> bytes | None:
+        exchange, values = client.sasl, self._config.listeners[client.listener].values
+        assert exchange is not None
+        response = (
+            exchange.step(token) if len(token) <= values["sasl.server.max.receive.size"] else None
+        )
+        principal = f"User:{exchange.user}"
+        if response is None or client.principal not in (None, principal):
+            _reject(client, principal, f"invalid {exchange.mechanism} credentials")
+            await asyncio.sleep(values["connection.failed.authentication.delay.ms"] / 1000)
+            return None
+        if exchange.is_complete:
+            client.principal, client.sasl = principal, None
+            if lifetime_ms := self._lifetime_ms(client):
+                client.expires_s = time.monotonic() + lifetime_ms / 1000
+        return response
+
+    def _lifetime_ms(self, client: Client) -> int:
+        configured: int = self._config.listeners[client.listener].values[
+            "connections.max.reauth.ms"
+        ]
+        return min(configured, _MAX_LIFETIME_MS)
+
+
+def _reject(client: Client, claimed: str, reason: str) -> None:
+    client.is_rejected = True
+    audit(
+        principal=client.principal or ANONYMOUS,
+        claimed=claimed[:256],
+        action="Authenticate",
+        allowed=False,
+        reason=reason,
+        listener=client.listener,
+        client=client.host,
+    )

@@ -1,0 +1,112 @@
+"""The broker's copy of the stored ACLs and credentials. It stays in force while metadata is unavailable."""
+
+import asyncio
+from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+import structlog
+from aquifer_core.access import AccessChange, AccessState, AccessStore, ScramCredential
+from aquifer_core.errors import AquiferError, DeadlineExceededError, UnavailableError
+
+from aquifer_broker.cluster.view import ClusterView
+from aquifer_broker.log.atomic_file import write_atomically
+from aquifer_broker.log.disk_work import on_disk
+from aquifer_broker.security.acls import AclIndex
+
+logger = structlog.get_logger(__name__)
+
+_CHECKPOINT: Final = "access-control-checkpoint"
+_POLL_S: Final = 10.0
+_READ_WAIT_S: Final = 2.0
+
+
+class AccessCache:
+    """Grants nothing until it is loaded, or while the stored state is suspended.
+
+    The newest version is recorded in the log directories, so that a rollback of the database is
+    detected across restarts.
+    """
+
+    def __init__(self, log_dirs: Sequence[Path], *, allow_by_default: bool) -> None:
+        self.state = AccessState(version=0, suspended=True)
+        self.index = AclIndex((), default=False)
+        self._verifiers: dict[tuple[str, str], ScramCredential] = {}
+        self._checkpoints = [each / _CHECKPOINT for each in log_dirs]
+        self._allow_by_default = allow_by_default
+        self._is_loaded = False
+        self._syncing = asyncio.Lock()
+        self.store: AccessStore
+
+    def verifier(self, name: str, mechanism: str) -> ScramCredential | None:
+        """A stored credential that is in force."""
+        return self._verifiers.get((name, mechanism))
+
+    async def load(self) -> None:
+        """Reads the state, waiting for the metadata service if necessary."""
+        while not self._is_loaded:
+            try:
+                await self.refresh()
+            except (UnavailableError, DeadlineExceededError) as error:
+                logger.warning("waiting_for_metadata", error=str(error))
+                await asyncio.sleep(1)
+
+    async def follow(self, view: ClusterView) -> None:
+        """Refreshes, then waits for the next change of the cluster."""
+        version = view.version
+        await self.refresh()
+        await view.wait_until(lambda: view.version != version, _POLL_S)
+
+    async def latest(self) -> AccessState:
+        """The stored state, or the cached one if the metadata service does not respond promptly."""
+        if not self._is_loaded:
+            return await self.refresh()
+        with suppress(AquiferError, TimeoutError):
+            async with asyncio.timeout(_READ_WAIT_S):
+                await self.refresh()
+        return self.state
+
+    async def alter(self, change: AccessChange) -> None:
+        """Stores a change. On return it is in force on this broker."""
+        await self.store.alter(change)
+        await self.refresh()
+
+    async def refresh(self) -> AccessState:
+        """Brings the cache up to date."""
+        async with self._syncing:
+            seen = self.state.version if self._is_loaded else await on_disk(self._read_version)
+            state = await self.store.sync(seen, cached=self._is_loaded)
+            if state is not None:
+                await on_disk(self._write_version, state.version)
+                await self._adopt(state)
+            return self.state
+
+    async def _adopt(self, state: AccessState) -> None:
+        if state.suspended:
+            self.index, self._verifiers = AclIndex((), default=False), {}
+            logger.error(
+                "access_control_suspended",
+                cause="the database was restored, so its ACLs and SCRAM credentials may be stale",
+                remedy="review them as a super user, then run `aquifer access confirm --apply`",
+            )
+        else:
+            self.index = await asyncio.to_thread(
+                AclIndex, state.acls, default=self._allow_by_default
+            )
+            self._verifiers = {(each.name, each.mechanism): each for each in state.credentials}
+        self.state, self._is_loaded = state, True
+
+    def _read_version(self) -> int:
+        versions = [0]
+        for path in self._checkpoints:
+            with suppress(OSError, ValueError):
+                versions.append(int(path.read_bytes()))
+        return max(each for each in versions if each < 2**62)
+
+    def _write_version(self, version: int) -> None:
+        for path in self._checkpoints:
+            try:
+                write_atomically(path, b"%d\n" % version)
+            except OSError as error:
+                logger.warning("access_checkpoint_not_written", path=str(path), error=str(error))

@@ -1,0 +1,149 @@
+"""The parts of listener security, and their life cycle."""
+
+from contextlib import AsyncExitStack
+from functools import partial
+from typing import Final
+
+import structlog
+from aquifer_core.access import CLUSTER_NAME, AccessStore, Operation, ResourceType
+from aquifer_rpc.auth.exposure import is_loopback
+from aquifer_rpc.process.supervised import SupervisedLoop
+
+from aquifer_broker.cluster.view import ClusterView
+from aquifer_broker.config.broker_config import BrokerConfig
+from aquifer_broker.peers.client import SendRequest
+from aquifer_broker.protocol.client import ANONYMOUS, Client
+from aquifer_broker.protocol.tls import ListenerTls
+from aquifer_broker.security.authentication import Authenticator
+from aquifer_broker.security.cache import AccessCache
+from aquifer_broker.security.principals import subject_of
+from aquifer_broker.security.users import StaticUsers
+
+logger = structlog.get_logger(__name__)
+
+_RELOAD_S: Final = 5.0
+
+
+class Security:
+    """TLS files, users and ACLs of a broker; `tls` and `users` are by listener name."""
+
+    def __init__(self, config: BrokerConfig) -> None:
+        """Reads the configured files. Raises `InvalidConfigurationError` if one is unusable."""
+        self._broker = config
+        self.config = security = config.security
+        listeners = security.listeners.values()
+        self.tls = {each.name: ListenerTls(each.values.get) for each in listeners if each.has_tls}
+        self.users = {
+            each.name: StaticUsers(
+                each, security.mechanism if each is security.inter_broker else None
+            )
+            for each in listeners
+            if each.jaas
+        }
+        self.cache = AccessCache(
+            config.log_dirs, allow_by_default=config.values["allow.everyone.if.no.acl.found"]
+        )
+        self.authenticator = Authenticator(security, self.users, self.cache)
+
+    async def start(self, starting: AsyncExitStack, store: AccessStore, view: ClusterView) -> None:
+        """Loads the ACLs and keeps everything current until `starting` closes."""
+        self.cache.store = store
+        if self.config.enabled:
+            await self.cache.load()
+            await starting.enter_async_context(
+                SupervisedLoop(
+                    "access control",
+                    partial(self.cache.follow, view),
+                    interval_s=0.02,
+                    backoff_max_s=1.0,
+                )
+            )
+        if self.tls or self.users:
+            await starting.enter_async_context(
+                SupervisedLoop("TLS files of listeners", self._reload, interval_s=_RELOAD_S)
+            )
+        self._warn()
+
+    def is_unrestricted(self, client: Client) -> bool:
+        """Whether a client needs no ACLs."""
+        return not self.config.authorizes or client.principal in self.config.super_users
+
+    def may_act_as_broker(self, client: Client) -> bool:
+        """Whether a client has ClusterAction on the cluster."""
+        return self.is_unrestricted(client) or self.cache.index.allows(
+            client.principal or "",
+            client.host,
+            Operation.CLUSTER_ACTION,
+            ResourceType.CLUSTER,
+            CLUSTER_NAME,
+        )
+
+    async def log_in(self, request: SendRequest) -> int:
+        """Authenticates a connection to another broker; see `mechanisms.log_in`."""
+        if self.config.mechanism is None:
+            return 0
+        from aquifer_broker.security.mechanisms import log_in  # noqa: PLC0415
+
+        return await log_in(
+            request, self.config.mechanism, *self.users[self.config.inter_broker.name].login
+        )
+
+    async def _reload(self) -> None:
+        for tls in self.tls.values():
+            await tls.look()
+        for users in self.users.values():
+            await users.reload()
+
+    def _own_principal(self) -> str | None:
+        listener = self.config.inter_broker
+        if listener.jaas:
+            return f"User:{self.users[listener.name].login[0]}"
+        if listener.has_tls and listener.values["ssl.client.auth"] != "none":
+            return listener.mapper.principal(subject_of(self.tls[listener.name].certificate))
+        return ANONYMOUS
+
+    def _warn(self) -> None:
+        config, values = self.config, self._broker.values
+        for address in self._broker.listeners:
+            listener = config.listeners[address.name]
+            layers = {
+                "TLS": listener.has_tls,
+                "authentication": listener.authenticates,
+                "authorization": config.authorizes,
+            }
+            if not all(layers.values()) and not is_loopback(address.host or "0.0.0.0"):
+                logger.warning(
+                    "listener_not_secured",
+                    listener=address.name,
+                    missing=[name for name, present in layers.items() if not present],
+                    remedy="see docs/kafka-security.md, or listen on loopback",
+                )
+            key = f"listener.name.{address.name.lower()}.ssl.client.auth"
+            if (
+                listener.values["ssl.client.auth"] != values["ssl.client.auth"]
+                and key not in self._broker.properties
+            ):
+                logger.warning(
+                    "key_without_effect",
+                    key="ssl.client.auth",
+                    listener=address.name,
+                    set_instead=key,
+                )
+        unused = {
+            ("super.users", "allow.everyone."): None
+            if config.authorizes
+            else "authorizer.class.name",
+            ("sasl.", "aquifer.sasl."): None if self.users else "a SASL listener",
+            ("ssl.", "aquifer.ssl."): None if self.tls else "a TLS listener",
+        }
+        for prefixes, needs in unused.items():
+            if needs and (
+                keys := [each for each in self._broker.properties if each.startswith(prefixes)]
+            ):
+                logger.warning("key_without_effect", key=", ".join(keys), needs=needs)
+        if config.authorizes and (principal := self._own_principal()) not in config.super_users:
+            logger.warning(
+                "broker_is_not_super_user",
+                principal=principal,
+                remedy="add it to super.users; otherwise replication depends on a ClusterAction ACL",
+            )

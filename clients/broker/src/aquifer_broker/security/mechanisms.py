@@ -1,0 +1,105 @@
+"""Both sides of SASL PLAIN (RFC 4616) and SCRAM (RFC 5802, through scramp)."""
+
+from collections.abc import Awaitable, Callable, Mapping
+from typing import Any
+
+from aquifer_core.access import ScramCredential
+from scramp import ScramClient, ScramException, ScramMechanism  # type: ignore[import-untyped]
+
+from aquifer_broker.protocol.entities import millis
+from aquifer_broker.protocol.versions import ApiKey
+from aquifer_broker.security.users import StaticUsers
+
+
+class SaslExchange:
+    """The server's side of one authentication.
+
+    Attributes:
+        user: The claimed name. It is proven once `is_complete`.
+        is_raw: Tokens come without Kafka's request header, as after SaslHandshake v0.
+    """
+
+    def __init__(
+        self,
+        mechanism: str,
+        users: StaticUsers,
+        stored: Callable[[str, str], ScramCredential | None],
+        *,
+        is_raw: bool,
+    ) -> None:
+        self.mechanism = mechanism
+        self.is_raw = is_raw
+        self.user = ""
+        self.is_complete = False
+        self._users = users
+        self._stored = stored
+        self._scram: Any = None
+
+    def step(self, token: bytes) -> bytes | None:
+        """The response to a token; None if authentication failed."""
+        try:
+            text = token.decode()
+            return (
+                self._plain(text) if self.mechanism == "PLAIN" else self._scram_step(text).encode()
+            )
+        except (ValueError, ScramException):
+            return None
+
+    def _plain(self, text: str) -> bytes | None:
+        acting_as, self.user, password = text.split("\0")
+        self.is_complete = self._users.has_password(self.user, password) and acting_as in (
+            "",
+            self.user,
+        )
+        return b"" if self.is_complete else None
+
+    def _scram_step(self, text: str) -> str:
+        if self._scram is None:
+            self._scram = ScramMechanism(self.mechanism).make_server(self._verifier)
+            self._scram.set_client_first(text)
+            return str(self._scram.get_server_first())
+        self._scram.set_client_final(text)
+        final = str(self._scram.get_server_final())
+        self.is_complete = final.startswith("v=")
+        return final
+
+    def _verifier(self, name: str) -> tuple[bytes, bytes, bytes, int]:
+        self.user = name
+        key = (name, self.mechanism)
+        found = self._users.verifier(*key) or self._stored(*key) or self._users.decoy(*key)
+        return found.salt, found.stored_key, found.server_key, found.iterations
+
+
+async def log_in(
+    request: Callable[[ApiKey, int, Mapping[str, Any]], Awaitable[Any]],
+    mechanism: str,
+    name: str,
+    password: str,
+) -> int:
+    """Authenticates a connection to another broker; returns the session's lifetime in ms, or 0.
+
+    Raises:
+        ConnectionError: Either side rejected the other.
+    """
+    failure = ConnectionError(
+        f"{mechanism} authentication as {name!r} failed; give all brokers the same mechanisms and users"
+    )
+
+    async def send(token: str) -> Any:
+        response = await request(ApiKey.SASL_AUTHENTICATE, 2, {"auth_bytes": token.encode()})
+        if response.error_code:
+            raise failure
+        return response
+
+    if (await request(ApiKey.SASL_HANDSHAKE, 1, {"mechanism": mechanism})).error_code:
+        raise failure
+    if mechanism == "PLAIN":
+        return millis((await send(f"\0{name}\0{password}")).session_lifetime)
+    try:
+        client = ScramClient([mechanism], name, password)
+        client.set_server_first((await send(client.get_client_first())).auth_bytes.decode())
+        last = await send(client.get_client_final())
+        client.set_server_final(last.auth_bytes.decode())
+    except (ValueError, ScramException):
+        raise failure from None
+    return millis(last.session_lifetime)

@@ -1,0 +1,1 @@
+"""The authorization rule of each Kafka API, applied around its handler."""
