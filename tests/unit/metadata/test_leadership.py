@@ -39,7 +39,7 @@ def report(partition, broker_id, end=None, *, live=LIVE, unclean=False, **fields
         "partition_epoch": partition.partition_epoch,
     } | fields
     log_end = end and LogEnd(
-        **dict(zip(("leader_epoch", "offset", "led_epoch"), end, strict=False))
+        **dict(zip(("leader_epoch", "offset", "synced_epoch"), end, strict=False))
     )
     sent = ReplicaReport(topic_id=KafkaUuid.ZERO, partition=0, log_end=log_end, **fields)
     return leadership.reported(partition, broker_id, sent, live, unclean=unclean)

@@ -56,12 +56,12 @@ class LogEnd:
 
     Attributes:
         leader_epoch: That of its last record, -1 if it has none.
-        led_epoch: A later epoch that the replica led with this log, 0 if there is none.
+        synced_epoch: A later epoch in which the log had caught up with the leader, 0 if there is none.
     """
 
     leader_epoch: int
     offset: int
-    led_epoch: int = 0
+    synced_epoch: int = 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -434,7 +434,7 @@ def _assignments_to_pb(assignments: Mapping[int, tuple[int, ...]]) -> list[pb.Re
 
 def _log_end(message: pb.LogEnd) -> LogEnd:
     return LogEnd(
-        leader_epoch=message.leader_epoch, offset=message.offset, led_epoch=message.led_epoch
+        leader_epoch=message.leader_epoch, offset=message.offset, synced_epoch=message.synced_epoch
     )
 
 

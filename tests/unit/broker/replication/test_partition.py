@@ -196,9 +196,9 @@ async def test_epoch_led_without_records_survives_restarts_but_not_a_lost_tail(b
     )
     for _ in range(2):
         async with LogManager([killed], broker_id=1, cluster_id="cluster") as logs:
-            assert read_log_end(await logs.open_log(TIP, replicated=True)).led_epoch == 2
+            assert read_log_end(await logs.open_log(TIP, replicated=True)).synced_epoch == 2
     await broker.log.truncate_to(1)
-    assert read_log_end(broker.log).led_epoch == 0
+    assert read_log_end(broker.log).synced_epoch == 0
 
 
 async def test_inherited_records_are_not_committed_until_the_synced_epoch_is_saved(broker):
@@ -234,4 +234,4 @@ async def test_truncation_by_the_leader_keeps_the_rank_of_a_log(broker):
     broker.elect(3)
     await FollowerLog(broker.partition).truncate(0, 1)
     end = read_log_end(broker.log)
-    assert (end.leader_epoch, end.offset, end.led_epoch) == (0, 1, 2)
+    assert (end.leader_epoch, end.offset, end.synced_epoch) == (0, 1, 2)

@@ -46,7 +46,7 @@ def read_log_end(log: PartitionLog) -> LogEnd:
         epoch, last_epoch, offset = _FORMAT.unpack((log.directory / SYNCED_EPOCH_NAME).read_bytes())
         has_prefix = offset <= end.offset and _epoch_before(log, offset) == last_epoch
         if has_prefix and epoch > end.leader_epoch:
-            return replace(end, led_epoch=epoch)
+            return replace(end, synced_epoch=epoch)
     return end
 
 

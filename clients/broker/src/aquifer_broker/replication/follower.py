@@ -115,7 +115,7 @@ class FollowerLog:
             if offset < log.log_end_offset:
                 # Only uncommitted records go, so the log keeps its rank in a comparison.
                 end = read_log_end(log)
-                await self._save_synced_epoch(max(end.leader_epoch, end.led_epoch), offset)
+                await self._save_synced_epoch(max(end.leader_epoch, end.synced_epoch), offset)
             await log.truncate_to(offset, admit=self._admit)
 
     async def restart_at(self, leader_start_offset: int) -> None:

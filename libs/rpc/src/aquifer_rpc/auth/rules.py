@@ -124,6 +124,7 @@ _SERVICES: Final = {
         "RegisterBroker": Rule(_BROKER, audited=True),
         "Heartbeat": Rule(_BROKER),
         "UnregisterBroker": Rule(_BROKER, audited=True),
+        "RemoveBroker": Rule(_BROKER | _OPERATOR, audited=True),
         "CreateTopics": Rule(_BROKER | _OPERATOR, audited=True),
         "DeleteTopics": Rule(_BROKER | _OPERATOR, audited=True),
         "CreatePartitions": Rule(_BROKER | _OPERATOR, audited=True),

@@ -246,7 +246,7 @@ def _led_by_best_log(partition: PartitionInfo, available: tuple[int, ...]) -> Pa
     ends = {each: partition.log_ends[each] for each in _among(available, partition.log_ends)}
     # A log emptied by retention has no last epoch, but everything below its end was committed.
     committed = max((end.offset for end in ends.values() if end.leader_epoch < 0), default=0)
-    epochs = {each: max(end.leader_epoch, end.led_epoch) for each, end in ends.items()}
+    epochs = {each: max(end.leader_epoch, end.synced_epoch) for each, end in ends.items()}
     leader = max(
         ends,
         key=lambda each: (ends[each].offset >= committed, epochs[each], ends[each].offset),

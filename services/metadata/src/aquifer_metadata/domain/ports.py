@@ -52,6 +52,15 @@ class BrokerStore(Protocol):
         """Ends a lease at once and moves leadership away; idempotent."""
         ...
 
+    async def remove(self, broker_id: int) -> None:
+        """Deletes the registration and the dynamic settings of a decommissioned broker.
+
+        Raises:
+            RemoteResourceNotFoundError: It is not registered.
+            InvalidRequestError: It is alive or has replicas.
+        """
+        ...
+
     async def lease_clock_s(self) -> float:
         """Time on the lease clock, in seconds since the Unix epoch."""
         ...

@@ -63,6 +63,13 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
         await self._stores.brokers.unregister(request.broker_id, request.broker_epoch)
         return pb.UnregisterBrokerResponse()
 
+    async def RemoveBroker(
+        self, request: pb.RemoveBrokerRequest, context: Context
+    ) -> pb.RemoveBrokerResponse:
+        """Removes a decommissioned broker."""
+        await self._stores.brokers.remove(request.broker_id)
+        return pb.RemoveBrokerResponse()
+
     async def CreateTopics(
         self, request: pb.CreateTopicsRequest, context: Context
     ) -> pb.CreateTopicsResponse:

@@ -476,6 +476,45 @@ class UnregisterBrokerResponse(_message.Message):
 Global___UnregisterBrokerResponse: _TypeAlias = UnregisterBrokerResponse  # noqa: Y015
 
 @_typing.final
+class RemoveBrokerRequest(_message.Message):
+    """Names a decommissioned broker."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    BROKER_ID_FIELD_NUMBER: _builtins.int
+    broker_id: _builtins.int
+    """Broker id."""
+    def __init__(
+        self,
+        *,
+        broker_id: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["broker_id", b"broker_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RemoveBrokerRequest: _TypeAlias = RemoveBrokerRequest  # noqa: Y015
+
+@_typing.final
+class RemoveBrokerResponse(_message.Message):
+    """The broker is removed."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RemoveBrokerResponse: _TypeAlias = RemoveBrokerResponse  # noqa: Y015
+
+@_typing.final
 class ReplicaAssignment(_message.Message):
     """Replicas chosen by the caller."""
 
@@ -2003,23 +2042,23 @@ class LogEnd(_message.Message):
 
     LEADER_EPOCH_FIELD_NUMBER: _builtins.int
     OFFSET_FIELD_NUMBER: _builtins.int
-    LED_EPOCH_FIELD_NUMBER: _builtins.int
+    SYNCED_EPOCH_FIELD_NUMBER: _builtins.int
     leader_epoch: _builtins.int
     """Leader epoch of the last record; -1 if there is none."""
     offset: _builtins.int
     """Log end offset."""
-    led_epoch: _builtins.int
-    """An epoch above `leader_epoch` that the replica led with this log; 0 if there is none."""
+    synced_epoch: _builtins.int
+    """An epoch above `leader_epoch` in which the log had caught up with the leader; 0 if there is none."""
     def __init__(
         self,
         *,
         leader_epoch: _builtins.int = ...,
         offset: _builtins.int = ...,
-        led_epoch: _builtins.int = ...,
+        synced_epoch: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["leader_epoch", b"leader_epoch", "led_epoch", b"led_epoch", "offset", b"offset"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["leader_epoch", b"leader_epoch", "offset", b"offset", "synced_epoch", b"synced_epoch"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -57,6 +57,11 @@ class ClusterMetadataServiceStub:
                 request_serializer=aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.UnregisterBrokerRequest.SerializeToString,
                 response_deserializer=aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.UnregisterBrokerResponse.FromString,
                 _registered_method=True)
+        self.RemoveBroker = channel.unary_unary(
+                '/aquifer.metadata.v1.ClusterMetadataService/RemoveBroker',
+                request_serializer=aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.RemoveBrokerRequest.SerializeToString,
+                response_deserializer=aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.RemoveBrokerResponse.FromString,
+                _registered_method=True)
         self.CreateTopics = channel.unary_unary(
                 '/aquifer.metadata.v1.ClusterMetadataService/CreateTopics',
                 request_serializer=aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.CreateTopicsRequest.SerializeToString,
@@ -186,6 +191,15 @@ class ClusterMetadataServiceServicer:
         """Ends a broker's lease at once, on a clean shutdown. Idempotent.
 
         Errors: only the common ones.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def RemoveBroker(self, request, context):
+        """Deletes the registration and the dynamic settings of a decommissioned broker. Watchers receive a snapshot.
+
+        Errors: NOT_FOUND (BROKER_NOT_FOUND); INVALID_ARGUMENT if the broker is alive or has replicas.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -393,6 +407,11 @@ def add_ClusterMetadataServiceServicer_to_server(servicer, server):
                     request_deserializer=aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.UnregisterBrokerRequest.FromString,
                     response_serializer=aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.UnregisterBrokerResponse.SerializeToString,
             ),
+            'RemoveBroker': grpc.unary_unary_rpc_method_handler(
+                    servicer.RemoveBroker,
+                    request_deserializer=aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.RemoveBrokerRequest.FromString,
+                    response_serializer=aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.RemoveBrokerResponse.SerializeToString,
+            ),
             'CreateTopics': grpc.unary_unary_rpc_method_handler(
                     servicer.CreateTopics,
                     request_deserializer=aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.CreateTopicsRequest.FromString,
@@ -573,6 +592,33 @@ class ClusterMetadataService:
             '/aquifer.metadata.v1.ClusterMetadataService/UnregisterBroker',
             aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.UnregisterBrokerRequest.SerializeToString,
             aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.UnregisterBrokerResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RemoveBroker(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/aquifer.metadata.v1.ClusterMetadataService/RemoveBroker',
+            aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.RemoveBrokerRequest.SerializeToString,
+            aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.RemoveBrokerResponse.FromString,
             options,
             channel_credentials,
             insecure,

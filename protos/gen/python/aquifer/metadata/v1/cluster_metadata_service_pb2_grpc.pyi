@@ -60,6 +60,11 @@ class ClusterMetadataServiceStub:
 
     Errors: only the common ones.
     """
+    RemoveBroker: _grpc.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.RemoveBrokerRequest, _cluster_metadata_service_pb2.RemoveBrokerResponse]
+    """Deletes the registration and the dynamic settings of a decommissioned broker. Watchers receive a snapshot.
+
+    Errors: NOT_FOUND (BROKER_NOT_FOUND); INVALID_ARGUMENT if the broker is alive or has replicas.
+    """
     CreateTopics: _grpc.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.CreateTopicsRequest, _cluster_metadata_service_pb2.CreateTopicsResponse]
     """Creates topics; partitions are spread over the live brokers. More replicas than `max_replication_factor` of the service are
     refused with INVALID_REPLICATION_FACTOR.
@@ -204,6 +209,11 @@ class ClusterMetadataServiceAsyncStub(ClusterMetadataServiceStub):
     """Ends a broker's lease at once, on a clean shutdown. Idempotent.
 
     Errors: only the common ones.
+    """
+    RemoveBroker: _aio.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.RemoveBrokerRequest, _cluster_metadata_service_pb2.RemoveBrokerResponse]  # type: ignore[assignment]
+    """Deletes the registration and the dynamic settings of a decommissioned broker. Watchers receive a snapshot.
+
+    Errors: NOT_FOUND (BROKER_NOT_FOUND); INVALID_ARGUMENT if the broker is alive or has replicas.
     """
     CreateTopics: _aio.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.CreateTopicsRequest, _cluster_metadata_service_pb2.CreateTopicsResponse]  # type: ignore[assignment]
     """Creates topics; partitions are spread over the live brokers. More replicas than `max_replication_factor` of the service are
@@ -364,6 +374,17 @@ class ClusterMetadataServiceServicer(metaclass=_abc_1.ABCMeta):
         """Ends a broker's lease at once, on a clean shutdown. Idempotent.
 
         Errors: only the common ones.
+        """
+
+    @_abc_1.abstractmethod
+    def RemoveBroker(
+        self,
+        request: _cluster_metadata_service_pb2.RemoveBrokerRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_metadata_service_pb2.RemoveBrokerResponse, _abc.Awaitable[_cluster_metadata_service_pb2.RemoveBrokerResponse]]:
+        """Deletes the registration and the dynamic settings of a decommissioned broker. Watchers receive a snapshot.
+
+        Errors: NOT_FOUND (BROKER_NOT_FOUND); INVALID_ARGUMENT if the broker is alive or has replicas.
         """
 
     @_abc_1.abstractmethod

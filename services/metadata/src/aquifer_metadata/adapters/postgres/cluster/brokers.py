@@ -6,8 +6,13 @@ from functools import partial
 from typing import Any
 
 from aquifer_core.cluster import BrokerInfo, Lease
-from aquifer_core.errors import ErrorReason, PreconditionError, RemoteResourceNotFoundError
-from sqlalchemy import Row, func, or_, select, text, update
+from aquifer_core.errors import (
+    ErrorReason,
+    InvalidRequestError,
+    PreconditionError,
+    RemoteResourceNotFoundError,
+)
+from sqlalchemy import Row, delete, func, or_, select, text, update
 from sqlalchemy.dialects.postgresql import insert
 from sqlalchemy.ext.asyncio import AsyncConnection
 
@@ -16,11 +21,12 @@ from aquifer_metadata.adapters.postgres.cluster.partitions import apply_transiti
 from aquifer_metadata.adapters.postgres.cluster.rows import (
     broker_from_row,
     broker_values,
+    load_partitions,
 )
 from aquifer_metadata.adapters.postgres.engine.change_signal import CLUSTER, ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.recovery.state import check_not_recovering
-from aquifer_metadata.adapters.postgres.tables import broker, topic_partition
+from aquifer_metadata.adapters.postgres.tables import broker, broker_config, topic_partition
 from aquifer_metadata.domain import leadership
 from aquifer_metadata.domain.cluster import RenewedLease
 
@@ -93,6 +99,37 @@ class SqlBrokerStore:
 
         if await self._database.write(work):
             self._signal.changed(CLUSTER)
+
+    async def remove(self, broker_id: int) -> None:
+        """See `BrokerStore.remove`."""
+
+        async def work(connection: AsyncConnection) -> None:
+            changes = await cluster_log.begin(connection)
+            found = await self._find(connection, broker_id, lock=True)
+            if found is None:
+                raise RemoteResourceNotFoundError(
+                    f"broker {broker_id} is not registered",
+                    reason=ErrorReason.BROKER_NOT_FOUND,
+                    metadata={"brokerId": str(broker_id)},
+                )
+            hosted = topic_partition.c.replicas.contains([broker_id])
+            if replicas := await load_partitions(connection, hosted):
+                raise InvalidRequestError(
+                    f"broker {broker_id} still has replicas ({len(replicas)}, including"
+                    f" {replicas[0].topic}-{replicas[0].state.partition}); reassign them first"
+                )
+            if found.alive:
+                raise InvalidRequestError(f"broker {broker_id} is running; stop it first")
+            await connection.execute(delete(broker).where(broker.c.broker_id == broker_id))
+            await connection.execute(
+                delete(broker_config).where(broker_config.c.name == str(broker_id))
+            )
+            changes.broker_ids.add(broker_id)
+            changes.broker_configs.add(str(broker_id))
+            await changes.finish()
+
+        await self._database.write(work)
+        self._signal.changed(CLUSTER)
 
     async def lease_clock_s(self) -> float:
         """See `BrokerStore.lease_clock_s`."""

@@ -92,7 +92,7 @@ async def _snapshot(connection: AsyncConnection, version: int) -> ClusterUpdate:
 
 
 async def _delta(connection: AsyncConnection, after: int, until: int) -> ClusterUpdate | None:
-    """Changes in (after, until]; None if they were pruned or are too many."""
+    """Changes in (after, until]; None if they were pruned, are too many or remove a broker."""
     if not 0 < after < until <= after + _MAX_VERSIONS_PER_DELTA:
         return None
     logged = (
@@ -101,6 +101,9 @@ async def _delta(connection: AsyncConnection, after: int, until: int) -> Cluster
     if len(logged) != until - after:
         return None
     broker_ids = {broker_id for row in logged for broker_id in row.broker_ids}
+    brokers = await load_brokers(connection, broker.c.broker_id.in_(broker_ids))
+    if len(brokers) < len(broker_ids):
+        return None
     topic_ids = {topic_id for row in logged for topic_id in row.topic_ids}
     deleted = {topic_id for row in logged for topic_id in row.deleted_topic_ids}
     names = {name for row in logged for name in row.broker_configs}
@@ -108,7 +111,7 @@ async def _delta(connection: AsyncConnection, after: int, until: int) -> Cluster
     found = {row.name: row.configs for row in configs}
     return ClusterUpdate(
         version=until,
-        brokers=await load_brokers(connection, broker.c.broker_id.in_(broker_ids)),
+        brokers=brokers,
         topics=await load_topics(connection, has_id_of(topic.c.topic_id, topic_ids - deleted)),
         deleted_topic_ids=tuple(from_uuid(topic_id) for topic_id in sorted(deleted)),
         broker_configs={name: found.get(name, {}) for name in names},
