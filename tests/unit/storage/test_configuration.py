@@ -115,7 +115,7 @@ def test_codec_and_chunk_size_are_set_by_topic(monkeypatch: pytest.MonkeyPatch) 
     options = storage_options(load_settings(StorageSettings, PREFIX))
     logs, raw, other = (options.of_topic(name) for name in ("logs-raw", "x-raw", "x"))
     assert (logs.codec, logs.zstd_level, logs.chunk_size_bytes) == ("zstd", 1, 8 * MIB)
-    assert (raw.codec, raw.zstd_level, raw.chunk_size_bytes) == ("none", 9, 4 * MIB)
+    assert (raw.codec, raw.zstd_level, raw.chunk_size_bytes) == ("none", 9, 768 << 10)
     assert other == StorageOptions().of_topic("x")
 
 

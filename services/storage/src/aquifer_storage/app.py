@@ -91,6 +91,7 @@ async def running_server(settings: StorageSettings) -> AsyncIterator[GrpcServer]
             held_chunks=disk_cache(settings),
             limits=limits,
             identity=identity,
+            speed=objects.speed if isinstance(objects, S3ObjectStore) else None,
             claim_uploads=isinstance(objects, S3ObjectStore),
         )
         stack.push_async_callback(storage.close)
@@ -302,6 +303,7 @@ def s3_options(settings: S3Settings, key_prefix: str = "") -> S3Options:
         sign_payloads=settings.sign_payloads,
         create_bucket=settings.create_bucket,
         connections=settings.connections,
+        hedge_ratio=settings.hedge_ratio,
         connect_timeout_s=settings.connect_timeout_s,
         read_timeout_s=settings.read_timeout_s,
         retry_timeout_s=settings.retry_timeout_s,

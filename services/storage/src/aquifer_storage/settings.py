@@ -7,7 +7,7 @@ from typing import Final, Literal, Self
 from aquifer_rpc.settings import Group, GrpcClientSettings, GrpcServerSettings, ServiceSettings
 from pydantic import Field, PositiveFloat, PositiveInt, SecretStr, model_validator
 
-from aquifer_storage.domain.options import MIB
+from aquifer_storage.domain.options import CHUNK_BYTES, MIB
 from aquifer_storage.domain.transform.zstd_codec import DEFAULT_LEVEL, MAX_LEVEL, NO_CODEC, ZSTD
 
 PREFIX: Final = "AQUIFER_STORAGE_"
@@ -64,8 +64,10 @@ class S3Settings(Group):
     """Signs the payload's SHA-256 on connections without TLS. If off, only its CRC-32C is signed, which uses a fifth less CPU."""
     create_bucket: bool = True
     """Creates the bucket when it is missing."""
-    connections: PositiveInt = 16
-    """Maximum concurrent requests."""
+    connections: PositiveInt = 32
+    """Maximum concurrent requests; read-ahead uses at most half."""
+    hedge_ratio: float = Field(default=0.04, ge=0, le=1)
+    """Maximum fraction of GETs that are sent again because their response is late; 0 disables hedging."""
     connect_timeout_s: PositiveFloat = 5.0
     """Connection timeout."""
     read_timeout_s: PositiveFloat = 30.0
@@ -104,7 +106,7 @@ class TopicSettings(Group):
 class CopySettings(Group):
     """Copy settings."""
 
-    chunk_size_bytes: int = Field(default=4 * MIB, ge=1, le=1 << 30)
+    chunk_size_bytes: int = Field(default=CHUNK_BYTES, ge=1, le=1 << 30)
     """Target chunk size; a chunk ends at the first batch boundary at or after it."""
     codec: Codec = Codec.NONE
     """Chunk compression codec. Chunks that are already compressed or do not shrink are stored unchanged."""
@@ -118,8 +120,8 @@ class CopySettings(Group):
     """Part size of multipart uploads; S3 requires at least 5 MiB."""
     single_put_max_bytes: int = Field(default=64 * MIB, ge=0, le=1 << 30)
     """Logs up to this size are uploaded in one request."""
-    parallel_parts: int = Field(default=2, ge=1, le=64)
-    """Concurrent part uploads per copy. Concurrent copies share the memory budget; raise this for few, large segments."""
+    parallel_parts: int | None = Field(default=None, ge=1, le=64)
+    """Concurrent part uploads per copy, within the memory budget; unset: sized from the store's observed speed."""
     budget_bytes: PositiveInt = 160 * MIB
     """Memory budget shared by all copies, for parts, chunks and indexes."""
     timeout_s: PositiveFloat = 6 * 3600.0
@@ -149,9 +151,9 @@ class ReadSettings(Group):
 
     chunk_cache_bytes: PositiveInt = 256 * MIB
     """Memory budget for chunks, cached or being read."""
-    read_ahead_bytes: int = Field(default=32 * MIB, ge=0)
-    """Maximum read-ahead for a sequential reader; 0 disables it."""
-    read_size_bytes: PositiveInt = 16 * MIB
+    read_ahead_bytes: int = Field(default=96 * MIB, ge=0)
+    """Maximum read-ahead for a sequential reader, which is sized from the store's observed speed; 0 disables it."""
+    read_size_bytes: PositiveInt = 12 * MIB
     """Target size of a read request to the store, rounded up to whole chunks."""
     read_timeout_s: PositiveFloat = 60.0
     """Timeout of a chunk request, including retries."""

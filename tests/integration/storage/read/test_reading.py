@@ -191,8 +191,8 @@ async def test_a_reader_that_stops_early_has_read_little(
     async with aclosing(storage.fetch_log_segment(metadata, 0)) as pieces:
         await anext(pieces)
     await storage.chunks.close()
-    assert objects.count("read") == 1
-    assert storage.chunks.cache.used_bytes < 2 * CHUNK_BYTES
+    assert objects.count("read") <= 2
+    assert storage.chunks.cache.used_bytes < len(segment.log) / 10
 
 
 async def test_a_request_that_names_its_size_is_read_ahead_at_once(

@@ -232,7 +232,7 @@ async def test_the_capabilities_are_those_of_the_settings(channel: Channel) -> N
     stub = RemoteStorageServiceStub(channel)
     found = await call_unary(stub.GetCapabilities, pb.GetCapabilitiesRequest())
     assert (found.backend, found.compression, found.encryption) == ("filesystem", "none", "none")
-    assert found.chunk_size_bytes == 4 << 20
+    assert found.chunk_size_bytes == 768 << 10
     assert found.max_message_data_bytes == 1 << 20
     assert SEGMENT.metadata.segment_size_bytes < found.max_segment_bytes
     assert found.version

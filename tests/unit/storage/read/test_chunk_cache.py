@@ -104,8 +104,7 @@ async def test_chunks_read_ahead_fill_half_of_the_cache_and_never_wait() -> None
     used = ahead[0]
     assert used is not None
     cache.complete(used, bytes(10))
-    cache.pin(used)
-    assert cache.unread_bytes == 10
+    assert cache.prefetching_bytes == 10
     assert cache.add_ahead(key(2), 10) is not None
 
 

@@ -1,45 +1,54 @@
-"""Read-ahead: only for sequential readers, growing, bounded."""
+"""Read-ahead windows follow the reader, the store's speed and the memory budget."""
 
-from aquifer_core.ids import KafkaUuid
+import builders
+import pytest
+from aquifer_storage.domain.options import MIB, StorageOptions
 from aquifer_storage.domain.read.read_ahead import ReadAhead
+from aquifer_storage.domain.store_speed import StoreSpeed
 
-SEGMENT = KafkaUuid(b"s" * 16)
-OTHER = KafkaUuid(b"o" * 16)
-
-
-def test_a_sequential_reader_is_read_ahead_further_and_further() -> None:
-    ahead = ReadAhead(40)
-    assert [ahead.window_bytes(SEGMENT, number, 4) for number in range(7)] == [
-        0, 4, 16, 40, 40, 40, 40
-    ]  # fmt: skip
+PARTITION = builders.topic_id_partition()
 
 
-def test_a_chunk_asked_for_again_changes_nothing() -> None:
-    ahead = ReadAhead(40)
-    windows = [ahead.window_bytes(SEGMENT, number, 4) for number in (0, 0, 0, 1, 1, 2)]
-    assert windows == [0, 0, 0, 4, 4, 16]
+def plans(chunks, *, latency_s=0.04, bytes_per_s=85e6, step_s=0.005, **options):
+    speed = StoreSpeed()
+    speed.latency_s.add(latency_s)
+    speed.downloaded(MIB, MIB / bytes_per_s)
+    ahead = ReadAhead(StorageOptions(**options), speed)
+    return [
+        ahead.plan(PARTITION, range(n, n + 1), chunk_bytes=MIB, wanted_bytes=0, now_s=step * step_s)
+        for step, n in enumerate(chunks)
+    ]
 
 
-def test_random_reads_are_not_read_ahead() -> None:
-    ahead = ReadAhead(40)
-    numbers = [(SEGMENT, 9), (SEGMENT, 3), (OTHER, 4), (SEGMENT, 7), (SEGMENT, 1)]
-    assert [ahead.window_bytes(segment, number, 4) for segment, number in numbers] == [0] * 5
+@pytest.mark.parametrize(
+    ("latency_s", "bytes_per_s", "window_mib"),
+    [(0.002, 1e9, 24), (0.1, 1e9, 60), (0.002, 150e6, 48), (0.04, 85e6, 96), (1, 1e6, 96)],
+)
+def test_the_window_grows_to_what_the_store_needs(latency_s, bytes_per_s, window_mib):
+    found = plans(range(100), latency_s=latency_s, bytes_per_s=bytes_per_s)
+    assert not any(plan.trigger_bytes for plan in found[:8])
+    assert found[-1].limit_bytes == window_mib * MIB
 
 
-def test_readers_of_one_segment_do_not_disturb_each_other() -> None:
-    ahead = ReadAhead(40)
-    assert [ahead.window_bytes(SEGMENT, number, 4) for number in (0, 50, 1, 51, 2, 52)] == [
-        0, 0, 4, 4, 16, 16
-    ]  # fmt: skip
+def test_random_reads_are_seeks():
+    assert all(plan.is_seek and not plan.trigger_bytes for plan in plans([9, 3, 7, 1]))
 
 
-def test_a_reader_that_comes_from_the_segment_before_keeps_its_pace() -> None:
-    ahead = ReadAhead(40)
-    ahead.expect(SEGMENT, 0, 8)
-    assert ahead.pace_bytes(SEGMENT, 0) == 8
-    assert ahead.window_bytes(SEGMENT, 0, 4) == 32
+def test_a_reopened_stream_keeps_its_window():
+    found = plans([*range(50), *range(46, 51)])
+    assert sum(plan.is_seek for plan in found) == 1
+    assert found[-1] == found[49]
 
 
-def test_read_ahead_can_be_turned_off() -> None:
-    ahead = ReadAhead(0)
-    assert [ahead.window_bytes(SEGMENT, number, 4) for number in range(3)] == [0, 0, 0]
+@pytest.mark.parametrize("readers", [2, 16, 64])
+def test_readers_share_half_the_cache(readers):
+    found = plans([1000 * reader + n for n in range(50) for reader in range(readers)])
+    assert 100 * MIB < sum(plan.limit_bytes for plan in found[-readers:]) <= 128 * MIB
+
+
+def test_a_slow_reader_gets_a_small_window():
+    assert 0 < plans(range(100), step_s=1)[-1].limit_bytes < 8 * MIB
+
+
+def test_read_ahead_can_be_disabled():
+    assert not any(plan.limit_bytes for plan in plans(range(50), read_ahead_bytes=0))

@@ -63,6 +63,7 @@ class PluggedRemoteStorageManager(RemoteStorageManager):
             key_prefix=key_prefix,
             writer_version=__version__,
             key_ring=ring,
+            speed=objects.speed if isinstance(objects, S3ObjectStore) else None,
             claim_uploads=isinstance(objects, S3ObjectStore),
         )
         await objects.check()
@@ -137,7 +138,7 @@ class S3RemoteStorageManager(PluggedRemoteStorageManager):
     """Segments in an S3 bucket.
 
     Properties: `s3.endpoint` (host:port or a URL), `s3.bucket`, `s3.access.key` and `s3.secret.key` or `s3.credentials.file`
-    (as AWS tools share it, read again when it changes), `s3.region` (us-east-1), `s3.secure` (false), `s3.create.bucket` (false), `s3.connections` (16), `s3.ca.file`, `s3.retry.timeout.ms` (20000),
+    (as AWS tools share it, read again when it changes), `s3.region` (us-east-1), `s3.secure` (false), `s3.create.bucket` (false), `s3.connections` (32), `s3.ca.file`, `s3.retry.timeout.ms` (20000),
     `s3.credentials.provider` (static), `s3.credentials.endpoint`, `s3.sse` (none), `s3.sse.kms.key.id`, and
     those of every one.
     """
@@ -161,7 +162,7 @@ class S3RemoteStorageManager(PluggedRemoteStorageManager):
                 key_prefix=properties.text("key.prefix", ""),
                 secure=properties.boolean("s3.secure", False),
                 create_bucket=properties.boolean("s3.create.bucket", False),
-                connections=properties.positive("s3.connections", 16),
+                connections=properties.positive("s3.connections", 32),
                 ca_file=properties.text("s3.ca.file", "") or None,
                 retry_timeout_s=properties.positive("s3.retry.timeout.ms", 20_000) / 1000,
             )
@@ -188,7 +189,9 @@ def _options(properties: Properties) -> StorageOptions:
         single_put_max_bytes=properties.positive(
             "single.put.max.bytes", default.single_put_max_bytes
         ),
-        parallel_parts=properties.positive("parallel.parts", default.parallel_parts),
+        parallel_parts=properties.positive("parallel.parts", 1)
+        if properties.text("parallel.parts", "")
+        else None,
         upload_budget_bytes=properties.positive("upload.budget.bytes", default.upload_budget_bytes),
         chunk_cache_bytes=properties.positive("chunk.cache.bytes", default.chunk_cache_bytes),
         read_ahead_bytes=properties.positive("read.ahead.bytes", default.read_ahead_bytes),

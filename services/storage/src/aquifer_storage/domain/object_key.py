@@ -49,16 +49,17 @@ class ObjectKeys:
         Raises:
             InvalidRequestError: the topic name is not legal in Kafka.
         """
-        partition = metadata.topic_id_partition
+        start = self.start_of(metadata.topic_id_partition, metadata.start_offset)
+        return keys_of_base(f"{self.prefix}{start}{metadata.segment_id.id}")
+
+    @staticmethod
+    def start_of(partition: TopicIdPartition, start_offset: int) -> str:
+        """Return how the keys of segments with this start offset begin, below the store's prefix."""
         if not _TOPIC.fullmatch(partition.topic):
             raise InvalidRequestError(
                 f"{partition.topic!r} is not a legal topic name", reason=ErrorReason.INVALID_TOPIC
             )
-        base = (
-            f"{self.prefix}{partition.topic}-{partition.topic_id}/{partition.partition}/"
-            f"{metadata.start_offset:020d}-{metadata.segment_id.id}"
-        )
-        return keys_of_base(base)
+        return f"{partition.topic}-{partition.topic_id}/{partition.partition}/{start_offset:020d}-"
 
     def segment_id_of(self, keys: SegmentKeys) -> RemoteLogSegmentId:
         """Return the segment that `of` made these keys for."""

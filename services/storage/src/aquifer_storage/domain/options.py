@@ -10,6 +10,8 @@ from aquifer_core.errors import InvalidConfigurationError
 from aquifer_storage.domain.transform.zstd_codec import CODECS, DEFAULT_LEVEL, MAX_LEVEL, NO_CODEC
 
 MIB: Final = 1 << 20
+CHUNK_BYTES: Final = 768 << 10
+"""Small, as a seek waits for whole chunks; with its last batch, a chunk usually fits one 1 MiB message."""
 MAX_SEGMENT_BYTES: Final = (1 << 31) - 1
 """Positions inside a segment are 32-bit numbers in Kafka's indexes."""
 _MAX_CHUNK_BYTES: Final = 1 << 30
@@ -59,7 +61,7 @@ class StorageOptions:
         cpu_threads: threads that digest, compress and seal; none: one per processor.
         part_size_bytes: size of the parts of a multipart upload.
         single_put_max_bytes: logs up to this go up with one request.
-        parallel_parts: parts of one copy in upload at once.
+        parallel_parts: parts of one copy in upload at once; None: sized from the observed speed.
         upload_budget_bytes: memory of all copies together: parts in upload, chunks at work, and indexes.
         chunk_cache_bytes: memory of all chunks, cached or being read.
         read_ahead_bytes: how far a sequential reader is read ahead; 0 turns that off.
@@ -73,19 +75,19 @@ class StorageOptions:
         read_timeout_s: how long one request for chunks may take, retries included.
     """
 
-    chunk_size_bytes: int = 4 * MIB
+    chunk_size_bytes: int = CHUNK_BYTES
     codec: str = NO_CODEC
     zstd_level: int = DEFAULT_LEVEL
     topics: Mapping[str, TopicOptions] = field(default_factory=dict)
     cpu_threads: int | None = None
     part_size_bytes: int = 32 * MIB
     single_put_max_bytes: int = 64 * MIB
-    parallel_parts: int = 2
+    parallel_parts: int | None = None
     upload_budget_bytes: int = 160 * MIB
     chunk_cache_bytes: int = 256 * MIB
-    read_ahead_bytes: int = 32 * MIB
-    read_size_bytes: int = 16 * MIB
-    table_cache_chunks: int = 100_000
+    read_ahead_bytes: int = 96 * MIB
+    read_size_bytes: int = 12 * MIB
+    table_cache_chunks: int = 200_000
     manifest_bundle_max_bytes: int = 64 << 10
     manifest_cache_bytes: int = 64 * MIB
     data_key_cache_entries: int = 10_000
@@ -96,7 +98,7 @@ class StorageOptions:
     def __post_init__(self) -> None:
         for topic in (TopicOptions(), *self.topics.values()):
             self._merged(topic)
-        if self.parallel_parts < 1:
+        if self.parallel_parts is not None and self.parallel_parts < 1:
             raise _refused("number of parallel parts", self.parallel_parts, "at least 1")
         if not 0 < self.part_size_bytes <= self.upload_budget_bytes:
             raise _refused(

@@ -1,5 +1,6 @@
 """The RemoteStorageManager over an object store."""
 
+import math
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import aclosing
 from functools import partial
@@ -30,10 +31,12 @@ from aquifer_storage.domain.ports import HeldChunks, KeyRing, ObjectStore
 from aquifer_storage.domain.read.chunk_reader import ChunkReader
 from aquifer_storage.domain.read.chunk_tables import ChunkTables
 from aquifer_storage.domain.read.index_parts import IndexParts
+from aquifer_storage.domain.read.next_segments import NextSegments
 from aquifer_storage.domain.read.opened_segments import OpenedSegments
 from aquifer_storage.domain.read.segment_reader import SegmentReader
 from aquifer_storage.domain.read.stored_chunks import StoredChunks
 from aquifer_storage.domain.read.warming import SegmentWarmer, WarmProgress
+from aquifer_storage.domain.store_speed import StoreSpeed
 from aquifer_storage.domain.transform.data_keys import SegmentTransforms
 from aquifer_storage.domain.write.segment_writer import SegmentWriter
 from aquifer_storage.domain.write.upload_claims import UploadClaims
@@ -57,10 +60,14 @@ class RemoteStorage(RemoteStorageManager):
         limits: WorkLimits | None = None,
         claim_uploads: bool = False,
         identity: StoreIdentity | None = None,
+        speed: StoreSpeed | None = None,
     ) -> None:
+        speed = speed or StoreSpeed()
+        limits = limits or WorkLimits()
+        fetches = limits.of(Work.FETCH)
         keys = ObjectKeys(key_prefix)
         copying, fetching, verifying = (
-            LimitedObjectStore(objects, limits or WorkLimits(), work)
+            LimitedObjectStore(objects, limits, work)
             for work in (Work.COPY, Work.FETCH, Work.VERIFY)
         )
         self._objects = objects
@@ -74,9 +81,15 @@ class RemoteStorage(RemoteStorageManager):
         self._threads = CpuThreads(options.cpu_threads)
         self._transforms = SegmentTransforms(key_ring, options)
         opened = OpenedSegments(self._manifests, self._transforms)
-        parts = IndexParts(fetching, keys)
+        parts = IndexParts(fetching, keys, encrypts=key_ring is not None)
         self._tables = ChunkTables(parts, opened, options.table_cache_chunks)
-        self.chunks = ChunkReader(StoredChunks(fetching, keys, self._threads, held_chunks), options)
+        self.chunks = ChunkReader(
+            StoredChunks(fetching, keys, self._threads, held_chunks),
+            NextSegments(self._manifests, self._tables),
+            options,
+            speed=speed,
+            max_requests=lambda: min(speed.connections, fetches.limit.concurrency or math.inf),
+        )
         self._warmer = SegmentWarmer(self._tables, self.chunks)
         self.writer = SegmentWriter(
             copying,
@@ -86,6 +99,7 @@ class RemoteStorage(RemoteStorageManager):
             options,
             threads=self._threads,
             writer_version=writer_version,
+            speed=speed,
             claims=UploadClaims(copying, key_prefix) if claim_uploads else None,
         )
         self._reader = SegmentReader(
@@ -268,7 +282,6 @@ class RemoteStorage(RemoteStorageManager):
     async def close(self) -> None:
         """Wait for cleanups, stop reads and close the store; idempotent."""
         await self.writer.close()
-        await self._reader.close()
         await self.chunks.close()
         if self._held_chunks is not None:
             await self._held_chunks.close()

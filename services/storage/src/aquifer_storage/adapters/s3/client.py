@@ -21,6 +21,7 @@ from aquifer_storage.adapters.s3.aws_credentials import RefreshingCredentials, a
 from aquifer_storage.adapters.s3.connections import connection_pools
 from aquifer_storage.adapters.s3.errors import RETRY_AFTER_MS
 from aquifer_storage.adapters.s3.file_credentials import FileCredentials
+from aquifer_storage.adapters.s3.hedging import ResponseTimer
 from aquifer_storage.adapters.s3.trusted_cas import RELOAD_INTERVAL_S, TrustedCas
 from aquifer_storage.adapters.s3.writes import SSE_HEADER, STAMP, CheckedWrites
 
@@ -36,6 +37,7 @@ class S3Options:
         endpoint: host:port; with https:// in front, or `secure`, over TLS.
         region: of the bucket; signatures need it.
         connections: connections and threads; more requests at once wait.
+        hedge_ratio: maximum fraction of GETs that are hedged.
         connect_timeout_s: longest time to connect.
         read_timeout_s: inactivity timeout of a request; an upload must send 256 KiB within it.
         retry_timeout_s: how long a request is tried again, counted from its first attempt.
@@ -59,7 +61,8 @@ class S3Options:
     secret_key: str
     region: str = "us-east-1"
     secure: bool = False
-    connections: int = 16
+    connections: int = 32
+    hedge_ratio: float = 0.04
     connect_timeout_s: float = 5.0
     read_timeout_s: float = 30.0
     retry_timeout_s: float = 20.0
@@ -171,10 +174,11 @@ class S3Client(CheckedWrites):
         keys = [join_key(str(upload.object_name)) for upload in found.uploads]
         return UploadsPage(keys=keys, is_truncated=found.is_truncated)
 
-    def get(self, key: str, position: int, length_bytes: int | None) -> bytes:
+    def get(self, key: str, position: int, length_bytes: int | None, timer: ResponseTimer) -> bytes:
         """Read a range; nothing when it begins past the end."""
         try:
-            response = self.open(key, position, length_bytes)
+            with timer:
+                response = self.open(key, position, length_bytes)
         except S3Error as error:
             if error.code == "InvalidRange":
                 return b""

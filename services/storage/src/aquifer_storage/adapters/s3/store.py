@@ -1,9 +1,11 @@
 """Objects in a bucket of an S3 store."""
 
 import asyncio
+import time
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
-from contextlib import AsyncExitStack, aclosing
-from typing import Final, TypeVar
+from contextlib import ExitStack, aclosing
+from functools import partial
+from typing import Final, NamedTuple, TypeVar
 
 import structlog
 from aquifer_core.clock import SystemClock
@@ -11,9 +13,10 @@ from aquifer_core.errors import RemoteResourceNotFoundError, RemoteStorageUnavai
 from aquifer_core.formats.checksum import Buffer
 from aquifer_core.ports import Clock
 from minio.datatypes import Object
+from urllib3 import BaseHTTPResponse
 
 from aquifer_storage.adapters.long_keys import join_key
-from aquifer_storage.adapters.request_record import RequestTotals
+from aquifer_storage.adapters.request_record import RequestRecord, RequestTotals
 from aquifer_storage.adapters.s3.client import (
     PAGE_OBJECTS,
     S3Client,
@@ -30,14 +33,22 @@ from aquifer_storage.adapters.s3.errors import (
     UnsupportedByStoreError,
     translated,
 )
+from aquifer_storage.adapters.s3.hedging import Hedger, ResponseTimer
 from aquifer_storage.adapters.s3.retries import RequestLimits, Retries
 from aquifer_storage.adapters.s3.uploads import S3Upload, upload_keys
 from aquifer_storage.adapters.worker_threads import WorkerThreads
 from aquifer_storage.domain.ports import ObjectInfo, ObjectUpload, Written
+from aquifer_storage.domain.store_speed import StoreSpeed
 
 logger = structlog.get_logger(__name__)
 
 _T = TypeVar("_T")
+
+
+class _OpenResponse(NamedTuple):
+    body: BaseHTTPResponse
+    record: RequestRecord
+    resources: ExitStack
 
 
 class S3ObjectStore:
@@ -65,6 +76,8 @@ class S3ObjectStore:
         self._read_connections = asyncio.Semaphore(max(1, options.connections * 3 // 4))
         self._threads = WorkerThreads(options.connections, "s3")
         self._knows_conditions = True
+        self.speed = StoreSpeed(options.connections)
+        self._hedger = Hedger(self.speed.latency_s, options.hedge_ratio)
         self.totals = RequestTotals(self.backend)
 
     async def put(self, key: str, data: Buffer) -> Written:
@@ -139,8 +152,10 @@ class S3ObjectStore:
         """Read a range of an object."""
         if length_bytes == 0:
             return b""
-        return await self.request(
-            "get_object", key, lambda client: client.get(key, position, length_bytes)
+        return await self._hedger.run(
+            lambda timer: self.request(
+                "get_object", key, lambda client: client.get(key, position, length_bytes, timer)
+            )
         )
 
     async def read(
@@ -238,6 +253,7 @@ class S3ObjectStore:
     async def close(self) -> None:
         """Release threads and connections."""
         await self._limits.close()
+        await self._hedger.close()
         self._threads.close()
         self._client.close()
 
@@ -255,7 +271,10 @@ class S3ObjectStore:
             try:
                 async with self._limits.of(operation).slot(), self._connections:
                     with self.totals.record(operation, key, attempt=retries.attempt) as record:
+                        started_s = time.monotonic()
                         answer = await self._run(operation, key, call)
+                        if operation == "upload_part":
+                            self.speed.uploaded(sent_bytes, time.monotonic() - started_s)
                         record.sent(sent_bytes)
                         record.received(len(answer) if isinstance(answer, bytes) else 0)
                 return answer
@@ -277,29 +296,52 @@ class S3ObjectStore:
     async def _read_once(
         self, key: str, position: int, lengths_bytes: Sequence[int], attempt: int
     ) -> AsyncGenerator[bytes, None]:
-        """Read ranges with one request. The permit is released when the response starts, since the reader sets the pace from then on."""
-        limit = self._limits.of("get_object")
-        async with self._read_connections, AsyncExitStack() as stack:
-            async with limit.slot():
-                await stack.enter_async_context(self._connections)
-                record = stack.enter_context(self.totals.record("get_object", key, attempt=attempt))
-                total_bytes = sum(lengths_bytes)
-                response = await self._run(
-                    "get_object", key, lambda client: client.open(key, position, total_bytes)
+        """Read ranges with one request."""
+        total_bytes = sum(lengths_bytes)
+        async with self._read_connections:
+            body, record, resources = await self._hedger.run(
+                partial(self._open, key, position, total_bytes, attempt),
+                discard=lambda response: response.resources.close(),
+            )
+            started_s, left_bytes = time.monotonic(), total_bytes
+            with resources:
+                try:
+                    for length_bytes in lengths_bytes:
+                        data = await self._run(
+                            "get_object",
+                            key,
+                            lambda _: read_piece(body, length_bytes),  # noqa: B023
+                        )
+                        record.received(len(data))
+                        left_bytes -= len(data)
+                        if not left_bytes:  # the caller need not resume us after the last range
+                            self.speed.downloaded(total_bytes, time.monotonic() - started_s)
+                            resources.close()
+                        yield data
+                except RemoteStorageUnavailableError as error:
+                    self._limits.of("get_object").lower(error)
+                    raise
+
+    async def _open(
+        self, key: str, position: int, size_bytes: int, attempt: int, timer: ResponseTimer
+    ) -> _OpenResponse:
+        """Send a GET. The permit is released when the response starts, since the reader sets the pace from then on."""
+
+        def send(client: S3Client) -> BaseHTTPResponse:
+            with timer:
+                body = client.open(key, position, size_bytes)
+            resources.callback(release, body)  # here, as a cancelled caller gets no result
+            return body
+
+        with ExitStack() as resources:
+            async with self._limits.of("get_object").slot():
+                await self._connections.acquire()
+                resources.callback(self._connections.release)
+                record = resources.enter_context(
+                    self.totals.record("get_object", key, attempt=attempt)
                 )
-                stack.callback(release, response)
-            try:
-                for length_bytes in lengths_bytes:
-                    data = await self._run(
-                        "get_object",
-                        key,
-                        lambda _: read_piece(response, length_bytes),  # noqa: B023
-                    )
-                    record.received(len(data))
-                    yield data
-            except RemoteStorageUnavailableError as error:
-                limit.lower(error)
-                raise
+                body = await self._run("get_object", key, send)
+            return _OpenResponse(body, record, resources.pop_all())
 
     async def _run(self, operation: str, key: str, call: Callable[[S3Client], _T]) -> _T:
         try:

@@ -40,6 +40,21 @@ class LoadingCache(Generic[_Key, _Value]):
         """
         if key in self._values:
             return self._values[key]
+        return await asyncio.shield(self._loading(key, load))
+
+    def __contains__(self, key: _Key) -> bool:
+        return key in self._values or key in self._loads
+
+    def peek(self, key: _Key) -> _Value | None:
+        """Return a value only if it is loaded."""
+        return self._values.get(key)
+
+    def prefetch(self, key: _Key, load: Callable[[], Awaitable[_Value]]) -> None:
+        """Start loading a missing value. A failure reaches only callers that wait in `get`."""
+        if key not in self._values:
+            self._loading(key, load)
+
+    def _loading(self, key: _Key, load: Callable[[], Awaitable[_Value]]) -> asyncio.Future[_Value]:
         future = self._loads.get(key)
         if future is None:
             future = asyncio.get_running_loop().create_future()
@@ -48,7 +63,7 @@ class LoadingCache(Generic[_Key, _Value]):
             self._tasks.start(
                 self._load(key, future, load), lambda: self._fail(key, future, closing)
             )
-        return await asyncio.shield(future)
+        return future
 
     def put(self, key: _Key, value: _Value) -> None:
         """Cache a value without loading it."""

@@ -10,6 +10,9 @@ class TaskOwner:
     def __init__(self) -> None:
         self._tasks: set[asyncio.Task[None]] = set()
 
+    def __len__(self) -> int:
+        return len(self._tasks)
+
     def start(
         self, work: Coroutine[None, None, None], if_cancelled: Callable[[], None] | None = None
     ) -> asyncio.Task[None]:

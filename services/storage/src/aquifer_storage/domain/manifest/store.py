@@ -1,8 +1,9 @@
 """Reads and writes manifests."""
 
 from collections.abc import AsyncGenerator, AsyncIterator
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from dataclasses import dataclass
+from functools import partial
 from typing import Final
 
 from aquifer_core.errors import (
@@ -200,6 +201,16 @@ class ManifestStore:
             raise CorruptSegmentError(
                 f"{len(damaged)} manifests are damaged, the first: {damaged[0].message}"
             )
+
+    async def following(self, metadata: RemoteLogSegmentMetadata) -> Manifest | None:
+        """Return and cache the manifest of a segment that starts right after this one, if there is any."""
+        start = self._keys.start_of(metadata.topic_id_partition, metadata.end_offset + 1)
+        for key in [key async for key in self._keys_of_manifests(start)]:
+            with suppress(RemoteResourceNotFoundError):  # the marker of a failed copy
+                stored = await self._cache.get(key, partial(self.read, keys_of_manifest(key)))
+                if self._keys.of(stored.manifest.metadata) == stored.keys:
+                    return stored.manifest
+        return None
 
     async def _keys_of_manifests(self, prefix: str) -> AsyncIterator[str]:
         async for listed in self._objects.list_objects(self._keys.prefix + prefix):

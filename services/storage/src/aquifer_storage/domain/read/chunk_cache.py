@@ -2,6 +2,7 @@
 
 import asyncio
 from collections import OrderedDict, deque
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from typing import NamedTuple
 
@@ -32,7 +33,7 @@ class ChunkEntry:
         loaded: the chunk, or the error of its load.
         pins: readers that use it or wait for it; a pinned chunk stays.
         has_room: whether its bytes are counted.
-        is_unread: prefetched and not yet used.
+        is_prefetching: being loaded ahead of its readers.
     """
 
     key: ChunkKey
@@ -40,45 +41,53 @@ class ChunkEntry:
     loaded: asyncio.Future[LoadedChunk]
     pins: int = 0
     has_room: bool = False
-    is_unread: bool = False
+    is_prefetching: bool = False
 
 
 class ChunkCache:
     """Caches chunks within a byte capacity that includes chunks being loaded.
 
     Unpinned chunks are evicted in LRU order. Requested chunks wait for space in FIFO order. Prefetched chunks
-    get space immediately or not at all, and unused ones fill at most half the capacity. A chunk above the
+    get space immediately or not at all, and those still loading fill at most half the capacity. A chunk above the
     capacity is admitted alone. Failed loads are not cached.
     """
 
     def __init__(self, capacity_bytes: int) -> None:
         self.capacity_bytes = capacity_bytes
         self.used_bytes = 0
-        self.unread_bytes = 0
+        self.prefetching_bytes = 0
         self._entries: OrderedDict[ChunkKey, ChunkEntry] = OrderedDict()
+        self._numbers: dict[KafkaUuid, set[int]] = {}
         self._waiting: deque[tuple[ChunkEntry, asyncio.Future[None]]] = deque()
 
     def find(self, key: ChunkKey) -> ChunkEntry | None:
         """Return a cached or loading chunk."""
         return self._entries.get(key)
 
+    def missing(self, segment_id: KafkaUuid, numbers: Iterable[int]) -> Iterator[int]:
+        """Yield the chunks that are neither cached nor loading; the caller may add some meanwhile."""
+        for number in sorted(set(numbers).difference(self._numbers.get(segment_id, ()))):
+            if ChunkKey(segment_id, number) not in self._entries:
+                yield number
+
     def add(self, key: ChunkKey, size_bytes: int) -> ChunkEntry:
         """Announce a chunk that is to be loaded; `give_room` must come before its bytes do."""
         loaded: asyncio.Future[LoadedChunk] = asyncio.get_running_loop().create_future()
         entry = ChunkEntry(key=key, size_bytes=size_bytes, loaded=loaded)
         self._entries[key] = entry
+        self._numbers.setdefault(key.segment_id, set()).add(key.number)
         return entry
 
     def add_ahead(self, key: ChunkKey, size_bytes: int) -> ChunkEntry | None:
         """Add an entry for prefetching; None if there is no space."""
-        if self._waiting or self.unread_bytes + size_bytes > self.capacity_bytes // 2:
+        if self._waiting or self.prefetching_bytes + size_bytes > self.capacity_bytes // 2:
             return None
         if not self._make_room(size_bytes):
             return None
         entry = self.add(key, size_bytes)
         self._occupy(entry)
-        entry.is_unread = True
-        self.unread_bytes += size_bytes
+        entry.is_prefetching = True
+        self.prefetching_bytes += size_bytes
         return entry
 
     async def give_room(self, entry: ChunkEntry) -> None:
@@ -96,6 +105,7 @@ class ChunkCache:
 
     def complete(self, entry: ChunkEntry, data: bytes) -> None:
         """Give a chunk its bytes."""
+        self.end_prefetch(entry)
         entry.loaded.set_result(LoadedChunk(data, ChunkBatches(data)))
         self._release_if_done(entry)
         self._serve()
@@ -103,6 +113,7 @@ class ChunkCache:
     def fail(self, entry: ChunkEntry, error: Exception) -> None:
         """Fail a chunk's waiters and remove it."""
         self._drop(entry)
+        self.end_prefetch(entry)
         entry.loaded.set_exception(error)
         entry.loaded.exception()  # mark as retrieved, in case there are no waiters
         self._release_if_done(entry)
@@ -111,9 +122,6 @@ class ChunkCache:
     def pin(self, entry: ChunkEntry) -> None:
         """Keep a chunk until `unpin`, and count it as used."""
         entry.pins += 1
-        if entry.is_unread:
-            entry.is_unread = False
-            self.unread_bytes -= entry.size_bytes
         if self._entries.get(entry.key) is entry:
             self._entries.move_to_end(entry.key)
 
@@ -150,6 +158,12 @@ class ChunkCache:
             self._release_if_done(victim)
         return True
 
+    def end_prefetch(self, entry: ChunkEntry) -> None:
+        """Stop counting a chunk as being loaded ahead."""
+        if entry.is_prefetching:
+            entry.is_prefetching = False
+            self.prefetching_bytes -= entry.size_bytes
+
     def _occupy(self, entry: ChunkEntry) -> None:
         entry.has_room = True
         self.used_bytes += entry.size_bytes
@@ -157,6 +171,10 @@ class ChunkCache:
     def _drop(self, entry: ChunkEntry) -> None:
         if self._entries.get(entry.key) is entry:
             del self._entries[entry.key]
+            numbers = self._numbers[entry.key.segment_id]
+            numbers.remove(entry.key.number)
+            if not numbers:
+                del self._numbers[entry.key.segment_id]
 
     def _release_if_done(self, entry: ChunkEntry) -> None:
         """Release the bytes of a chunk that is not cached, loading or pinned."""
@@ -165,9 +183,6 @@ class ChunkCache:
             return
         entry.has_room = False
         self.used_bytes -= entry.size_bytes
-        if entry.is_unread:
-            entry.is_unread = False
-            self.unread_bytes -= entry.size_bytes
 
     def _serve(self) -> None:
         while self._waiting and self._make_room(self._waiting[0][0].size_bytes):

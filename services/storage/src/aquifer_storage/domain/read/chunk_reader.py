@@ -1,8 +1,9 @@
 """Reads verified chunks from memory or the store, with read-ahead."""
 
 import asyncio
-from collections.abc import AsyncIterator, Coroutine, Sequence
+from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
 from contextlib import aclosing, asynccontextmanager
+from functools import partial
 
 import structlog
 from aquifer_core.errors import (
@@ -16,65 +17,90 @@ from aquifer_storage.domain.concurrency.task_owner import TaskOwner
 from aquifer_storage.domain.manifest.store import segment_not_found
 from aquifer_storage.domain.options import StorageOptions
 from aquifer_storage.domain.read.chunk_cache import ChunkCache, ChunkEntry, LoadedChunk
-from aquifer_storage.domain.read.read_ahead import ReadAhead
+from aquifer_storage.domain.read.next_segments import NextSegments
+from aquifer_storage.domain.read.read_ahead import ReadAhead, ReadPlan
 from aquifer_storage.domain.read.readable_segment import ReadableSegment
 from aquifer_storage.domain.read.stored_chunks import StoredChunks
+from aquifer_storage.domain.store_speed import StoreSpeed
 
 logger = structlog.get_logger(__name__)
 
 _RETRY_MS = 1_000
+_SEGMENTS_AHEAD = 4
 
 
 class ChunkReader:
     """Reads chunks of any segment; concurrent readers of one chunk share one read.
 
-    A read continues and fills the cache even if its caller is cancelled.
+    A read continues and fills the cache even if its caller is cancelled. Read-ahead starts only
+    while fewer than half of `max_requests()` are in flight, so a demanded chunk does not queue behind it.
     """
 
-    def __init__(self, stored: StoredChunks, options: StorageOptions) -> None:
+    def __init__(
+        self,
+        stored: StoredChunks,
+        following: NextSegments,
+        options: StorageOptions,
+        *,
+        speed: StoreSpeed,
+        max_requests: Callable[[], float],
+    ) -> None:
         self._stored = stored
+        self._following = following
         self._options = options
+        self._max_requests = max_requests
         self.cache = ChunkCache(options.chunk_cache_bytes)
-        self._read_ahead = ReadAhead(options.read_ahead_bytes)
+        self._read_ahead = ReadAhead(options, speed)
         self._reads = TaskOwner()
 
     @asynccontextmanager
     async def open(
-        self, segment: ReadableSegment, number: int, last_wanted: int
+        self,
+        segment: ReadableSegment,
+        number: int,
+        wanted_end: int,
+        *,
+        is_bounded: bool = False,
+        next_segment: RemoteLogSegmentMetadata | None = None,
     ) -> AsyncIterator[LoadedChunk]:
-        """Give a chunk for the time of the context.
+        """Pin a chunk for the duration of the context.
 
         Args:
             segment: the segment.
             number: the chunk.
-            last_wanted: the last chunk that the reader will ask for surely.
+            wanted_end: position in the log up to which the caller will read, exclusive.
+            is_bounded: the caller wants nothing after that position.
+            next_segment: the segment after this one, if known.
 
         Raises:
             CorruptSegmentError: the stored bytes are damaged.
             RemoteResourceNotFoundError: the `.log` object is not in the store.
         """
-        entry = self._demand(segment, number, last_wanted)
+        wanted_bytes = max(0, wanted_end - segment.end_position(number))
+        plan = self._read_ahead.plan(
+            segment.metadata.topic_id_partition,
+            segment.offsets(number),
+            chunk_bytes=segment.size_bytes(number),
+            wanted_bytes=wanted_bytes,
+            now_s=asyncio.get_running_loop().time(),
+        )
+        if not self._has_spare_requests():
+            plan = plan._replace(request_bytes=self._options.read_size_bytes)
+        if is_bounded:
+            plan = plan._replace(
+                trigger_bytes=min(plan.trigger_bytes, wanted_bytes), is_sequential=False
+            )
+        self._following.observe(segment, number, plan)
+        entry = self._demand(segment, number, plan, next_segment)
         try:
             yield await asyncio.shield(entry.loaded)
         finally:
             self.cache.unpin(entry)
 
-    def nears_end(self, segment: ReadableSegment, number: int) -> bool:
-        """Whether a reader of a chunk is at the last one, or read ahead as far as that."""
-        left = segment.table.data_size_bytes - segment.end_position(number)
-        return left <= self._read_ahead.pace_bytes(segment.metadata.segment_id.id, number + 1)
-
-    def begin(self, segment: ReadableSegment, before: ReadableSegment, number: int) -> None:
-        """Read a segment's first chunks ahead, for a reader that comes from a chunk of the segment before, at its pace."""
-        if not len(segment.table):
-            return
-        pace_bytes = self._read_ahead.pace_bytes(before.metadata.segment_id.id, number + 1)
-        pace_bytes = max(pace_bytes, segment.size_bytes(0))
-        self._read_ahead.expect(segment.metadata.segment_id.id, 0, pace_bytes)
-        self._begin_ahead(segment, self._reach(segment, -1, pace_bytes))
-
-    async def load(self, segment: ReadableSegment, numbers: Sequence[int]) -> int:
-        """Preload the first of the given chunks, with at most one request to the store.
+    async def load(
+        self, segment: ReadableSegment, numbers: Sequence[int], memory_bytes: int
+    ) -> int:
+        """Preload the first of some adjacent chunks with at most one request: into `memory_bytes` of memory, else to disk.
 
         Returns:
             How many of the first are there now; 0 when there is room for none, in memory and on disk.
@@ -83,7 +109,11 @@ class ChunkReader:
             CorruptSegmentError, RemoteResourceNotFoundError, RemoteStorageUnavailableError: as `open`.
         """
         entry = self.cache.find(segment.key(numbers[0]))
-        entries = self._announce(segment, numbers, 0) if entry is None else [entry]
+        size_bytes = min(memory_bytes, self._options.read_size_bytes)
+        end = min(
+            segment.table.start_position(numbers[0]) + size_bytes, segment.end_position(numbers[-1])
+        )
+        entries = self._reserve(segment, numbers[0], end) if entry is None else [entry]
         if not entries:
             return await self._stored.hold(segment, numbers, self._options.read_size_bytes)
         if entry is None:
@@ -97,73 +127,99 @@ class ChunkReader:
 
     async def close(self) -> None:
         """End the reads in progress."""
+        await self._following.close()
         await self._reads.close()
 
-    def _demand(self, segment: ReadableSegment, number: int, last_wanted: int) -> ChunkEntry:
-        """Return the pinned entry of a chunk, its read begun if need be, and read ahead."""
-        ahead = self._ahead(segment, number, last_wanted)
+    def _demand(
+        self,
+        segment: ReadableSegment,
+        number: int,
+        plan: ReadPlan,
+        hint: RemoteLogSegmentMetadata | None,
+    ) -> ChunkEntry:
+        """Return the pinned entry of a chunk, start its read if necessary, and read ahead."""
         entry = self.cache.find(segment.key(number))
         if entry is None:
             entry = self.cache.add(segment.key(number), segment.size_bytes(number))
-            self._begin(self._read_demanded(segment, entry, ahead), [entry])
-        else:
-            self._begin_ahead(segment, ahead)
+            self.cache.pin(entry)
+            self._begin(self._read_demanded(segment, entry, plan, hint), [entry])
+            return entry
         self.cache.pin(entry)
+        if plan.is_seek and entry.is_prefetching:
+            self._overtake(segment, number, plan)
+        self._prefetch(segment, segment.end_position(number), plan, hint)
         return entry
 
-    def _ahead(self, segment: ReadableSegment, number: int, last_wanted: int) -> range:
-        """Return the chunks after one that are worth reading now."""
-        window = self._read_ahead.window_bytes(
-            segment.metadata.segment_id.id, number, segment.size_bytes(number)
+    def _overtake(self, segment: ReadableSegment, number: int, plan: ReadPlan) -> None:
+        """Request the chunks of a seek separately if they are behind others in a read-ahead request."""
+        before = self.cache.find(segment.key(number - 1))
+        if before is None or not before.is_prefetching:
+            return
+        last = segment.end_position(number) - 1
+        numbers = segment.table.chunks_between(
+            last, last + min(plan.limit_bytes, self._options.read_size_bytes)
         )
-        sure = segment.end_position(last_wanted) - segment.end_position(number)
-        window = max(window, min(sure, self._options.read_ahead_bytes))
-        return self._reach(segment, number, window)
+        found = (self.cache.find(segment.key(each)) for each in numbers)
+        entries = [entry for entry in found if entry is not None and entry.is_prefetching]
+        for entry in entries:
+            self.cache.end_prefetch(entry)
+        self._begin(self._read(segment, entries), entries)
 
-    def _reach(self, segment: ReadableSegment, number: int, window_bytes: int) -> range:
-        """Return the chunks that begin in a window after a chunk."""
-        last = number
-        while last + 1 < len(segment.table) and window_bytes > 0:
-            last += 1
-            window_bytes -= segment.size_bytes(last)
-        return range(number + 1, last + 1)
+    def _has_spare_requests(self) -> bool:
+        return 2 * (len(self._reads) + 1) <= self._max_requests()
 
-    def _begin_ahead(self, segment: ReadableSegment, ahead: range) -> None:
-        """Read what is missing in a window, as long as it is half of it or reaches the segment's end."""
-        missing = [number for number in ahead if self.cache.find(segment.key(number)) is None]
-        while missing:
-            if 2 * len(missing) < len(ahead) and missing[-1] + 1 < len(segment.table):
+    def _prefetch(
+        self,
+        segment: ReadableSegment,
+        origin: int,
+        plan: ReadPlan,
+        hint: RemoteLogSegmentMetadata | None = None,
+        depth: int = 0,
+    ) -> None:
+        """Request what a plan lacks, for a reader at position `origin` (negative in an earlier segment)."""
+        table = segment.table
+        numbers = table.chunks_between(max(origin, 0), origin + plan.trigger_bytes - 1)
+        for number in self.cache.missing(segment.metadata.segment_id.id, numbers):
+            if not self._has_spare_requests():
                 return
-            entries = self._announce(segment, missing, 0)
+            entries = self._reserve(segment, number, _request_end(segment, number, origin, plan))
             if not entries:
                 return
             self._begin(self._read(segment, entries), entries)
-            missing = missing[len(entries) :]
+        origin -= table.data_size_bytes
+        may_cross = self._options.read_ahead_bytes and (plan.is_sequential or hint is not None)
+        if may_cross and origin + plan.limit_bytes > 0 and depth < _SEGMENTS_AHEAD:
+            cross = partial(self._prefetch, origin=origin, plan=plan, depth=depth + 1)
+            following = self._following.find(segment.metadata, hint, cross)
+            if following is not None:
+                cross(following)
 
-    def _announce(
-        self, segment: ReadableSegment, numbers: Sequence[int], spent_bytes: int
-    ) -> list[ChunkEntry]:
-        """Announce chunks for one read: adjacent, not there yet, and as many as there is room for."""
+    def _reserve(self, segment: ReadableSegment, first: int, end: int) -> list[ChunkEntry]:
+        """Add entries for adjacent missing chunks that start before a position, while the cache has space."""
         entries: list[ChunkEntry] = []
-        for place, number in enumerate(numbers):
-            key, size_bytes = segment.key(number), segment.size_bytes(number)
-            fits = spent_bytes < self._options.read_size_bytes
-            if number != numbers[0] + place or not fits or self.cache.find(key) is not None:
+        for number in range(first, len(segment.table)):
+            key = segment.key(number)
+            if segment.table.start_position(number) >= end or self.cache.find(key) is not None:
                 break
-            entry = self.cache.add_ahead(key, size_bytes)
+            entry = self.cache.add_ahead(key, segment.size_bytes(number))
             if entry is None:
                 break
             entries.append(entry)
-            spent_bytes += size_bytes
         return entries
 
     async def _read_demanded(
-        self, segment: ReadableSegment, entry: ChunkEntry, ahead: range
+        self,
+        segment: ReadableSegment,
+        entry: ChunkEntry,
+        plan: ReadPlan,
+        hint: RemoteLogSegmentMetadata | None,
     ) -> None:
         """Read a requested chunk and, in the same request, those that follow."""
         await self.cache.give_room(entry)
-        following = self._announce(segment, ahead, entry.size_bytes)
-        self._begin_ahead(segment, range(ahead.start + len(following), ahead.stop))
+        number = entry.key.number
+        origin = segment.end_position(number)
+        following = self._reserve(segment, number + 1, _request_end(segment, number, origin, plan))
+        self._prefetch(segment, origin, plan, hint)
         await self._read(segment, [entry, *following])
 
     async def _read(self, segment: ReadableSegment, entries: list[ChunkEntry]) -> None:
@@ -185,10 +241,13 @@ class ChunkReader:
         waiting = {entry.key.number: entry for entry in entries}
         async with aclosing(self._stored.read(segment, list(waiting))) as chunks:
             async for number, chunk in chunks:
+                entry = waiting.pop(number)
+                if entry.loaded.done():  # overtaken
+                    continue
                 if isinstance(chunk, CorruptSegmentError):
-                    self.cache.fail(waiting[number], chunk)
+                    self.cache.fail(entry, chunk)
                 else:
-                    self.cache.complete(waiting[number], chunk)
+                    self.cache.complete(entry, chunk)
         if any(not entry.loaded.done() for entry in entries):
             raise RemoteStorageUnavailableError(
                 f"the store's response for segment {segment.metadata.segment_id.id} was truncated",
@@ -202,6 +261,17 @@ class ChunkReader:
         for entry in entries:
             if not entry.loaded.done():
                 self.cache.fail(entry, error)
+
+
+def _request_end(segment: ReadableSegment, first: int, origin: int, plan: ReadPlan) -> int:
+    """Return where a request ends. A short rest of the segment is included, which saves a request."""
+    start, size_bytes = segment.table.start_position(first), segment.table.data_size_bytes
+    end = min(start + plan.request_bytes, origin + plan.limit_bytes)
+    if plan.is_seek and end > start:
+        last = segment.table.chunks_between(start, end - 1)[-1]
+        if segment.end_position(last) >= origin + plan.trigger_bytes:
+            return origin + plan.limit_bytes
+    return size_bytes if plan.is_sequential and 3 * (size_bytes - end) < end - start else end
 
 
 def _closing() -> RemoteStorageUnavailableError:

@@ -36,25 +36,47 @@ class ChunkTables:
             capacity_chunks, weigh=lambda segment: len(segment.table) + 1
         )
 
-    async def get(self, metadata: RemoteLogSegmentMetadata) -> ReadableSegment:
-        """Return a segment with its chunk table.
+    async def get(
+        self, metadata: RemoteLogSegmentMetadata, *, with_indexes: bool = False
+    ) -> ReadableSegment:
+        """Return a segment with its chunk table; `with_indexes` also prefetches the broker's indexes.
 
         Raises:
             RemoteResourceNotFoundError: the segment is not in the store.
             CorruptSegmentError: the table is damaged or not this segment's.
             PreconditionError: the key that wrapped the segment's data key is not there.
         """
+        if with_indexes:
+            self._parts.prefetch(metadata)
         return await self._cache.get(metadata.segment_id, lambda: self._load(metadata))
+
+    def prefetch(self, metadata: RemoteLogSegmentMetadata) -> None:
+        """Start loading the broker's indexes and the chunk table."""
+        self._parts.prefetch(metadata)
+        self._cache.prefetch(metadata.segment_id, lambda: self._load(metadata))
+
+    def peek(self, metadata: RemoteLogSegmentMetadata) -> ReadableSegment | None:
+        """Return a segment only if its table is in memory."""
+        return self._cache.peek(metadata.segment_id)
 
     def forget(self, metadata: RemoteLogSegmentMetadata) -> None:
         """Drop a table from memory."""
         self._cache.forget(metadata.segment_id)
+        self._parts.forget(metadata)
 
     async def close(self) -> None:
         """End the reads in progress."""
         await self._cache.close()
+        await self._parts.close()
 
     async def _load(self, metadata: RemoteLogSegmentMetadata) -> ReadableSegment:
+        try:
+            return await self._read(metadata)
+        except CorruptDataError:
+            self._parts.forget(metadata)  # a retry must reach the store
+            raise
+
+    async def _read(self, metadata: RemoteLogSegmentMetadata) -> ReadableSegment:
         told = decode_chunks(metadata)
         if told is not None:
             return _unencrypted(metadata, told)
@@ -72,6 +94,8 @@ class ChunkTables:
                     segment_id=str(metadata.segment_id),
                     error=error.message,
                 )
+        else:
+            self._parts.prefetch(metadata)
         opened = await self._opened.get(metadata)
         part = opened.manifest.parts[BundlePart.REMOTE_LOG_INDEX]
         stored = await self._parts.get(metadata, opened.manifest, part)

@@ -1,20 +1,52 @@
 """Reads parts of a segment's index bundle."""
 
+from functools import partial
+from typing import Final
+
 from aquifer_core.errors import RemoteResourceNotFoundError
 from aquifer_core.segment import RemoteLogSegmentMetadata
 
+from aquifer_storage.domain.concurrency.loading_cache import LoadingCache
+from aquifer_storage.domain.manifest.custom_metadata import decode_location
 from aquifer_storage.domain.manifest.model import Manifest, PartLocation
 from aquifer_storage.domain.manifest.store import segment_not_found
 from aquifer_storage.domain.object_key import ObjectKeys
 from aquifer_storage.domain.ports import ObjectStore
 
+_HEAD_BYTES: Final = 6 << 20
+"""Covers Kafka's densest offset and time indexes of a 1 GiB segment."""
+_CACHE_BYTES: Final = 32 << 20
+_LARGE_SEGMENT_BYTES: Final = 16 << 20
+
 
 class IndexParts:
     """Reads parts as they are stored: from the manifest when the bundle is there, else from the `.indexes` object."""
 
-    def __init__(self, objects: ObjectStore, keys: ObjectKeys) -> None:
+    def __init__(self, objects: ObjectStore, keys: ObjectKeys, *, encrypts: bool) -> None:
         self._objects = objects
         self._keys = keys
+        self._encrypts = encrypts
+        self._heads: LoadingCache[str, bytes] = LoadingCache(_CACHE_BYTES, weigh=len)
+
+    def prefetch(self, metadata: RemoteLogSegmentMetadata) -> None:
+        """Start reading the broker's indexes with one request, without waiting for the manifest.
+
+        Encrypted segments have no custom metadata to say whether `.indexes` exists, so it is tried
+        for large ones.
+        """
+        location = decode_location(metadata.custom_metadata)
+        is_large = metadata.segment_size_bytes >= _LARGE_SEGMENT_BYTES
+        if location is not None or (self._encrypts and is_large):
+            key = self._keys.of(metadata).indexes
+            self._heads.prefetch(key, partial(self._objects.get, key, 0, _HEAD_BYTES))
+
+    def forget(self, metadata: RemoteLogSegmentMetadata) -> None:
+        """Drop what `prefetch` has read."""
+        self._heads.forget(self._keys.of(metadata).indexes)
+
+    async def close(self) -> None:
+        """Cancel reads in progress."""
+        await self._heads.close()
 
     async def get(
         self, metadata: RemoteLogSegmentMetadata, manifest: Manifest, part: PartLocation
@@ -34,7 +66,11 @@ class IndexParts:
         """Return bytes of the `.indexes` object; see `get`."""
         if not size_bytes:
             return b""
+        key, end = self._keys.of(metadata).indexes, position + size_bytes
         try:
-            return await self._objects.get(self._keys.of(metadata).indexes, position, size_bytes)
+            if end <= _HEAD_BYTES and key in self._heads:
+                head = await self._heads.get(key, partial(self._objects.get, key, 0, _HEAD_BYTES))
+                return head[position:end]
+            return await self._objects.get(key, position, size_bytes)
         except RemoteResourceNotFoundError as error:
             raise segment_not_found(metadata) from error

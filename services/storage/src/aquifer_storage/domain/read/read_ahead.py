@@ -1,41 +1,130 @@
-"""Sizes the read-ahead window of sequential readers."""
+"""Detects sequential readers and sizes their requests to the store."""
 
-from typing import Final
+import math
+from collections import deque
+from dataclasses import dataclass, field
+from typing import Final, NamedTuple
 
-from aquifer_core.ids import KafkaUuid
+from aquifer_core.ids import TopicIdPartition
 from cachetools import LRUCache
 
-_MAX_READERS: Final = 10_000
+from aquifer_storage.domain.options import StorageOptions
+from aquifer_storage.domain.store_speed import StoreSpeed
+
+_MAX_POSITIONS: Final = 50_000
+_REWIND_CHUNKS: Final = 8
+"""A reopened stream starts behind the old one, by what was in flight when that was closed."""
 _GROWTH: Final = 4
+_MAX_AHEAD_S: Final = 8
+_FAR_LATENCY_S: Final = 0.015
+_SEEK_REQUESTS: Final = 3
+
+
+class ReadPlan(NamedTuple):
+    """What to load along with a chunk. Distances count from the chunk's end.
+
+    Attributes:
+        trigger_bytes: a missing chunk within this distance starts a request.
+        limit_bytes: no chunk beyond this distance is loaded.
+        request_bytes: target size of a request.
+        is_seek: the chunk continues no earlier read.
+        is_sequential: the reader is expected to continue, also into the next segment.
+    """
+
+    trigger_bytes: int
+    limit_bytes: int
+    request_bytes: int
+    is_seek: bool = False
+    is_sequential: bool = False
+
+
+@dataclass(slots=True)
+class _Rate:
+    """Bytes per second, averaged exponentially over one second."""
+
+    value: float = 0.0
+    at_s: float = -math.inf
+
+    def add(self, size_bytes: int, now_s: float) -> float:
+        """Count bytes, and return the rate without them."""
+        before = self.value * math.exp(self.at_s - now_s)
+        self.value, self.at_s = before + size_bytes, now_s
+        return before
+
+
+@dataclass(slots=True)
+class _Reader:
+    read_bytes: int = 0
+    rate: _Rate = field(default_factory=_Rate)
+    positions: deque[int] = field(default_factory=deque)
 
 
 class ReadAhead:
-    """Detects readers that request consecutive chunks.
+    """Identifies readers by the offset at which they continue, so they keep their window across segments.
 
-    The first step of a reader opens a window of one chunk, each further step makes it four times as large: the fewer steps, the fewer
-    small requests. A chunk asked again, as a reader of small pieces does, changes nothing.
+    A window grows with the bytes read, up to what hides the store's latency and per-connection
+    bandwidth. Readers share half the cache in proportion to their rates, so that prefetched chunks
+    are read before they are evicted.
     """
 
-    def __init__(self, max_window_bytes: int) -> None:
-        self._max_window_bytes = max_window_bytes
-        self._windows: LRUCache[tuple[KafkaUuid, int], int] = LRUCache(_MAX_READERS)
+    def __init__(self, options: StorageOptions, speed: StoreSpeed) -> None:
+        self._options = options
+        self._speed = speed
+        self._readers: LRUCache[tuple[TopicIdPartition, int], _Reader] = LRUCache(_MAX_POSITIONS)
+        self._total = _Rate()
 
-    def window_bytes(self, segment_id: KafkaUuid, number: int, chunk_bytes: int) -> int:
-        """Return how many bytes after a chunk are worth reading, now that the chunk is asked for."""
-        again = self._windows.get((segment_id, number + 1))
-        if again is not None:
-            return again
-        before = self._windows.pop((segment_id, number), None)
-        window = 0
-        if before is not None:
-            window = min(max(chunk_bytes, _GROWTH * before), self._max_window_bytes)
-        self._windows[segment_id, number + 1] = window
-        return window
+    def plan(
+        self,
+        partition: TopicIdPartition,
+        offsets: range,
+        *,
+        chunk_bytes: int,
+        wanted_bytes: int,
+        now_s: float,
+    ) -> ReadPlan:
+        """Record the read of a chunk by a caller that wants `wanted_bytes` after it."""
+        options = self._options
+        request_bytes = options.read_size_bytes
+        wanted_bytes = min(wanted_bytes, max(options.read_ahead_bytes, request_bytes))
+        reader = self._readers.get((partition, offsets.start))
+        if reader is None or reader.positions[-1] != offsets.start:
+            if (partition, offsets.stop) in self._readers:
+                return ReadPlan(wanted_bytes, wanted_bytes, request_bytes)
+            reader = _Reader()
+        read_bytes = reader.read_bytes
+        rate, total = reader.rate.add(chunk_bytes, now_s), self._total.add(chunk_bytes, now_s)
+        self._advance(reader, partition, offsets.stop, chunk_bytes)
+        if not read_bytes:
+            if self._speed.latency_s.quantile(0.5) < _FAR_LATENCY_S:
+                return ReadPlan(wanted_bytes, wanted_bytes, request_bytes, is_seek=True)
+            # Use several connections, and let the last run on to cover the next fetches.
+            tail_bytes = min(options.read_ahead_bytes, request_bytes // 4)
+            share = (chunk_bytes + wanted_bytes) // _SEEK_REQUESTS + 1
+            return ReadPlan(
+                wanted_bytes, wanted_bytes + tail_bytes, min(request_bytes, share), is_seek=True
+            )
+        window = min(
+            options.read_ahead_bytes,
+            self._speed.parallel_gets(request_bytes) * request_bytes,
+            int(options.chunk_cache_bytes / 2 * rate / max(total, 1)),
+            int(_MAX_AHEAD_S * rate),
+        )
+        # Flow control lets a stream run some MiB past its reader, which alone proves nothing.
+        if 3 * read_bytes < 2 * request_bytes or not window:
+            return ReadPlan(
+                wanted_bytes, max(wanted_bytes, min(window, 2 * read_bytes)), request_bytes
+            )
+        window = min(window, _GROWTH * read_bytes)
+        trigger_bytes = max(wanted_bytes, window - request_bytes, window // 4)
+        return ReadPlan(trigger_bytes, max(wanted_bytes, window), request_bytes, is_sequential=True)
 
-    def pace_bytes(self, segment_id: KafkaUuid, number: int) -> int:
-        """Return the window of a reader that will ask for a chunk next; 0 when none is known."""
-        return self._windows.get((segment_id, number), 0)
-
-    def expect(self, segment_id: KafkaUuid, number: int, window_bytes: int) -> None:
-        """Say that a reader will ask for a chunk next, coming from elsewhere, with its window."""
-        self._windows[segment_id, number] = min(window_bytes, self._max_window_bytes)
+    def _advance(
+        self, reader: _Reader, partition: TopicIdPartition, offset: int, size_bytes: int
+    ) -> None:
+        reader.read_bytes += size_bytes
+        reader.positions.append(offset)
+        self._readers[partition, offset] = reader
+        if len(reader.positions) > _REWIND_CHUNKS:
+            oldest = partition, reader.positions.popleft()
+            if self._readers.get(oldest) is reader:
+                del self._readers[oldest]

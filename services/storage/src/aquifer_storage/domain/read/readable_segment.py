@@ -31,6 +31,14 @@ class ReadableSegment:
         """Return the position after a chunk in the original log."""
         return self.table.start_position(number) + self.size_bytes(number)
 
+    def offsets(self, number: int) -> range:
+        """Return a chunk's offsets, widened over gaps so that consecutive chunks and segments adjoin."""
+        entries = self.table.entries
+        start = entries[number].first_offset if number else self.metadata.start_offset
+        if number + 1 == len(entries):
+            return range(start, self.metadata.end_offset + 1)
+        return range(start, entries[number + 1].first_offset)
+
     def is_transformed(self, number: int) -> bool:
         """Whether a chunk is stored otherwise than it was."""
         data_id = self.table.entries[number].data_id

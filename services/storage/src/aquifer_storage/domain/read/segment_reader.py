@@ -1,10 +1,10 @@
 """Reads segments: ranges of positions, whole record batches, indexes."""
 
 from collections.abc import AsyncGenerator
+from typing import Final
 
-import structlog
 from aquifer_core.errors import (
-    AquiferError,
+    CorruptSegmentError,
     ErrorReason,
     InvalidRequestError,
     OffsetOutOfRangeError,
@@ -14,15 +14,14 @@ from aquifer_core.errors import (
 from aquifer_core.segment import IndexType, RemoteLogSegmentMetadata
 
 from aquifer_storage.domain.concurrency.cpu_threads import CpuThreads
-from aquifer_storage.domain.concurrency.task_owner import TaskOwner
 from aquifer_storage.domain.manifest.index_bundle import PART_OF_INDEX, opened_part
 from aquifer_storage.domain.read.chunk_reader import ChunkReader
 from aquifer_storage.domain.read.chunk_tables import ChunkTables
 from aquifer_storage.domain.read.index_parts import IndexParts
 from aquifer_storage.domain.read.opened_segments import OpenedSegments
-from aquifer_storage.domain.read.readable_segment import ReadableSegment
 
-logger = structlog.get_logger(__name__)
+_FETCH_BYTES: Final = 1 << 20
+"""The default `max.partition.fetch.bytes`."""
 
 
 class SegmentReader:
@@ -42,7 +41,6 @@ class SegmentReader:
         self._threads = threads
         self._tables = tables
         self._chunks = chunks
-        self._crossings = TaskOwner()
 
     async def fetch_log_segment(
         self, metadata: RemoteLogSegmentMetadata, start_position: int, end_position: int | None
@@ -53,7 +51,7 @@ class SegmentReader:
                 f"invalid position range {start_position} to {end_position}",
                 reason=ErrorReason.INVALID_OFFSET_RANGE,
             )
-        segment = await self._open(metadata)
+        segment = await self._tables.get(metadata)
         size_bytes = segment.table.data_size_bytes
         if start_position >= size_bytes:
             raise PositionOutOfRangeError(
@@ -63,11 +61,16 @@ class SegmentReader:
             )
         end = size_bytes if end_position is None else min(end_position + 1, size_bytes)
         numbers = segment.table.chunks_between(start_position, end - 1)
+        wanted_end, is_bounded = end, end_position is not None
+        if not is_bounded:
+            # Kafka names no end. Its index points up to a batch early; it reads one fetch from there.
+            skipped = min(segment.end_position(numbers[0]), start_position + _FETCH_BYTES)
+            wanted_end = skipped + min(_FETCH_BYTES, 4 * segment.size_bytes(numbers[0]))
         for number in numbers:
-            # Without an end position the size needed is unknown: Kafka brokers stop reading early.
-            last_wanted = number if end_position is None else numbers[-1]
             base = segment.table.start_position(number)
-            async with self._chunks.open(segment, number, last_wanted) as chunk:
+            async with self._chunks.open(
+                segment, number, wanted_end, is_bounded=is_bounded
+            ) as chunk:
                 yield memoryview(chunk.data)[max(start_position - base, 0) : end - base]
 
     async def fetch_records(
@@ -88,17 +91,18 @@ class SegmentReader:
                 f"which holds {metadata.start_offset} to {metadata.end_offset}",
                 metadata={"offset": str(fetch_offset)},
             )
-        segment = await self._open(metadata)
+        segment = await self._tables.get(metadata)
         table = segment.table
         number = table.find_by_offset(fetch_offset)
         left_bytes = max_bytes
         while number is not None and number < len(table) and left_bytes > 0:
-            last_position = table.start_position(number) + left_bytes - 1
-            last_wanted = table.chunks_between(table.start_position(number), last_position)[-1]
-            async with self._chunks.open(segment, number, last_wanted) as chunk:
-                if next_segment is not None and self._chunks.nears_end(segment, number):
-                    self._crossings.start(self._cross_into(next_segment, segment, number))
-                    next_segment = None
+            wanted_end = table.start_position(number) + left_bytes
+            if fetch_offset > table.entries[number].first_offset:
+                # The offset may be anywhere in the chunk, and a second round trip costs more than a chunk.
+                wanted_end += segment.size_bytes(number)
+            async with self._chunks.open(
+                segment, number, wanted_end, next_segment=next_segment
+            ) as chunk:
                 start, end = chunk.batches.choose(
                     fetch_offset,
                     left_bytes,
@@ -113,6 +117,8 @@ class SegmentReader:
 
     async def fetch_index(self, metadata: RemoteLogSegmentMetadata, index_type: IndexType) -> bytes:
         """Return a whole index, checked against the manifest."""
+        if index_type is IndexType.OFFSET:  # Kafka goes on to read the other indexes and the log
+            self._tables.prefetch(metadata)
         opened = await self._opened.get(metadata)
         part = PART_OF_INDEX[index_type]
         location = opened.manifest.parts.get(part)
@@ -126,22 +132,8 @@ class SegmentReader:
                 },
             )
         data = await self._parts.get(metadata, opened.manifest, location)
-        return await self._threads.run(opened_part, opened.transform, part, location, data)
-
-    async def close(self) -> None:
-        """End the read-ahead into next segments."""
-        await self._crossings.close()
-
-    async def _cross_into(
-        self, metadata: RemoteLogSegmentMetadata, before: ReadableSegment, number: int
-    ) -> None:
-        """Read the beginning of the segment that a sequential reader reaches next."""
         try:
-            self._chunks.begin(await self._open(metadata), before, number)
-        except AquiferError as error:  # the reader will get the error itself
-            logger.info(
-                "read_ahead_failed", segment_id=str(metadata.segment_id), error=error.message
-            )
-
-    async def _open(self, metadata: RemoteLogSegmentMetadata) -> ReadableSegment:
-        return await self._tables.get(metadata)
+            return await self._threads.run(opened_part, opened.transform, part, location, data)
+        except CorruptSegmentError:
+            self._parts.forget(metadata)  # a retry must reach the store
+            raise

@@ -53,7 +53,10 @@ class SegmentWarmer:
         numbers = segment.table.chunks_between(start_position, end) if start_position <= end else ()
         total_bytes = sum(map(segment.size_bytes, numbers))
         warmed_bytes = 0
-        while numbers and (count := await self._chunks.load(segment, numbers)):
+        memory_bytes = self._chunks.cache.capacity_bytes // 2
+        while numbers and (
+            count := await self._chunks.load(segment, numbers, memory_bytes - warmed_bytes)
+        ):
             warmed_bytes += sum(map(segment.size_bytes, numbers[:count]))
             numbers = numbers[count:]
             yield WarmProgress(warmed_bytes=warmed_bytes, total_bytes=total_bytes)

@@ -7,10 +7,12 @@ from typing import Final, Self
 
 from aquifer_core.errors import AquiferError, ConcurrentUpdateError
 from aquifer_core.formats.checksum import Buffer
+from aquifer_core.limits import WeightedSemaphore
 
 from aquifer_storage.domain.limits.part_budget import PartBudget, PartBuffer
 from aquifer_storage.domain.options import StorageOptions
 from aquifer_storage.domain.ports import ObjectStore, ObjectUpload, Written
+from aquifer_storage.domain.store_speed import StoreSpeed
 from aquifer_storage.domain.write.stored_bytes import is_stored
 
 # The tag of the last sealed chunk, which no two copies share.
@@ -37,6 +39,7 @@ class LogUpload:
         budget: PartBudget,
         options: StorageOptions,
         *,
+        speed: StoreSpeed,
         replaces: bool = True,
         is_copied: Callable[[], Awaitable[bool]] | None = None,
     ) -> None:
@@ -48,6 +51,7 @@ class LogUpload:
             max_size_bytes: the most that may come.
             budget: of all uploads.
             options: sizes of requests.
+            speed: decides how many parts are in flight, unless the options fix that.
             replaces: whether an object of the same size, left by a copy before, has the same bytes.
             is_copied: says whether such a copy was finished; asked only when there is an object. None: it was not.
         """
@@ -63,7 +67,8 @@ class LogUpload:
         self._buffer: PartBuffer | None = None
         self._upload: ObjectUpload | None = None
         self._parts = 0
-        self._slots = asyncio.Semaphore(options.parallel_parts)
+        self._slots = WeightedSemaphore(1)
+        self._speed = speed
         self._tasks = asyncio.TaskGroup()
         self.stored_bytes = 0
         self.is_visible = False
@@ -122,8 +127,8 @@ class LogUpload:
         if self._upload is not None:
             if self._buffer is not None and self._buffer.filled_bytes:
                 await self._send_part()
-            for _ in range(self._options.parallel_parts):
-                await self._slots.acquire()
+            self._slots.resize(1)
+            await self._slots.acquire()  # granted once no part is in flight
         self.is_visible = True
         if not await self._make_visible(sha256) and not await self._stands():
             self.is_visible = False
@@ -171,6 +176,7 @@ class LogUpload:
         """Begin to send the full buffer, when a slot is free."""
         if self._upload is None:
             self._upload = await self._objects.start_upload(self._key, self._buffer_bytes)
+        self._slots.resize(self._options.parallel_parts or self._speed.parallel_parts())
         await self._slots.acquire()
         buffer, self._buffer = self._buffer, None
         if buffer is not None:

@@ -32,6 +32,7 @@ from aquifer_storage.domain.manifest.store import ManifestStore, StoredManifest
 from aquifer_storage.domain.object_key import ObjectKeys, SegmentKeys
 from aquifer_storage.domain.options import MAX_SEGMENT_BYTES, StorageOptions
 from aquifer_storage.domain.ports import ObjectStore
+from aquifer_storage.domain.store_speed import StoreSpeed
 from aquifer_storage.domain.transform.chunk_transform import SegmentTransform
 from aquifer_storage.domain.transform.data_keys import SegmentTransforms
 from aquifer_storage.domain.write.copy_deadline import copy_deadline
@@ -68,7 +69,9 @@ class SegmentWriter:
         threads: CpuThreads,
         writer_version: str,
         claims: UploadClaims | None,
+        speed: StoreSpeed,
     ) -> None:
+        self._speed = speed
         self._claims = claims
         self._deleter = SegmentDeleter(objects, claims)
         self._objects = objects
@@ -158,6 +161,7 @@ class SegmentWriter:
             most_bytes,
             self.budget,
             self._options,
+            speed=self._speed,
             replaces=transform.is_identity,
             is_copied=partial(self._is_copied, metadata) if looks_later else None,
         )

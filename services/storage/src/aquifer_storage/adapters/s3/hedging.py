@@ -1,0 +1,108 @@
+"""Hedged requests: a GET whose response is late is sent again, and the first result is used."""
+
+import asyncio
+import time
+from collections.abc import Callable, Coroutine
+from functools import partial
+from typing import Final, TypeVar
+
+from aquifer_core.errors import RemoteStorageUnavailableError
+from opentelemetry import trace
+
+from aquifer_storage.domain.store_speed import Samples
+
+_T = TypeVar("_T")
+
+_MIN_DELAY_S: Final = 0.05
+_MAX_TOKENS: Final = 10.0
+
+
+class ResponseTimer:
+    """Context manager around the blocking wait for response headers."""
+
+    def __init__(self) -> None:
+        self._sent_s: float | None = None
+        self.latency_s: float | None = None
+
+    def __enter__(self) -> None:
+        self._sent_s = time.monotonic()
+
+    def __exit__(self, *_exc: object) -> None:
+        self.latency_s = self.waited_s
+
+    @property
+    def waited_s(self) -> float:
+        """Time since the request was sent; 0 while it is queued."""
+        return 0.0 if self._sent_s is None else time.monotonic() - self._sent_s
+
+
+class Hedger:
+    """Hedges after twice the median latency or the 95th percentile, whichever is later.
+
+    Each request earns `ratio` of a token and a hedge costs one, so a store that slows down as a
+    whole receives little extra load.
+    """
+
+    def __init__(self, latency_s: Samples, ratio: float) -> None:
+        self._latency_s = latency_s
+        self._ratio = ratio
+        self._tokens = 0.0
+        self._losers: set[asyncio.Task[object]] = set()
+
+    async def run(
+        self,
+        request: Callable[[ResponseTimer], Coroutine[None, None, _T]],
+        discard: Callable[[_T], None] = lambda _: None,
+    ) -> _T:
+        """Run an idempotent request once or twice; `discard` releases an unused result."""
+        self._tokens = min(self._tokens + self._ratio, _MAX_TOKENS)
+        timer = ResponseTimer()
+        if self._tokens < 1:
+            return await self._timed(request, timer)
+        tasks = [asyncio.create_task(self._timed(request, timer))]
+        try:
+            if await self._is_late(tasks[0], timer) and self._tokens >= 1:
+                self._tokens -= 1
+                trace.get_current_span().add_event("hedged GET")
+                tasks.append(asyncio.create_task(self._timed(request, ResponseTimer())))
+            while True:
+                first = next((task for task in tasks if task.done()), None)
+                if first is None:
+                    await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+                    continue
+                tasks.remove(first)
+                if not tasks or not isinstance(first.exception(), RemoteStorageUnavailableError):
+                    return first.result()
+        finally:
+            # Not awaited: a cancelled request keeps its thread until the response or its timeout.
+            for task in tasks:
+                task.cancel()
+                self._losers.add(task)
+                task.add_done_callback(partial(self._drop, discard))
+
+    async def close(self) -> None:
+        """Wait for cancelled requests to release their connections."""
+        await asyncio.gather(*self._losers, return_exceptions=True)
+
+    async def _timed(
+        self, request: Callable[[ResponseTimer], Coroutine[None, None, _T]], timer: ResponseTimer
+    ) -> _T:
+        result = await request(timer)
+        if timer.latency_s is not None:
+            self._latency_s.add(timer.latency_s)
+        return result
+
+    async def _is_late(self, task: asyncio.Task[_T], timer: ResponseTimer) -> bool:
+        quantile = self._latency_s.quantile
+        delay_s = max(_MIN_DELAY_S, 2 * quantile(0.5), quantile(0.95))
+        while not task.done() and timer.latency_s is None:
+            left_s = delay_s - timer.waited_s
+            if left_s <= 0:
+                return True
+            await asyncio.wait([task], timeout=left_s)
+        return False
+
+    def _drop(self, discard: Callable[[_T], None], task: asyncio.Task[_T]) -> None:
+        self._losers.discard(task)
+        if not task.cancelled() and task.exception() is None:
+            discard(task.result())
