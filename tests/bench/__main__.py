@@ -1,8 +1,9 @@
 """`make bench`: measures the suite and writes build/bench.json, one flat object of `area.figure: number`.
 
-python -m bench [AREA ...]      all areas but `manager` and `tracing` by default; figures of other areas in the file are kept
+python -m bench [AREA ...]      all areas but `far`, `manager` and `tracing` by default; figures of other areas in the file are kept
 python -m bench manager         takes about five minutes by itself
 python -m bench manager.idle    one part of an area that has parts: cold_1p, cold_8p, cold_64p, latency, outages, backlog, idle
+python -m bench far.seeks       the parts of `far` share one stack: cold_1p, cold_64p, large_segments, seeks
 
 The file is written after every part. A part that fails is reported, the others go on, and the exit code is not zero.
 """
@@ -13,11 +14,13 @@ import json
 import sys
 import time
 import traceback
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from functools import partial
 from pathlib import Path
 
 from aquifer_rpc.settings import LogLevel, LogSettings
 from aquifer_rpc.telemetry.log_setup import configure_logging
+from bench import far
 from bench.compaction import measure as measure_compaction
 from bench.diskless import PARTS as DISKLESS_PARTS
 from bench.e2e import measure as measure_e2e
@@ -30,7 +33,7 @@ from bench.tracing import measure as measure_tracing
 from rich.console import Console
 from rich.table import Table
 
-Measure = Callable[[], Awaitable[Mapping[str, float]]]
+Measure = Callable[[], Awaitable[Mapping[str, float]] | AsyncIterator[Mapping[str, float]]]
 
 AREAS: dict[str, dict[str, Measure]] = {
     "e2e": {"": measure_e2e},
@@ -42,9 +45,10 @@ AREAS: dict[str, dict[str, Measure]] = {
     "replication": {"": measure_replication},
     "diskless": dict(DISKLESS_PARTS),
     "kafka": {"": measure_kafka},
+    "far": {part: partial(far.measure, [part]) for part in far.PARTS},
 }
 """The parts of each area; a part without name is the whole area."""
-LONG = frozenset({"manager", "tracing"})
+LONG = frozenset({"far", "manager", "tracing"})
 """Only measured when named, so that the others are through within ten minutes."""
 OUTPUT = Path("build/bench.json")
 
@@ -62,6 +66,9 @@ def main() -> None:
         chosen = [part for name in names for part in _parts(name)]
     except KeyError as error:
         parser.error(f"there is no {error.args[0]}")
+    if shared := [label.removeprefix("far.") for label, _ in chosen if label.startswith("far.")]:
+        chosen = [each for each in chosen if not each[0].startswith("far.")]
+        chosen.append(("far", partial(far.measure, shared)))
     configure_logging(LogSettings(level=LogLevel.ERROR), "bench")
     started = time.monotonic()
     figures: dict[str, float] = json.loads(OUTPUT.read_text()) if OUTPUT.exists() else {}
@@ -92,15 +99,18 @@ def _measured(label: str, measure: Measure, figures: dict[str, float]) -> bool:
     """Adds the figures of one part and writes all; False when it failed."""
     area = label.partition(".")[0]
     started = time.monotonic()
+
+    def save(found: Mapping[str, float]) -> None:
+        figures.update({_full(area, name): round(value, 4) for name, value in found.items()})
+        OUTPUT.parent.mkdir(exist_ok=True)
+        OUTPUT.write_text(json.dumps(figures, indent=2, sort_keys=True) + "\n")
+        print(f"{label}: {time.monotonic() - started:.0f} s", file=sys.stderr)
+
     try:
-        found = asyncio.run(_run(measure))
+        asyncio.run(_run(measure, save))
     except Exception:
         traceback.print_exc()
         return False
-    figures |= {_full(area, name): round(value, 4) for name, value in found.items()}
-    OUTPUT.parent.mkdir(exist_ok=True)
-    OUTPUT.write_text(json.dumps(figures, indent=2, sort_keys=True) + "\n")
-    print(f"{label}: {time.monotonic() - started:.0f} s", file=sys.stderr)
     return True
 
 
@@ -109,8 +119,13 @@ def _full(area: str, name: str) -> str:
     return name if "." in name else f"{area}.{name}"
 
 
-async def _run(measure: Measure) -> Mapping[str, float]:
-    return await measure()
+async def _run(measure: Measure, save: Callable[[Mapping[str, float]], None]) -> None:
+    results = measure()
+    if isinstance(results, AsyncIterator):
+        async for found in results:
+            save(found)
+    else:
+        save(await results)
 
 
 def _show(figures: Mapping[str, float]) -> None:

@@ -3,10 +3,11 @@
 The same load, the same client, the same store, one run. Without the peer's jars its figures are left out (see bench.kafka_peer).
 """
 
-import shutil
+import os
 import tempfile
 from collections.abc import AsyncIterator, Mapping, Sequence
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
+from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
@@ -56,26 +57,45 @@ _OVER_KAFKA: Final = {
 
 
 async def measure() -> Mapping[str, float]:
+    async with running_sides() as (_, sides):
+        return _figures(await measure_sides(sides)) if sides else {}
+
+
+@asynccontextmanager
+async def running_sides(relay=None, peer_properties=None):
+    """Yield the stack and the sides that can run here, all reaching the store through the relay if given."""
     try:
         kafka = KafkaSettings(
             installation=await install(), plugin=await plugin_jar(), properties=_QUICK
         )
     except KafkaUnavailableError as error:
         Console(stderr=True).print(f"kafka is left out: {error}")
-        return {}
-    folder = Path(tempfile.mkdtemp(prefix="aquifer-bench-"))
-    settings = StackSettings(
-        data_dir=folder / "suite",
-        brokers=1,
-        kafka=kafka,
-        manager={"AQUIFER_MANAGER_TASK_INTERVAL_MS": _INTERVAL_MS},
-    )
-    try:
-        async with Stack(settings) as suite, _peer(suite, kafka, folder / "peer") as peers:
-            found = await measure_sides([_plugin(suite), *peers, _broker(suite)])
-    finally:
-        shutil.rmtree(folder, ignore_errors=True)
-    return _figures(found)
+        yield None, []
+        return
+    names = os.environ.get("AQUIFER_BENCH_SIDES", "kafka,peer,broker").split(",")
+    async with AsyncExitStack() as stack:
+        folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="aquifer-bench-")))
+        suite = Stack(
+            StackSettings(
+                data_dir=folder / "suite",
+                brokers=int("broker" in names),
+                kafka=kafka if "kafka" in names else None,
+                manager={"AQUIFER_MANAGER_TASK_INTERVAL_MS": _INTERVAL_MS},
+                storage={"AQUIFER_STORAGE_S3__ENDPOINT": relay.address} if relay else {},
+            )
+        )
+        target = suite.s3.target
+        if relay:
+            stack.enter_context(relay.forwarding_to(int(target.endpoint.rpartition(":")[2])))
+            target = replace(target, endpoint=relay.address)
+        await stack.enter_async_context(suite)
+        sides = [_plugin(suite)] if "kafka" in names else []
+        if "peer" in names:
+            peer = replace(kafka, properties={**_QUICK, **(peer_properties or {})})
+            sides += await stack.enter_async_context(_peer(suite, peer, target, folder / "peer"))
+        if "broker" in names:
+            sides.append(_broker(suite))
+        yield suite, sides
 
 
 def _plugin(suite: Stack) -> Side:
@@ -101,7 +121,9 @@ def _broker(suite: Stack) -> Side:
 
 
 @asynccontextmanager
-async def _peer(suite: Stack, kafka: KafkaSettings, root: Path) -> AsyncIterator[Sequence[Side]]:
+async def _peer(
+    suite: Stack, kafka: KafkaSettings, target, root: Path
+) -> AsyncIterator[Sequence[Side]]:
     """The peer's side, or none where its jars cannot be had."""
     try:
         jars = peer_jars()
@@ -109,7 +131,7 @@ async def _peer(suite: Stack, kafka: KafkaSettings, root: Path) -> AsyncIterator
         Console(stderr=True).print(f"kafka's peer is left out: {error}", soft_wrap=True)
         yield ()
         return
-    cluster = peer_cluster(kafka, suite.s3.target, root, jars)
+    cluster = peer_cluster(kafka, target, root, jars)
     [log_dir] = cluster.log_dirs(1)
     async with Supervisor(cluster.specs(), data_dir=root) as running:
         processes = [running.child(name_of(1)), suite.supervisor.child("s3")]
@@ -117,12 +139,13 @@ async def _peer(suite: Stack, kafka: KafkaSettings, root: Path) -> AsyncIterator
 
 
 def _figures(found: Mapping[str, Sequence[Found]]) -> dict[str, float]:
-    kafka, broker, peer = found["kafka"], found["broker"], found.get("peer")
+    kafka, broker, peer = found["kafka"], found.get("broker"), found.get("peer")
     figures = {figure: median(kafka, figure) for figure in _FIGURES}
     local = figures["local_consume_mb_s"]
     figures["copy_over_local_consume"] = figures["copy_mb_s"] / local
     figures["cold_over_local_consume"] = figures["cold_consume_mb_s"] / local
-    figures |= {shown: ratio(broker, kafka, figure) for shown, figure in _OVER_KAFKA.items()}
+    if broker is not None:
+        figures |= {shown: ratio(broker, kafka, figure) for shown, figure in _OVER_KAFKA.items()}
     if peer is not None:
         figures |= {shown: median(peer, figure) for shown, figure in _OF_PEER.items()}
         figures |= {shown: ratio(kafka, peer, figure) for shown, figure in _OVER_PEER.items()}

@@ -44,7 +44,7 @@ def peer_cluster(settings: KafkaSettings, target: S3Target, root: Path, jars: Pa
     chunks = root / "chunks"
     chunks.mkdir(parents=True)
     own = peer_properties(jars, target, chunks)
-    properties = {**settings.properties, **own}
+    properties = {**own, **settings.properties}
     return KafkaCluster(replace(settings, plugin=None, properties=properties), root)
 
 

@@ -56,7 +56,7 @@ async def _round(side: Side, topic: str, total_bytes: int) -> Found:
     count = total_bytes // load.RECORD_BYTES
     ends = {number: (count - number - 1) // PARTITIONS + 1 for number in range(PARTITIONS)}
     local = await asyncio.to_thread(load.consume, side.bootstrap, topic, ends)
-    starts, of_copy = await _tiered(side, topic)
+    starts, of_copy = await tiered(side, topic)
     cpu_s = side.cpu_s()
     cold = await asyncio.to_thread(load.consume, side.bootstrap, topic, starts)
     cpu_s = side.cpu_s() - cpu_s
@@ -72,7 +72,7 @@ async def _round(side: Side, topic: str, total_bytes: int) -> Found:
 async def _first_bytes(side: Side, topic: str) -> Found:
     """On a topic that nobody has read, so that no cache has any of it."""
     await _produced(side, topic, TOTAL_BYTES)
-    starts, of_copy = await _tiered(side, topic)
+    starts, of_copy = await tiered(side, topic)
     first = await asyncio.to_thread(_first_bytes_ms, side.bootstrap, topic, starts)
     return {**of_copy, "first_byte_ms_p50": statistics.median(first)}
 
@@ -83,14 +83,16 @@ async def _produced(side: Side, topic: str, total_bytes: int) -> float:
     return await asyncio.to_thread(load.produce, side.bootstrap, topic, PARTITIONS, total_bytes)
 
 
-async def _tiered(side: Side, topic: str) -> tuple[dict[int, int], Found]:
+async def tiered(
+    side: Side, topic: str, partitions: int = PARTITIONS
+) -> tuple[dict[int, int], Found]:
     """Enables tiering, waits until all rolled segments are remote, then until they are only there.
 
     Returns: partition -> first local offset, and the figures of the copy.
     """
     started, cpu_s = time.perf_counter(), side.cpu_s()
     await _set(side, topic, "remote.storage.enable", "true")
-    starts = await side.copied(topic, PARTITIONS)
+    starts = await side.copied(topic, partitions)
     seconds, cpu_s = time.perf_counter() - started, side.cpu_s() - cpu_s
     await _set(side, topic, "local.retention.bytes", "1")
     await side.dropped(topic, starts)
@@ -114,12 +116,16 @@ def _first_bytes_ms(bootstrap: str, topic: str, starts: Mapping[int, int]) -> li
 
     From the end to the beginning, so that what is read ahead of one offset is never what is asked for next.
     """
+    partitions = [(number, number % len(starts)) for number in reversed(range(FIRST_BYTES))]
+    return seeks_ms(bootstrap, topic, [(p, starts[p] * n // FIRST_BYTES) for n, p in partitions])
+
+
+def seeks_ms(bootstrap: str, topic: str, positions: Sequence[tuple[int, int]]) -> list[float]:
+    """Back-to-back seeks of one consumer, but the first. Each also waits for the fetch that is in flight."""
     consumer = Consumer({"bootstrap.servers": bootstrap, "group.id": "bench"})
     found = []
     try:
-        for number in reversed(range(FIRST_BYTES)):
-            partition = number % len(starts)
-            offset = starts[partition] * number // FIRST_BYTES
+        for partition, offset in positions:
             begun = time.perf_counter()
             consumer.assign([TopicPartition(topic, partition, offset)])
             deadline = begun + _DEADLINE_S

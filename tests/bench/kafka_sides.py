@@ -38,7 +38,7 @@ class Side:
         """Wait until every rolled segment is remote: partition -> base offset of its active segment."""
 
         async def found() -> dict[int, int]:
-            bases = {number: self._bases(topic, number)[-1] for number in range(partitions)}
+            bases = {number: self.bases(topic, number)[-1] for number in range(partitions)}
             tiered = await self._offsets(topic, partitions, _LATEST_TIERED)
             assert all(0 < bases[n] == tiered[n] + 1 for n in bases), (bases, tiered)
             return bases
@@ -50,12 +50,13 @@ class Side:
 
         async def gone() -> bool:
             local = await self._offsets(topic, len(starts), _EARLIEST_LOCAL)
-            kept = {number: self._bases(topic, number)[0] for number in starts}
+            kept = {number: self.bases(topic, number)[0] for number in starts}
             return local == starts == kept
 
         await eventually(gone, timeout_s=_DEADLINE_S, interval_s=_POLL_S)
 
-    def _bases(self, topic: str, partition: int) -> list[int]:
+    def bases(self, topic: str, partition: int) -> list[int]:
+        """Base offsets of the local segments."""
         folder = self.log_dir / f"{topic}-{partition}"
         return sorted(int(file.stem) for file in folder.glob("*.log"))
 
