@@ -4,13 +4,16 @@ The services, PostgreSQL and the store are processes; the brokers run here so th
 """
 
 import asyncio
+import copy
 import shutil
 import time
+import uuid
 
 import pytest
 from aquifer_broker.cluster.ports import ConfigResource
 from aquifer_core.cluster import ConfigChange, NewPartitions, NewTopic
 from aquifer_core.formats.record_batch import iter_batches
+from aquifer_core.formats.record_decompression import open_batch
 from aquifer_core.state import RemoteLogSegmentState
 from fixtures.broker_logs import client_batch
 from fixtures.kafka_traffic import consume
@@ -20,6 +23,7 @@ from fixtures.polling import eventually
 from fixtures.scrub import scrub_topic, stored_objects
 from fixtures.suite import quick_settings, running_suite
 from fixtures.wire_topic import WireTopic
+from fixtures.wire_transactions import WireProducer, read_committed
 from kio.schema.errors import ErrorCode
 
 pytestmark = pytest.mark.xdist_group("replicated tiering")
@@ -30,6 +34,10 @@ CONFIGS = {
     "local.retention.bytes": "1",
     "retention.ms": "-1",
 }
+ONE_BATCH_A_SEGMENT = CONFIGS | {"segment.bytes": "120"}
+FENCED = (ErrorCode.producer_fenced, ErrorCode.invalid_producer_epoch)
+
+both_protocols = pytest.mark.parametrize("protocol", [1, 2], ids=["TV1", "TV2"])
 
 
 def value_at(offset):
@@ -53,6 +61,7 @@ class TieredCluster(NodeCluster):
         await super().start(
             *node_ids,
             log_retention_check_interval_ms="200",
+            transaction_abort_timed_out_transaction_cleanup_interval_ms="500",
             remote_log_storage_enable="true",
             remote_log_storage_manager_class_name="aquifer_client.GrpcRemoteStorageManager",
             remote_log_storage_endpoints=address("storage"),
@@ -61,9 +70,9 @@ class TieredCluster(NodeCluster):
             aquifer_broker_log_service_listener="127.0.0.1:0",
         )
 
-    async def create(self, *replicas):
+    async def create(self, *replicas, configs=CONFIGS):
         await self.metadata.create_topics(
-            [NewTopic(name="t", assignments={0: replicas}, configs=CONFIGS)]
+            [NewTopic(name="t", assignments={0: replicas}, configs=configs)]
         )
         await self.until(isr=replicas)
 
@@ -126,6 +135,30 @@ class TieredCluster(NodeCluster):
         assert [(each.offset, each.value) for each in records] == [
             (each, value_at(each)) for each in offsets
         ]
+
+    async def producer(self, protocol, transactional_id=None, **options):
+        key = transactional_id or uuid.uuid4().hex
+        producer = WireProducer(self.any.port("PLAINTEXT"), key, protocol)
+        assert not await producer.init(**options)
+        return producer
+
+    async def read_remotely(self):
+        """The committed values and all data batches, from broker 2 once only the last marker is local."""
+        await self.move(2)
+        end = self.log(2).log_end_offset
+        await self.until_local_start(end - 1, 2)
+        await eventually(lambda: self.log(2).last_stable_offset == end)
+        batches = []
+
+        async def fetch():
+            response = await self.call(2, lambda topic: topic.fetch(len(batches), max_wait_ms=500))
+            batches.extend(iter_batches(response.records or b""))
+            return len(batches) == end
+
+        await eventually(fetch)
+        committed = await read_committed(self.bootstrap, "t")
+        await self.scrub()
+        return committed, [each for each in batches if not each.is_control]
 
     async def scrub(self):
         async def clean():
@@ -296,3 +329,126 @@ async def test_replication_continues_while_postgresql_is_down(cluster):
         assert cluster.log(2).log_end_offset == 3
         await cluster.assert_readable(range(3))
     await cluster.until_local_start(2, 1, 2)
+
+
+def values_of(batches):
+    return [record.value for batch in batches for record in open_batch(batch)]
+
+
+async def complete(producer, *, commit):
+    assert not await producer.end(commit=commit)
+    await producer.until_state("CompleteCommit" if commit else "CompleteAbort")
+
+
+@both_protocols
+async def test_transactions_span_topics_offsets_and_tiers(cluster, protocol):
+    """This and the following tests cover TransactionsWithTieredStoreTest (SR-38)."""
+    await cluster.create(1, configs=ONE_BATCH_A_SEGMENT)
+    producer = await cluster.producer(protocol)
+    group = other = producer.transactional_id
+    await cluster.metadata.create_topics([NewTopic(name=other, assignments={0: (1,)})])
+    for offset, commit in enumerate((False, True, False)):
+        for topic in ("t", other):
+            await producer.send(topic, b"%d" % offset)
+        assert not await producer.send_offset(group, "t", offset)
+        stale = await producer.send_offset(group, "t", 9, member_id="gone", generation_id=4)
+        assert stale in (ErrorCode.unknown_member_id, ErrorCode.illegal_generation)
+        await complete(producer, commit=commit)
+    # An abort without records writes no marker.
+    await complete(producer, commit=False)
+    assert cluster.log(1).log_end_offset == 6
+    await cluster.until_local_start(5, 1)
+
+    committed, batches = await cluster.read_remotely()
+
+    assert (committed, values_of(batches)) == ([b"1"], [b"0", b"1", b"2"])
+    assert await read_committed(cluster.bootstrap, other) == [b"1"]
+    assert await producer.offset(group, "t") == 1
+    await cluster.metadata.delete_topics([other])
+
+
+async def test_open_transaction_is_neither_copied_nor_read_and_moves_with_the_leader(cluster):
+    """SR-16, SR-26."""
+    await cluster.create(1, configs=ONE_BATCH_A_SEGMENT)
+    kept, aborted = await cluster.producer(1), await cluster.producer(2)
+    await kept.send("t", b"1")
+    await asyncio.sleep(0.002)
+    later_ms = int(time.time() * 1000)
+    await aborted.send("t", b"2")
+    await kept.send("t", b"3")
+    await complete(kept, commit=True)
+    await eventually(lambda: cluster.log(1).local_log_start_offset == 1)
+    await cluster.move(2, 1)
+    await eventually(lambda: cluster.log(2).high_watermark == 4)
+
+    async def offset(timestamp, isolation):
+        return (await cluster.call(2, lambda t: t.offset(timestamp, isolation=isolation))).offset
+
+    assert await read_committed(cluster.bootstrap, "t") == [b"1"]
+    assert [await offset(each, 1) for each in (-1, 0, later_ms)] == [1, 0, -1]
+    assert [await offset(each, 0) for each in (-1, 0, later_ms)] == [4, 0, 1]
+    assert {each.start_offset for each in await cluster.segments()} == {0}
+
+    waited, _ = await asyncio.gather(
+        cluster.call(2, lambda t: t.fetch(1, isolation=1, min_bytes=1, max_wait_ms=50_000)),
+        complete(aborted, commit=False),
+    )
+    assert [each.first_offset for each in waited.aborted_transactions] == [1]
+    committed, batches = await cluster.read_remotely()
+    assert (committed, values_of(batches)) == ([b"1", b"3"], [b"1", b"2", b"3"])
+
+
+@both_protocols
+async def test_fenced_and_expired_transactions_stay_aborted_in_the_store(cluster, protocol):
+    async def assert_fenced(producer):
+        assert await producer.produce("t", b"late") in FENCED
+        assert await producer.add("t") in FENCED
+        assert await producer.send_offset("group", "t", 1) in FENCED
+        assert await producer.end(commit=True) in FENCED
+
+    await cluster.create(1, 2, configs=ONE_BATCH_A_SEGMENT)
+    first = await cluster.producer(protocol)
+    await first.send("t", b"fenced")
+    # On a busy machine the transaction can expire before its record is written.
+    for timeout_ms in (1_000, 8_000, 40_000):
+        second = await cluster.producer(protocol, first.transactional_id, timeout_ms=timeout_ms)
+        if not (await second.add("t") or await second.produce("t", b"expired")):
+            break
+    await second.until_state("CompleteAbort")
+    await assert_fenced(second)
+    third = await cluster.producer(protocol, first.transactional_id)
+    await third.send("t", b"kept")
+    await assert_fenced(first)
+    assert await first.end(commit=False) in FENCED
+    assert await first.init() in FENCED
+    await complete(third, commit=True)
+
+    committed, batches = await cluster.read_remotely()
+
+    assert (committed, values_of(batches)) == ([b"kept"], [b"fenced", b"expired", b"kept"])
+
+
+@both_protocols
+async def test_transactions_continue_after_all_brokers_were_down(cluster, protocol):
+    """One producer commits. The other lost a record, so it aborts and bumps its epoch, once despite a retry."""
+    await cluster.create(1, 2, configs=ONE_BATCH_A_SEGMENT)
+    committing, bumping = await cluster.producer(protocol), await cluster.producer(protocol)
+    await committing.send("t", b"kept")
+    await bumping.send("t", b"aborted")
+    await cluster.stop(1, 2)
+    await cluster.start(1, 2)
+    await cluster.until(isr=(1, 2))
+    committing.port = bumping.port = cluster.any.port("PLAINTEXT")
+
+    await complete(committing, commit=True)
+    await complete(bumping, commit=False)
+    retry = copy.copy(bumping)
+    assert not await bumping.init()
+    assert not await retry.init()
+    assert retry.identity == bumping.identity
+    await bumping.send("t", b"last")
+    await complete(bumping, commit=True)
+
+    committed, batches = await cluster.read_remotely()
+    assert (committed, values_of(batches)) == ([b"kept", b"last"], [b"kept", b"aborted", b"last"])
+    assert batches[1].producer_epoch < batches[2].producer_epoch == retry.epoch
