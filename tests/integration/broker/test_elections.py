@@ -164,3 +164,28 @@ async def test_topic_partitions_are_described_in_pages(broker, cluster_metadata)
             request["cursor"] = response.next_cursor
     assert pages == [["a0", "a1"], ["a2", "b0"], ["c0", "c1"]]
     assert response.next_cursor is None
+
+
+async def test_only_a_stopped_broker_without_replicas_is_unregistered(node_cluster):
+    cluster = node_cluster
+
+    async def unregister(broker_id):
+        response = await cluster.request(ApiKey.UNREGISTER_BROKER, 0, broker_id=broker_id)
+        return response.error_code, response.error_message
+
+    await cluster.create(1, 3)
+    assert await unregister(2) == (ErrorCode.invalid_request, "broker 2 is running; stop it first")
+    await cluster.stop(3)
+    assert "including t-0); reassign" in (await unregister(3))[1]
+    assert await reassign(cluster, [1, 2]) is ErrorCode.none
+    await cluster.until(replicas=(1, 2))
+
+    assert await unregister(3) == (ErrorCode.none, None)
+
+    await eventually(
+        lambda: all(set(each.view.brokers) == {1, 2} for each in cluster.nodes.values())
+    )
+    assert (await unregister(3))[0] is ErrorCode.broker_id_not_registered
+    await cluster.start(3)
+    assert await reassign(cluster, [1, 2, 3]) is ErrorCode.none
+    await cluster.until(isr=(1, 2, 3))

@@ -30,6 +30,7 @@ EXPECTED: Final = {
     ApiKey.TXN_OFFSET_COMMIT: ErrorCode.invalid_producer_id_mapping,
     ApiKey.DESCRIBE_TRANSACTIONS: ErrorCode.transactional_id_not_found,
     ApiKey.ALTER_REPLICA_LOG_DIRS: ErrorCode.log_dir_not_found,
+    ApiKey.UNREGISTER_BROKER: ErrorCode.broker_id_not_registered,
     ApiKey.ELECT_LEADERS: ErrorCode.election_not_needed,
     ApiKey.ALTER_PARTITION_REASSIGNMENTS: ErrorCode.no_reassignment_in_progress,
     ApiKey.PRODUCE: ErrorCode.invalid_record,

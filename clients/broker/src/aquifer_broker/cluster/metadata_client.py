@@ -102,6 +102,14 @@ class GrpcClusterMetadata:
             deadline_s=_LEADERSHIP_DEADLINE_S,
         )
 
+    async def remove_broker(self, broker_id: int) -> None:
+        """Deletes the registration of a stopped broker without replicas."""
+        await call_unary(
+            self._stub.RemoveBroker,
+            pb.RemoveBrokerRequest(broker_id=broker_id),
+            deadline_s=_LEADERSHIP_DEADLINE_S,
+        )
+
     async def watch(self, from_version: int) -> AsyncIterator[ClusterUpdate]:
         """The cluster's changes."""
         request = pb.WatchClusterMetadataRequest(from_version=from_version, accepts_parts=True)

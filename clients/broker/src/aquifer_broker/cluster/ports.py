@@ -129,6 +129,10 @@ class ClusterMetadata(OffsetStore, Protocol):
         """Ends the lease. Idempotent."""
         ...
 
+    async def remove_broker(self, broker_id: int) -> None:
+        """Deletes the registration of a stopped broker without replicas."""
+        ...
+
     def watch(self, from_version: int) -> AsyncIterator[ClusterUpdate]:
         """Snapshot first when `from_version` is 0 or too old, then every change; runs until the stream fails."""
         ...

@@ -1,4 +1,4 @@
-"""ElectLeaders, AlterPartitionReassignments and ListPartitionReassignments."""
+"""ElectLeaders, AlterPartitionReassignments, ListPartitionReassignments and UnregisterBroker."""
 
 import asyncio
 from collections import defaultdict
@@ -143,6 +143,25 @@ class ListPartitionReassignmentsHandler:
                 for topic, partitions in _by_topic(entries, "partition_index").items()
             ],
         }
+
+
+class UnregisterBrokerHandler:
+    """Serves UnregisterBroker v0."""
+
+    def __init__(self, services: BrokerServices) -> None:
+        self._services = services
+
+    async def __call__(self, call: Call) -> Answer:
+        """Removes a decommissioned broker; refuses one that is running or has replicas."""
+        view, broker_id = self._services.view, call.body.broker_id
+        try:
+            await self._services.metadata.remove_broker(broker_id)
+        except AquiferError as error:
+            is_unknown = error.reason is ErrorReason.BROKER_NOT_FOUND
+            code = ErrorCode.broker_id_not_registered if is_unknown else error_code_of(error)
+            return {"error_code": code, "error_message": error.message}
+        await view.wait_until(lambda: broker_id not in view.brokers, _VIEW_WAIT_S)
+        return {"error_code": ErrorCode.none, "error_message": None}
 
 
 async def _execute(

@@ -28,6 +28,7 @@ from aquifer_broker.handlers.leadership import (
     AlterPartitionReassignmentsHandler,
     ElectLeadersHandler,
     ListPartitionReassignmentsHandler,
+    UnregisterBrokerHandler,
 )
 from aquifer_broker.handlers.list_offsets import ListOffsetsHandler
 from aquifer_broker.handlers.log_dirs import AlterReplicaLogDirsHandler, DescribeLogDirsHandler
@@ -124,6 +125,7 @@ def _handlers(services: BrokerServices, creation: TopicCreation) -> dict[ApiKey,
         ApiKey.DESCRIBE_LOG_DIRS: DescribeLogDirsHandler(services),
         ApiKey.CREATE_PARTITIONS: CreatePartitionsHandler(services),
         ApiKey.DELETE_GROUPS: DeleteGroupsHandler(services),
+        ApiKey.UNREGISTER_BROKER: UnregisterBrokerHandler(services),
         ApiKey.ELECT_LEADERS: ElectLeadersHandler(services),
         ApiKey.INCREMENTAL_ALTER_CONFIGS: IncrementalAlterConfigsHandler(services),
         ApiKey.ALTER_PARTITION_REASSIGNMENTS: AlterPartitionReassignmentsHandler(services),

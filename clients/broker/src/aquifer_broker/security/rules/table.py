@@ -50,6 +50,7 @@ ADMINISTRATIVE_RULES: Final[Mapping[ApiKey, Rule]] = {
     ApiKey.ALTER_CONFIGS: cluster.configs(Operation.ALTER_CONFIGS, "responses"),
     ApiKey.INCREMENTAL_ALTER_CONFIGS: cluster.configs(Operation.ALTER_CONFIGS, "responses"),
     ApiKey.ALTER_REPLICA_LOG_DIRS: requires(_ALTER_CLUSTER, failure=cluster.failed_moves),
+    ApiKey.UNREGISTER_BROKER: requires(_ALTER_CLUSTER),
     ApiKey.ELECT_LEADERS: requires(_ALTER_CLUSTER, failure=cluster.failed_elections),
     ApiKey.ALTER_PARTITION_REASSIGNMENTS: requires(
         _ALTER_CLUSTER, failure=cluster.failed_reassignments
