@@ -13,13 +13,32 @@ import builders
 import psycopg
 import pytest
 import pytest_asyncio
+from aquifer.metadata.v1.metadata_topic_record_pb2 import (
+    COMMAND_KIND_RESTORE,
+    MetadataCommand,
+)
 from aquifer_client.topic_metadata.codec import decode
-from aquifer_client.topic_metadata.config import CACHE_FILE
-from aquifer_core.errors import AquiferError, StaleLeaderEpochError
+from aquifer_client.topic_metadata.command_log import CommandLog
+from aquifer_client.topic_metadata.config import CACHE_FILE, TopicManagerConfig
+from aquifer_core.errors import (
+    AquiferError,
+    ErrorReason,
+    PreconditionError,
+    StaleLeaderEpochError,
+)
 from aquifer_core.fakes.remote_log_metadata import InMemoryRemoteLogMetadataManager
 from aquifer_core.metadata_topic import DEFAULT_NAME
+from aquifer_metadata.adapters.managers import SqlRemoteLogMetadataManager
 from aquifer_rpc import convert
-from contract.remote_log_metadata.steps import DELETING, brought_to, listed, move
+from contract.remote_log_metadata.steps import (
+    DELETING,
+    FINISHED,
+    MARKED,
+    brought_to,
+    listed,
+    move,
+    move_deletion,
+)
 from contract.remote_log_metadata_manager import RemoteLogMetadataManagerContract
 from fixtures.kafka_traffic import consume
 from fixtures.metadata_topic import TopicCluster
@@ -131,6 +150,51 @@ async def test_a_restart_reads_only_new_records(cluster, rlmm, tmp_path, crash):
     async with cluster.client(log_dir=tmp_path / ("crashed" if crash else "a")) as second:
         assert [await lookup(second, each) for each in (old, new)] == [old, new]
         assert second.records_read == 2
+
+
+async def test_while_catching_up_it_is_not_ready_rather_than_empty(cluster):
+    tip = builders.topic_id_partition("a", 3)
+    segments = [builders.remote_segment(tip, each, each, state=FINISHED) for each in range(1500)]
+    restore = MetadataCommand(kind=COMMAND_KIND_RESTORE)
+    config = TopicManagerConfig.parse({"consume.wait.ms": "90000"})
+    async with CommandLog(cluster.channel, config) as log:
+        for part in (segments[:750], segments[750:]):
+            await log.write(
+                tip, *((restore, convert.segment_metadata_to_pb(each)) for each in part)
+            )
+        assert [each async for page in log.pages(tip) for each in page] == segments
+
+    async with cluster.client(consume_wait_ms=10) as impatient:
+        await impatient.register_partition(tip)
+        results = []
+
+        async def is_caught_up():
+            try:
+                results.append(await impatient.remote_log_segment_metadata(tip, 0, 1499))
+            except AquiferError as error:
+                results.append(error.reason)
+            return impatient.records_read == log.records_read
+
+        await eventually(is_caught_up)
+    assert results[0] is ErrorReason.NOT_READY
+    assert all(each in (ErrorReason.NOT_READY, segments[-1]) for each in results)
+
+
+async def test_the_embedded_postgresql_manager_cannot_delete(cluster, dsn):
+    ours = builders.remote_segment(await cluster.create_tiered("t"), 0, 9)
+    sql = SqlRemoteLogMetadataManager()
+    await sql.configure({"dsn": dsn, "auto.migrate": "false"})
+    try:
+        for call in (
+            brought_to(sql, ours),
+            move(sql, ours, DELETING),
+            move_deletion(sql, ours.topic_id_partition, MARKED),
+            sql.segment_history(ours.segment_id),
+        ):
+            with pytest.raises(PreconditionError, match="uses the metadata topic"):
+                await call
+    finally:
+        await sql.close()
 
 
 def execute(file, statement):

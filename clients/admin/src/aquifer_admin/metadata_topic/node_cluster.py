@@ -38,7 +38,8 @@ class ClusterMove:
 
     async def to_topic(self, *, write: bool) -> dict[TopicIdPartition, int]:
         """Export, switch the cluster, and clear the outdated copy in PostgreSQL."""
-        topic, counts = await read_topic_in_use(self._peer), {}
+        topic = await read_topic_in_use(self._peer)
+        counts: dict[TopicIdPartition, int] = {}
         if state_of(topic) is TopicState.IMPORTING:
             raise wrong_backend(
                 "an import is unfinished; run `aquifer metadata import --apply` first"

@@ -162,14 +162,21 @@ class TieringComponents:
         channel = await running.enter_async_context(
             connect(config.metadata_endpoints, settings=client_settings(config.values))
         )
+        properties = TopicManagerConfig.parse(self._metadata_properties())
         keeper = MetadataTopicKeeper(
-            TopicManagerConfig.parse(self._metadata_properties()),
+            properties,
             channel,
             node_id=config.node_id,
             view=services.view,
             cluster=services.metadata,
         )
         await keeper.check()
+        properties.check_listener(
+            {
+                each.name: config.security_protocols[each.name]
+                for each in config.advertised_listeners
+            }
+        )
         return keeper
 
     async def start_diskless(self, running: AsyncExitStack, services: BrokerServices) -> None:

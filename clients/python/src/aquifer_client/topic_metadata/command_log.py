@@ -92,7 +92,7 @@ class CommandLog:
         self._replaying = asyncio.Lock()  # lets lookups run between batches
         self._outcomes: dict[bytes | None, list[AquiferError | None]] = {}
         self._leaders = SupervisedLoop(
-            "metadata topic leaders", self._kafka.refresh, interval_s=2, backoff_max_s=2
+            "metadata topic leaders", self._poll_leaders, interval_s=2, backoff_max_s=2
         )
         self._consumer = SupervisedLoop(
             "metadata topic consumer", self._consume, interval_s=1, backoff_max_s=2
@@ -197,7 +197,7 @@ class CommandLog:
 
     async def _topic(self) -> TopicInfo:
         if self._kafka.topic is None:
-            await self._kafka.refresh()
+            await self._kafka.refresh(if_unknown=True)
         topic, state = self._kafka.topic, state_of(self._kafka.topic)
         if topic is None or state is TopicState.RETIRED:
             raise not_ready(f"the cluster does not use one; start its brokers, or {USE_POSTGRESQL}")
@@ -206,6 +206,10 @@ class CommandLog:
             raise not_ready(f"its state is {state}")
         self._config.check_matches(topic)
         return topic
+
+    async def _poll_leaders(self) -> None:
+        await self._kafka.refresh()
+        await asyncio.sleep(0.2)  # every failed attempt wakes this loop
 
     async def _consume(self) -> None:
         if (topic := self._kafka.topic) is None:

@@ -73,6 +73,19 @@ class TopicManagerConfig:
             replication_factor=self.replication_factor,
         )
 
+    def check_listener(self, protocols: Mapping[str, str]) -> None:
+        """Raise `InvalidConfigurationError` if it cannot connect to a broker with these listeners and protocols."""
+        if self.listener is None and self.bootstrap_servers:
+            return
+        listener = self.listener or next(iter(protocols))
+        if listener not in protocols:
+            raise _invalid("manager.listener.name", f"must be one of {', '.join(protocols)}")
+        if security_arguments(self.security)["security_protocol"] != protocols[listener]:
+            raise _invalid(
+                f"{_CLIENT_PREFIX}security.protocol",
+                f"must be {protocols[listener]} for listener {listener}; set it and the client's credentials",
+            )
+
     def check_matches(self, topic: TopicInfo) -> None:
         """Raise `InvalidConfigurationError` if a property contradicts the existing topic."""
         for key, given, actual in (

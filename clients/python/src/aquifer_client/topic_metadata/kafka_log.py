@@ -58,9 +58,11 @@ class KafkaLog:
         self._connecting: defaultdict[_Route, asyncio.Lock] = defaultdict(asyncio.Lock)
         self._end_offsets: dict[_Address, RequestBatcher[int, tuple[int, int]]] = {}
 
-    async def refresh(self) -> None:
+    async def refresh(self, *, if_unknown: bool = False) -> None:
         """Load the topic's state and leaders."""
         async with self._refreshing:
+            if if_unknown and self.topic is not None:
+                return
             response = await call_unary(
                 self._service.DescribeMetadataTopic, DescribeMetadataTopicRequest()
             )
@@ -137,14 +139,17 @@ class KafkaLog:
     async def _send(self, address: _Address, request: Any) -> Any:
         """Return the response's partitions."""
         name = semconv.METADATA_TOPIC_SPAN.name.format(request=type(request).__name__)
+        is_append = isinstance(request, ProduceRequest)
         is_traced = trace.get_current_span().is_recording()
         with _TRACER.start_as_current_span(name) if is_traced else nullcontext():
             try:
-                connection = await self._connect((address, isinstance(request, ProduceRequest)))
+                connection = await self._connect((address, is_append))
                 try:
                     return (await connection.send(request)).topics[0][1]
-                except BaseException:
-                    connection.close()  # later responses would wait behind this one
+                except BaseException as error:
+                    # Later responses would wait behind this one. The consumer times out stalled reads.
+                    if is_append or not isinstance(error, asyncio.CancelledError):
+                        connection.close()
                     raise
             except (KafkaError, OSError) as error:
                 raise not_ready(

@@ -6,6 +6,13 @@ from typing import Any, NoReturn, cast, get_args
 
 from aquifer_core.clock import SystemClock
 from aquifer_core.errors import InvalidConfigurationError
+from aquifer_core.ids import RemoteLogSegmentId
+from aquifer_core.ports import SegmentEvent
+from aquifer_core.segment import (
+    RemoteLogSegmentMetadata,
+    RemoteLogSegmentMetadataUpdate,
+    RemotePartitionDeleteMetadata,
+)
 from opentelemetry import trace
 
 from aquifer_metadata.adapters.postgres.engine.change_signal import ChangeSignal
@@ -15,6 +22,7 @@ from aquifer_metadata.adapters.postgres.engine.tracing import trace_statements
 from aquifer_metadata.adapters.postgres.remote_log.manager import (
     PostgresRemoteLogMetadataManager,
 )
+from aquifer_metadata.adapters.postgres.remote_log.ownership import SqlSegmentOwnership
 from aquifer_metadata.adapters.postgres.schema import check_schema, migrate
 
 _OF_THE_NODE = frozenset({"broker.id", "cluster.id", "log.dir"})
@@ -65,8 +73,35 @@ class SqlRemoteLogMetadataManager(PostgresRemoteLogMetadataManager):
             await check_schema(database)
             signal = await stack.enter_async_context(ChangeSignal(database))
             super().__init__(database, signal, clock=SystemClock(), trace_id=current_trace_id)
+            self._ownership = SqlSegmentOwnership(database)
             self._stack = stack.pop_all()
         self._open = True
+
+    async def add_remote_log_segment_metadata(
+        self, metadata: RemoteLogSegmentMetadata, *, leader_epoch: int | None = None
+    ) -> None:
+        """See `RemoteLogMetadataManager`; rejected while the cluster uses the metadata topic."""
+        await self._ownership.check([metadata.topic_id_partition], write=True)
+        await super().add_remote_log_segment_metadata(metadata, leader_epoch=leader_epoch)
+
+    async def update_remote_log_segment_metadata(
+        self, update: RemoteLogSegmentMetadataUpdate, *, leader_epoch: int | None = None
+    ) -> None:
+        """See `RemoteLogMetadataManager`; rejected while the cluster uses the metadata topic."""
+        await self._ownership.check([update.segment_id.topic_id_partition], write=True)
+        await super().update_remote_log_segment_metadata(update, leader_epoch=leader_epoch)
+
+    async def put_remote_partition_delete_metadata(
+        self, metadata: RemotePartitionDeleteMetadata
+    ) -> None:
+        """See `RemoteLogMetadataManager`; rejected while the cluster uses the metadata topic."""
+        await self._ownership.check([metadata.topic_id_partition], write=True)
+        await super().put_remote_partition_delete_metadata(metadata)
+
+    async def segment_history(self, segment_id: RemoteLogSegmentId) -> list[SegmentEvent]:
+        """See `RemoteLogMetadataManager`. A scrub deletes on this evidence, so it is guarded like a write."""
+        await self._ownership.check([segment_id.topic_id_partition], write=False)
+        return await super().segment_history(segment_id)
 
     def __getattr__(self, name: str) -> NoReturn:
         """Attributes exist once configured."""
