@@ -17,12 +17,41 @@ from fixtures.group_requests import (
 from fixtures.kafka_wire import KafkaWire
 from fixtures.polling import eventually
 from fixtures.raw_batches import raw_batch
+from fixtures.wire_transactions import WireProducer
 
 pytestmark = pytest.mark.xdist_group("differential")
 
 # Kafka computes assignments in the background.
 TIMING = ("member_epoch", "assignment")
 MEMBER = "bWVtYmVyLW9mLWEtZ3JvdQ"
+
+
+async def until_assigned(probe, api, group, topic):
+    """Joins a group; returns the member epoch and the topic id."""
+    epoch = 0
+
+    async def assigned():
+        nonlocal epoch
+        response = await probe.ask(None, api, 1, **heartbeat(group, MEMBER, topic, epoch))
+        epoch = response.member_epoch
+        return epoch, response.assignment.topic_partitions[0].topic_id
+
+    return await eventually(assigned, interval_s=0.3)
+
+
+async def record_listings(probe, name):
+    for types in ([], ["classic"], ["Consumer"], ["share"]):
+        listed = await probe.ask(None, ApiKey.LIST_GROUPS, 5, states_filter=[], types_filter=types)
+        own = tuple(each for each in listed.groups if each.group_id == name)
+        probe.record(f"groups {types}", own, ignore=["group_state"])
+    for types in ([], [2], [4], [16], [32, 32], [2, 3]):
+        listed = await probe.ask(None, ApiKey.LIST_CONFIG_RESOURCES, 1, resource_types=types)
+        probe.transcript[f"config resources {types}"] = {
+            "error": listed.error_code,
+            "types": sorted(
+                each.resource_type for each in listed.config_resources if each.resource_name == name
+            ),
+        }
 
 
 async def test_consumer_heartbeats(compare):
@@ -81,6 +110,42 @@ async def test_consumer_heartbeats(compare):
     await compare(scenario, differs={"unknown group": ("group_id_not_found", "unknown_member_id")})
 
 
+async def test_offset_commits_of_a_member(compare):
+    async def scenario(probe):
+        topic, group = await probe.topic(), await probe.group()
+        producer = WireProducer(probe.port, probe.name, protocol=2)
+        assert not await producer.init()
+        epoch, _ = await until_assigned(probe, ApiKey.CONSUMER_GROUP_HEARTBEAT, group, topic)
+        probe.transcript["transactional"] = {
+            label: await producer.send_offset(
+                group, topic, 1, member_id=member, generation_id=generation
+            )
+            for label, member, generation in (
+                ("current", MEMBER, epoch),
+                ("future epoch", MEMBER, 99),
+                ("before joining", MEMBER, 0),
+                ("no epoch", MEMBER, -1),
+                ("unknown member", "n", epoch),
+                ("no member", "", -1),
+            )
+        }
+        assert not await producer.end(commit=True)
+        offset = {"partition_index": 0, "committed_offset": 2, "committed_metadata": ""}
+        for version in (8, 9):
+            await probe.ask(
+                f"plain v{version}",
+                ApiKey.OFFSET_COMMIT,
+                version,
+                group_id=group,
+                member_id=MEMBER,
+                generation_id_or_member_epoch=epoch,
+                topics=[{"name": topic, "partitions": [offset]}],
+            )
+        await record_listings(probe, group)
+
+    await compare(scenario)
+
+
 async def test_share_delivery(compare):
     async def scenario(probe):
         topic, group = await probe.topic(), await probe.group()
@@ -97,20 +162,8 @@ async def test_share_delivery(compare):
                 1,
                 **set_configs(group, **{key: value}),
             )
-        member_epoch = 0
-
-        async def assigned():
-            nonlocal member_epoch
-            response = await probe.ask(
-                None,
-                ApiKey.SHARE_GROUP_HEARTBEAT,
-                1,
-                **heartbeat(group, MEMBER, topic, member_epoch),
-            )
-            member_epoch = response.member_epoch
-            return response.assignment.topic_partitions[0].topic_id
-
-        topic_id = await eventually(assigned, interval_s=0.3)
+        _, topic_id = await until_assigned(probe, ApiKey.SHARE_GROUP_HEARTBEAT, group, topic)
+        await record_listings(probe, group)
         fetch, acknowledge, epochs = ApiKey.SHARE_FETCH, ApiKey.SHARE_ACKNOWLEDGE, itertools.count()
         async with KafkaWire(probe.port) as wire:
             for label, api, epoch, *acknowledgements in (

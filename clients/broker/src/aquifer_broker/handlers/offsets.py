@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 from types import SimpleNamespace
-from typing import Any
+from typing import Any, Final
 
 import structlog
 from aquifer_core.cluster import GroupOffset
@@ -16,6 +16,8 @@ from aquifer_broker.handlers.services import BrokerServices, topic_key
 from aquifer_broker.protocol.dispatch import Answer, Call
 
 logger = structlog.get_logger(__name__)
+
+_MEMBER_EPOCH_FROM_VERSION: Final = 9
 
 
 class OffsetCommitHandler:
@@ -75,6 +77,8 @@ class OffsetCommitHandler:
         identity = MemberIdentity(
             member_id=body.member_id, group_instance_id=getattr(body, "group_instance_id", None)
         )
+        if body.__version__ < _MEMBER_EPOCH_FROM_VERSION and self._uses_member_epochs(body):
+            return ErrorCode.unsupported_version
         try:
             return await self._services.groups.commit(
                 body.group_id, identity, body.generation_id_or_member_epoch, offsets
@@ -82,6 +86,13 @@ class OffsetCommitHandler:
         except Exception as error:
             logger.warning("offsets_not_committed", group=body.group_id, error=str(error))
             return error_code_of(error, unavailable=ErrorCode.coordinator_not_available)
+
+    def _uses_member_epochs(self, body: Any) -> bool:
+        group = self._services.groups.loaded(body.group_id)
+        if group is None or group.kind is not GroupType.CONSUMER:
+            return False
+        member = group.members.get(body.member_id)
+        return member is not None and not member.classic_session_timeout_ms
 
 
 class OffsetFetchHandler:
@@ -103,7 +114,10 @@ class OffsetFetchHandler:
             for topic in answer["topics"]:
                 for partition in topic["partitions"]:
                     partition["error_code"] = error
-        return {"error_code": error, "topics": answer["topics"]}
+        topics = [
+            {"name": each["name"], "partitions": each["partitions"]} for each in answer["topics"]
+        ]
+        return {"error_code": error, "topics": topics}
 
     async def _group(self, asked: Any, *, stable: bool) -> dict[str, Any]:
         error = self._services.groups.refusal(asked.group_id) or await self._check_member(asked)
