@@ -1,5 +1,6 @@
 """Share groups over the Kafka protocol."""
 
+import asyncio
 import itertools
 from datetime import timedelta
 
@@ -16,6 +17,7 @@ from fixtures.group_requests import (
     ACCEPT,
     REJECT,
     RELEASE,
+    RENEW,
     heartbeat,
     set_configs,
     set_start_offset,
@@ -40,8 +42,10 @@ class Session:
         acquired = (await self._request(ApiKey.SHARE_FETCH, **fields)).acquired_records
         return [(each.first_offset, each.last_offset, each.delivery_count) for each in acquired]
 
-    async def acknowledge(self, *acknowledgements):
-        return (await self._request(ApiKey.SHARE_ACKNOWLEDGE, *acknowledgements)).error_code
+    async def acknowledge(self, *acknowledgements, **fields):
+        return (
+            await self._request(ApiKey.SHARE_ACKNOWLEDGE, *acknowledgements, **fields)
+        ).error_code
 
 
 async def configure(wire, *resource, **configs):
@@ -105,6 +109,44 @@ async def test_acknowledgement_that_is_not_stored_fails_and_is_redelivered(topic
     assert await session.acknowledge((0, 9, ACCEPT)) is ErrorCode.kafka_storage_error
     cluster_metadata.available = True
     assert await session.fetch() == [(0, 9, 1)]
+
+
+async def test_a_slow_store_does_not_delay_a_fetch_beyond_its_wait(
+    topic, cluster_metadata, monkeypatch
+):
+    await configure(topic.wire, "g", share_auto_offset_reset="earliest")
+    store, resumed = cluster_metadata.group_states, asyncio.Event()
+
+    async def stalled(*arguments, claim=store.claim_share):
+        await resumed.wait()
+        return await claim(*arguments)
+
+    monkeypatch.setattr(store, "claim_share", stalled)
+    session = Session(topic.wire, topic.topic_id)
+    assert await session.fetch(max_wait=timedelta(0)) == []
+    resumed.set()
+    assert await session.fetch() == [(0, 9, 1)]
+
+
+async def test_renewal_lock_expiry_and_delivery_limit(broker, topic, monkeypatch):
+    await configure(
+        topic.wire, "g", share_auto_offset_reset="earliest", share_delivery_count_limit="2"
+    )
+    session, shares = Session(topic.wire, topic.topic_id), broker.services.shares
+
+    async def at(seconds):
+        monkeypatch.setattr(shares, "now_ms", lambda: seconds * 1000)
+        await shares.sweep()
+
+    await at(0)
+    assert await session.fetch() == [(0, 9, 1)]
+    await at(20)
+    assert not await session.acknowledge((0, 4, RENEW), is_renew_ack=True)
+    await at(30)
+    assert await session.acknowledge((5, 9, ACCEPT)) is ErrorCode.invalid_record_state
+    assert await session.fetch() == [(5, 9, 2)]
+    await at(60)
+    assert await session.fetch() == [(0, 4, 2)]
 
 
 async def test_delivery_state_survives_a_leader_change(node_cluster):

@@ -1,6 +1,7 @@
 """ShareFetch and ShareAcknowledge."""
 
 import asyncio
+import time
 from collections.abc import Awaitable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
@@ -26,6 +27,7 @@ _Results = dict[PartitionKey, dict[str, Any]]
 _MAX_MEMBER_ID_LENGTH: Final = 36
 # Clients repeat a failed fetch at once.
 _FAILURE_DELAY_S: Final = 0.1
+_MIN_LOAD_WAIT_S: Final = 0.5
 _ACKNOWLEDGED: Final = {
     "error_code": ErrorCode.none,
     "current_leader": {"leader_id": -1, "leader_epoch": -1},
@@ -47,7 +49,7 @@ class ShareHandlers:
 
     async def fetch(self, call: Call) -> Answer:
         """Applies acknowledgements durably, then acquires records."""
-        body, requested = call.body, _requested(call.body)
+        body, requested, started_s = call.body, _requested(call.body), time.monotonic()
         try:
             limits = self._limits(body)
             if body.share_session_epoch == OPEN_EPOCH and any(requested.values()):
@@ -65,7 +67,7 @@ class ShareHandlers:
             for key, outcome in (await self._acknowledge(session, call, requested)).items()
         }
         if session.fetching and limits.max_records > 0:
-            for key, outcome in (await self._read(session, call, limits)).items():
+            for key, outcome in (await self._read(session, call, limits, started_s)).items():
                 results.setdefault(key, {}).update(outcome)
         return self._response(body, results, _FETCHED)
 
@@ -142,18 +144,24 @@ class ShareHandlers:
                     denied[key] = {"error_code": ErrorCode.topic_authorization_failed}
         return [key for key in keys if key not in denied], denied
 
-    async def _read(self, session: ShareSession, call: Call, limits: ReadLimits) -> _Results:
+    async def _read(
+        self, session: ShareSession, call: Call, limits: ReadLimits, started_s: float
+    ) -> _Results:
+        """Time spent on the store counts towards the wait, because clients derive their timeout from it."""
+        deadline_s = started_s + limits.max_wait_s
         keys, failures = self._authorize(call, list(session.fetching))
-        failures |= await _failures(
-            {
-                key: self._shares.attach(session, key, partial(initial_offset, self._services))
-                for key in keys
-                if key not in session.attached or not session.attached[key].is_ready
-            }
+        loads = await self._shares.attach(
+            session,
+            keys,
+            partial(initial_offset, self._services),
+            max(_MIN_LOAD_WAIT_S, deadline_s - time.monotonic()),
         )
+        failures |= await _failures(loads)
+        wait_s = deadline_s - time.monotonic()
         if failures:
-            limits = replace(limits, max_wait_s=min(limits.max_wait_s, _FAILURE_DELAY_S))
-        read = ShareRead(self._services, session, limits, keys)
+            wait_s = min(wait_s, _FAILURE_DELAY_S)
+        keys = [key for key in keys if key not in session.loading]
+        read = ShareRead(self._services, session, replace(limits, max_wait_s=wait_s), keys)
         await read.run()
         if read.results and not any("records" in each for each in read.results.values()):
             await asyncio.sleep(_FAILURE_DELAY_S)

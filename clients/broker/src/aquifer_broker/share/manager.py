@@ -36,6 +36,7 @@ class ShareSession:
         epoch: Expected in the next request.
         fetching: The partitions to fetch, least recently served first.
         attached: Share partitions in which the member may hold records.
+        loading: Attachments in progress, which can outlast a request.
     """
 
     group_id: str
@@ -44,6 +45,7 @@ class ShareSession:
     epoch: int = 1
     fetching: dict[PartitionKey, None] = field(default_factory=dict)
     attached: dict[PartitionKey, SharePartition] = field(default_factory=dict)
+    loading: dict[PartitionKey, asyncio.Task[None]] = field(default_factory=dict)
 
 
 class ShareManager:
@@ -66,6 +68,7 @@ class ShareManager:
         self._sessions: dict[tuple[str, str], ShareSession] = {}
         self._partitions: dict[tuple[str, PartitionKey], SharePartition] = {}
         self._loads = asyncio.Semaphore(_CONCURRENT_LOADS)
+        self._load_tasks: set[asyncio.Task[None]] = set()
 
     def now_ms(self) -> int:
         """The monotonic time by which locks expire."""
@@ -101,9 +104,32 @@ class ShareManager:
         return session
 
     async def attach(
+        self,
+        session: ShareSession,
+        keys: Sequence[PartitionKey],
+        initial_offset: InitialOffset,
+        timeout_s: float,
+    ) -> dict[PartitionKey, asyncio.Task[None]]:
+        """Makes a session's partitions ready for fetches. Returns the loads that have finished; slower ones continue."""
+        loading = session.loading
+        for key in keys:
+            share = session.attached.get(key)
+            if key not in loading and (share is None or not share.is_ready):
+                loading[key] = asyncio.create_task(self._load(session, key, initial_offset))
+                self._load_tasks.add(loading[key])
+                loading[key].add_done_callback(self._load_done)
+        if tasks := [loading[key] for key in keys if key in loading]:
+            await asyncio.wait(tasks, timeout=timeout_s)
+        return {key: loading.pop(key) for key in keys if key in loading and loading[key].done()}
+
+    def _load_done(self, task: asyncio.Task[None]) -> None:
+        self._load_tasks.discard(task)
+        if not task.cancelled():
+            task.exception()  # The session may end before a request reports it.
+
+    async def _load(
         self, session: ShareSession, key: PartitionKey, initial_offset: InitialOffset
     ) -> None:
-        """Makes a share partition ready for a session's fetches."""
         async with self._loads:
             was_cached = (session.group_id, key) in self._partitions
             try:
