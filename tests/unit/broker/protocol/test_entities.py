@@ -4,7 +4,6 @@ import datetime
 
 import pytest
 from aquifer_broker.protocol.codec import (
-    BufferChain,
     MalformedRequestError,
     UnsupportedVersionError,
     decode,
@@ -12,6 +11,7 @@ from aquifer_broker.protocol.codec import (
 )
 from aquifer_broker.protocol.entities import build
 from aquifer_broker.protocol.versions import SUPPORTED, ApiKey
+from aquifer_broker.protocol.writer import BufferChain
 from aquifer_core.ids import KafkaUuid
 from kio.index import load_response_schema
 from kio.schema.errors import ErrorCode

@@ -18,7 +18,7 @@ from aquifer_broker.handlers.forwarding import is_beyond_leader
 from aquifer_broker.handlers.remote_log import RemoteReadRequest
 from aquifer_broker.handlers.services import BrokerServices
 from aquifer_broker.log.values import FetchIsolation, LogOffsets
-from aquifer_broker.protocol.codec import BufferChain
+from aquifer_broker.protocol.writer import BufferChain
 from aquifer_broker.replication.partition import Partition
 from aquifer_broker.replication.selector import follower_in_rack
 

@@ -8,7 +8,7 @@ from aquifer_core.formats.transaction_index import AbortedTransaction
 
 from aquifer_broker.log.partition_log import PartitionLog
 from aquifer_broker.log.values import FetchIsolation, TimestampAndOffset
-from aquifer_broker.protocol.codec import BufferChain
+from aquifer_broker.protocol.writer import BufferChain
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -16,8 +16,8 @@ from aquifer_broker.handlers.fetch_read import FetchPass, FetchTarget, Partition
 from aquifer_broker.handlers.fetch_remote import read_remote
 from aquifer_broker.handlers.services import BrokerServices
 from aquifer_broker.log.values import FetchIsolation
-from aquifer_broker.protocol.codec import BufferChain
 from aquifer_broker.protocol.traffic_metrics import fetched
+from aquifer_broker.protocol.writer import BufferChain
 from aquifer_broker.share.manager import ShareSession
 from aquifer_broker.share.partition import SharePartition
 from aquifer_broker.share.window import Acquired, Batch

@@ -2,26 +2,26 @@
 
 import functools
 import struct
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Any
 
 from aquifer_core.errors import InvalidRequestError
 from kio.index import load_request_schema, load_response_schema
-from kio.serial import entity_reader, entity_writer
+from kio.serial import entity_reader
 from kio.serial.errors import SerialError
 from kio.serial.readers import read_int16
 
-from aquifer_broker.protocol.entities import build
 from aquifer_broker.protocol.request_shape import (
     ArrayTooLongError,
     array_check,
     without_unknown_tags,
 )
 from aquifer_broker.protocol.versions import SUPPORTED, ApiKey
+from aquifer_broker.protocol.writer import Output, message_writer
 
-_REFERENCE_FROM_BYTES: Final = 4096
-"""Buffers of this size and above are handed on by reference, smaller ones are copied together."""
+_request_schema = functools.cache(load_request_schema)
+_response_schema = functools.cache(load_response_schema)
 
 
 class MalformedRequestError(InvalidRequestError):
@@ -50,63 +50,12 @@ class Request:
     size_bytes: int
 
 
-class BufferChain:
-    """Record bytes in several pieces that go out as one field, without being joined."""
-
-    __slots__ = ("pieces", "size_bytes")
-
-    def __init__(self, pieces: Sequence[bytes | memoryview]) -> None:
-        self.pieces = pieces
-        self.size_bytes = sum(map(len, pieces))
-
-    def __len__(self) -> int:
-        return self.size_bytes
-
-
-class _FrameSink:
-    """Output stream for kio that coalesces small writes and does not copy large ones."""
-
-    __slots__ = ("_gathered", "_segments")
-
-    def __init__(self) -> None:
-        self._gathered = bytearray(4)
-        self._segments: list[bytes | bytearray | memoryview] = [self._gathered]
-
-    def write(self, data: bytes | memoryview | BufferChain) -> None:
-        if type(data) is bytes and len(data) < _REFERENCE_FROM_BYTES:
-            # Almost everything is a field of a few bytes.
-            self._gathered += data
-            return
-        if isinstance(data, BufferChain):
-            self._segments.extend(data.pieces)
-        else:
-            self._segments.append(data)
-        self._gathered = bytearray()
-        self._segments.append(self._gathered)
-
-    def finish(self) -> list[bytes | bytearray | memoryview]:
-        size_bytes = sum(map(len, self._segments)) - 4
-        first = self._segments[0]
-        assert isinstance(first, bytearray)
-        first[:4] = size_bytes.to_bytes(4, "big")
-        return [segment for segment in self._segments if len(segment)]
-
-
 @functools.cache
 def _request_readers(
     api_key: ApiKey, version: int
 ) -> tuple[Callable[..., Any], Callable[..., Any], Callable[[memoryview, int], int]]:
     schema = load_request_schema(api_key, version)
     return entity_reader(schema.__header_schema__), entity_reader(schema), array_check(schema)
-
-
-@functools.cache
-def _response_writers(
-    api_key: ApiKey, version: int
-) -> tuple[Any, Any, Callable[..., None], Callable[..., None]]:
-    schema = load_response_schema(api_key, version)
-    header: Any = schema.__header_schema__
-    return header, schema, entity_writer(header), entity_writer(schema)
 
 
 def decode(frame: memoryview) -> Request:
@@ -169,20 +118,18 @@ def encode(
     api_key: ApiKey, version: int, correlation_id: int, answer: dict[str, Any]
 ) -> list[bytes | bytearray | memoryview]:
     """Writes a response frame as buffers to send sequentially; records stay where they are."""
-    header_schema, schema, write_header, write_body = _response_writers(api_key, version)
-    sink = _FrameSink()
-    write_header(sink, header_schema(correlation_id=correlation_id))
-    write_body(sink, build(schema, answer))
-    return sink.finish()
+    return _frame(_response_schema(api_key, version), {"correlation_id": correlation_id}, answer)
 
 
-@functools.cache
-def _request_writers(
-    api_key: ApiKey, version: int
-) -> tuple[Any, Any, Callable[..., None], Callable[..., None]]:
-    schema = load_request_schema(api_key, version)
-    header: Any = schema.__header_schema__
-    return header, schema, entity_writer(header), entity_writer(schema)
+def _frame(
+    schema: Any, header: Mapping[str, Any], body: Mapping[str, Any]
+) -> list[bytes | bytearray | memoryview]:
+    out = Output()
+    first = out.tail
+    message_writer(schema.__header_schema__)(out, header)
+    message_writer(schema)(out, body)
+    first[:0] = sum(map(len, out.buffers)).to_bytes(4, "big")
+    return [buffer for buffer in out.buffers if len(buffer)]
 
 
 @functools.cache
@@ -197,17 +144,13 @@ def encode_request(
     api_key: ApiKey, version: int, correlation_id: int, client_id: str, values: Mapping[str, Any]
 ) -> list[bytes | bytearray | memoryview]:
     """Writes a request frame for another broker."""
-    header_schema, schema, write_header, write_body = _request_writers(api_key, version)
-    header = header_schema(
-        request_api_key=api_key,
-        request_api_version=version,
-        correlation_id=correlation_id,
-        client_id=client_id,
-    )
-    sink = _FrameSink()
-    write_header(sink, header)
-    write_body(sink, build(schema, values))
-    return sink.finish()
+    header = {
+        "request_api_key": api_key,
+        "request_api_version": version,
+        "correlation_id": correlation_id,
+        "client_id": client_id,
+    }
+    return _frame(_request_schema(api_key, version), header, values)
 
 
 def decode_response(api_key: ApiKey, version: int, frame: memoryview) -> Any:

@@ -24,7 +24,7 @@ _Convert = Callable[[Any], Any]
 
 _MILLISECOND: Final = datetime.timedelta(milliseconds=1)
 _NO_TIME: Final = datetime.timedelta(0)
-_LAST_MS: Final = 253_402_300_799_999
+LAST_TIMESTAMP_MS: Final = 253_402_300_799_999
 
 _CONVERTERS: Final[dict[type[Any], dict[str, _Convert | None]]] = {}
 _KNOWN_ELSEWHERE: Final[set[tuple[type[Any], str]]] = set()
@@ -61,7 +61,7 @@ def build(entity_type: type[Entity], values: Mapping[str, Any]) -> Entity:
         try:
             convert = converters[name]
         except KeyError:
-            _check_known(schema, name)
+            check_known(schema, name)
             continue
         arguments[name] = value if convert is None else convert(value)
     if "throttle_time" in converters and "throttle_time" not in arguments:
@@ -82,7 +82,7 @@ def _blank(entity_type: type[Any]) -> dict[str, Any]:
     blank: dict[str, Any] = {}
     for field in dataclasses.fields(entity_type):
         if field.default is dataclasses.MISSING:
-            hint = _without_none(hints[field.name])
+            hint = without_none(hints[field.name])
             if typing.get_origin(hint) is tuple:
                 blank[field.name] = ()
             elif hint is not hints[field.name]:
@@ -107,16 +107,16 @@ def _converters(entity_type: type[Any]) -> dict[str, _Convert | None]:
 def _converter(kafka_type: str | None, hint: Any) -> _Convert | None:
     if kafka_type is None:
         return _entity_converter(hint)
-    if typing.get_origin(_without_none(hint)) is tuple:
+    if typing.get_origin(without_none(hint)) is tuple:
         return _tuple_of_scalars(_SCALARS.get(kafka_type))
-    if kafka_type == "datetime_i64" and _without_none(hint) is hint:
+    if kafka_type == "datetime_i64" and without_none(hint) is hint:
         # kio has no null here, but Kafka still sends -1.
         return lambda value: datetime.datetime.fromtimestamp(value / 1000, tz=datetime.UTC)
     return _SCALARS.get(kafka_type)
 
 
 def _entity_converter(hint: Any) -> _Convert:
-    inner = _without_none(hint)
+    inner = without_none(hint)
     if typing.get_origin(inner) is tuple:
         (item_type, _) = typing.get_args(inner)
 
@@ -133,7 +133,8 @@ def _tuple_of_scalars(convert: _Convert | None) -> _Convert:
     return lambda items: None if items is None else tuple([convert(item) for item in items])
 
 
-def _without_none(hint: Any) -> Any:
+def without_none(hint: Any) -> Any:
+    """`T` for the type hint `T | None`; any other hint unchanged."""
     if isinstance(hint, types.UnionType) or typing.get_origin(hint) is typing.Union:
         (inner,) = (part for part in typing.get_args(hint) if part is not type(None))
         return inner
@@ -146,7 +147,7 @@ def _from_ms(value: int) -> datetime.timedelta:
 
 def _timestamp(value: int) -> datetime.datetime | None:
     """Return None (written as -1) also for timestamps beyond the range of `datetime`."""
-    if not 0 <= value <= _LAST_MS:
+    if not 0 <= value <= LAST_TIMESTAMP_MS:
         return None
     return datetime.datetime.fromtimestamp(value / 1000, tz=datetime.UTC)
 
@@ -159,7 +160,7 @@ _SCALARS: Final[dict[str, _Convert]] = {
 }
 
 
-def _check_known(entity_type: type[Any], name: str) -> None:
+def check_known(entity_type: type[Any], name: str) -> None:
     """Accept a field name that exists in another version of the entity."""
     if (entity_type, name) in _KNOWN_ELSEWHERE:
         return

@@ -9,7 +9,7 @@ from aquifer_core.segment import IsolationLevel
 from aquifer_broker.handlers.remote_log import RemoteRead, RemoteReadRequest
 from aquifer_broker.log.partition_log import PartitionLog
 from aquifer_broker.log.values import FetchIsolation, TimestampAndOffset
-from aquifer_broker.protocol.codec import BufferChain
+from aquifer_broker.protocol.writer import BufferChain
 from aquifer_broker.tiering.manager.announcer import Announcer
 from aquifer_broker.tiering.manager.client import ManagerClient
 from aquifer_broker.tiering.reads.purgatory import ReadRecords, RemoteReads

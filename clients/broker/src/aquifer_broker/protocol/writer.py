@@ -1,0 +1,246 @@
+"""Serializes a message description by its kio schema, without building kio entities.
+
+The result equals that of `entities.build` followed by kio's writer, which is several times slower.
+"""
+
+import dataclasses
+import datetime
+import functools
+import struct
+import typing
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, Final
+
+from aquifer_core.ids import KafkaUuid
+from kio.serial import entity_writer
+
+from aquifer_broker.protocol.entities import (
+    LAST_TIMESTAMP_MS,
+    build,
+    check_known,
+    millis,
+    without_none,
+)
+
+_REFERENCE_FROM_BYTES: Final = 4096
+_NUMBER_FORMATS: Final = {
+    "bool": ">?",
+    "int8": ">b",
+    "int16": ">h",
+    "uint16": ">H",
+    "int32": ">i",
+    "int64": ">q",
+    "float64": ">d",
+    "error_code": ">h",
+}
+
+
+class BufferChain:
+    """Record bytes in several pieces that go out as one field, without being joined."""
+
+    __slots__ = ("pieces", "size_bytes")
+
+    def __init__(self, pieces: Sequence[bytes | memoryview]) -> None:
+        self.pieces = pieces
+        self.size_bytes = sum(map(len, pieces))
+
+    def __len__(self) -> int:
+        return self.size_bytes
+
+
+class Output:
+    """Coalesces small writes in `tail`, and keeps large ones by reference."""
+
+    __slots__ = ("buffers", "tail")
+
+    def __init__(self) -> None:
+        self.tail = bytearray()
+        self.buffers: list[bytes | bytearray | memoryview] = [self.tail]
+
+    def write(self, data: bytes | memoryview | BufferChain) -> None:
+        """Appends bytes."""
+        if isinstance(data, BufferChain):
+            self.buffers.extend(data.pieces)
+        elif len(data) < _REFERENCE_FROM_BYTES:
+            self.tail += data
+            return
+        else:
+            self.buffers.append(data)
+        self.tail = bytearray()
+        self.buffers.append(self.tail)
+
+
+Writer = Callable[[Output, Any], None]
+_Field = tuple[str, Writer, bytes | None]
+"""Name, writer and encoded default."""
+
+
+@functools.cache
+def message_writer(schema: type[Any]) -> Writer:
+    """The writer of a kio entity type, for values as `entities.build` takes them."""
+    flexible: bool = schema.__flexible__
+    known = {field.name for field in dataclasses.fields(schema)}
+    untagged, tagged = _fields(schema)
+    tagged_names = {name for name, _, _ in tagged.values()}
+
+    def write_message(out: Output, values: Mapping[str, Any]) -> None:
+        if type(values) is not dict:
+            # `build` gives other mappings other defaults.
+            entity_writer(schema)(typing.cast(Any, out), build(schema, values))
+            return
+        if not known.issuperset(values):
+            for name in values.keys() - known:
+                check_known(schema, name)
+                known.add(name)
+        for name, write, default in untagged:
+            if name in values:
+                write(out, values[name])
+            elif default is None:
+                raise TypeError(f"{schema.__name__} requires the field {name!r}")
+            else:
+                out.tail += default
+        if tagged and not tagged_names.isdisjoint(values):
+            _write_tags(out, tagged, values)
+        elif flexible:
+            out.tail.append(0)
+
+    return write_message
+
+
+def _fields(schema: type[Any]) -> tuple[list[_Field], dict[int, _Field]]:
+    """The untagged fields in order, and the tagged ones by ascending tag."""
+    hints = typing.get_type_hints(schema)
+    # A request header keeps the older string format in all versions.
+    compact = schema.__flexible__ and schema.__name__ != "RequestHeader"
+    untagged: list[_Field] = []
+    tagged: dict[int, _Field] = {}
+    for field in dataclasses.fields(schema):
+        hint, kafka_type = hints[field.name], field.metadata.get("kafka_type")
+        if "tag" in field.metadata:
+            write = _field(kafka_type, without_none(hint), compact=compact)
+            default = None if field.default is None else _default(field, write)
+            tagged[field.metadata["tag"]] = (field.name, write, default)
+        else:
+            write = _field(kafka_type, hint, compact=compact)
+            untagged.append((field.name, write, _default(field, write)))
+    return untagged, dict(sorted(tagged.items()))
+
+
+def _write_tags(out: Output, fields: Mapping[int, _Field], values: Mapping[str, Any]) -> None:
+    present = [
+        (tag, data)
+        for tag, (name, write, default) in fields.items()
+        if values.get(name) is not None and (data := _encoded(write, values[name])) != default
+    ]
+    _unsigned_varint(out, len(present))
+    for tag, data in present:
+        _unsigned_varint(out, tag)
+        _unsigned_varint(out, len(data))
+        out.write(data)
+
+
+def _default(field: "dataclasses.Field[Any]", write: Writer) -> bytes | None:
+    value: Any = field.default
+    if field.name == "throttle_time":
+        value = 0
+    elif value is dataclasses.MISSING:
+        return None
+    elif isinstance(value, datetime.timedelta):
+        value = millis(value)
+    elif dataclasses.is_dataclass(value):
+        value = {each.name: getattr(value, each.name) for each in dataclasses.fields(value)}
+    return _encoded(write, value)
+
+
+def _encoded(write: Writer, value: object) -> bytes:
+    out = Output()
+    write(out, value)
+    return b"".join(out.buffers)
+
+
+def _field(kafka_type: str | None, hint: Any, *, compact: bool) -> Writer:
+    inner = without_none(hint)
+    nullable = inner is not hint
+    if typing.get_origin(inner) is tuple:
+        item = _field(kafka_type, typing.get_args(inner)[0], compact=compact)
+        return _array(item, _compact_length if compact else _number(">i"))
+    if kafka_type is None:
+        return _nullable_struct(message_writer(inner)) if nullable else message_writer(inner)
+    if kafka_type in ("string", "bytes", "records"):
+        length = _compact_length if compact else _number(">h" if kafka_type == "string" else ">i")
+        return _sized(length, nullable=nullable)
+    if kafka_type in _NUMBER_FORMATS:
+        return _number(_NUMBER_FORMATS[kafka_type])
+    return _uuid if kafka_type == "uuid" else _time(kafka_type, nullable=nullable)
+
+
+def _number(layout: str) -> Writer:
+    pack = struct.Struct(layout).pack
+
+    def write(out: Output, value: float) -> None:
+        out.tail += pack(value)
+
+    return write
+
+
+def _time(kafka_type: str, *, nullable: bool) -> Writer:
+    write = _number(
+        {"timedelta_i32": ">i", "timedelta_i64": ">q", "datetime_i64": ">q"}[kafka_type]
+    )
+    if nullable:
+        return lambda out, ms: write(
+            out, ms if ms is not None and 0 <= ms <= LAST_TIMESTAMP_MS else -1
+        )
+    return lambda out, ms: write(out, round(ms))
+
+
+def _uuid(out: Output, value: Any) -> None:
+    if isinstance(value, KafkaUuid):
+        out.tail += value.raw
+    else:
+        out.tail += bytes(16) if value is None else value.bytes
+
+
+def _unsigned_varint(out: Output, value: int) -> None:
+    while value >> 7:
+        out.tail.append(value & 0x7F | 0x80)
+        value >>= 7
+    out.tail.append(value)
+
+
+def _compact_length(out: Output, length: int) -> None:
+    _unsigned_varint(out, length + 1)
+
+
+def _sized(write_length: Writer, *, nullable: bool) -> Writer:
+    def write(out: Output, value: Any) -> None:
+        if value is None and nullable:
+            write_length(out, -1)
+            return
+        data = value.encode() if isinstance(value, str) else value
+        write_length(out, len(data))
+        out.write(data)
+
+    return write
+
+
+def _array(write_item: Writer, write_length: Writer) -> Writer:
+    def write(out: Output, values: Any) -> None:
+        if values is None:
+            write_length(out, -1)
+            return
+        items = tuple(values)
+        write_length(out, len(items))
+        for item in items:
+            write_item(out, item)
+
+    return write
+
+
+def _nullable_struct(write_struct: Writer) -> Writer:
+    def write(out: Output, values: Any) -> None:
+        out.tail.append(0xFF if values is None else 1)
+        if values is not None:
+            write_struct(out, values)
+
+    return write
