@@ -82,7 +82,7 @@ class SqlConfigStore:
                     )
             return configs, await transaction.finish()
 
-        altered = await self._database.write(work)
+        altered = await self._database.write_contended(work)
         self._signal.changed(CLUSTER)
         return altered
 

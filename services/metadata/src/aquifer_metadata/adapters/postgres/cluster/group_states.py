@@ -13,15 +13,13 @@ from sqlalchemy.dialects.postgresql import insert
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.cluster.groups import check_coordination
+from aquifer_metadata.adapters.postgres.engine.batched_update import BatchedUpdate
 from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.tables import group_state, share_state, topic_partition
 
 _SHARE = share_state.c
 _KEY = ("group_id", "topic_id", "partition")
 _IS_KEY = and_(*(_SHARE[name] == bindparam(f"key_{name}") for name in _KEY))
-_WRITE = update(share_state).where(
-    _IS_KEY, _SHARE.token == bindparam("claim"), _SHARE.sequence <= bindparam("limit")
-)
 
 
 class SqlGroupStateStore:
@@ -29,6 +27,11 @@ class SqlGroupStateStore:
 
     def __init__(self, database: Database) -> None:
         self._database = database
+        self._share_updates = BatchedUpdate(
+            database,
+            share_state,
+            "stored.token = given.token AND stored.sequence <= given.sequence",
+        )
 
     async def group_ids(self) -> list[str]:
         """See `GroupStateStore.group_ids`."""
@@ -136,13 +139,8 @@ class SqlGroupStateStore:
         self, group_id: str, state: ShareState, token: int, sequence: int
     ) -> None:
         """See `GroupStateStore.write_share`."""
-        fence = {"claim": token, "limit": sequence, "sequence": sequence}
-        parameters = _key(group_id, state, "key_") | _values(state) | fence
-
-        async def work(connection: AsyncConnection) -> int:
-            return (await connection.execute(_WRITE, parameters)).rowcount
-
-        if not await self._database.write_once(work):
+        row = _key(group_id, state) | _values(state) | {"token": token, "sequence": sequence}
+        if not await self._share_updates.replace(row):
             raise ConcurrentUpdateError(f"the share state of {group_id!r} was reset or claimed")
 
 

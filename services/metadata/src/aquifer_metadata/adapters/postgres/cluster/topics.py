@@ -101,7 +101,7 @@ class SqlTopicStore:
         return await self._write(work)
 
     async def _write(self, work: Work[TopicResults]) -> TopicResults:
-        results = await self._database.write(work)
+        results = await self._database.write_contended(work)
         self._signal.changed(CLUSTER)
         return results
 

@@ -31,6 +31,7 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.client_text import ClientText
 from aquifer_metadata.adapters.postgres.cluster.groups import check_coordination
+from aquifer_metadata.adapters.postgres.engine.batched_update import BatchedUpdate
 from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.tables import pending_group_offset, topic, transaction_log
 
@@ -75,6 +76,9 @@ class SqlTransactionLog:
 
     def __init__(self, database: Database) -> None:
         self._database = database
+        self._updates = BatchedUpdate(
+            database, transaction_log, "stored.version + 1 = given.version"
+        )
 
     async def acquire(
         self, transactional_id: str, coordination: Coordination
@@ -103,12 +107,13 @@ class SqlTransactionLog:
 
     async def put(self, transaction: Transaction) -> int:
         """See `TransactionLog.put`."""
-        values = _to_row(transaction)
-        expected, key = values.pop("version"), values.pop("transactional_id")
-        values |= {"id": key, "expected": expected} if expected else {"transactional_id": key}
+        expected, key = transaction.version, transaction.transactional_id
         resolves_offsets = transaction.has_offsets and transaction.phase in PREPARED
 
         async def work(connection: AsyncConnection) -> int | None:
+            values = _to_row(transaction)
+            del values["version"], values["transactional_id"]
+            values |= {"id": key, "expected": expected} if expected else {"transactional_id": key}
             version: int | None = await connection.scalar(_REPLACE if expected else _CREATE, values)
             if version is not None and resolves_offsets:
                 # A separate statement sees the offsets whose row lock the update waited for.
@@ -116,8 +121,12 @@ class SqlTransactionLog:
                 await connection.execute(_RESOLVE, {"id": key, "committed": committed})
             return version
 
-        write = self._database.write if resolves_offsets else self._database.write_once
-        if (written := await write(work)) is None:
+        if resolves_offsets or not expected:
+            written = await self._database.write(work)
+        else:
+            row = _to_row(transaction) | {"version": expected + 1}
+            written = expected + 1 if await self._updates.replace(row) else None
+        if written is None:
             raise ConcurrentUpdateError(
                 f"transactional id {key!r} is no longer at version {expected}"
             )

@@ -56,6 +56,7 @@ _SNAPSHOT: Final[Mapping[str, Any]] = {
     "postgresql_readonly": True,
 }
 _RETURN_S = 5.0
+_CONTENDED_CONNECTIONS: Final = 2
 _NOTIFY = text("SELECT pg_notify(:channel, :payload)")
 _OUTAGE_CLASSES = ("08", "53", "57P", "58")
 """Connection, resources (too many connections, disk full), shutdown and start-up, system errors."""
@@ -122,6 +123,7 @@ class Database:
         ping_idle_connections(self.engine.sync_engine)
         self._pool = pools.record_of(self.engine.sync_engine)
         self._returns: set[asyncio.Task[None]] = set()
+        self._contended = asyncio.Semaphore(_CONTENDED_CONNECTIONS)
 
     async def __aenter__(self) -> Self:
         return self
@@ -159,6 +161,18 @@ class Database:
     async def write(self, work: Work[T]) -> T:
         """Runs a transaction; `work` may be run again from its beginning and must only touch the connection."""
         return await self._repeat(work, transaction=_WRITE)
+
+    async def write_contended(self, work: Work[T]) -> T:
+        """As `write`, for transactions that all lock one row. They queue without a connection, so a burst cannot exhaust the pool."""
+        async with AsyncExitStack() as slot:
+            try:
+                async with asyncio.timeout(
+                    self.options.pool_wait_s + self.options.lock_timeout_ms / 1000
+                ):
+                    await slot.enter_async_context(self._contended)
+            except TimeoutError as error:
+                raise self._unavailable("too many changes are waiting for the database") from error
+            return await self.write(work)
 
     async def write_once(self, work: Work[T]) -> T:
         """Runs one autocommit write. It is not retried if the response is lost."""

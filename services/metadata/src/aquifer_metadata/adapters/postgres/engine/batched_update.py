@@ -1,0 +1,72 @@
+"""Group commit of conditional single-row updates."""
+
+import json
+from collections.abc import Mapping, Sequence
+from typing import Any, Final
+
+from aquifer_core.errors import InvalidRequestError
+from aquifer_core.gathered import RequestBatcher
+from sqlalchemy import Table, text
+from sqlalchemy.exc import DataError
+from sqlalchemy.ext.asyncio import AsyncConnection
+
+from aquifer_metadata.adapters.postgres.client_text import ClientText
+from aquifer_metadata.adapters.postgres.engine.database import Database
+
+_MAX_BATCH_ROWS: Final = 256
+# The planner expects fewer rows from unnest than from jsonb_array_elements, and so prefers the primary key.
+_UPDATE: Final = """
+UPDATE {table} AS stored SET {assignments}
+FROM unnest(ARRAY(SELECT jsonb_array_elements(CAST(:rows AS jsonb)))) WITH ORDINALITY AS batch (document, number),
+  jsonb_populate_record(CAST(NULL AS {table}), batch.document) AS given
+WHERE {key} AND ({condition}) RETURNING batch.number
+"""
+
+
+class BatchedUpdate:
+    """Replaces rows by primary key. Concurrent callers share one statement and one commit."""
+
+    def __init__(self, database: Database, table: Table, condition: str) -> None:
+        """`condition` is SQL that compares the rows `stored` and `given`."""
+        self._database = database
+        self._client_texts = {
+            each.name: each.type for each in table.c if isinstance(each.type, ClientText)
+        }
+        equals = '"{0}" = given."{0}"'.format
+        self._statement = text(
+            _UPDATE.format(
+                table=table.name,
+                assignments=", ".join(
+                    equals(each.name) for each in table.c if not each.primary_key
+                ),
+                key=" AND ".join("stored." + equals(each.name) for each in table.primary_key),
+                condition=condition,
+            )
+        )
+        self._batcher: RequestBatcher[str, bool] = RequestBatcher(
+            self._execute,
+            most_at_once=1,
+            most_together=_MAX_BATCH_ROWS,
+            is_of_one=lambda error: isinstance(error, InvalidRequestError | DataError),
+        )
+
+    async def replace(self, row: Mapping[str, Any]) -> bool:
+        """Returns True once the row is durable. Of several updates of a row in one batch, at most one succeeds.
+
+        After False, read the row again: an interrupted batch is repeated, and its first attempt may have committed.
+        """
+        dialect = self._database.engine.dialect
+        texts = {
+            name: kind.process_bind_param(row[name], dialect)
+            for name, kind in self._client_texts.items()
+        }
+        return await self._batcher.answer(
+            json.dumps({**row, **texts}, default=str, ensure_ascii=False)
+        )
+
+    async def _execute(self, rows: Sequence[str]) -> list[bool]:
+        async def work(connection: AsyncConnection) -> set[int]:
+            return set(await connection.scalars(self._statement, {"rows": f"[{','.join(rows)}]"}))
+
+        written = await self._database.write_once(work)
+        return [number in written for number in range(1, len(rows) + 1)]
