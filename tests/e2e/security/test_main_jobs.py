@@ -1,0 +1,124 @@
+"""The main jobs with TLS, authentication and authorization, using the printed client configuration."""
+
+import asyncio
+import re
+import shlex
+
+import pytest
+import urllib3
+from aquifer_client import ClusterMetadataClient
+from aquifer_rpc.auth.identities import Role
+from aquifer_standalone.kafka.cluster import KafkaCluster
+from aquifer_standalone.kafka.tools import KafkaTools
+from aquifer_standalone.programs import run_program
+from aquifer_standalone.security.instructions import client_instructions
+from aquifer_standalone.stack import BUCKET
+from fixtures.kafka_cluster import kafka_stack_settings
+from fixtures.main_job import aquifer_command, run_main_job, succeed
+from fixtures.polling import eventually
+from fixtures.supervised import running
+
+pytestmark = [pytest.mark.xdist_group("security"), pytest.mark.timeout(600)]
+
+
+def printed(stack, program):
+    """The arguments of the printed commands of one program."""
+    lines = client_instructions(stack.credentials, stack.bootstrap).splitlines()
+    return [word for line in lines if line.startswith(program) for word in shlex.split(line)[1:]]
+
+
+def command_of(stack):
+    return lambda *words: (
+        "env",
+        *printed(stack, "export"),
+        *aquifer_command(stack.address)(*words),
+    )
+
+
+async def assert_logs_are_clean(suite):
+    """No process was refused a call, and no secret is in a log or a trace."""
+    stack, credentials = suite.stack, suite.stack.credentials
+    logs = "".join(map(suite.log_text, suite.pids()))
+    assert not re.findall(r".*principal (?:broker|manager|storage) has role.*", logs)
+    settings = credentials.grpc_client("broker")
+    async with ClusterMetadataClient.connect(
+        stack.address("metadata"), settings=settings
+    ) as client:
+        secrets = [broker.incarnation for broker in (await client.snapshot()).brokers]
+    secrets += [credentials.token_file(role).read_text().strip() for role in Role]
+    secrets += [credentials.password("admin"), stack.s3.target.secret_key, "PRIVATE KEY"]
+    spans = [span for trace in await suite.traces() for span in list(trace.spans.values())]
+    assert spans
+    lines = [*logs.splitlines(), *map(repr, spans)]
+    assert not [line for line in lines if any(secret in line for secret in secrets)][:3]
+
+
+async def test_classic_and_diskless_topics(secure_suite):
+    stack = secure_suite.stack
+    lines = stack.credentials.librdkafka_file.read_text().splitlines()
+    security = dict(line.split("=", 1) for line in lines)
+    bootstrap, store = security.pop("bootstrap.servers"), stack.s3.target.client(timeout_s=60)
+    shared = {"replicas": 2, "security": security, "data_dir": stack.settings.data_dir}
+    async with asyncio.TaskGroup() as jobs:
+        for topic, config in {
+            "main-classic": {},
+            "main-diskless": {"diskless.enable": "true"},
+        }.items():
+            jobs.create_task(
+                run_main_job(
+                    bootstrap,
+                    command_of(stack),
+                    store,
+                    BUCKET,
+                    topic=topic,
+                    config=config,
+                    **shared,
+                )
+            )
+    for event in ("DeleteLogSegmentData.*main-classic", "DeleteWalFiles"):
+        pattern = re.compile(f'"principal": "manager".*{event}')
+        await eventually(lambda p=pattern: p.search(secure_suite.log_text("storage")), 180, 0.5)
+    await assert_logs_are_clean(secure_suite)
+
+
+def test_apache_kafka(secure_suite, kafka_installation, kafka_plugin, tmp_path):
+    stack = secure_suite.stack
+    settings = kafka_stack_settings(tmp_path, kafka_installation, kafka_plugin, brokers=1).kafka
+    cluster = KafkaCluster(stack.on_these_services(settings), tmp_path)
+    [spec] = cluster.specs()
+
+    async def job():
+        await succeed(("java", "-jar", str(kafka_plugin), "check", spec.argv[-1]))
+        store = stack.s3.target.client(timeout_s=60)
+        await run_main_job(cluster.bootstrap, command_of(stack), store, BUCKET, topic="main-kafka")
+
+    with running(spec, tmp_path):
+        asyncio.run(job())
+    log = (tmp_path / "logs/kafka-1.log").read_text()
+    token = stack.credentials.token_file("broker").read_text().strip()
+    assert not re.findall(f"PERMISSION_DENIED|UNAUTHENTICATED|{token}", log)
+
+
+async def test_the_printed_java_command(secure_stack, kafka_installation):
+    _, bootstrap, *options = printed(secure_stack, "kafka-topics.sh")
+    await succeed(command_of(secure_stack)("topics", "create", "listed"))
+    tools = KafkaTools(kafka_installation, bootstrap)
+    assert b"listed" in await tools.run("org.apache.kafka.tools.TopicCommand", *options)
+
+
+async def test_a_viewer_inspects_but_cannot_administer(secure_stack):
+    command, viewer = (
+        command_of(secure_stack),
+        f"--token-file={secure_stack.credentials.token_file('viewer')}",
+    )
+    await succeed(command("topics", "list", viewer))
+    ended = await run_program(command("topics", "create", "refused", viewer), timeout_s=120)
+    assert ended.exit_code != 0
+    assert "principal viewer-token has role viewer" in " ".join(ended.tail.split())
+
+
+def test_the_embedded_store_serves_no_object_without_credentials(secure_stack):
+    [filer] = re.findall(r"-filer\.port=(\d+)", " ".join(secure_stack.s3.spec().argv))
+    with urllib3.PoolManager(timeout=60) as http:
+        for base in (secure_stack.address("s3"), f"127.0.0.1:{filer}/buckets"):
+            assert http.request("GET", f"http://{base}/{BUCKET}/_aquifer/").status in (401, 403)
