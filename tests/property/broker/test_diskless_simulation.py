@@ -90,6 +90,23 @@ async def test_file_keeps_filling_while_uploads_are_backlogged(cluster):
 
 
 @simulated
+async def test_commit_waits_for_the_log_of_a_new_partition(cluster):
+    await cluster.start(1, 2)
+    logs = cluster.brokers[1].logs
+
+    async def open_slowly(*args, open_log=logs.open_log, **options):
+        await asyncio.sleep(5)
+        return await open_log(*args, **options)
+
+    logs.open_log = open_slowly
+    creating = cluster.spawn(cluster.create((1,), {"diskless.enable": "true"}))
+    await asyncio.sleep(1)
+    sent = [await cluster.send(2, client_batch(), timeout_s=6) for _ in range(2)]
+    assert await offsets(sent) == [0, 1]
+    await creating
+
+
+@simulated
 async def test_overtaking_upload_waits_for_its_predecessor_only(cluster):
     """DL-4, DL-14."""
     await cluster.open(diskless_wal_file_bytes="1")

@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from typing import Final
+from weakref import WeakValueDictionary
 
 from aquifer_core.errors import (
     AquiferError,
@@ -11,6 +12,7 @@ from aquifer_core.errors import (
     StaleLeaderEpochError,
     UnavailableError,
 )
+from aquifer_core.ids import TopicIdPartition
 from aquifer_rpc.telemetry import semconv
 from cachetools import TTLCache
 from kio.schema.errors import ErrorCode
@@ -29,6 +31,7 @@ from aquifer_broker.replication.commits import PendingCommits
 from aquifer_broker.replication.partition import Partition
 
 _GAP_WAIT_S: Final = 1.0
+_NEW_LOG_WAIT_S: Final = 10.0
 _REPLICATION_TIMEOUT_S: Final = 120.0
 _UNKNOWN_PRODUCERS: Final = 10_000
 _REFUSAL_MEMORY_S: Final = 60.0
@@ -57,6 +60,8 @@ class CommitHandler:
         self._lowest_refused: TTLCache[object, tuple[int, Coordinates]] = TTLCache(
             _UNKNOWN_PRODUCERS, _REFUSAL_MEMORY_S
         )
+        self._new_logs: WeakValueDictionary[TopicIdPartition, asyncio.Event] = WeakValueDictionary()
+        partitions.on_role_changed(self._on_role_changed)
 
     async def receive(self, sender: int, payload: memoryview) -> bytes:
         """Handles COMMIT_BATCHES."""
@@ -85,6 +90,9 @@ class CommitHandler:
     async def _commit(self, commit: Commit, stored: Coordinates) -> CommitResult:
         epoch = commit.leader_epoch
         partition = self._partitions.leader_by_id(commit.topic_id, commit.partition, epoch)
+        if partition is ErrorCode.not_leader_or_follower:
+            await self._await_new_log(commit)
+            partition = self._partitions.leader_by_id(commit.topic_id, commit.partition, epoch)
         # Without tiering, this broker has not applied the topic's configuration yet.
         if isinstance(partition, ErrorCode) or not partition.log.config.copied_to_remote:
             return CommitResult(ErrorCode.not_leader_or_follower)
@@ -108,6 +116,25 @@ class CommitHandler:
         return CommitResult(
             ErrorCode.none, None, info.first_offset, info.log_append_time_ms, info.log_start_offset
         )
+
+    async def _await_new_log(self, commit: Commit) -> None:
+        """Waits while this broker creates a new partition's log.
+
+        A refusal would make producers refresh metadata and upload again, which starves the creation.
+        """
+        topic = self._view.topic_by_id(commit.topic_id)
+        if topic is None or (info := topic.partition(commit.partition)) is None:
+            return
+        # Commits go to the leader of their epoch.
+        if info.leader_epoch == commit.leader_epoch == 0:
+            created = self._new_logs.setdefault(topic.id_of(commit.partition), asyncio.Event())
+            with suppress(TimeoutError):
+                async with asyncio.timeout(_NEW_LOG_WAIT_S):
+                    await created.wait()
+
+    def _on_role_changed(self, partition: Partition) -> None:
+        if (created := self._new_logs.pop(partition.topic_id_partition, None)) is not None:
+            created.set()
 
     async def _await_predecessor(
         self, partition: Partition, commit: Commit, stored: Coordinates
