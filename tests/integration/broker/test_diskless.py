@@ -149,8 +149,12 @@ async def test_replica_in_the_zone_stands_in_for_the_leader(cluster):
     response = await topic.wire.ask(ApiKey.OFFSET_FOR_LEADER_EPOCH, 4, {"topics": wanted})
     assert response.topics[0].partitions[0].end_offset == 3
     assert (await topic.delete_records(1)).low_watermark == 1
-    for offset in (0, 4):
-        assert (await topic.fetch(offset)).error_code is ErrorCode.offset_out_of_range
+
+    async def is_out_of_range(offset):
+        return (await topic.fetch(offset)).error_code is ErrorCode.offset_out_of_range
+
+    assert await is_out_of_range(0)
+    await eventually(partial(is_out_of_range, 4))  # the replica waits only briefly for the leader
 
 
 async def test_stock_clients_follow_switches_both_ways_within_one_leader_epoch(cluster):
@@ -214,6 +218,20 @@ async def test_a_connection_has_many_small_requests_in_flight_up_to_a_limit(
     await eventually(lambda: buffer.used == 150 * per_batch)
     store_responds.set()
     assert [await receive_produce(topic) for _ in range(200)] == [(OK, n) for n in range(200)]
+
+
+@with_brokers(1)
+async def test_failed_upload_is_retriable_and_closes_a_connection_without_acks(
+    cluster, store_responds, monkeypatch
+):
+    """DL-11, DL-54."""
+    monkeypatch.setattr("aquifer_broker.diskless.writer._PUT_TIMEOUT_S", 0.01)
+    topic = await cluster.create(1, diskless_enable="true")
+    assert await produce(topic, client_batch()) == (ErrorCode.kafka_storage_error, -1)
+    await send_produce(topic, client_batch(), acks=0)
+    with pytest.raises((asyncio.IncompleteReadError, ConnectionError)):
+        await produce(topic, client_batch())
+    assert cluster.log(1).log_end_offset == 0
 
 
 @with_brokers(1)

@@ -101,7 +101,7 @@ class DisklessWrites:
             log_start_offset=result.log_start_offset,
         )
         if acks == 0 and result.error is not ErrorCode.none:
-            # Closes the connection at its next request, the only way to notify this producer.
+            # Closes the connection, the only way to notify this producer.
             self._client.leave()
 
 

@@ -93,6 +93,7 @@ class _KafkaConnection(asyncio.BufferedProtocol):
         self._transport.set_write_buffer_limits(high=_WRITE_HIGH_WATER_BYTES)
         peer = self._transport.get_extra_info("peername") or ("unknown", 0)
         self._client = Client(host=peer[0], port=peer[1], listener=self._server.listener)
+        self._client.watch(self._arrived.set)  # a handler can end the connection with `leave`
         self._touch()
         self._identify()
         self._server.adopt(self)
