@@ -83,6 +83,23 @@ async def test_a_mixed_produce_writes_only_the_allowed_topic(node, admin, alice)
     assert [node.services.partitions.get(name, 0).log.log_end_offset for name in "tu"] == [2, 0]
 
 
+async def test_an_earlier_grant_covers_no_other_user_or_transaction_and_ends_with_its_acl(
+    admin, alice
+):
+    request = values_of(ApiKey.PRODUCE, await admin.create("t"))
+    await admin.set_acls(acl("alice", "write topic t"))
+    async with alice.connect() as wire:
+        assert denials(await wire.ask(ApiKey.PRODUCE, 13, request)) == set()
+        assert denials(await User(admin.port, "bob").ask(ApiKey.PRODUCE, 13, **request)) == {
+            "topic"
+        }
+        assert denials(await wire.ask(ApiKey.PRODUCE, 13, request | {"transactional_id": "x"})) == {
+            "transactional_id"
+        }
+        await admin.set_acls()
+        assert denials(await wire.ask(ApiKey.PRODUCE, 13, request)) == {"topic"}
+
+
 async def test_listings_omit_what_may_not_be_described(admin, alice):
     topic_id, hidden_id = await admin.create("t"), await admin.create("u")
     await admin.set_acls(

@@ -10,6 +10,7 @@ from aquifer_broker.security.mechanisms import log_in
 from aquifer_manager.adapters.failure_topic import KafkaFailureTopic
 from confluent_kafka import Producer
 from fixtures.api_requests import ANY_ACL, error_codes
+from fixtures.broker_logs import client_batch
 from fixtures.kafka_security import (
     PLAIN_MODULE,
     User,
@@ -87,6 +88,37 @@ async def test_the_manager_publishes_failed_deletions(start_broker, from_file):
     async with KafkaFailureTopic(f"127.0.0.1:{port}", "failed", security) as topic:
         await topic.publish("key", b"value")
     assert node.services.partitions.get("failed", 0).log.log_end_offset == 1
+
+
+async def test_brokers_replicate_while_the_inter_broker_protocol_changes(start_broker, from_file):
+    shared = from_file | {
+        "listeners": "OLD://127.0.0.1:0,NEW://127.0.0.1:0",
+        "listener.security.protocol.map": "OLD:PLAINTEXT,NEW:SASL_PLAINTEXT",
+        "authorizer.class.name": "",
+    }
+    nodes = [
+        await start_broker(1, **shared),
+        await start_broker(2, **shared, inter_broker_listener_name="NEW"),
+    ]
+    await User(nodes[0].port("NEW")).create("t", replication_factor=2)
+    await eventually(
+        lambda: all(
+            any(node.services.partitions.get("t", each).is_leader for each in (0, 1))
+            for node in nodes
+        )
+    )
+    for node in nodes:
+        data = [{"index": each, "records": client_batch()} for each in (0, 1)]
+        await User(node.port("NEW")).ask(
+            ApiKey.PRODUCE, 9, acks=1, topic_data=[{"name": "t", "partition_data": data}]
+        )
+    await eventually(
+        lambda: all(
+            node.services.partitions.get("t", each).log.log_end_offset == 1
+            for node in nodes
+            for each in (0, 1)
+        )
+    )
 
 
 async def test_an_invalid_or_incomplete_exchange_grants_nothing(start_broker, from_file):

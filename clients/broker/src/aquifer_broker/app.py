@@ -34,7 +34,7 @@ from aquifer_broker.coordination.producer_ids import ProducerIdAllocator
 from aquifer_broker.handlers.registry import build_handlers
 from aquifer_broker.handlers.services import BrokerServices
 from aquifer_broker.handlers.topic_creation import TopicCreation
-from aquifer_broker.listening import endpoints_told, inter_broker_listener, listen
+from aquifer_broker.listening import endpoints_told, inter_broker_listener, listen, peer_endpoint
 from aquifer_broker.log.compaction.compactor import CleanerSettings
 from aquifer_broker.log.maintenance import LogManagerSettings
 from aquifer_broker.log.manager import LogManager
@@ -321,7 +321,7 @@ class BrokerNode:
             self.view,
             node_id=config.node_id,
             incarnation=self._incarnation,
-            listener=inter_broker_listener(config),
+            listeners=config.security.other_protocol_listeners | {inter_broker_listener(config)},
             is_authorized=self._security.may_act_as_broker,
         )
         peers = PeerClient(
@@ -332,6 +332,7 @@ class BrokerNode:
             max_response_bytes=values["replica.fetch.response.max.bytes"]
             + config.max_request_bytes,
             tls=tls.client_context if tls is not None else None,
+            endpoint_of=lambda broker: peer_endpoint(config, broker),
             log_in=self._security.log_in,
         )
         group_configs = GroupConfigs(self.view, values)

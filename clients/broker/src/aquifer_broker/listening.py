@@ -7,7 +7,7 @@ from contextlib import AsyncExitStack
 from dataclasses import replace
 from typing import Final
 
-from aquifer_core.cluster import Endpoint
+from aquifer_core.cluster import BrokerInfo, Endpoint
 from aquifer_core.limits import WeightedSemaphore
 from aquifer_rpc.process.supervised import SupervisedLoop
 
@@ -23,6 +23,25 @@ def inter_broker_listener(config: BrokerConfig) -> str:
     """The name of the listener that other brokers connect to."""
     security = config.security
     return INTER_BROKER_ENDPOINT if security.opens_extra_port else security.inter_broker.name
+
+
+def peer_endpoint(config: BrokerConfig, broker: BrokerInfo) -> Endpoint | None:
+    """Another broker's inter-broker listener or, if that has another protocol, its listener with the name of ours."""
+    chosen = broker.endpoint(INTER_BROKER_ENDPOINT)
+    if chosen is None:
+        return None
+    # An extra port has no other name, and copies the first listener.
+    source = next(
+        (
+            each
+            for each in broker.endpoints
+            if each != chosen and (each.host, each.port) == (chosen.host, chosen.port)
+        ),
+        broker.endpoints[0],
+    )
+    if source.listener in config.security.other_protocol_listeners:
+        return broker.endpoint(config.security.inter_broker.name) or chosen
+    return chosen
 
 
 async def listen(

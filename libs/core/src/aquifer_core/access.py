@@ -1,6 +1,7 @@
 """ACLs and SCRAM credentials of the Kafka listeners. Enum values are those of the Kafka protocol."""
 
 import hashlib
+import ipaddress
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from enum import IntEnum
@@ -94,8 +95,10 @@ class Acl(NamedTuple):
             PatternType(self.pattern_type)
             Operation(self.operation)
             Permission(self.permission_type)
+            if "/" in self.host:
+                ipaddress.ip_network(self.host, strict=False)
         except ValueError as error:
-            raise InvalidRequestError(f"{error} for an ACL") from None
+            raise InvalidRequestError(f"invalid ACL: {str(error)[:300]}") from None
         _check_text("resource name", self.resource_name)
         _check_text("principal", self.principal)
         _check_text("host", self.host, 255)

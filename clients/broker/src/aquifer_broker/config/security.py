@@ -14,7 +14,7 @@ from aquifer_broker.config.security_keys import LISTENER_DEFINITIONS, MECHANISMS
 from aquifer_broker.security.principals import PrincipalMapper
 
 _UNSUPPORTED: Final = re.compile(
-    r"authorizer\.|principal\.|delegation\.token\.(secret|master)\.key|security\.providers"
+    r"authorizer\.|principal\.builder|delegation\.token\.(secret|master)\.key|security\.providers"
     r"|\.policy\.class\.name|\.connections\.max\.reauth\.ms|^aquifer\.(auth|tls)\."
 )
 # PEM files have no store passwords, and `ssl.protocol` only names a Java provider's algorithm.
@@ -68,6 +68,12 @@ class SecurityConfig:
     inter_broker: ListenerSecurity
     opens_extra_port: bool
     mechanism: str | None
+
+    @property
+    def other_protocol_listeners(self) -> frozenset[str]:
+        """Listeners that other brokers may still, or already, use while the inter-broker protocol changes."""
+        own = self.inter_broker.protocol
+        return frozenset(name for name, each in self.listeners.items() if each.protocol != own)
 
 
 def parse_security(

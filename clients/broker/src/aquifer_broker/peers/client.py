@@ -9,12 +9,12 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from typing import Any, Final, Protocol, Self, cast
 
+from aquifer_core.cluster import BrokerInfo, Endpoint
 from aquifer_core.errors import ErrorReason, UnavailableError
 from kio.schema.errors import ErrorCode
 from opentelemetry import propagate, trace
 
 from aquifer_broker.cluster.view import ClusterChange, ClusterView
-from aquifer_broker.peers.identity import INTER_BROKER_ENDPOINT
 from aquifer_broker.peers.messages import REQUEST_HEADER, RESPONSE_HEADER, RequestKind
 from aquifer_broker.protocol.codec import decode_response, encode_request
 from aquifer_broker.protocol.framing import FrameDecoder, FrameTooLargeError
@@ -189,6 +189,7 @@ class PeerClient:
         client_id: str,
         timeout_s: float,
         max_response_bytes: int,
+        endpoint_of: Callable[[BrokerInfo], Endpoint | None],
         log_in: Callable[[SendRequest], Awaitable[int]],
         tls: Callable[[], ssl.SSLContext] | None = None,
     ) -> None:
@@ -197,6 +198,7 @@ class PeerClient:
         `log_in` authenticates a connection and returns the session's lifetime in ms, or 0.
         """
         self.log_in = log_in
+        self._endpoint_of = endpoint_of
         self.client_id = client_id
         self.timeout_s = timeout_s
         self._view = view
@@ -226,7 +228,7 @@ class PeerClient:
             ConnectionError: The broker has no inter-broker listener, or it cannot be reached.
         """
         broker = self._view.brokers.get(broker_id)
-        endpoint = broker.endpoint(INTER_BROKER_ENDPOINT) if broker is not None else None
+        endpoint = self._endpoint_of(broker) if broker is not None else None
         if endpoint is None:
             raise ConnectionError("it has registered no inter-broker listener; start or upgrade it")
         try:

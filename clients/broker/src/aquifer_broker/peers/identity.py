@@ -26,18 +26,18 @@ class PeerIdentity:
         *,
         node_id: int,
         incarnation: str,
-        listener: str,
+        listeners: frozenset[str],
         is_authorized: Callable[[Client], bool],
     ) -> None:
-        """`listener` is the only one on which brokers are recognised."""
+        """Brokers are recognised only on `listeners`."""
         self.client_id = _client_id(BrokerInfo(broker_id=node_id, incarnation=incarnation))
         self._view = view
         self._is_authorized = is_authorized
-        self._listener = listener
+        self._listeners = listeners
 
     def sender(self, client: Client, client_id: str | None) -> int | None:
         """The id of the broker that sent a request; None if no registered broker did."""
-        if client.listener != self._listener or not client_id or client_id[:7] != "broker-":
+        if client.listener not in self._listeners or not client_id or client_id[:7] != "broker-":
             return None
         given = client_id.encode()
         for broker in self._view.brokers.values():

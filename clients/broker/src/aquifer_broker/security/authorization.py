@@ -10,6 +10,7 @@ from aquifer_broker.protocol.dispatch import Call
 from aquifer_broker.protocol.versions import ApiKey
 from aquifer_broker.security.access import Access, Action
 from aquifer_broker.security.operations import REPORTING_APIS, add_operations
+from aquifer_broker.security.produce_grants import ProduceGrants
 from aquifer_broker.security.rules.parts import Next
 from aquifer_broker.security.rules.table import ADMINISTRATIVE_RULES, RULES
 
@@ -45,6 +46,8 @@ def authorized(services: BrokerServices, api_key: ApiKey, handler: Next) -> Next
             add_operations(call, access, response)
         return response
 
+    if api_key is ApiKey.PRODUCE:
+        return ProduceGrants(services, handler=handler, with_rule=serve).serve
     return serve
 
 

@@ -78,8 +78,8 @@ class AccessCache:
             seen = self.state.version if self._is_loaded else await on_disk(self._read_version)
             state = await self.store.sync(seen, cached=self._is_loaded)
             if state is not None:
-                await on_disk(self._write_version, state.version)
                 await self._adopt(state)
+                await on_disk(self._write_version, state.version)
             return self.state
 
     async def _adopt(self, state: AccessState) -> None:
@@ -107,6 +107,7 @@ class AccessCache:
     def _write_version(self, version: int) -> None:
         for path in self._checkpoints:
             try:
-                write_atomically(path, b"%d\n" % version)
+                if path.with_name("meta.properties").exists():  # not an empty mount point
+                    write_atomically(path, b"%d\n" % version)
             except OSError as error:
                 logger.warning("access_checkpoint_not_written", path=str(path), error=str(error))

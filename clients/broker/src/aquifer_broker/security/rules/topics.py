@@ -47,14 +47,19 @@ def produce(call: Call, access: Access, handler: Next) -> Awaitable[Any]:
 def _check_transaction(access: Access, body: Any) -> ErrorCode:
     if body.transactional_id is not None:
         return access.check(Operation.WRITE, ResourceType.TRANSACTIONAL_ID, body.transactional_id)
+    if has_transactional_batch(body):
+        return access.record((Operation.WRITE, ResourceType.TRANSACTIONAL_ID, ""), allowed=False)
+    return ErrorCode.none
+
+
+def has_transactional_batch(body: Any) -> bool:
+    """Whether a batch of a Produce request is marked as transactional."""
     for topic in body.topic_data:
         for data in topic.partition_data:
             batch = data.records or b""
             if len(batch) > _ATTRIBUTES_LOW_BYTE and batch[_ATTRIBUTES_LOW_BYTE] & _TRANSACTIONAL:
-                return access.record(
-                    (Operation.WRITE, ResourceType.TRANSACTIONAL_ID, ""), allowed=False
-                )
-    return ErrorCode.none
+                return True
+    return False
 
 
 async def _produce_partly(
