@@ -4,9 +4,10 @@ from contextlib import ExitStack, closing
 
 import pytest
 from aquifer_broker.protocol.versions import ApiKey
-from confluent_kafka import Consumer, TopicPartition
+from aquifer_standalone.kafka.tools import KafkaTools
+from confluent_kafka import Consumer, Producer, TopicPartition
 from fixtures.broker_node import bootstrap
-from fixtures.group_requests import heartbeat
+from fixtures.group_requests import heartbeat, set_configs
 from fixtures.kafka_clients import consume, create_topic, in_thread, produce
 from fixtures.kafka_wire import KafkaWire
 from fixtures.polling import eventually, eventually_sync
@@ -78,3 +79,47 @@ async def test_member_keeps_epoch_and_partitions_when_the_coordinator_changes(no
     assert joined.assignment.topic_partitions[0].partitions == (0,)
     await node_cluster.stop(node_cluster.any.groups.coordinator("g").broker_id)
     assert await eventually(lambda: beat(joined.member_epoch)) == joined
+
+
+async def test_a_member_commits_offsets_in_a_transaction(broker):
+    client = {"bootstrap.servers": bootstrap(broker), "log_level": 0}
+
+    def run():
+        create_topic(bootstrap(broker), "t")
+        producer = Producer(client | {"transactional.id": "x"})
+        producer.init_transactions(60)
+        with closing(Consumer(client | {"group.id": "g", "group.protocol": "consumer"})) as member:
+            member.subscribe(["t"])
+            eventually_sync(lambda: member.poll(0.02) or member.assignment())
+            for offset, end in enumerate((producer.commit_transaction, producer.abort_transaction)):
+                producer.begin_transaction()
+                producer.send_offsets_to_transaction(
+                    [TopicPartition("t", 0, offset)], member.consumer_group_metadata(), 60
+                )
+                end(60)
+            return member.committed([TopicPartition("t", 0)], 60)[0].offset
+
+    assert await in_thread(run) == 0
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(300)
+async def test_java_consumer_and_kafka_configs(kafka_installation, broker):
+    address = bootstrap(broker)
+    tools = KafkaTools(kafka_installation, address)
+    await in_thread(create_topic, address, "t")
+    await in_thread(produce, address, "t", [b"a", b"b", b"c"])
+    arguments = "--include t.* --group g --from-beginning --max-messages 2 --command-property group.protocol=consumer"
+    output = await tools.run("org.apache.kafka.tools.consumer.ConsoleConsumer", *arguments.split())
+    assert output.split() == [b"a", b"b"]
+    assert broker.groups.loaded("g").kind == "consumer"
+    [committed] = await broker.groups.offsets.fetch_offsets("g", None)
+    assert committed.offset == 2
+
+    async with KafkaWire(broker.port("PLAINTEXT")) as wire:
+        request = set_configs("no members/yet", consumer_session_timeout_ms="50000")
+        await wire.ask(ApiKey.INCREMENTAL_ALTER_CONFIGS, 1, request)
+    output = await tools.run(
+        "org.apache.kafka.tools.ConfigCommand", "--describe", "--entity-type", "groups"
+    )
+    assert b"no members/yet are:\n  consumer.session.timeout.ms=50000" in output
