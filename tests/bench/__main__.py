@@ -1,6 +1,6 @@
 """`make bench`: measures the suite and writes build/bench.json, one flat object of `area.figure: number`.
 
-python -m bench [AREA ...]      all areas but `far`, `manager` and `tracing` by default; figures of other areas in the file are kept
+python -m bench [AREA ...]      all areas but `far`, `manager`, `tracing` and `transactions` by default; figures of other areas in the file are kept
 python -m bench manager         takes about five minutes by itself
 python -m bench manager.idle    one part of an area that has parts: cold_1p, cold_8p, cold_64p, latency, outages, backlog, idle
 python -m bench far.seeks       the parts of `far` share one stack: cold_1p, cold_64p, large_segments, seeks
@@ -28,8 +28,10 @@ from bench.kafka import measure as measure_kafka
 from bench.manager import PARTS as MANAGER_PARTS
 from bench.metadata import measure as measure_metadata
 from bench.replication import measure as measure_replication
+from bench.share import measure as measure_share
 from bench.storage import measure as measure_storage
 from bench.tracing import measure as measure_tracing
+from bench.transactions import measure as measure_transactions
 from rich.console import Console
 from rich.table import Table
 
@@ -44,11 +46,13 @@ AREAS: dict[str, dict[str, Measure]] = {
     "tracing": {"": measure_tracing},
     "replication": {"": measure_replication},
     "diskless": dict(DISKLESS_PARTS),
+    "transactions": {"": measure_transactions},
+    "share": {"": measure_share},
     "kafka": {"": measure_kafka},
     "far": {part: partial(far.measure, [part]) for part in far.PARTS},
 }
 """The parts of each area; a part without name is the whole area."""
-LONG = frozenset({"far", "manager", "tracing"})
+LONG = frozenset({"far", "manager", "tracing", "transactions"})
 """Only measured when named, so that the others are through within ten minutes."""
 OUTPUT = Path("build/bench.json")
 
