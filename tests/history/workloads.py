@@ -13,7 +13,8 @@ from functools import partial
 from confluent_kafka import Consumer, KafkaError, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 from fixtures.polling import eventually_sync
-from history.checker import History, violations
+from fixtures.wire_transactions import id_coordinated_by
+from history.checker import History, transaction_violations, violations
 from history.cluster import BROKER_IDS, RECOVERY_S
 
 _CLIENT = {
@@ -32,6 +33,8 @@ def standard_workloads():
             "tiered", remote_storage_enable="true", segment_ms="4000", local_retention_bytes="1"
         ),
         DisklessWorkload("diskless", diskless_enable="true", local_retention_bytes="1"),
+        TransactionalWorkload("transactions", coordinator=3, identical_replicas=True),
+        TransactionalWorkload("diskless-transactions", coordinator=1, diskless_enable="true"),
     ]
 
 
@@ -210,3 +213,65 @@ class DisklessWorkload(Workload):
         while (left := cluster.wal_keys()) and time.monotonic() < deadline:
             time.sleep(0.5)
         return super().check(cluster) | ({(None, "WAL files remain"): left} if left else {})
+
+
+class TransactionalWorkload(Workload):
+    """Each transaction writes its number to every partition and to a group offset. Every third is aborted."""
+
+    def __init__(self, topic, *, coordinator, **options):
+        super().__init__(topic, **options)
+        self._transactional_id = id_coordinated_by(coordinator)
+        self._aborted = set()
+
+    def produce(self, bootstrap):
+        with closing(self._consumer(bootstrap)) as consumer:
+            group = consumer.consumer_group_metadata()
+        producer = self._initialized(bootstrap)
+        while not self.stopping.is_set():
+            try:
+                self._transact(producer, group)
+            except KafkaException as error:
+                if error.args[0].fatal():
+                    raise
+                # A commit that failed may have either outcome, but only one.
+                producer = self._initialized(bootstrap)
+        # Returns only when the last transaction has all its markers.
+        self._initialized(bootstrap)
+
+    def check(self, cluster):
+        with closing(self._consumer(cluster.bootstrap)) as consumer:
+            [committed] = eventually_sync(
+                lambda: consumer.committed([TopicPartition(self.topic, 0)], 10)
+            )
+        found = transaction_violations(
+            self.read_all(cluster.bootstrap), self._aborted, committed.offset
+        )
+        return super().check(cluster) | {(None, kind): each for kind, each in found.items()}
+
+    def _initialized(self, bootstrap):
+        producer = self.producer(
+            bootstrap,
+            {"transactional.id": self._transactional_id, "transaction.timeout.ms": 600_000},
+        )
+        producer.init_transactions(RECOVERY_S)
+        return producer
+
+    def _transact(self, producer, group):
+        value = self.histories[0].sent
+        self._aborted.add(value)
+        producer.begin_transaction()
+        for history in self.histories:
+            history.sent = value + 1
+        for number in range(len(self.histories)):
+            producer.produce(self.topic, b"%100d" % value, partition=number)
+        producer.send_offsets_to_transaction([TopicPartition(self.topic, 0, value + 1)], group, 30)
+        # Pacing here makes most faults hit an open transaction.
+        self.stopping.wait(0.2)
+        if value % 3 == 2:
+            producer.flush(30)
+            producer.abort_transaction(30)
+            return
+        self._aborted.remove(value)
+        producer.commit_transaction(30)
+        for history in self.histories:
+            history.acknowledged.append((None, value))
