@@ -5,7 +5,8 @@ python -m bench manager         takes about five minutes by itself
 python -m bench manager.idle    one part of an area that has parts: cold_1p, cold_8p, cold_64p, latency, outages, backlog, idle
 python -m bench far.seeks       the parts of `far` share one stack: cold_1p, cold_64p, large_segments, seeks
 
-The file is written after every part. A part that fails is reported, the others go on, and the exit code is not zero.
+The file is written after every part. A part that fails is reported, the others continue, and the
+exit code is not zero.
 """
 
 import argparse
@@ -53,7 +54,7 @@ AREAS: dict[str, dict[str, Measure]] = {
 }
 """The parts of each area; a part without name is the whole area."""
 LONG = frozenset({"far", "manager", "tracing", "transactions"})
-"""Only measured when named, so that the others are through within ten minutes."""
+"""Only measured when named, so that the others finish within ten minutes."""
 OUTPUT = Path("build/bench.json")
 
 

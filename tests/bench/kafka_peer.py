@@ -49,7 +49,7 @@ def peer_cluster(settings: KafkaSettings, target: S3Target, root: Path, jars: Pa
 
 
 def peer_properties(jars: Path, target: S3Target, chunks: Path) -> dict[str, str]:
-    """What its documentation and its demonstration for S3 set, and the defaults for all else.
+    """The settings from its documentation and S3 demo; defaults otherwise.
 
     Metadata is in Kafka's own topic; neither compression nor encryption, as with the plugin.
     """

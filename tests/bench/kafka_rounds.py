@@ -25,8 +25,8 @@ Found = Mapping[str, float]
 async def measure_sides(sides: Sequence[Side]) -> dict[str, list[Found]]:
     """Figures of every round of every side, by its name.
 
-    The sides take turns within a round, and who begins changes. A smaller round before them is not counted: a JVM runs
-    as it will only after a while, and the others are given as much. Last, every side is asked for first bytes.
+    The order of sides rotates between rounds. Every side first gets an uncounted warm-up round,
+    which the JVM needs. Time to first byte is measured last.
     """
     found: dict[str, list[Found]] = {side.name: [] for side in sides}
     for number in range(ROUNDS + 1):
@@ -46,7 +46,7 @@ def median(rounds: Sequence[Found], figure: str) -> float:
 
 
 def ratio(over: Sequence[Found], under: Sequence[Found], figure: str) -> float:
-    """The median over the rounds of what one side has over what the other has in the same round."""
+    """The median of the per-round ratios between two sides."""
     pairs = zip(over, under, strict=True)
     return statistics.median(a[figure] / b[figure] for a, b in pairs if figure in a)
 
@@ -70,7 +70,7 @@ async def _round(side: Side, topic: str, total_bytes: int) -> Found:
 
 
 async def _first_bytes(side: Side, topic: str) -> Found:
-    """On a topic that nobody has read, so that no cache has any of it."""
+    """Uses an unread topic, so that the caches are cold."""
     await _produced(side, topic, TOTAL_BYTES)
     starts, of_copy = await tiered(side, topic)
     first = await asyncio.to_thread(_first_bytes_ms, side.bootstrap, topic, starts)
@@ -114,7 +114,7 @@ def _bytes(ends: Mapping[int, int]) -> int:
 def _first_bytes_ms(bootstrap: str, topic: str, starts: Mapping[int, int]) -> list[float]:
     """Time from asking for a cold offset to its record, for offsets spread over the log; the first is not counted.
 
-    From the end to the beginning, so that what is read ahead of one offset is never what is asked for next.
+    Go backwards, so that read-ahead never covers the next offset.
     """
     partitions = [(number, number % len(starts)) for number in reversed(range(FIRST_BYTES))]
     return seeks_ms(bootstrap, topic, [(p, starts[p] * n // FIRST_BYTES) for n, p in partitions])

@@ -1,4 +1,4 @@
-"""One cluster or node under measure: where clients connect, where its log lies, which processes work for it."""
+"""A cluster or node under test: its address, log directory and processes."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass

@@ -1,4 +1,4 @@
-"""The coordinator of a group stands still for longer than its lease and comes back: what its successor stored is not taken back."""
+"""A coordinator that is frozen beyond its lease does not overwrite its successor's offsets."""
 
 import itertools
 import signal
@@ -70,7 +70,7 @@ class Member:
         return not synced.error_code
 
     async def send_commit(self, offset: int) -> None:
-        """Send a commit without waiting for its answer."""
+        """Send a commit without waiting for its response."""
         partition = {
             "partition_index": 0,
             "committed_offset": offset,
@@ -93,7 +93,7 @@ class Member:
 
 @contextmanager
 def frozen(broker: BrokerProcess) -> Iterator[None]:
-    """Stop the process in its tracks."""
+    """Suspend the process."""
     broker.process.send_signal(signal.SIGSTOP)
     try:
         yield
@@ -126,7 +126,7 @@ async def two_brokers(
 
 
 async def committed(stub: Any) -> list[int]:
-    """What the metadata service has."""
+    """The offset stored in the metadata service."""
     answer = await call_unary(stub.FetchOffsets, pb.FetchOffsetsRequest(group_id=GROUP))
     return [each.offset for each in answer.offsets]
 

@@ -169,7 +169,7 @@ async def append(topic: WireTopic, partition: int) -> int:
 
 
 def hide(log_dir: Path, *, mount_point: bool) -> None:
-    """Take a log dir away; what is left is an empty directory, or none."""
+    """Remove a log dir, leaving an empty directory, or none."""
     log_dir.rename(log_dir.with_name("away"))
     if mount_point:
         log_dir.mkdir()
@@ -183,7 +183,7 @@ def bring_back(log_dir: Path) -> None:
     log_dir.with_name("away").rename(log_dir)
 
 
-async def test_what_is_in_a_log_dir_that_cannot_be_used_is_refused_until_it_is_back(
+async def test_partitions_of_unusable_log_dir_are_unavailable_until_it_returns(
     tmp_path: Path, metadata_address: str
 ) -> None:
     """KAFKA_STORAGE_ERROR, never an empty log; other partitions and new topics work, and nothing acknowledged is lost."""
@@ -220,7 +220,7 @@ async def test_what_is_in_a_log_dir_that_cannot_be_used_is_refused_until_it_is_b
         assert await broker.stop() == 0
 
 
-async def test_serving_goes_on_while_the_metadata_service_cannot_be_reached(
+async def test_serving_continues_while_the_metadata_service_cannot_be_reached(
     tmp_path: Path, metadata_server: GrpcServer
 ) -> None:
     """SR-36."""

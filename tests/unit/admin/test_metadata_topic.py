@@ -1,4 +1,4 @@
-"""Records of Kafka's metadata topic, what they come to, and what is to be written to make both sides agree."""
+"""Encoding and replay of Kafka's metadata topic, and planning of imports and exports."""
 
 import struct
 from copy import deepcopy
@@ -43,7 +43,7 @@ STATE = st.sampled_from([STARTED, FINISHED, DELETING, DELETED])
 def test_topic_ids_of_the_client_library_are_read_as_kafka_writes_them(
     most: int, least: int
 ) -> None:
-    """Segments of a topic whose id has a dash or a low line were taken for those of a deleted topic."""
+    """Otherwise a topic whose id has a dash or underscore is mistaken for a deleted one."""
     found = Uuid(most, least)
     assert topic_id_text(found) == str(KafkaUuid(struct.pack(">qq", most, least)))
 
@@ -111,11 +111,11 @@ def segment_ids(draw: st.DrawFn) -> segment_pb2.RemoteLogSegmentId:
         state=STATE,
     )
 )
-def test_what_is_written_is_read_again(record: Segment | Update) -> None:
+def test_records_round_trip(record: Segment | Update) -> None:
     assert decode(encode(record)) == record
 
 
-def test_the_bytes_are_those_of_the_format() -> None:
+def test_encoding_matches_kafka_format() -> None:
     """Frame, kind and version, compact texts, fixed numbers, tagged fields at the end of each structure."""
     written = encode(update(5, FINISHED, b"cm"))
     assert written == (
@@ -140,12 +140,12 @@ def test_the_bytes_are_those_of_the_format() -> None:
         encode(segment()).replace(b"orders", b"order\xff"),
     ],
 )
-def test_what_cannot_be_read_is_said(value: bytes) -> None:
+def test_unreadable_record_is_reported(value: bytes) -> None:
     with pytest.raises(CorruptRecordError):
         decode(value)
 
 
-def test_records_come_to_the_last_state_of_each_segment() -> None:
+def test_replay_yields_last_state_of_each_segment() -> None:
     records: list[Record] = [
         segment(0),
         segment(10),
@@ -193,7 +193,7 @@ def test_a_deleted_partition_has_no_segments() -> None:
         (FINISHED, DELETED, Action.KNOWN, ()),
     ],
 )
-def test_only_what_the_other_side_lacks_is_written(
+def test_only_missing_records_are_written(
     wanted: Any, present: Any, action: Action, states: tuple[Any, ...]
 ) -> None:
     key = segment_key(segment_id(0))
@@ -208,7 +208,7 @@ def test_only_what_the_other_side_lacks_is_written(
         assert all(each.custom_metadata == b"cm" for each in written[1:])
 
 
-def test_what_was_never_known_and_is_deleted_is_not_written() -> None:
+def test_unknown_deleted_segment_is_not_written() -> None:
     assert plan({segment_key(segment_id(0)): segment(0, DELETED)}, {}) == {}
 
 
@@ -222,7 +222,7 @@ def spanning(start_offset: int, end_offset: int, **epochs: int) -> Segment:
 
 
 def peaks(records: list[Record]) -> dict[int, int]:
-    """Leader epoch to highest offset, of what only deleted segments say."""
+    """Leader epoch to highest offset, where only deleted segments record it."""
     folded = fold(deepcopy(records))
     found = peaks_of_gone(folded.segments, folded.finished)
     return {each.leader_epoch: each.highest_offset for each in found}
@@ -241,11 +241,11 @@ def test_epochs_whose_segments_are_all_gone_keep_their_highest_offset() -> None:
     assert peaks([*records, update(200, DELETING)]) == {0: 39, 1: 149, 3: 299}
 
 
-def test_a_copy_that_was_never_finished_says_nothing_of_its_epoch() -> None:
+def test_unfinished_copy_does_not_set_highest_offset() -> None:
     assert peaks([segment(), update(0, DELETING), update(0, DELETED)]) == {}
 
 
-def test_of_two_copies_that_reach_as_far_the_one_that_stays_is_enough() -> None:
+def test_surviving_copy_suffices_for_equal_highest_offset() -> None:
     again = spanning(5, 9, e0=5)
     records: list[Record] = [segment(), again, update(0, FINISHED), update(5, FINISHED)]
     for gone in (0, 5):
@@ -262,7 +262,7 @@ def test_of_two_copies_that_reach_as_far_the_one_that_stays_is_enough() -> None:
         (DELETED, DELETED, Action.KNOWN, ()),
     ],
 )
-def test_a_segment_that_is_a_peak_is_finished_before_it_is_gone(
+def test_highest_segment_is_finished_before_deletion(
     wanted: Any, present: Any, action: Action, states: tuple[Any, ...]
 ) -> None:
     key = segment_key(segment_id(0))

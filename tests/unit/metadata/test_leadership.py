@@ -1,4 +1,4 @@
-"""Who leads a partition after brokers come, go and change their replicas."""
+"""Leader elections after broker and replica changes."""
 
 from dataclasses import replace
 from itertools import permutations
@@ -168,7 +168,7 @@ def test_an_election_prefers_the_first_replica_and_is_idempotent() -> None:
     assert (unclean.leader, unclean.isr) == (3, (3,))
 
 
-def test_in_sync_replicas_change_for_the_leader_alone_and_once() -> None:
+def test_only_leader_changes_isr_and_only_once() -> None:
     change = isr_change((1, 2, 3))
     changed = leadership.with_isr(PARTITION, change, LIVE)
     assert changed == replace(PARTITION, isr=(1, 2, 3), partition_epoch=10)
@@ -186,7 +186,7 @@ def test_in_sync_replicas_change_for_the_leader_alone_and_once() -> None:
             leadership.with_isr(PARTITION, wrong, LIVE)
 
 
-def test_a_replica_that_is_not_alive_does_not_come_in_sync() -> None:
+def test_dead_replica_cannot_join_isr() -> None:
     with pytest.raises(ConcurrentUpdateError, match="not alive"):
         leadership.with_isr(PARTITION, isr_change((1, 2, 3)), {1, 2})
 

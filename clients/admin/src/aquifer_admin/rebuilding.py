@@ -92,7 +92,7 @@ async def plan(
 async def apply(
     peer: Peer, planned: dict[PartitionKey, list[PlannedSegment]], progress: Progress
 ) -> dict[str, str]:
-    """Writes what is missing; returns the rejections by segment id. May be repeated after it was interrupted."""
+    """Writes the missing segments and returns the rejections by segment id. Safe to repeat."""
     missing = {key: list(_missing(segments)) for key, segments in planned.items()}
     bar = progress.add_task("writing metadata", total=sum(map(len, missing.values())))
     refused: dict[str, str] = {}

@@ -62,11 +62,12 @@ _REGISTRATION_WAIT_S: Final = 10.0
 
 
 class BrokerNode:
-    """A broker; an async context manager that is entered once it serves, and drained when it is left.
+    """A broker, as an async context manager: entering waits until it serves, and exiting drains it.
 
-    `stopping` is set when it has to be left, `superseded` when another process has its id.
+    `stopping` is set when it must shut down, `superseded` when another process has its id.
 
-    The order of leaving: no longer registered (its leadership moves), connections drained, logs closed, link closed.
+    Shutdown order: unregister (which moves leadership), drain connections, close logs, close the
+    metadata link.
     """
 
     def __init__(self, config: BrokerConfig, *, metadata: ClusterMetadata | None = None) -> None:
@@ -123,7 +124,7 @@ class BrokerNode:
         metadata = await self._connect(starting)
         watch = ClusterWatch(metadata, self.view, on_replaced=self._database_replaced)
         await starting.enter_async_context(watch)
-        # Retention runs while logs are opened, so the first of them has to have what is in force.
+        # Retention runs while logs are being opened, so the dynamic settings must already apply.
         config = self._with_dynamic()
         logs = await starting.enter_async_context(self._log_manager(config))
         await self._security.start(starting, metadata.access, self.view)
@@ -277,7 +278,7 @@ class BrokerNode:
     async def _tiering(
         self, starting: AsyncExitStack, services: BrokerServices
     ) -> "TieringComponents | None":
-        """Everything of tiering; None when it is disabled, and then nothing of it is even imported."""
+        """The tiering components; None if tiering is disabled, in which case they are not imported."""
         if self._plugins is None:
             return None
         from aquifer_broker.tiering.tiering import TieringComponents  # noqa: PLC0415
@@ -391,11 +392,11 @@ class BrokerNode:
                 apply()
 
         self.view.on_change(follow)
-        # What changed while the log dirs were read.
+        # Apply the changes made while the log dirs were read.
         apply()
 
     def _with_dynamic(self) -> BrokerConfig:
-        """Takes over what can be; a stored setting that this version refuses must not keep the others from counting."""
+        """Applies the valid dynamic settings; one that this version rejects must not block the others."""
         taken: dict[str, str] = {}
         config = self.config
         for key, value in sorted(self.view.broker_configs(self.config.node_id).items()):

@@ -202,7 +202,7 @@ def check_partition_delete_transition(
 
 
 def partition_gone(topic_id_partition: TopicIdPartition) -> RemoteResourceNotFoundError:
-    """The rejection to look into a partition whose deletion has finished."""
+    """The error for a lookup in a partition whose deletion has finished."""
     return RemoteResourceNotFoundError(
         f"remote data of {topic_id_partition} has been deleted",
         reason=ErrorReason.PARTITION_NOT_FOUND,

@@ -67,7 +67,7 @@ async def serve(settings: StorageSettings) -> None:
 
 @asynccontextmanager
 async def running_server(settings: StorageSettings) -> AsyncIterator[GrpcServer]:
-    """The whole service, started; `port` of the server says where."""
+    """Starts the whole service and yields its server."""
     async with AsyncExitStack() as stack:
         objects = object_store(settings)
         ring = key_ring(settings)
@@ -142,7 +142,7 @@ async def running_server(settings: StorageSettings) -> AsyncIterator[GrpcServer]
 
 
 def object_store(settings: StorageSettings) -> S3ObjectStore | FilesystemObjectStore:
-    """The store that is chosen."""
+    """The configured object store."""
     if settings.backend is Backend.FILESYSTEM:
         return FilesystemObjectStore(settings.filesystem.root)
     return S3ObjectStore(s3_options(settings.s3, settings.key_prefix))
@@ -250,10 +250,11 @@ def leftover_sweeping(
 
 
 async def work_limits(settings: StorageSettings, stack: AsyncExitStack) -> WorkLimits:
-    """The limits of the kinds of work, which follow their file.
+    """The work limits, reloaded from their file.
 
     Raises:
-        InvalidConfigurationError: there is a file, and it is refused; later such a file is logged, and the limits stay.
+        InvalidConfigurationError: the file is invalid at start-up. Later errors are logged and the
+            limits kept.
     """
     limits = WorkLimits()
     if settings.limits_file is not None:
@@ -279,7 +280,7 @@ def disk_cache(settings: StorageSettings) -> DiskCache | None:
 
 
 def s3_options(settings: S3Settings, key_prefix: str = "") -> S3Options:
-    """The settings as the adapter takes them."""
+    """Converts the settings to the adapter's options."""
     given, provider = settings.model_fields_set, settings.credentials_provider
     has_keys = provider == "static" or bool(given & {"access_key", "secret_key"})
     return S3Options(
@@ -311,7 +312,7 @@ def s3_options(settings: S3Settings, key_prefix: str = "") -> S3Options:
 
 
 def storage_options(settings: StorageSettings) -> StorageOptions:
-    """The settings as the domain takes them."""
+    """Converts the settings to the domain's options."""
     copying, reading = settings.copying, settings.reading
     return StorageOptions(
         chunk_size_bytes=copying.chunk_size_bytes,

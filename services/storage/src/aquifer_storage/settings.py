@@ -21,7 +21,7 @@ class Backend(StrEnum):
 
 
 class Codec(StrEnum):
-    """Compressions of chunks."""
+    """Chunk compression codecs."""
 
     NONE = NO_CODEC
     ZSTD = ZSTD
@@ -190,7 +190,7 @@ class MetadataLinkSettings(Group):
     endpoints: str = ""
     """Addresses as host:port, separated by commas. Unset: a wrong bucket or prefix is not refused, and stalled deletions are not finished."""
     client: GrpcClientSettings = GrpcClientSettings(max_attempts=2)
-    """How it is called."""
+    """gRPC client settings."""
     interval_s: PositiveFloat = 5.0
     """Time between checks of the store's identity, and between searches for stalled deletions."""
     deletion_stalled_after_s: PositiveFloat = 10.0
@@ -225,7 +225,8 @@ class StorageSettings(ServiceSettings):
     disk_cache: DiskCacheSettings = DiskCacheSettings()
     """On-disk chunk cache."""
     limits_file: Path | None = None
-    """JSON file with limits of the kinds of work (copy, fetch, verify, delete), applied within seconds when it changes:
-    `{"copy": {"bytes_per_s": 104857600, "concurrency": 8}}`; unset: no limits."""
+    """JSON file with limits per kind of work (copy, fetch, verify, delete), applied within seconds
+    when it changes: `{"copy": {"bytes_per_s": 104857600, "concurrency": 8}}`; unset: no limits.
+    """
     limits_check_interval_s: PositiveFloat = 1.0
     """Interval between checks of the limits file."""

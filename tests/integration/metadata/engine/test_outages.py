@@ -1,4 +1,4 @@
-"""PostgreSQL fails under the service, and several replicas stand on one database."""
+"""PostgreSQL fails under the service, and several replicas share one database."""
 
 import asyncio
 import os
@@ -103,7 +103,7 @@ async def until_it_answers(question: Callable[[], Awaitable[object]]) -> None:
     await eventually(answered, timeout_s=60)
 
 
-async def test_cut_connections_are_replaced_without_anybody_noticing(metadata_dsn: str) -> None:
+async def test_broken_connections_are_replaced_transparently(metadata_dsn: str) -> None:
     partition = builders.topic_id_partition()
     async with proxied(metadata_dsn) as proxy, replica(through(proxy, metadata_dsn)) as one:
         for round_ in range(5):

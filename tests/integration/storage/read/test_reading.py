@@ -1,4 +1,4 @@
-"""Reads: shared, verified, going on when their caller has left, within one budget."""
+"""Reads are shared, verified and budgeted, and survive a cancelled caller."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -70,10 +70,10 @@ async def test_concurrent_readers_of_one_chunk_share_one_read(
     assert objects.count("get", ".indexes") == 1
 
 
-async def test_a_read_goes_on_when_its_caller_has_left(
+async def test_read_continues_after_caller_is_cancelled(
     storage: RemoteStorage, objects: HookedObjectStore
 ) -> None:
-    """SR-19: what a consumer gave up on is there when it asks again."""
+    """SR-19: an abandoned read is cached for the consumer's next fetch."""
     segment = builders.segment(size_bytes=3_000)
     metadata = await copied(storage, segment)
     reached, go = asyncio.Event(), asyncio.Event()
@@ -118,7 +118,7 @@ async def test_a_failed_read_is_not_remembered(
 async def test_a_damaged_chunk_is_never_served_and_the_others_are(
     storage: RemoteStorage, tmp_path: Path
 ) -> None:
-    """Damage is told with segment, chunk and position."""
+    """Corruption is reported with segment, chunk and position."""
     segment = builders.segment(size_bytes=40_000)
     metadata = await copied(storage, segment)
     log = bytearray(log_path(tmp_path).read_bytes())
@@ -150,7 +150,7 @@ async def test_a_damaged_chunk_is_never_served_and_the_others_are(
     ]
 
 
-async def test_a_cut_object_is_damage_and_a_missing_one_is_not_found(
+async def test_truncated_object_is_corrupt_and_missing_one_not_found(
     storage: RemoteStorage, tmp_path: Path
 ) -> None:
     segment = builders.segment(size_bytes=40_000)
@@ -253,7 +253,7 @@ async def test_chunks_on_disk_survive_a_restart_and_damage(
     segment = builders.segment(size_bytes=40_000)
 
     async def reads(metadata: RemoteLogSegmentMetadata, *, delete: bool = False) -> int:
-        """Reads with a new process's eyes and returns how often the store was asked."""
+        """Reads in a fresh instance and returns the number of store requests."""
         objects = HookedObjectStore(FilesystemObjectStore(tmp_path))
         held = DiskCache(folder, 1 << 20)
         storage = RemoteStorage(objects, options=OPTIONS, writer_version="1", held_chunks=held)
@@ -317,7 +317,7 @@ async def test_the_table_of_another_segment_is_refused(
         await joined(storage.fetch_log_segment(metadata, 0))
 
 
-async def test_closing_ends_reads_and_tells_their_readers(
+async def test_close_fails_pending_readers(
     storage: RemoteStorage, objects: HookedObjectStore
 ) -> None:
     metadata = await copied(storage, builders.segment())

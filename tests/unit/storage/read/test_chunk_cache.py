@@ -1,4 +1,4 @@
-"""The chunk cache: one budget, waiting in turn, pins, nothing kept of failures."""
+"""The chunk cache: shared budget, FIFO waiting, pins, and no caching of failures."""
 
 import asyncio
 
@@ -23,7 +23,7 @@ async def loaded(cache: ChunkCache, number: int, size_bytes: int = 10) -> ChunkE
     return entry
 
 
-async def test_what_was_used_least_recently_leaves_first() -> None:
+async def test_least_recently_used_is_evicted_first() -> None:
     cache = ChunkCache(30)
     first, *_ = [await loaded(cache, number) for number in range(3)]
     cache.pin(first)
@@ -53,7 +53,7 @@ async def test_chunks_in_use_stay_and_newcomers_wait_their_turn() -> None:
     assert all(cache.find(entry.key) is None for entry in held)
 
 
-async def test_who_stops_waiting_takes_no_room() -> None:
+async def test_cancelled_waiter_takes_no_memory() -> None:
     cache = ChunkCache(10)
     held = await loaded(cache, 0)
     cache.pin(held)
@@ -81,7 +81,7 @@ async def test_a_chunk_larger_than_the_cache_is_let_in_alone() -> None:
     assert cache.find(entry.key) is None
 
 
-async def test_failed_loads_are_not_kept_and_all_who_wait_are_told() -> None:
+async def test_failed_load_reaches_all_waiters_and_is_not_cached() -> None:
     """A failed load does not poison the cache."""
     cache = ChunkCache(10)
     entry = cache.add(key(0), 10)
@@ -108,7 +108,7 @@ async def test_chunks_read_ahead_fill_half_of_the_cache_and_never_wait() -> None
     assert cache.add_ahead(key(2), 10) is not None
 
 
-async def test_a_forgotten_segment_leaves_when_its_use_ends() -> None:
+async def test_evicted_segment_is_freed_when_unpinned() -> None:
     cache = ChunkCache(30)
     in_use, idle = await loaded(cache, 0), await loaded(cache, 1)
     cache.pin(in_use)

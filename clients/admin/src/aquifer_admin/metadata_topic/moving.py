@@ -99,7 +99,7 @@ def plan(
     Args:
         wanted: last states at the source, deleted ones included.
         present: last states at the target.
-        peaks: those that are or will be gone, and whose finished copy the other side must have seen anyway.
+        peaks: deleted or deleting segments that the target must first record as finished.
     """
     planned: dict[PartitionKey, list[Move]] = {}
     for key, segment in sorted(wanted.items(), key=lambda item: item[1].start_offset):

@@ -43,7 +43,8 @@ class HostedPartitions:
     """Follows a `ClusterView`; `loop`, entered by the owner, applies changes in order and retries what fails.
 
     Attributes:
-        awaited: Logs that are not hosted yet because remote storage may have what they lost.
+        awaited: Logs that are not hosted yet because remote storage may have records that they
+            lost.
     """
 
     def __init__(
@@ -63,7 +64,7 @@ class HostedPartitions:
             node_id: This broker.
             view: The cluster.
             logs: The local logs.
-            defaults: Of topic configs.
+            defaults: Defaults of topic configs.
             remote_storage: Whether the logs in `awaited` are compared with remote storage; without, none is held back.
             submit_isr: Sends ISR changes; needed once a partition has several replicas.
             max_lag_s: `replica.lag.time.max.ms`.
@@ -115,7 +116,9 @@ class HostedPartitions:
         return self._hosted.get((topic, partition))
 
     def leader(self, topic: str, partition: int, expected_epoch: int = -1) -> Partition | ErrorCode:
-        """The partition if this broker leads it (in the epoch the client expects, -1: any), else what to answer."""
+        """The partition if this broker leads it (in the epoch the client expects, -1: any),
+        otherwise an error code.
+        """
         hosted = self._hosted.get((topic, partition))
         if hosted is None or not hosted.is_leader:
             return self._why_not(topic, partition)
@@ -153,13 +156,13 @@ class HostedPartitions:
         await self._apply()
 
     def update_defaults(self, defaults: LogConfig) -> None:
-        """Takes over other defaults of topic configs."""
+        """Applies new topic config defaults."""
         self._defaults = defaults
         self._dirty.update(dict.fromkeys(self._view.topics))
         self.loop.wake()
 
     async def wait_settled(self, timeout_s: float) -> bool:
-        """Waits until the view known now is applied, and remote storage asked where it may have more; False: not in time."""
+        """Waits until the current view is applied and pending remote checks were attempted; False on timeout."""
         try:
             async with asyncio.timeout(timeout_s):
                 await self._settled.wait()
@@ -170,7 +173,7 @@ class HostedPartitions:
         return True
 
     async def confirm(self, awaited: AwaitedLog) -> None:
-        """A log that was held back has everything it can have: it is hosted from now on. Idempotent.
+        """Starts hosting a held-back log after its remote check. Idempotent.
 
         Raises:
             LogStorageError: Its log dir failed.
@@ -314,7 +317,7 @@ class HostedPartitions:
             )
         await log.wait_restructured()
         if self._current(topic_id_partition) != info:
-            # It changed meanwhile, and is applied again in its turn.
+            # It changed concurrently and will be applied again.
             return
         if self._must_await_remote(log, info):
             self.awaited.add(

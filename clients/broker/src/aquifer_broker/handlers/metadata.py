@@ -23,7 +23,7 @@ _BROKERS_ENDPOINT: Final = 1
 
 
 class ApiVersionsHandler:
-    """Returns ApiVersions v0 to v4 with exactly what is implemented."""
+    """Handles ApiVersions v0 to v4."""
 
     async def __call__(self, call: Call) -> Answer:
         """Lists the version table."""
@@ -55,7 +55,7 @@ class ApiVersionsHandler:
 
 
 class MetadataHandler:
-    """Returns Metadata v0 to v13."""
+    """Handles Metadata v0 to v13."""
 
     def __init__(self, services: BrokerServices, creation: TopicCreation) -> None:
         self._services = services
@@ -67,7 +67,7 @@ class MetadataHandler:
         return {
             "brokers": self._brokers(call.client.listener),
             "cluster_id": view.cluster_id,
-            # Every broker takes administrative requests; the nearest is the one asked.
+            # Every broker accepts admin requests, so name this one as the controller.
             "controller_id": self._services.config.node_id,
             "topics": await self._topics(call),
             "error_code": ErrorCode.none,
@@ -180,7 +180,7 @@ class DescribeTopicPartitionsHandler:
 
 
 class DescribeClusterHandler:
-    """Returns DescribeCluster v0 to v2."""
+    """Handles DescribeCluster v0 to v2."""
 
     def __init__(self, services: BrokerServices) -> None:
         self._services = services

@@ -44,7 +44,7 @@ class _Deletion:
 
 
 class DeleteRecordsHandler:
-    """Returns DeleteRecords v0 to v2 (Kafka's DeleteRecords)."""
+    """Handles DeleteRecords v0 to v2."""
 
     def __init__(self, services: BrokerServices) -> None:
         self._services = services
@@ -102,8 +102,8 @@ class DeleteRecordsHandler:
         if offset < 0 or offset > log.high_watermark:
             return ErrorCode.offset_out_of_range
         if offset > max(log.recovery_point, log.log_start_offset):
-            # The log start is stored elsewhere. A log that a power cut left ending below it would fill up to it with
-            # records that count as deleted.
+            # The log start is stored elsewhere. If a power failure left the log ending below it,
+            # new records would count as deleted.
             await log.flush()
         if not hosted.leads_in(epoch):
             return ErrorCode.not_leader_or_follower
@@ -126,7 +126,7 @@ async def _deletion_result(
 
 
 class OffsetForLeaderEpochHandler:
-    """Returns OffsetForLeaderEpoch v2 to v4 from the leader epoch cache."""
+    """Handles OffsetForLeaderEpoch v2 to v4 from the leader epoch cache."""
 
     def __init__(self, services: BrokerServices) -> None:
         self._services = services

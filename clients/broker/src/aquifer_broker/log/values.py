@@ -21,7 +21,7 @@ class AppendOrigin(IntEnum):
 
 
 class FetchIsolation(IntEnum):
-    """Up to where a read may go (Kafka's `FetchIsolation`)."""
+    """The upper bound of a read (Kafka's `FetchIsolation`)."""
 
     LOG_END = 0
     HIGH_WATERMARK = 1
@@ -121,7 +121,7 @@ class RolledSegment:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ActiveProducer:
-    """State of one producer, for DescribeProducers. -1 where Kafka says -1."""
+    """State of one producer, for DescribeProducers. Missing values are -1, as in Kafka."""
 
     producer_id: int
     producer_epoch: int

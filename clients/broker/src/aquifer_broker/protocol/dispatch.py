@@ -41,7 +41,7 @@ class Call:
 
 
 class Handler(Protocol):
-    """Returns the requests of one API; None only for Produce with acks=0."""
+    """Handles the requests of one API; None only for Produce with acks=0."""
 
     def __call__(self, call: Call) -> Awaitable[Answer | Deferred[Answer] | None]:
         """Must not raise for anything that the protocol has an error code for."""

@@ -223,7 +223,7 @@ class Partition:
         self._waiters.wake()
 
     def close(self) -> None:
-        """Stops for good: the replica has left this broker."""
+        """Stops permanently: the replica has left this broker."""
         self.stop()
         self._unsubscribe()
 

@@ -69,7 +69,7 @@ class TieringComponents:
     Attributes:
         remote_log: For the handlers; valid while the context is open.
         bootstrap: For followers that are behind their leader's local log; None before the start.
-        read_yield: How remote reads give way; None before the start, and when they do not.
+        read_yield: Backpressure on remote reads; None before the start or if disabled.
     """
 
     def __init__(
@@ -87,14 +87,14 @@ class TieringComponents:
         """Nothing is made yet.
 
         Args:
-            config: Of this broker, with remote storage enabled.
+            config: The broker's configuration, with remote storage enabled.
             cluster_id: Passed to the plugin.
             logs: The local logs.
-            partitions: What is hosted here.
+            partitions: The hosted partitions.
             storage_class: `remote.log.storage.manager.class.name`, imported and checked.
             metadata_class: `remote.log.metadata.manager.class.name`, likewise.
-            hot: Traffic that remote reads give way to.
-            make_yield: Makes what they give way by.
+            hot: Traffic that has priority over remote reads.
+            make_yield: Creates the backpressure controller.
         """
         self._config = config
         self._cluster_id = cluster_id
@@ -311,7 +311,7 @@ class TieringComponents:
         return server
 
     def _listen(self, announcer: Announcer) -> None:
-        """Follows what is hosted. Callbacks after the end only set flags."""
+        """Subscribes to the hosted partitions. After closing, the callbacks only set flags."""
         leaders: dict[TopicIdPartition, bool] = {}
 
         def hosted(partition: Partition) -> None:

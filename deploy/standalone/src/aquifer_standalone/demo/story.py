@@ -46,7 +46,7 @@ async def run_demo(
     Args:
         source: lines to tier; None for the Python standard library's sources.
         data_dir: where to keep the data afterwards; None for a temporary folder.
-        megabytes: least amount to tier, in MiB; None chooses by the size of the records.
+        megabytes: minimum amount to tier, in MiB; None chooses by the size of the records.
         store: the object store to start.
         metadata_topic: keep segment metadata in `__remote_log_metadata` instead of PostgreSQL.
 

@@ -63,7 +63,7 @@ _WATCH = "/aquifer.manager.v1.RemoteLogManagerService/WatchPartitions"
 
 
 async def serve(settings: ManagerSettings) -> None:
-    """Runs the manager service until SIGTERM, then lets runs end and releases everything in reverse order.
+    """Runs the manager service until SIGTERM, then drains its tasks and closes resources in reverse order.
 
     Raises:
         InvalidConfigurationError: a plugin class or property is invalid.
@@ -94,10 +94,11 @@ class Manager:
         """Initialize.
 
         Args:
-            settings: of the service.
-            storage: configured already, and closed by its owner; None takes the class that the settings name.
+            settings: the service's settings.
+            storage: a configured plugin that the caller closes; None loads the class in the
+                settings.
             metadata: likewise.
-            clock: None takes the machine's.
+            clock: None uses the system clock.
         """
         self._settings = settings
         self._storage = storage
@@ -206,7 +207,7 @@ class Manager:
         await stack.enter_async_context(
             self._loop("retention", parts.quiet.confirm, settings.task_interval_ms / 1000)
         )
-        # Before what is known gets too old for runs to begin.
+        # Refresh before the cached pauses become too stale for runs to start.
         pauses_s = deletions_s * _BEFORE_PAUSES_AGE
         await stack.enter_async_context(self._loop("pauses", parts.pauses.look, pauses_s))
         await stack.enter_async_context(self._loop("remote indexes", remote_indexes.update, 1.0))

@@ -28,10 +28,11 @@ from aquifer_storage.domain.remote_storage import RemoteStorage
 
 
 class PluggedRemoteStorageManager(RemoteStorageManager):
-    """A RemoteStorageManager in the process that uses it, configured with properties.
+    """An in-process RemoteStorageManager, configured with properties.
 
-    Properties of every one of them: `key.prefix`, `chunk.size.bytes`, `codec`, `zstd.level`, `encryption.key.ring.file`, `part.size.bytes`, `single.put.max.bytes`,
-    `parallel.parts`, `upload.budget.bytes`, `chunk.cache.bytes`, `read.ahead.bytes`.
+    Common properties: `key.prefix`, `chunk.size.bytes`, `codec`, `zstd.level`,
+    `encryption.key.ring.file`, `part.size.bytes`, `single.put.max.bytes`, `parallel.parts`,
+    `upload.budget.bytes`, `chunk.cache.bytes`, `read.ahead.bytes`.
     """
 
     def __init__(self) -> None:
@@ -45,7 +46,7 @@ class PluggedRemoteStorageManager(RemoteStorageManager):
         """Reads the properties and makes sure that the store can be used.
 
         Raises:
-            InvalidConfigurationError: a property is unknown, missing or refused.
+            InvalidConfigurationError: a property is unknown, missing or invalid.
             RemoteStorageUnavailableError: the store does not respond, or refuses the credentials.
         """
         properties = Properties(configs)
@@ -121,7 +122,7 @@ class PluggedRemoteStorageManager(RemoteStorageManager):
         return await self.storage.describe_segment(metadata)
 
     def verify_segment(self, metadata: RemoteLogSegmentMetadata) -> AsyncIterator[VerifyProgress]:
-        """Reads everything back and checks every checksum."""
+        """Reads the whole segment and verifies every checksum."""
         return self.storage.verify_segment(metadata)
 
     def list_stored_segments(self, prefix: str = "") -> AsyncIterator[StoredSegment]:
@@ -172,7 +173,7 @@ class S3RemoteStorageManager(PluggedRemoteStorageManager):
 class FilesystemRemoteStorageManager(PluggedRemoteStorageManager):
     """Segments in files under a directory, for a shared file system and for tests.
 
-    Properties: `filesystem.root`, and those of every one.
+    Properties: `filesystem.root`, plus the common ones.
     """
 
     def _open_store(self, properties: Properties) -> ObjectStore:

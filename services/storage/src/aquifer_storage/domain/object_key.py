@@ -14,7 +14,7 @@ MANIFEST_SUFFIX: Final = ".manifest"
 INTERNAL_FOLDER: Final = "_aquifer/"
 """Holds Aquifer's objects that belong to no segment, below the key prefix."""
 
-# Kafka's rule for topic names; it also keeps every key one level deep where it says so.
+# Kafka's rule for topic names, which also keeps path separators out of keys.
 _TOPIC: Final = re.compile(r"[a-zA-Z0-9._-]{1,249}")
 
 _ID_LENGTH: Final = 22
@@ -33,7 +33,7 @@ class SegmentKeys:
 
     @property
     def all(self) -> tuple[str, str, str]:
-        """Every key, in the order of deletion: without its manifest a segment is not there."""
+        """Every key in deletion order, starting with the manifest, which defines the segment's existence."""
         return self.manifest, self.indexes, self.log
 
 
@@ -75,7 +75,7 @@ class ObjectKeys:
         return key.startswith(self.prefix) and bool(_LOG.fullmatch(key, len(self.prefix)))
 
     def base_of(self, key: str) -> str | None:
-        """Return what the keys of a segment's objects share; none for a key that this class does not make."""
+        """Return the common base of a segment's keys; None for any other key."""
         if not key.startswith(self.prefix):
             return None
         match = _ANY.fullmatch(key, len(self.prefix))

@@ -23,7 +23,7 @@ class TopicOptions:
 
     Attributes:
         codec: compression of chunks, `none` or `zstd`.
-        zstd_level: of the compression; higher is smaller and slower.
+        zstd_level: compression level; higher is smaller and slower.
         chunk_size_bytes: a chunk ends at the first batch boundary at or after it.
     """
 
@@ -56,21 +56,21 @@ class StorageOptions:
     Attributes:
         chunk_size_bytes: a chunk ends at the first batch boundary at or after it.
         codec: compression of chunks, `none` or `zstd`.
-        zstd_level: of the compression.
-        topics: what differs for topics, by patterns of their names; the first that matches counts.
-        cpu_threads: threads that digest, compress and seal; none: one per processor.
+        zstd_level: compression level.
+        topics: overrides by topic name pattern; the first match applies.
+        cpu_threads: threads for hashing, compression and encryption; None for one per CPU.
         part_size_bytes: size of the parts of a multipart upload.
-        single_put_max_bytes: logs up to this go up with one request.
+        single_put_max_bytes: logs up to this size are uploaded in one request.
         parallel_parts: parts of one copy in upload at once; None: sized from the observed speed.
-        upload_budget_bytes: memory of all copies together: parts in upload, chunks at work, and indexes.
+        upload_budget_bytes: memory shared by all copies, for parts, chunks and indexes.
         chunk_cache_bytes: memory of all chunks, cached or being read.
-        read_ahead_bytes: how far a sequential reader is read ahead; 0 turns that off.
-        read_size_bytes: a request to the store reads whole chunks up to the first that reaches it.
+        read_ahead_bytes: maximum read-ahead for a sequential reader; 0 disables it.
+        read_size_bytes: target size of a store request, rounded up to whole chunks.
         table_cache_chunks: chunk tables kept in memory, counted in chunks.
         manifest_bundle_max_bytes: index bundles up to this size are stored inline in the manifest.
         manifest_cache_bytes: memory of the manifests kept, with the bundles in them.
         data_key_cache_entries: data keys kept in memory.
-        copy_timeout_s: longest time of a copy; what is to be swept is at least twice as old.
+        copy_timeout_s: maximum duration of a copy; swept objects are at least twice as old.
         cleanup_timeout_s: how long a failed copy tries to delete what it wrote.
         read_timeout_s: how long one request for chunks may take, retries included.
     """
@@ -124,7 +124,7 @@ class StorageOptions:
         return self.upload_budget_bytes - largest_bytes - self.ahead_bytes
 
     def of_topic(self, topic: str) -> ChunkOptions:
-        """Return how the chunks of a topic are made."""
+        """Return the chunk options of a topic."""
         for pattern, options in self.topics.items():
             if fnmatchcase(topic, pattern):
                 return self._merged(options)

@@ -133,7 +133,7 @@ class RemoteStorage(RemoteStorageManager):
                     yield reference
 
     async def configure(self, configs: Mapping[str, str]) -> None:
-        """Nothing is left to configure: everything came with the constructor."""
+        """No-op: the constructor takes all options."""
 
     async def copy_log_segment_data(
         self, metadata: RemoteLogSegmentMetadata, data: LogSegmentData
@@ -149,7 +149,7 @@ class RemoteStorage(RemoteStorageManager):
         small_bytes: int,
         receive: Callable[[], Awaitable[LogSegmentData]],
     ) -> CopyResult:
-        """Copies a segment as `copy_log_segment_data` does, and receives its small parts only when there is room for them.
+        """Like `copy_log_segment_data`, but reserves memory before receiving the small parts.
 
         Args:
             metadata: the segment.
@@ -206,7 +206,7 @@ class RemoteStorage(RemoteStorageManager):
             fetch_offset: the offset that the first batch holds.
             max_bytes: maximum bytes to return.
             min_one_batch: return the first batch even when it is larger.
-            next_segment: what a sequential reader asks for next; read-ahead crosses into it.
+            next_segment: the following segment; read-ahead crosses into it.
         """
         return self._reader.fetch_records(
             metadata,
@@ -241,7 +241,7 @@ class RemoteStorage(RemoteStorageManager):
         start_position: int = 0,
         end_position: int | None = None,
     ) -> AsyncGenerator[WarmProgress, None]:
-        """Loads a range of positions into the caches, as far as there is room."""
+        """Loads as much of a byte range into the caches as fits."""
         return self._warmer.warm(metadata, start_position, end_position)
 
     async def rewrap_segment(self, metadata: RemoteLogSegmentMetadata) -> Rewrapped:
@@ -249,7 +249,7 @@ class RemoteStorage(RemoteStorageManager):
 
         Raises:
             RemoteResourceNotFoundError: the segment is not in the store.
-            PreconditionError: the key that wrapped the data key, or the active one, is not there.
+            PreconditionError: the key that wrapped the data key, or the active one, is missing.
         """
         await self.require_identity()
         return await self.writer.rewrap(metadata)
@@ -258,7 +258,7 @@ class RemoteStorage(RemoteStorageManager):
         """Read a segment's manifest, bypassing the cache: another process may have rewrapped or deleted it.
 
         Raises:
-            RemoteResourceNotFoundError: the segment is not in the store, or its log is not, whatever its manifest says.
+            RemoteResourceNotFoundError: the manifest or the log is not in the store.
         """
         self._manifests.forget(metadata)
         stored = await self._manifests.get(metadata)
@@ -270,7 +270,7 @@ class RemoteStorage(RemoteStorageManager):
         return stored.stored_segment()
 
     def verify_segment(self, metadata: RemoteLogSegmentMetadata) -> AsyncIterator[VerifyProgress]:
-        """Reads everything back and checks every checksum."""
+        """Reads the whole segment and verifies every checksum."""
         return self._verifier.verify(metadata)
 
     async def list_stored_segments(self, prefix: str = "") -> AsyncIterator[StoredSegment]:

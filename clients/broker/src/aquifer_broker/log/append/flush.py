@@ -38,7 +38,7 @@ async def flush_log(state: LogState, offset: int) -> None:
 
 
 def _unflushed(state: LogState, offset: int) -> list[LogSegment]:
-    # Retention may have taken some meanwhile.
+    # Retention may have deleted some in the meantime.
     finished = [each for each in state.finished if state.segments.get(each.base_offset) is each]
     state.finished = finished
     if offset <= state.recovery_point:
@@ -48,7 +48,7 @@ def _unflushed(state: LogState, offset: int) -> list[LogSegment]:
         for segment in state.segments.from_offset(state.recovery_point)
         if segment.base_offset < offset and segment not in finished
     ]
-    # In order: a power cut in between leaves no hole before what is on the disk.
+    # Flush in order, so that a power failure leaves no gap.
     return sorted([*finished, *grown], key=lambda segment: segment.base_offset)
 
 

@@ -31,7 +31,7 @@ _THROTTLE_CHECK_S: Final = 0.5
 
 
 class LogCopy:
-    """A copy in the making. `copy_new` as often as one likes, then `finish` once, while nothing is appended.
+    """A log copy in progress. Call `copy_new` repeatedly, then `finish` once while appends are blocked.
 
     Raises an OSError for the target's disk, a `LogStorageError` for the source's.
     """

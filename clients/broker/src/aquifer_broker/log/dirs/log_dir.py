@@ -63,7 +63,7 @@ class LogDir:
         cluster_id: str,
         on_offline: Callable[[StorageGuard], None],
     ) -> None:
-        """Opens or makes the dir; `identify` is for one without an id. Blocks.
+        """Opens or creates the dir; `identify` is for one without an id. Blocks.
 
         Raises:
             InvalidConfigurationError: It belongs to another broker or cluster, or another process uses it.
@@ -95,7 +95,7 @@ class LogDir:
             raise
 
     def identify(self) -> None:
-        """Gives a dir that has none a directory id. Blocks.
+        """Assigns a directory id if the dir has none. Blocks.
 
         Raises:
             OSError: The disk failed.
@@ -106,7 +106,7 @@ class LogDir:
         self.id = new_id
 
     def remember(self, known: KnownDirs) -> None:
-        """Keeps what log dirs the broker has, for a start at which one is missing. Blocks.
+        """Records the broker's log dirs, so that a later start can detect a missing one. Blocks.
 
         Raises:
             OSError: The disk failed.
@@ -133,7 +133,7 @@ class LogDir:
         ]
 
     def create_partition(self, topic: str, partition: int, topic_id: KafkaUuid) -> Path:
-        """Makes the directory of a new partition. Blocks.
+        """Creates the directory of a new partition. Blocks.
 
         Raises:
             OSError: The disk failed.
@@ -147,7 +147,7 @@ class LogDir:
         return path
 
     def put_aside(self, path: Path, suffix: str) -> Path:
-        """Renames a partition's directory so that it no longer counts, as Kafka does. Blocks."""
+        """Renames a partition's directory so that it is no longer loaded, as Kafka does. Blocks."""
         new = path.with_name(_unique_name(path.name, suffix))
         path.rename(new)
         fsync_directory(self.path)
@@ -168,7 +168,7 @@ class LogDir:
         shutil.rmtree(path, ignore_errors=True)
 
     def install_future(self, future: Path, final: Path) -> None:
-        """Writes the checkpoints, which know the moved log, then gives its directory the real name. Blocks.
+        """Writes the checkpoints, including the moved log, then renames its directory into place. Blocks.
 
         Raises:
             OSError: The disk failed.
@@ -178,13 +178,13 @@ class LogDir:
         fsync_directory(self.path)
 
     def withdraw(self, future: Path, final: Path) -> None:
-        """Takes the name back that `install_future` gave. Idempotent. Blocks.
+        """Undoes the rename of `install_future`. Idempotent. Blocks.
 
-        Before anything is removed: a crash meanwhile must not leave half a log under the name of a whole one. A failure leaves the
-        whole.
+        Rename before deleting, so that a crash cannot leave a partial log under the final name. A
+        failure leaves the whole log.
         """
         if future.exists():
-            # What has the final name is not of this move.
+            # The directory with the final name does not belong to this move.
             return
         try:
             final.rename(future)
@@ -246,7 +246,7 @@ class LogDir:
 
 
 def _make(path: Path) -> None:
-    """Makes a dir and those above it, durably: what is in it later must not go with its name."""
+    """Creates a dir and its parents durably, so that a crash cannot lose their contents."""
     missing = [each for each in (path, *path.parents) if not each.exists()]
     path.mkdir(parents=True, exist_ok=True)
     for each in missing:
@@ -254,7 +254,7 @@ def _make(path: Path) -> None:
 
 
 def _unique_name(name: str, suffix: str) -> str:
-    """A name for a partition's directory that does not count; a long one is cut, as Kafka does."""
+    """A unique name for a directory that is set aside; truncated if too long, as in Kafka."""
     unique = f".{os.urandom(16).hex()}{suffix}"
     return name[: _MAX_NAME_BYTES - len(unique)] + unique
 

@@ -47,7 +47,7 @@ class LogDirSet:
             broker_id: This broker.
             cluster_id: Its cluster.
             on_offline: Called for each dir that fails.
-            lost: Directory ids of dirs that never come back, as the operator says.
+            lost: Directory ids that the operator declared lost.
         """
         self._paths = list(dict.fromkeys(path.absolute() for path in paths))
         self._broker_id = broker_id
@@ -96,7 +96,7 @@ class LogDirSet:
 
     @property
     def online(self) -> list[LogDir]:
-        """Dirs that work."""
+        """The online dirs."""
         return [log_dir for log_dir in self._dirs if log_dir.guard.online]
 
     def states(self) -> list[tuple[Path, KafkaUuid, bool]]:
@@ -119,7 +119,7 @@ class LogDirSet:
         return dict(self._topic_ids)
 
     def unsettled(self) -> Collection[_Key]:
-        """Partitions of which it is not clear yet which directory is the log."""
+        """Partitions with several candidate directories."""
         return self._rivals.partitions
 
     def has(self, key: _Key) -> bool:
@@ -135,10 +135,10 @@ class LogDirSet:
         return self._homes[key]
 
     def check_online(self, key: _Key) -> None:
-        """Refuses a partition in an offline dir, and one of which it is not known where it is.
+        """Checks that a partition's directory is known and online.
 
         Raises:
-            LogStorageError: It is one of those.
+            LogStorageError: It is unknown or offline.
         """
         if (home := self._homes.get(key)) is not None:
             home.guard.check()
@@ -146,10 +146,10 @@ class LogDirSet:
             raise LogStorageError(self._refused[key])
 
     def settle(self, topic_id_partition: TopicIdPartition) -> None:
-        """Finds the home of a partition that several dirs have: copies of other topics are put aside. Idempotent. Blocks.
+        """Resolves a partition found in several dirs by setting aside other topic ids. Idempotent. Blocks.
 
         Raises:
-            LogStorageError: More than one is of this topic; which is the log is for people to say.
+            LogStorageError: Several have this topic id; an operator must choose.
         """
         key = (topic_id_partition.topic, topic_id_partition.partition)
         try:
@@ -166,7 +166,7 @@ class LogDirSet:
     def choose(
         self, topic_id_partition: TopicIdPartition, wanted: Path | None, *, is_new: bool = False
     ) -> LogDir:
-        """The dir that holds a partition, else the one wanted, else the one with the fewest.
+        """The dir that holds a partition, else the requested one, else the one with the fewest partitions.
 
         Args:
             topic_id_partition: The partition.
@@ -174,8 +174,8 @@ class LogDirSet:
             is_new: It has certainly never been on this broker.
 
         Raises:
-            LogStorageError: It is offline, or all are; or it may be in a dir that cannot be looked into.
-            InvalidConfigurationError: The dir wanted is none of this broker's.
+            LogStorageError: It is offline, or all are; or it may be in an unreadable dir.
+            InvalidConfigurationError: The requested dir is not in `log.dirs`.
         """
         key = (topic_id_partition.topic, topic_id_partition.partition)
         home = self._homes.get(key)
@@ -197,7 +197,7 @@ class LogDirSet:
         return home
 
     def prepare(self, home: LogDir, topic_id_partition: TopicIdPartition) -> Path:
-        """The directory of a partition in its home, made if need be. Blocks.
+        """The partition's directory, created if needed. Blocks.
 
         Raises:
             OSError: The disk failed.
@@ -215,7 +215,7 @@ class LogDirSet:
 
         Raises:
             LogStorageError: The dir is offline; the partition is forgotten anyway.
-            TooManyOpenFilesError: It is renamed, which a power cut may undo.
+            TooManyOpenFilesError: It was renamed, but not durably.
         """
         home = self._homes.pop(key, None)
         self._topic_ids.pop(key, None)
@@ -227,10 +227,10 @@ class LogDirSet:
             return home.put_aside(path, suffix) if path.exists() else None
 
     def find(self, path: Path) -> LogDir:
-        """One of the dirs, online.
+        """Finds an online log dir.
 
         Raises:
-            InvalidConfigurationError: It is none of this broker's.
+            InvalidConfigurationError: It is not in `log.dirs`.
             LogStorageError: It is offline.
         """
         for each in self._dirs:
@@ -272,7 +272,7 @@ class LogDirSet:
         with log_dir.guard:
             log_dir.checkpoints.take(here)
             log_dir.checkpoints.save()
-            # A log that was never opened is as clean or unclean as it was found.
+            # A log that was never opened keeps its clean or unclean state.
             if log_dir.path not in failed and (log_dir.was_clean or not unopened):
                 log_dir.mark_clean(self.broker_epoch)
 

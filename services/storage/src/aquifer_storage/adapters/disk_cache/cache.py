@@ -37,11 +37,12 @@ class DiskCache:
     so neither startup nor eviction scans the directory. Reads never wait for the index, and an open file
     survives eviction. A failing disk only disables the cache: after one timeout it is bypassed for a while.
 
-    An entry is in the index before its file is there, and until after it is gone: a crash in between leaves no file unknown.
+    An entry is indexed before its file is created and until it is deleted, so a crash leaves no
+    untracked file.
     """
 
     def __init__(self, root: Path, capacity_bytes: int, *, patience_s: float = _PATIENCE_S) -> None:
-        """Open the folder, made if need be; what it holds beyond the capacity is evicted with the next entry."""
+        """Open or create the folder. Any excess over the capacity is evicted on the next write."""
         self._chunks = root / "chunks"
         self._chunks.mkdir(parents=True, exist_ok=True)
         self._capacity_bytes = capacity_bytes
@@ -56,7 +57,7 @@ class DiskCache:
         self._writer.submit(self._guarded, self._open)
 
     async def get(self, key: ChunkKey) -> bytes | None:
-        """The bytes of an entry; none when there is none or it cannot be read."""
+        """The bytes of an entry; None if it is missing or unreadable."""
         if time.monotonic() < self._rests_until_s:
             return None
         name = _name(key)
@@ -66,7 +67,7 @@ class DiskCache:
         return data
 
     def put(self, key: ChunkKey, data: bytes) -> None:
-        """Write an entry soon, or not at all when the disk does not keep up."""
+        """Queue a write; it is dropped if the disk cannot keep up."""
         with self._lock:
             if self._waiting_puts >= _MAX_WAITING_PUTS:
                 return
@@ -83,7 +84,7 @@ class DiskCache:
         await self._run(self._writer, lambda: self._guarded(lambda: self._remove_all(prefix)))
 
     async def close(self) -> None:
-        """Write what waits, and close. Idempotent."""
+        """Flush queued writes and close. Idempotent."""
         with suppress(RuntimeError):  # closed already
             await self._run(self._writer, lambda: self._guarded(self._close))
         self._writer.shutdown(wait=False)
@@ -155,7 +156,7 @@ class DiskCache:
                     part.replace(place)
         except OSError:
             with self._index.alone():
-                if not place.exists():  # else what is not there would take room
+                if not place.exists():  # a missing file must not count toward the capacity
                     self._index.remove(name)
             raise
         finally:
@@ -182,7 +183,7 @@ class DiskCache:
                 self._remove(name)
 
     def _forget_all(self) -> None:
-        """The index is new: files that it does not know would never leave."""
+        """Delete all files after the index was recreated; untracked files would never be evicted."""
         for path in self._chunks.glob("??/*"):
             path.unlink(missing_ok=True)
 

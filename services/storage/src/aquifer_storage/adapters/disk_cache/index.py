@@ -53,7 +53,7 @@ class DiskCacheIndex:
             try:
                 return self._connect()
             except sqlite3.DatabaseError as error:
-                if not is_damage(error):  # busy, no room, not allowed
+                if not is_damage(error):  # locked, disk full or permission denied
                     raise
                 self._remove_files(error)
                 return self._connect()
@@ -68,7 +68,7 @@ class DiskCacheIndex:
 
     @contextmanager
     def alone(self) -> Iterator[None]:
-        """No other process changes the index, or files together with it, in this block; its changes come all or none."""
+        """An exclusive transaction that also guards the cached files against other processes."""
         connection = self.open()
         connection.execute("BEGIN IMMEDIATE")
         try:
@@ -79,7 +79,7 @@ class DiskCacheIndex:
         connection.execute("COMMIT")
 
     def add(self, name: str, size_bytes: int, used_ns: int) -> None:
-        """Note an entry, unless there is one of that name."""
+        """Add an entry unless it exists."""
         self.open().execute(
             "INSERT OR IGNORE INTO entry VALUES (?, ?, ?)", (name, size_bytes, used_ns)
         )
@@ -89,7 +89,7 @@ class DiskCacheIndex:
         return bool(self.open().execute("SELECT 1 FROM entry WHERE name = ?", (name,)).fetchall())
 
     def touch(self, used_ns: Mapping[str, int]) -> None:
-        """Note last uses."""
+        """Record access times."""
         with self.alone():
             self.open().executemany(
                 "UPDATE entry SET used_ns = ? WHERE name = ?",
@@ -97,7 +97,7 @@ class DiskCacheIndex:
             )
 
     def remove(self, name: str) -> None:
-        """Forget an entry."""
+        """Remove an entry."""
         self.open().execute("DELETE FROM entry WHERE name = ?", (name,))
 
     def oldest(self) -> str | None:
@@ -125,7 +125,7 @@ class DiskCacheIndex:
     @contextmanager
     def _locked(self) -> Iterator[None]:
         with self._path.with_suffix(".lock").open("w") as lock:
-            fcntl.flock(lock, fcntl.LOCK_EX)  # ends with the file, or with the process
+            fcntl.flock(lock, fcntl.LOCK_EX)  # released when the file closes or the process exits
             yield
 
     def _remove_files(self, error: sqlite3.Error) -> None:

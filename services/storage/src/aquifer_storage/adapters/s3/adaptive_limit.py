@@ -77,14 +77,14 @@ class AdaptiveLimit:
         """Hold a permit for one request; its outcome adjusts the limit.
 
         Raises:
-            RemoteStorageUnavailableError: the store has refused everything since long.
+            RemoteStorageUnavailableError: the store has rejected every request for a long time.
         """
         await self._acquire()
         began_s = self._clock.monotonic_s()
         try:
             yield
         except RefusedByStoreError:
-            self._release()  # credentials or bucket: says nothing about load
+            self._release()  # a credentials or bucket error is not a sign of load
             raise
         except RemoteStorageUnavailableError as error:
             self._refused(began_s, error)

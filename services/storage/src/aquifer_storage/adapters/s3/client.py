@@ -34,19 +34,19 @@ class S3Options:
     """Connection options of a bucket.
 
     Attributes:
-        endpoint: host:port; with https:// in front, or `secure`, over TLS.
+        endpoint: host:port. An https:// prefix or `secure` enables TLS.
         region: of the bucket; signatures need it.
-        connections: connections and threads; more requests at once wait.
+        connections: number of connections and threads; further requests wait.
         hedge_ratio: maximum fraction of GETs that are hedged.
-        connect_timeout_s: longest time to connect.
+        connect_timeout_s: connection timeout.
         read_timeout_s: inactivity timeout of a request; an upload must send 256 KiB within it.
-        retry_timeout_s: how long a request is tried again, counted from its first attempt.
+        retry_timeout_s: how long a request is retried, counted from its first attempt.
         create_bucket: create the bucket when it is missing.
-        ca_file: PEM authorities to trust, read again when the file changes; none: certifi's.
-        ca_reload_interval_s: how often that file is looked at, at most.
-        credentials_file: credentials as AWS tools share them, read again when it changes; none: the keys given.
+        ca_file: PEM CAs to trust, reloaded on change; None uses certifi's.
+        ca_reload_interval_s: minimum interval between checks of that file.
+        credentials_file: AWS shared credentials file, reloaded on change; None uses the given keys.
         profile: section of that file.
-        virtual_host_style: the bucket goes into the host name; none: as the endpoint has it, by path except at AWS.
+        virtual_host_style: put the bucket in the host name; None uses path style, except on AWS.
         sign_payloads: signatures cover the SHA-256 of what is written, if there is no TLS; else only its CRC-32C.
         credentials_provider: `static` for the keys or the file, else a source of `aws_credentials`.
         credentials_endpoint: URL of that source.
@@ -175,7 +175,7 @@ class S3Client(CheckedWrites):
         return UploadsPage(keys=keys, is_truncated=found.is_truncated)
 
     def get(self, key: str, position: int, length_bytes: int | None, timer: ResponseTimer) -> bytes:
-        """Read a range; nothing when it begins past the end."""
+        """Read a range; empty if it starts past the end."""
         try:
             with timer:
                 response = self.open(key, position, length_bytes)
@@ -199,10 +199,10 @@ class S3Client(CheckedWrites):
             release(response)
 
     def open(self, key: str, position: int, length_bytes: int | None) -> urllib3.BaseHTTPResponse:
-        """Begin to read a range; the response's connection must be given back.
+        """Begin to read a range; the response's connection must be released.
 
         Raises:
-            RemoteStorageUnavailableError: what comes is not that range, or in another form.
+            RemoteStorageUnavailableError: the response has another range or encoding.
         """
         response = self.get_object(
             self.bucket, self.stored_key(key), offset=position, length=length_bytes or 0
@@ -244,7 +244,7 @@ class S3Client(CheckedWrites):
         return list(islice(found, PAGE_OBJECTS))
 
     def ensure_bucket(self, *, create: bool) -> bool:
-        """Whether the bucket is there, made if need be."""
+        """Whether the bucket exists, after creating it if needed."""
         try:
             self._probe()
         except S3Error as error:
@@ -286,7 +286,7 @@ class S3Client(CheckedWrites):
 
 
 def modified_ms(listed: Object) -> int:
-    """Return when a listed object was written; an object without a date is taken for a new one."""
+    """Return when a listed object was written; an object without a date counts as new."""
     written = listed.last_modified
     return _NEVER_MS if written is None else int(written.timestamp() * 1000)
 
@@ -344,7 +344,7 @@ def read_piece(response: urllib3.BaseHTTPResponse, length_bytes: int) -> bytes:
     """Read the next bytes of a response; fewer only at its announced end.
 
     Raises:
-        IncompleteRead: the connection ended before.
+        IncompleteRead: the connection ended early.
     """
     data = response.read(length_bytes, False)
     if len(data) < length_bytes and response.length_remaining:

@@ -15,8 +15,9 @@ _PIECE_BYTES: Final = 256 * 1024
 class _SendsInPieces(HTTPConnection):
     """Applies the timeout to each piece of a body instead of the whole.
 
-    `socket.sendall` takes the socket's timeout for all that it is given, and urllib3 leaves the connect timeout in place until the
-    request is sent: a large part over a slow link would end with it. Here each piece has `send_timeout_s` of its own.
+    `socket.sendall` applies one timeout to the whole buffer, and urllib3 keeps the connect timeout
+    until the request is sent, so a large part would time out on a slow link. Here each piece gets
+    its own `send_timeout_s`.
     """
 
     def __init__(self, *args: Any, send_timeout_s: float | None, **options: Any) -> None:
@@ -57,7 +58,7 @@ def connection_pools(
     Args:
         timeout: connect and inactivity timeouts.
         trust: trusted CAs, consulted for each new connection; None without TLS.
-        pool_options: what else urllib3 takes.
+        pool_options: further urllib3 options.
     """
     pools = urllib3.PoolManager(timeout=timeout, **pool_options)
     # A pool passes the arguments that it does not know to its connections.

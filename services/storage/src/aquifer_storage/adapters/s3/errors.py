@@ -45,7 +45,7 @@ DAMAGED: Final = frozenset(
         "XAmzContentSHA256Mismatch",
     }
 )
-"""What came is not what was sent."""
+"""The body was corrupted in transit."""
 _CREDENTIALS: Final = "this service's credentials are invalid or lack permission"
 _ELSEWHERE: Final = "the bucket is in another region or at another endpoint"
 _FULL: Final = "the store or its quota is full"
@@ -62,7 +62,8 @@ _REFUSALS: Final[Mapping[str, str]] = {
     "EndpointNotFound": _ELSEWHERE,
     "InvalidBucketName": "the bucket name is invalid",
     "BucketAlreadyExists": "the bucket name belongs to another account",
-    # The library's name for a 400 without a body: what S3 answers to HEAD with an expired token or for another region.
+    # The library's name for a 400 without a body, which S3 returns for HEAD with an expired token
+    # or for another region.
     "BadRequest": _CREDENTIALS,
     "RequestTimeTooSkewed": "the clock of this service, or of the store, is wrong",
     "InvalidObjectState": "the object was archived; lifecycle rules must not archive segments",
@@ -77,7 +78,7 @@ _FULL_STATUS: Final = 507
 
 
 class RefusedByStoreError(RemoteStorageUnavailableError):
-    """The store refuses this service, not one request: credentials or bucket. A quick retry does not help."""
+    """A credentials or bucket error, which affects every request. An immediate retry does not help."""
 
 
 class PreconditionFailedByStoreError(ConcurrentUpdateError):
@@ -85,15 +86,15 @@ class PreconditionFailedByStoreError(ConcurrentUpdateError):
 
 
 class UnsupportedByStoreError(InternalError):
-    """The store does not know such requests."""
+    """The store does not support the request."""
 
 
 class UploadGoneError(ConcurrentUpdateError):
-    """An upload in parts is not there any more: aborted, or completed before."""
+    """The multipart upload was already aborted or completed."""
 
 
 class PastEndError(InternalError):
-    """A range begins where the object has ended."""
+    """The range starts at or after the end of the object."""
 
 
 _ONE_CODE: Final[Mapping[str, type[AquiferError]]] = {
@@ -108,7 +109,7 @@ _ONE_CODE: Final[Mapping[str, type[AquiferError]]] = {
 
 
 def translated(error: Exception, operation: str, key: str) -> AquiferError:
-    """Return our error for one that a request raised."""
+    """Convert a request's exception to an Aquifer error."""
     what = f"{operation} of {key or 'the bucket'}"
     if isinstance(error, AquiferError):
         return error

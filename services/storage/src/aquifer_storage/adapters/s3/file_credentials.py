@@ -21,18 +21,18 @@ _Fingerprint = tuple[int, int, int, int]
 
 
 class FileCredentials(Provider):
-    """Credentials out of a file as AWS tools share it: sections are profiles, with `aws_access_key_id`, `aws_secret_access_key` and
-    perhaps `aws_session_token`.
+    """An AWS shared credentials file: sections are profiles, with `aws_access_key_id`,
+    `aws_secret_access_key` and optionally `aws_session_token`.
 
-    The file is looked at for every request and read when it changed, by replacement or in place. What cannot be read then is logged,
-    and the credentials read before stay in use. Called in worker threads.
+    The file is checked on every request and reloaded if it was replaced or edited. A failed reload
+    is logged and the previous credentials stay in use. Called in worker threads.
     """
 
     def __init__(self, path: Path, profile: str = "default") -> None:
         """Read the file.
 
         Raises:
-            InvalidConfigurationError: it is not there, or lacks the profile or a key.
+            InvalidConfigurationError: it is missing, or lacks the profile or a key.
         """
         self._path = path
         self._profile = profile
@@ -42,7 +42,7 @@ class FileCredentials(Provider):
         self._credentials = self._read()
 
     def retrieve(self) -> Credentials:
-        """Return the credentials as the file has them now."""
+        """Return the file's current credentials."""
         with self._lock:
             try:
                 found = self._fingerprint()

@@ -20,7 +20,7 @@ _KINDS: Final = {
 
 
 class Retries:
-    """Decides about further attempts of one request: backoff with full jitter until the time is over.
+    """Retries one request with backoff and full jitter, until its timeout.
 
     The time counts from the first failure: a request that was long in progress before its connection broke gets another attempt.
     """
@@ -38,11 +38,12 @@ class Retries:
         """Wait before the next attempt.
 
         Args:
-            error: how the last one ended.
-            is_resigned: credentials have changed since it began; then it is made again once, also when it was refused.
+            error: the last attempt's error.
+            is_resigned: the credentials changed during the attempt, so even a rejection is retried
+                once.
 
         Raises:
-            RemoteStorageUnavailableError: the error given, when another attempt makes no sense.
+            RemoteStorageUnavailableError: the given error, if no retry follows.
         """
         if is_resigned and not self._was_resigned:
             self._was_resigned = True
@@ -75,6 +76,6 @@ class RequestLimits:
         return self._of[operation]
 
     async def close(self) -> None:
-        """End what waits."""
+        """Fail the waiting requests."""
         for limit in self._limits.values():
             await limit.close()

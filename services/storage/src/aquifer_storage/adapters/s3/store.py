@@ -56,8 +56,8 @@ class S3ObjectStore:
 
     Deletes one by one: batches are refused by some stores, and a segment has three objects.
 
-    Connections are waited for here and not in a thread: the reads that have them would wait for that thread. Reads in pieces, which
-    keep theirs at their reader's pace, have three in four at most.
+    Wait for a connection here, not in a thread that its holder may need. Streaming reads hold a
+    connection at their reader's pace, so they get at most three quarters of the pool.
     """
 
     backend: Final = "s3"
@@ -81,14 +81,14 @@ class S3ObjectStore:
         self.totals = RequestTotals(self.backend)
 
     async def put(self, key: str, data: Buffer) -> Written:
-        """Write an object, replacing what was there."""
+        """Write or overwrite an object."""
         is_confirmed = await self.request(
             "put_object", key, lambda client: client.put(key, data), len(data)
         )
         return Written.CONFIRMED if is_confirmed else Written.YES
 
     async def create(self, key: str, data: Buffer, *, sha256: str | None = None) -> Written:
-        """Write an object unless there is one; with a store that has no conditions, unless there was one just before."""
+        """Write an object unless it exists. Without conditional writes, check first."""
         if self._knows_conditions:
             try:
                 is_confirmed = await self.request(
@@ -107,7 +107,7 @@ class S3ObjectStore:
         return written
 
     async def replace(self, key: str, data: Buffer, *, found: bytes) -> Written:
-        """Write an object in place of the one that was found, on the condition that it is still there, where the store knows such."""
+        """Replace an object if it is unchanged, with a conditional write where supported."""
         try:
             there, etag = await self.request(
                 "get_object", key, lambda client: client.get_with_etag(key)
@@ -125,14 +125,14 @@ class S3ObjectStore:
         return Written.CONFIRMED if is_confirmed else Written.YES
 
     async def start_upload(self, key: str, part_size_bytes: int) -> ObjectUpload:
-        """Begin an object of many parts."""
+        """Start a multipart upload."""
         upload_id = await self.request(
             "create_upload", key, lambda client: client.begin_upload(key)
         )
         return S3Upload(self, key, upload_id)
 
     async def abort_uploads(self, key: str) -> int:
-        """Forget every unfinished upload of a key; stores that cannot list them have none to show."""
+        """Abort every unfinished upload of a key; a no-op if the store cannot list uploads."""
         try:
             upload_ids = await self.request(
                 "list_uploads", key, lambda client: client.upload_ids(key)
@@ -226,7 +226,7 @@ class S3ObjectStore:
             is_more = len(page) == PAGE_OBJECTS
 
     async def check(self) -> None:
-        """Return when the bucket can be reached; makes it when it is missing and the options say so."""
+        """Check that the bucket is reachable, creating it if configured to."""
         options = self._options
         if not await self.request(
             "head_bucket", "", lambda client: client.ensure_bucket(create=options.create_bucket)
@@ -244,7 +244,7 @@ class S3ObjectStore:
         return await self.request("head_object", key, lambda client: client.is_versioned(key))
 
     async def refuses_damage(self, key: str) -> bool:
-        """Whether the store finds a body that is not what was sent."""
+        """Whether the store detects a corrupt body."""
         data = b"damaged on its way"
         return await self.request(
             "put_object", key, lambda client: client.refuses_damage(key, data), len(data)
@@ -264,7 +264,7 @@ class S3ObjectStore:
         call: Callable[[S3Client], _T],
         sent_bytes: int = 0,
     ) -> _T:
-        """Make a request in a thread, again while the store does not respond and time is left."""
+        """Make a request in a thread, with retries until the timeout."""
         retries = Retries(self._options.retry_timeout_s, self._clock)
         while True:
             credentials = self._client.credentials()

@@ -12,13 +12,13 @@ RELOAD_INTERVAL_S: Final = 5.0
 
 
 class TrustedCas:
-    """The authorities of a file, read again when it changes, as a TLS context for connections to come.
+    """A TLS context for new connections, from a CA file that is reloaded on change.
 
-    A file that is half written or cannot be read is refused, and what was read before stays in use. Used by many threads at once.
+    A partial or unreadable file is ignored and the previous CAs stay in use. Thread-safe.
     """
 
     def __init__(self, ca_file: Path | None, *, interval_s: float = RELOAD_INTERVAL_S) -> None:
-        """Read the file; none: those of certifi, once.
+        """Read the file, or certifi's roots if there is none.
 
         Raises:
             InvalidConfigurationError: it cannot be read.
@@ -31,7 +31,7 @@ class TrustedCas:
         self._made: tuple[bytes | None, ssl.SSLContext] | None = None
 
     def context(self) -> ssl.SSLContext:
-        """The context for a new connection; looks at the file unless the last look is not an interval old."""
+        """The context for a new connection; checks the file at most once per interval."""
         authorities = None if self._files is None else self._files.current().authorities
         made = self._made
         if made is None or made[0] != authorities:
@@ -44,6 +44,6 @@ def _context(authorities: bytes | None) -> ssl.SSLContext:
     if authorities is None:
         context.load_verify_locations(certifi.where())
     else:
-        # What is not ASCII stands in comments.
+        # Non-ASCII text occurs only in comments.
         context.load_verify_locations(cadata=authorities.decode("ascii", "ignore"))
     return context

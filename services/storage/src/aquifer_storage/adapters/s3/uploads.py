@@ -25,11 +25,11 @@ class S3Requests(Protocol):
     async def request(
         self, operation: str, key: str, call: Callable[[S3Client], _T], sent_bytes: int = 0
     ) -> _T:
-        """Make a request, again while the store does not respond and time is left."""
+        """Make a request, with retries until the timeout."""
         ...
 
     async def size_bytes(self, key: str) -> int | None:
-        """Size of an object; none when there is none."""
+        """Size of an object; None if it is missing."""
         ...
 
 
@@ -52,13 +52,13 @@ class S3Upload:
         )
 
     async def complete(self) -> bool:
-        """Make the object of the parts unless there is one."""
+        """Complete the upload unless the object exists."""
         try:
             await self._complete(replace=False)
         except PreconditionFailedByStoreError:
             return False
         except UnsupportedByStoreError:
-            # A store without conditions: what can be done is to look before.
+            # Without conditional writes, the best option is to check first.
             if await self._store.size_bytes(self._key) is not None:
                 return False
             await self._complete(replace=True)
@@ -78,7 +78,7 @@ class S3Upload:
         )
 
     async def abort(self) -> None:
-        """Forget the parts."""
+        """Abort the upload."""
         try:
             await self._store.request(
                 "abort_upload",

@@ -30,16 +30,16 @@ STAMP: Final = {"x-amz-meta-writer": "aquifer"}
 _ALGORITHM_HEADER: Final = "x-amz-checksum-algorithm"
 _CONTENT_TYPE: Final = "application/octet-stream"
 _NAMESPACE: Final = "http://s3.amazonaws.com/doc/2006-03-01/"
-# How stores answer to a header that they do not know.
+# Error codes for an unsupported header.
 _UNKNOWN_HEADER: Final = frozenset({"NotImplemented", "InvalidArgument", "InvalidRequest"})
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WrittenPart:
-    """A part that the store has.
+    """An uploaded part.
 
     Attributes:
-        crc32c: in Base64, as the store has confirmed it; none when it does not know it.
+        crc32c: Base64, as confirmed by the store; None if the store does not support it.
     """
 
     number: int
@@ -53,9 +53,9 @@ class CheckedWrites(BucketRequests):
     sse_headers: dict[str, str]
     """Server-side encryption headers for each new object."""
     _proved_crc32c = False
-    """Whether the store has confirmed the checksum of what was written last."""
+    """Whether the store has confirmed the checksum of the last write."""
     _knows_crc32c = True
-    """Whether the store does, as far as is known."""
+    """Whether the store is assumed to support CRC-32C."""
 
     def put(self, key: str, data: Buffer, *, instead_of: str | None = None) -> bool:
         """Write an object; returns whether the store has confirmed its checksum.
@@ -63,7 +63,8 @@ class CheckedWrites(BucketRequests):
         Args:
             key: the object.
             data: its bytes.
-            instead_of: ETag of the object to replace; if another or none is there, the store answers 412, or 404.
+            instead_of: ETag of the object to replace; the store returns 412 if it has changed, or
+                404 if it is missing.
         """
         headers: DictType = {**STAMP, "Content-Type": _CONTENT_TYPE}
         if instead_of is not None:
@@ -72,10 +73,10 @@ class CheckedWrites(BucketRequests):
         return answer.headers.get(CRC32C_HEADER) == _crc32c(data)
 
     def create(self, key: str, data: Buffer, sha256: str | None = None) -> bool:
-        """Write an object unless there is one, which the store answers with 412; returns whether it has confirmed the checksum.
+        """Write an object unless it exists (412); returns whether the store confirmed the checksum.
 
-        What was written cannot be written again with another checksum. So until the store has confirmed one, it gets the one that
-        every store knows as well.
+        A conditional write cannot be repeated with another checksum, so Content-MD5 is sent too
+        until the store has confirmed a CRC-32C.
         """
         headers: DictType = {**STAMP, "Content-Type": _CONTENT_TYPE, "If-None-Match": "*"}
         if not self._knows_crc32c:
@@ -100,12 +101,12 @@ class CheckedWrites(BucketRequests):
         if confirmed is None:
             self._forget_crc32c()
         if confirmed is not None or is_proven:
-            # Asked again, the store says that there is one, and the caller looks at it.
+            # A retry finds that the object exists, and the caller verifies it.
             raise _other_checksum(key, data, confirmed, checksum)
         return False
 
     def begin_upload(self, key: str) -> str:
-        """Begin an upload in parts; returns its id."""
+        """Start a multipart upload and return its id."""
         if self._knows_crc32c:
             try:
                 return self.create_upload(
@@ -125,7 +126,7 @@ class CheckedWrites(BucketRequests):
     def complete_upload(
         self, key: str, upload_id: str, parts: Sequence[WrittenPart], *, replace: bool
     ) -> None:
-        """Make an object of the parts; without `replace` unless there is one, which is answered with 412."""
+        """Complete a multipart upload. Without `replace`, an existing object gives 412."""
         body = _parts_document(parts)
         headers: DictType = {"Content-Type": "application/xml", MD5_HEADER: _md5(body)}
         if not replace:
@@ -148,7 +149,7 @@ class CheckedWrites(BucketRequests):
         except S3Error as error:
             if error.code in DAMAGED:
                 return True
-            raise  # refused for another reason, which says nothing of this
+            raise  # rejected for an unrelated reason
         return False
 
     def _write(
@@ -173,7 +174,7 @@ class CheckedWrites(BucketRequests):
     def _write_with_crc32c(
         self, key: str, data: Buffer, headers: DictType, query: DictType | None
     ) -> BaseHTTPResponse | None:
-        """Write a body; none when the store does not know the checksum."""
+        """Write a body; None if the store does not support the checksum."""
         checksum = _crc32c(data)
         try:
             answer = self._send("PUT", key, data, {**headers, CRC32C_HEADER: checksum}, query)

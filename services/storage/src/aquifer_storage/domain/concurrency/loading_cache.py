@@ -18,7 +18,7 @@ def _one(value: object) -> int:
 
 
 class LoadingCache(Generic[_Key, _Value]):
-    """Values by key, bounded by the sum of their weights; what was used least recently goes first.
+    """An LRU cache bounded by total weight.
 
     A load continues if its caller is cancelled. A failure reaches all waiters and is not cached.
     """
@@ -33,10 +33,10 @@ class LoadingCache(Generic[_Key, _Value]):
         self._tasks = TaskOwner()
 
     async def get(self, key: _Key, load: Callable[[], Awaitable[_Value]]) -> _Value:
-        """Return the value of a key, loaded when it is not there.
+        """Return the value of a key, loading it on a miss.
 
         Raises:
-            Exception: what the load raised.
+            Exception: the load failed.
         """
         if key in self._values:
             return self._values[key]

@@ -5,7 +5,7 @@ from collections.abc import Callable, Coroutine
 
 
 class TaskOwner:
-    """Keeps tasks alive until they end, and ends what is left when it is closed."""
+    """Holds references to running tasks, and cancels them on close."""
 
     def __init__(self) -> None:
         self._tasks: set[asyncio.Task[None]] = set()
@@ -19,9 +19,9 @@ class TaskOwner:
         """Begin work; it must not raise anything but cancellation.
 
         Args:
-            work: what to do.
-            if_cancelled: called when the work was cancelled, also when that was before it began: then none of it has run, not
-                even its own handling of cancellation.
+            work: the coroutine to run.
+            if_cancelled: called on cancellation, even if the task never started and so ran no
+                cleanup.
         """
 
         def ended(task: asyncio.Task[None]) -> None:
@@ -35,12 +35,12 @@ class TaskOwner:
         return task
 
     async def close(self) -> None:
-        """Cancel what is left and wait for it."""
+        """Cancel the remaining tasks and wait for them."""
         tasks = list(self._tasks)
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
 
     async def drain(self) -> None:
-        """Wait for what is left without cancelling it."""
+        """Wait for the remaining tasks without cancelling them."""
         await asyncio.gather(*self._tasks, return_exceptions=True)

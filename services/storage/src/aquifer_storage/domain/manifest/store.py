@@ -30,9 +30,9 @@ from aquifer_storage.domain.object_key import (
 from aquifer_storage.domain.ports import ObjectStore
 
 _PARSED_BYTES: Final = 8 << 10
-"""Memory that a manifest takes besides the index bundle in it, about."""
+"""Approximate memory of a parsed manifest, excluding its index bundle."""
 _READS_AT_ONCE: Final = 16
-"""Of manifests in a listing. A bucket of 100 000 segments is listed in minutes, not in hours, where a request takes 50 ms."""
+"""Concurrent manifest reads in a listing: at 50 ms each, 100,000 segments take minutes, not hours."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -62,7 +62,7 @@ def segment_not_found(metadata: RemoteLogSegmentMetadata) -> RemoteResourceNotFo
 
 
 class ManifestStore:
-    """The manifests of a store, the ones read last kept in memory, within a number of bytes."""
+    """The manifests of a store, with a size-bounded LRU cache."""
 
     def __init__(self, objects: ObjectStore, keys: ObjectKeys, cache_bytes: int) -> None:
         self._objects = objects
@@ -76,7 +76,7 @@ class ManifestStore:
 
         Raises:
             RemoteResourceNotFoundError: the segment is not in the store, or its copy was abandoned.
-            CorruptSegmentError: the manifest is damaged or another segment's.
+            CorruptSegmentError: the manifest is corrupt or another segment's.
         """
         keys = self._keys.of(metadata)
         try:
@@ -91,16 +91,16 @@ class ManifestStore:
         return stored
 
     async def read(self, keys: SegmentKeys) -> StoredManifest:
-        """Return a manifest as the store has it now.
+        """Read a manifest from the store, bypassing the cache.
 
         Raises:
-            RemoteResourceNotFoundError: it is not there, or the copy was abandoned.
-            CorruptSegmentError: it is damaged.
+            RemoteResourceNotFoundError: it is missing, or the copy was abandoned.
+            CorruptSegmentError: it is corrupt.
         """
         return (await self.read_encoded(keys))[1]
 
     async def read_encoded(self, keys: SegmentKeys) -> tuple[bytes, StoredManifest]:
-        """Return a manifest's bytes and what they say; see `read`."""
+        """Return a manifest both encoded and decoded; see `read`."""
         data = await self._objects.get(keys.manifest)
         manifest = decode_manifest(data, keys.manifest)
         if manifest is None:
@@ -126,7 +126,7 @@ class ManifestStore:
         return StoredManifest(manifest=manifest, keys=keys, size_bytes=len(data))
 
     async def create(self, manifest: Manifest) -> StoredManifest:
-        """Write a manifest unless there is one, and return the one that is there then.
+        """Write a manifest unless one exists, and return the stored one.
 
         Raises:
             ConcurrentUpdateError: a copy of this segment id failed.
@@ -145,10 +145,10 @@ class ManifestStore:
     async def replace(
         self, metadata: RemoteLogSegmentMetadata, data: bytes, *, found: bytes
     ) -> bool:
-        """Write a manifest in place of the one that was found: only for another wrapping of the same data key.
+        """Replace a manifest if it is unchanged. Used only to rewrap its data key.
 
         Returns:
-            False when another or none is there by now, or this very one after a response was lost.
+            False if it has changed or is missing, including when this write's response was lost.
         """
         written = await self._objects.replace(self._keys.of(metadata).manifest, data, found=found)
         self.forget(metadata)
@@ -161,8 +161,8 @@ class ManifestStore:
             Whether a marker exists; false if a copy has succeeded.
 
         Raises:
-            RemoteResourceNotFoundError: what was there has just been deleted.
-            CorruptSegmentError: it is damaged.
+            RemoteResourceNotFoundError: the existing manifest was just deleted.
+            CorruptSegmentError: it is corrupt.
         """
         if await self._objects.size_bytes(keys.manifest) is None and await self._objects.create(
             keys.manifest, encode_abandoned(reason)
@@ -174,20 +174,20 @@ class ManifestStore:
         """Whether the manifest's key holds only a failed-copy marker.
 
         Raises:
-            RemoteResourceNotFoundError: there is nothing.
-            CorruptSegmentError: it is damaged.
+            RemoteResourceNotFoundError: the object does not exist.
+            CorruptSegmentError: it is corrupt.
         """
         return decode_manifest(await self._objects.get(keys.manifest), keys.manifest) is None
 
     def forget(self, metadata: RemoteLogSegmentMetadata) -> None:
-        """Drop what is in memory of a segment."""
+        """Evict a segment from the cache."""
         self._cache.forget(self._keys.of(metadata).manifest)
 
     async def list(self, prefix: str) -> AsyncGenerator[StoredManifest, None]:
         """Yield every manifest whose key begins with a prefix, in the order of keys.
 
         Raises:
-            CorruptSegmentError: some manifests are damaged; the others were yielded before.
+            CorruptSegmentError: some manifests are corrupt; raised after yielding the others.
         """
         damaged: list[CorruptSegmentError] = []
         reads = in_order(self._keys_of_manifests(prefix), self._read_listed, _READS_AT_ONCE)

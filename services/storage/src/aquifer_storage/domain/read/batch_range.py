@@ -11,7 +11,7 @@ from aquifer_core.formats.batch_layout import (
     LOG_OVERHEAD_BYTES,
 )
 
-# Base offset, length, and behind them the delta of the last offset. The rest was checked when the chunk was made.
+# Base offset, length and last offset delta. The other fields were validated during the copy.
 _HEADER: Final = struct.Struct(">qi11xi")
 _MIN_LENGTH: Final = BATCH_HEADER_BYTES - LOG_OVERHEAD_BYTES
 _INTERVAL_BYTES: Final = 64 * 1024
@@ -26,7 +26,7 @@ class BatchRange(NamedTuple):
 
 
 class ChunkBatches:
-    """The batches of one chunk: found by walking from header to header, and remembered sparsely where the walk came by.
+    """The batches of one chunk, with a sparse index built while scanning their headers.
 
     So a reader that takes a chunk in small pieces walks it once and not once for each piece. At most 1024 boundaries are kept.
     """
@@ -41,7 +41,7 @@ class ChunkBatches:
 
         Args:
             fetch_offset: the offset.
-            max_bytes: most bytes to choose.
+            max_bytes: maximum bytes to select.
             min_one_batch: choose the first batch even when it is larger.
 
         Raises:
@@ -80,7 +80,7 @@ class ChunkBatches:
         return position
 
     def _noted(self, position: int) -> Iterator[tuple[int, int]]:
-        """Walk from a boundary on, and remember some of those that come."""
+        """Scan from a batch boundary, adding sparse index entries."""
         noted = position
         for last_offset, end in self._walk(position):
             if end - noted >= _INTERVAL_BYTES:

@@ -12,7 +12,7 @@ from aquifer_storage.domain.read.batch_range import ChunkBatches
 
 
 class ChunkKey(NamedTuple):
-    """Names a chunk."""
+    """Identifies a chunk."""
 
     segment_id: KafkaUuid
     number: int
@@ -71,7 +71,7 @@ class ChunkCache:
                 yield number
 
     def add(self, key: ChunkKey, size_bytes: int) -> ChunkEntry:
-        """Announce a chunk that is to be loaded; `give_room` must come before its bytes do."""
+        """Add an entry for a chunk to load; call `give_room` before reading its bytes."""
         loaded: asyncio.Future[LoadedChunk] = asyncio.get_running_loop().create_future()
         entry = ChunkEntry(key=key, size_bytes=size_bytes, loaded=loaded)
         self._entries[key] = entry
@@ -104,7 +104,7 @@ class ChunkCache:
                 self._waiting.remove((entry, turn))
 
     def complete(self, entry: ChunkEntry, data: bytes) -> None:
-        """Give a chunk its bytes."""
+        """Store the loaded bytes of a chunk."""
         self.end_prefetch(entry)
         entry.loaded.set_result(LoadedChunk(data, ChunkBatches(data)))
         self._release_if_done(entry)
@@ -132,7 +132,7 @@ class ChunkCache:
         self._serve()
 
     def forget(self, segment_id: KafkaUuid) -> None:
-        """Drop the chunks of a segment; those in use go when their use ends."""
+        """Evict a segment's chunks; pinned ones are evicted when unpinned."""
         for entry in [e for e in self._entries.values() if e.key.segment_id == segment_id]:
             self._drop(entry)
             self._release_if_done(entry)

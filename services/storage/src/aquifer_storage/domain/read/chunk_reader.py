@@ -73,7 +73,7 @@ class ChunkReader:
             next_segment: the segment after this one, if known.
 
         Raises:
-            CorruptSegmentError: the stored bytes are damaged.
+            CorruptSegmentError: the stored bytes are corrupt.
             RemoteResourceNotFoundError: the `.log` object is not in the store.
         """
         wanted_bytes = max(0, wanted_end - segment.end_position(number))
@@ -103,7 +103,7 @@ class ChunkReader:
         """Preload the first of some adjacent chunks with at most one request: into `memory_bytes` of memory, else to disk.
 
         Returns:
-            How many of the first are there now; 0 when there is room for none, in memory and on disk.
+            The number of leading chunks now cached; 0 if memory and disk are both full.
 
         Raises:
             CorruptSegmentError, RemoteResourceNotFoundError, RemoteStorageUnavailableError: as `open`.
@@ -223,7 +223,7 @@ class ChunkReader:
         await self._read(segment, [entry, *following])
 
     async def _read(self, segment: ReadableSegment, entries: list[ChunkEntry]) -> None:
-        """Read adjacent chunks with one request; each is there as soon as its bytes are."""
+        """Read adjacent chunks with one request; each becomes available as it arrives."""
         try:
             async with asyncio.timeout(self._options.read_timeout_s):
                 await self._read_all(segment, entries)

@@ -23,7 +23,7 @@ logger = structlog.get_logger(__name__)
 
 
 class ChunkTables:
-    """Loads chunk tables and keeps those used last in memory.
+    """Loads chunk tables, with an LRU cache.
 
     A segment's custom metadata holds a short table inline, or its location for a single read. Otherwise the
     manifest is used, as it always is for encrypted segments, since it has the data key.
@@ -43,8 +43,8 @@ class ChunkTables:
 
         Raises:
             RemoteResourceNotFoundError: the segment is not in the store.
-            CorruptSegmentError: the table is damaged or not this segment's.
-            PreconditionError: the key that wrapped the segment's data key is not there.
+            CorruptSegmentError: the table is corrupt or not this segment's.
+            PreconditionError: the key that wrapped the segment's data key is missing.
         """
         if with_indexes:
             self._parts.prefetch(metadata)
@@ -105,7 +105,7 @@ class ChunkTables:
 
 
 def _unencrypted(metadata: RemoteLogSegmentMetadata, table: RemoteLogIndex) -> ReadableSegment:
-    """Return a segment whose table was found without the manifest, which says how to decrypt."""
+    """Return a segment whose table was found without the manifest, and so without a cipher."""
     if any(entry.data_id.is_encrypted for entry in table.entries):
         raise _corrupt(metadata, "chunks are encrypted, but the remote log index is not")
     transform = SegmentTransform(segment_id=metadata.segment_id.id)
@@ -116,7 +116,7 @@ def parse_table(metadata: RemoteLogSegmentMetadata, data: bytes) -> RemoteLogInd
     """Parse a chunk table and check that it is the segment's.
 
     Raises:
-        CorruptSegmentError: it is damaged or another segment's.
+        CorruptSegmentError: it is corrupt or another segment's.
     """
     segment_id = metadata.segment_id.id
     try:

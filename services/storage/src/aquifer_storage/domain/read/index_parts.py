@@ -20,7 +20,7 @@ _LARGE_SEGMENT_BYTES: Final = 16 << 20
 
 
 class IndexParts:
-    """Reads parts as they are stored: from the manifest when the bundle is there, else from the `.indexes` object."""
+    """Reads stored index parts, from the manifest's bundle or the `.indexes` object."""
 
     def __init__(self, objects: ObjectStore, keys: ObjectKeys, *, encrypts: bool) -> None:
         self._objects = objects
@@ -51,7 +51,7 @@ class IndexParts:
     async def get(
         self, metadata: RemoteLogSegmentMetadata, manifest: Manifest, part: PartLocation
     ) -> bytes:
-        """Return the stored bytes of a part, fewer when the object ends before.
+        """Return the stored bytes of a part, truncated at the object's end.
 
         Raises:
             RemoteResourceNotFoundError: the `.indexes` object is not in the store.

@@ -29,13 +29,13 @@ class OpenedSegments:
     async def get(self, metadata: RemoteLogSegmentMetadata) -> OpenedSegment:
         """Return a segment's manifest and transform.
 
-        Another process may have wrapped the data key again since the manifest was cached, and the old key may be gone: then
-        the manifest is read once more.
+        The manifest is reread if its key is missing, because another process may have rewrapped it
+        since it was cached.
 
         Raises:
             RemoteResourceNotFoundError: the segment is not in the store.
-            CorruptSegmentError: the manifest is damaged.
-            PreconditionError: the key that wrapped the segment's data key is not there.
+            CorruptSegmentError: the manifest is corrupt.
+            PreconditionError: the key that wrapped the segment's data key is missing.
         """
         manifest = (await self._manifests.get(metadata)).manifest
         try:
@@ -50,10 +50,10 @@ class OpenedSegments:
             return await self.open(fresh)
 
     async def open(self, manifest: Manifest) -> OpenedSegment:
-        """Return the transform of a manifest at hand.
+        """Return the transform for a loaded manifest.
 
         Raises:
-            PreconditionError: the key that wrapped the segment's data key is not there.
+            PreconditionError: the key that wrapped the segment's data key is missing.
         """
         segment_id = manifest.metadata.segment_id.id
         transform = await self._transforms.open(segment_id, manifest.encryption)

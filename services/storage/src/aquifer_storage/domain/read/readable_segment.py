@@ -13,7 +13,7 @@ from aquifer_storage.domain.transform.chunk_transform import SegmentTransform
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReadableSegment:
-    """A segment, its chunk table and what opens its chunks."""
+    """A segment, its chunk table and its transform."""
 
     metadata: RemoteLogSegmentMetadata
     table: RemoteLogIndex
@@ -40,17 +40,17 @@ class ReadableSegment:
         return range(start, entries[number + 1].first_offset)
 
     def is_transformed(self, number: int) -> bool:
-        """Whether a chunk is stored otherwise than it was."""
+        """Whether a chunk is compressed or encrypted."""
         data_id = self.table.entries[number].data_id
         return data_id.is_compressed or data_id.is_encrypted
 
     def verified_chunk(self, number: int, data: bytes) -> bytes:
         """Check stored bytes against the chunk table and return the chunk's original bytes.
 
-        Takes time when the chunk is transformed; call it in a thread then.
+        CPU-bound for a transformed chunk; call it in a thread then.
 
         Raises:
-            CorruptSegmentError: they are damaged, or fewer than there should be.
+            CorruptSegmentError: the bytes are corrupt or truncated.
         """
         entry = self.table.entries[number]
         data_id = entry.data_id

@@ -25,7 +25,7 @@ _FETCH_BYTES: Final = 1 << 20
 
 
 class SegmentReader:
-    """The reading half of the RemoteStorageManager; see that for the contracts."""
+    """Implements the read methods of `RemoteStorageManager`."""
 
     def __init__(
         self,

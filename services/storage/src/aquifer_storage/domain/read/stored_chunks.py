@@ -17,7 +17,7 @@ logger = structlog.get_logger(__name__)
 
 
 class StoredChunks:
-    """Reads chunks of any segment and keeps on disk what came from the store and was intact.
+    """Reads chunks, and caches verified ones on disk.
 
     The disk cache holds the stored bytes, encrypted if they are in the store. They are verified the same way;
     a corrupt entry is dropped and read again.
@@ -34,9 +34,10 @@ class StoredChunks:
     async def read(
         self, segment: ReadableSegment, numbers: Sequence[int]
     ) -> AsyncGenerator[tuple[int, bytes | CorruptSegmentError], None]:
-        """Yield the original bytes of chunks, or what is wrong with them, as they come.
+        """Yield each chunk's original bytes, or its error, as it arrives.
 
-        Adjacent chunks that are not on disk are read with one request. When the store's answer ends early, so does this.
+        Adjacent chunks that are not on disk are read with one request. When the store's response
+        ends early, so does this.
 
         Raises:
             RemoteStorageUnavailableError: the store does not respond.
@@ -58,7 +59,7 @@ class StoredChunks:
         """Put the first of some chunks on disk, up to a size; returns how many, 0 when nothing is kept on disk.
 
         Raises:
-            CorruptSegmentError: a chunk is damaged; also what `read` raises.
+            CorruptSegmentError: a chunk is corrupt; also what `read` raises.
         """
         if self._held is None:
             return 0
@@ -118,7 +119,7 @@ class StoredChunks:
 
 
 def _runs(numbers: Sequence[int]) -> Iterator[Sequence[int]]:
-    """Cut ascending numbers where they are not adjacent."""
+    """Split ascending numbers into consecutive runs."""
     cuts = [place for place, (one, other) in enumerate(pairwise(numbers), 1) if other != one + 1]
     for start, end in pairwise([0, *cuts, len(numbers)]):
         if end > start:

@@ -17,7 +17,7 @@ class WarmProgress:
     Attributes:
         warmed_bytes: original bytes of the chunks that are cached now.
         total_bytes: original bytes of all chunks of the range.
-        done: nothing more is loaded: all is there, or there is no room.
+        done: the range is loaded, or the caches are full.
     """
 
     warmed_bytes: int
@@ -35,12 +35,12 @@ class SegmentWarmer:
     async def warm(
         self, metadata: RemoteLogSegmentMetadata, start_position: int, end_position: int | None
     ) -> AsyncGenerator[WarmProgress, None]:
-        """Load chunks from the front of a range on, until there is no room, with progress.
+        """Load chunks from the start of a range until the caches are full, yielding progress.
 
         Raises:
-            InvalidRequestError: the positions are not a range.
+            InvalidRequestError: the range is invalid.
             RemoteResourceNotFoundError: the segment is not in the store.
-            CorruptSegmentError: a chunk is damaged.
+            CorruptSegmentError: a chunk is corrupt.
         """
         if start_position < 0 or (end_position is not None and end_position < start_position):
             raise InvalidRequestError(

@@ -24,7 +24,7 @@ class ConcurrentCopyError(ConcurrentUpdateError):
 
 
 class LogUpload:
-    """The upload of one object whose bytes come in order.
+    """Uploads one object from a sequential stream.
 
     An async context manager. On an error it waits for parts in flight, releases all buffers and aborts the
     upload. `is_visible` then indicates whether the object may exist, and `is_confirmed` whether the store
@@ -47,13 +47,14 @@ class LogUpload:
 
         Args:
             objects: the store.
-            key: of the object.
-            max_size_bytes: the most that may come.
-            budget: of all uploads.
+            key: the object key.
+            max_size_bytes: upper bound of the object's size.
+            budget: memory budget shared by all uploads.
             options: sizes of requests.
             speed: decides how many parts are in flight, unless the options fix that.
             replaces: whether an object of the same size, left by a copy before, has the same bytes.
-            is_copied: says whether such a copy was finished; asked only when there is an object. None: it was not.
+            is_copied: called if the object exists, to check whether that copy finished. None means
+                that it did not.
         """
         self._objects = objects
         self._key = key
@@ -104,7 +105,7 @@ class LogUpload:
             self._buffer = await self._budget.acquire(self._buffer_bytes)
 
     async def append(self, pieces: list[Buffer]) -> None:
-        """Add bytes, piece by piece taken out of the list; waits as `make_room` does."""
+        """Append bytes, consuming the list; waits like `make_room`."""
         pieces.reverse()
         while pieces:
             rest = memoryview(pieces.pop())
@@ -122,7 +123,8 @@ class LogUpload:
             sha256: hex SHA-256 of all bytes, where it is known.
 
         Raises:
-            ConcurrentCopyError: another copy was finished, or has made an object that is stored otherwise.
+            ConcurrentCopyError: another copy was finished, or has made an object with different
+                content.
         """
         if self._upload is not None:
             if self._buffer is not None and self._buffer.filled_bytes:
@@ -135,7 +137,7 @@ class LogUpload:
             raise ConcurrentCopyError(f"another copy has written {self._key}")
 
     async def abort(self) -> None:
-        """Forget the parts. Call it after the context was left."""
+        """Discard the parts. Call it after leaving the context."""
         if self._upload is not None:
             await self._upload.abort()
 
@@ -152,7 +154,7 @@ class LogUpload:
         return bool(written)
 
     async def _stands(self) -> bool:
-        """Whether the object that is there may stand for this upload: its own, whose answer was lost, or one with the same bytes.
+        """Whether the existing object is acceptable: our own write with a lost response, or identical bytes.
 
         A copy with different compression or encryption has a different size or content and must not be
         overwritten, since it may be about to finish. For multipart uploads, comparing the end suffices, as
@@ -191,7 +193,7 @@ class LogUpload:
 
 
 def _first(group: BaseExceptionGroup[BaseException]) -> BaseException:
-    """Return the error that says most: ours before others, and never a group."""
+    """Return the most informative error, preferring Aquifer's and unwrapping groups."""
     flat = [
         _first(error) if isinstance(error, BaseExceptionGroup) else error
         for error in group.exceptions

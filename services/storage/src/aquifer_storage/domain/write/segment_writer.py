@@ -46,7 +46,7 @@ logger = structlog.get_logger(__name__)
 
 _BUSY_RETRY_MS = 1_000
 _LOOK_LATER_MAX_BYTES = 16 << 20
-_TOLD_CHUNKS = 8192  # some 650 KB, well below what one message may hold
+_TOLD_CHUNKS = 8192  # about 650 KB, well below the message limit
 _OTHER_COPY_LOOKS = 10
 _OTHER_COPY_PAUSE_S = 0.3
 
@@ -101,7 +101,7 @@ class SegmentWriter:
         return self.budget.hold(small_bytes + max(chunk_bytes, bundle_bytes))
 
     async def copy(self, metadata: RemoteLogSegmentMetadata, data: LogSegmentData) -> CopyResult:
-        """Copy a segment that has room; see `RemoteStorageManager.copy_log_segment_data`.
+        """Copy a segment whose memory is reserved; see `RemoteStorageManager.copy_log_segment_data`.
 
         Raises:
             ConcurrentUpdateError: an earlier copy of the same segment id failed.
@@ -132,7 +132,7 @@ class SegmentWriter:
         return found
 
     async def close(self) -> None:
-        """Let clean-ups of failed copies end; each has a deadline."""
+        """Wait for the cleanup of failed copies; each has a deadline."""
         await self._cleanups.drain()
 
     def _may_look_later(self, metadata: RemoteLogSegmentMetadata) -> bool:
@@ -188,7 +188,7 @@ class SegmentWriter:
             raise
 
     async def _wait_for_other(self, metadata: RemoteLogSegmentMetadata) -> StoredManifest:
-        """Return the manifest of the copy that another process makes of the same segment, once it is there."""
+        """Wait for another process's copy of the segment, and return its manifest."""
         for _ in range(_OTHER_COPY_LOOKS):
             found = await self._manifests.find(metadata)
             if found is not None:
@@ -222,7 +222,7 @@ class SegmentWriter:
             )
 
     async def _is_withdrawn(self, keys: SegmentKeys) -> bool:
-        """Delete a manifest that has no log; says whether there was none."""
+        """Delete a manifest whose log is missing; returns whether it was."""
         if await self._objects.size_bytes(keys.log) is not None:
             return False
         await self._objects.delete([keys.manifest, keys.indexes])
@@ -269,7 +269,7 @@ class SegmentWriter:
         return copied
 
     async def _write_bundle(self, key: str, data: bytes) -> None:
-        """Write the bundle unless there is one.
+        """Write the bundle unless it exists.
 
         A replica with different settings chunks the same log differently. Overwriting its bundle would
         corrupt its copy, whose manifest may already exist.

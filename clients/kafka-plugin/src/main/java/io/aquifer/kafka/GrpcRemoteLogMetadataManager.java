@@ -26,10 +26,10 @@ import org.slf4j.LoggerFactory;
 /**
  * Kafka's {@link RemoteLogMetadataManager} on Aquifer's metadata services.
  *
- * <p>Safe for any number of threads. Queries are answered from memory, which a watch of every assigned partition keeps fresh; they throw
- * {@link RemoteStorageException} or its subclass for what is not there, and Kafka's {@code ReplicaNotAvailableException}, which clients
- * retry, while a partition is still loading. Futures of writes complete when this broker's own queries show the write. While the services
- * are away queries go on with what is known.
+ * <p>Thread-safe. Queries are served from memory, which a watch on each assigned partition keeps current, and continue
+ * during an outage. They throw {@link RemoteStorageException}, its not-found subclass, or Kafka's retriable {@code
+ * ReplicaNotAvailableException} while a partition is loading. A write's future completes when this broker's queries
+ * reflect it.
  */
 public final class GrpcRemoteLogMetadataManager implements RemoteLogMetadataManager {
     private static final Logger LOG = LoggerFactory.getLogger(GrpcRemoteLogMetadataManager.class);
@@ -39,14 +39,14 @@ public final class GrpcRemoteLogMetadataManager implements RemoteLogMetadataMana
     private record Parts(MetadataClient client, Telemetry telemetry) {
     }
 
-    /** Kafka makes it, then calls {@link #configure}. */
+    /** Kafka instantiates it, then calls {@link #configure}. */
     public GrpcRemoteLogMetadataManager() {
     }
 
     /**
      * Reads the properties below {@code rlmm.config.}; nothing is connected yet, so the services may start later than the broker.
      *
-     * @throws ConfigException in one line what is missing or refused.
+     * @throws ConfigException if a property is missing or invalid.
      */
     @Override
     public void configure(Map<String, ?> configs) {
@@ -106,14 +106,14 @@ public final class GrpcRemoteLogMetadataManager implements RemoteLogMetadataMana
         return client().list(partition);
     }
 
-    /** Those of a leader epoch, by start offset. */
+    /** The segments of a leader epoch, by start offset. */
     @Override
     public Iterator<RemoteLogSegmentMetadata> listRemoteLogSegments(TopicIdPartition partition, int leaderEpoch)
             throws RemoteStorageException {
         return client().list(partition, leaderEpoch).iterator();
     }
 
-    /** Begins to watch the partitions; returns at once, and what is watched already stays so. */
+    /** Starts watching any new partitions, without blocking. */
     @Override
     public void onPartitionLeadershipChanges(Set<TopicIdPartition> leaders, Set<TopicIdPartition> followers) {
         Parts ready = parts;
@@ -124,7 +124,7 @@ public final class GrpcRemoteLogMetadataManager implements RemoteLogMetadataMana
         }
     }
 
-    /** Forgets the partitions; returns at once. Their metadata stays with the service. */
+    /** Stops watching the partitions, without blocking. Their metadata stays with the service. */
     @Override
     public void onStopPartitions(Set<TopicIdPartition> partitions) {
         Parts ready = parts;
@@ -153,7 +153,7 @@ public final class GrpcRemoteLogMetadataManager implements RemoteLogMetadataMana
         return ready != null && ready.client().isReady(partition);
     }
 
-    /** Ends every connection; writes under way fail. */
+    /** Closes all connections; writes in flight fail. */
     @Override
     public void close() {
         Parts open = parts;

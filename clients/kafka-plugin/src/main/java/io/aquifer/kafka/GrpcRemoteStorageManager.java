@@ -29,8 +29,8 @@ import org.slf4j.LoggerFactory;
 /**
  * Kafka's {@link RemoteStorageManager} on Aquifer's storage services.
  *
- * <p>Safe for any number of threads. Data methods throw {@link RemoteStorageException} or its subclass for what is not there, and
- * nothing else. An interrupt ends the call and leaves the thread's interrupt flag set.
+ * <p>Thread-safe. Data methods throw only {@link RemoteStorageException} or its not-found subclass. An interrupt
+ * cancels the call and leaves the thread's interrupt flag set.
  */
 public final class GrpcRemoteStorageManager implements RemoteStorageManager {
     private static final Logger LOG = LoggerFactory.getLogger(GrpcRemoteStorageManager.class);
@@ -45,14 +45,14 @@ public final class GrpcRemoteStorageManager implements RemoteStorageManager {
         }
     }
 
-    /** Kafka makes it, then calls {@link #configure}. */
+    /** Kafka instantiates it, then calls {@link #configure}. */
     public GrpcRemoteStorageManager() {
     }
 
     /**
      * Reads the properties below {@code rsm.config.}; nothing is connected yet, so the services may start later than the broker.
      *
-     * @throws ConfigException in one line what is missing or refused.
+     * @throws ConfigException if a property is missing or invalid.
      */
     @Override
     public void configure(Map<String, ?> configs) {
@@ -94,7 +94,7 @@ public final class GrpcRemoteStorageManager implements RemoteStorageManager {
         return fetch(metadata, startPosition, null);
     }
 
-    /** Opens the segment between two positions, both inclusive; a shorter segment just ends. */
+    /** Opens the segment between two positions, both inclusive; the end is clamped to the segment's size. */
     @Override
     public InputStream fetchLogSegment(RemoteLogSegmentMetadata metadata, int startPosition, int endPosition)
             throws RemoteStorageException {
@@ -122,7 +122,7 @@ public final class GrpcRemoteStorageManager implements RemoteStorageManager {
         }
     }
 
-    /** Deletes the segment with its indexes; already gone is success. */
+    /** Deletes the segment with its indexes; idempotent. */
     @Override
     public void deleteLogSegmentData(RemoteLogSegmentMetadata metadata) throws RemoteStorageException {
         Parts ready = ready();
@@ -140,7 +140,7 @@ public final class GrpcRemoteStorageManager implements RemoteStorageManager {
         }
     }
 
-    /** Ends every connection; calls under way fail. */
+    /** Closes all connections; calls in flight fail. */
     @Override
     public void close() {
         Parts open = parts;

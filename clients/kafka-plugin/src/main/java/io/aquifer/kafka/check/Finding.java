@@ -1,10 +1,10 @@
 package io.aquifer.kafka.check;
 
 /**
- * What a check found.
+ * The result of a check.
  *
- * @param isProblem whether the broker would not work so.
- * @param text one line for people.
+ * @param isProblem whether it would stop the broker from working.
+ * @param text a one-line description.
  */
 record Finding(boolean isProblem, String text) {
     static Finding ok(String text) {

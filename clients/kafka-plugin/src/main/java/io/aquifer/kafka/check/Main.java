@@ -5,7 +5,7 @@ import java.nio.file.Path;
 import java.util.Arrays;
 import java.util.List;
 
-/** {@code java -jar aquifer-kafka-plugin.jar check server.properties [--offline]}: says what is missing or wrong, a line each. */
+/** {@code java -jar aquifer-kafka-plugin.jar check server.properties [--offline]}: prints one line per problem. */
 public final class Main {
     private static final String USAGE = "usage: java -jar aquifer-kafka-plugin.jar check server.properties [--offline]";
     private static final String OFFLINE = "--offline";
@@ -13,7 +13,7 @@ public final class Main {
     private Main() {
     }
 
-    /** Ends with 0 when all is well, 1 with problems, 2 when the arguments make no sense. */
+    /** Exits with 0 on success, 1 on problems and 2 on invalid usage. */
     public static void main(String[] arguments) {
         System.exit(run(arguments, System.out));
     }

@@ -17,7 +17,7 @@ import java.util.Optional;
 import java.util.Properties;
 import java.util.regex.Pattern;
 
-/** Looks at a broker's properties before the broker does. Needs no class of Kafka. */
+/** Validates a broker's properties before it starts. Needs no Kafka classes. */
 final class Preflight {
     private static final String SYSTEM_ENABLE = "remote.log.storage.system.enable";
     private static final String CUSTOM_METADATA_MAX = "remote.log.metadata.custom.metadata.max.bytes";
@@ -27,7 +27,7 @@ final class Preflight {
 
     private final boolean online;
 
-    /** Checks that ask the services too, or leave them out. */
+    /** Creates the checks, with or without contacting the services. */
     Preflight(boolean online) {
         this.online = online;
     }

@@ -17,7 +17,7 @@ import java.util.List;
 import java.util.Properties;
 import java.util.concurrent.TimeUnit;
 
-/** Whether every endpoint of a manager answers. */
+/** Checks that every endpoint of a manager responds. */
 final class ServiceCheck {
     private static final long DEADLINE_S = 10;
     private static final String NOBODY = "AAAAAAAAAAAAAAAAAAAAAQ";

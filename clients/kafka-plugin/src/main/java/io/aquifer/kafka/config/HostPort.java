@@ -11,7 +11,7 @@ public record HostPort(String host, int port) {
     /**
      * Reads {@code host:port}; an IPv6 host stands in brackets.
      *
-     * @throws SettingsException when it is something else.
+     * @throws SettingsException if it is malformed.
      */
     static HostPort parse(Property property, String text) {
         int colon = text.lastIndexOf(':');
@@ -31,7 +31,7 @@ public record HostPort(String host, int port) {
         }
     }
 
-    /** Reads a list that is separated by commas; the same address twice counts once. */
+    /** Parses a comma-separated list, dropping duplicates. */
     static List<HostPort> parseAll(Property property, String text) {
         List<HostPort> all = Arrays.stream(text.split(","))
                 .map(String::strip)

@@ -45,7 +45,7 @@ public enum Property {
     TELEMETRY_SAMPLE_RATIO("aquifer.telemetry.sample.ratio", "1.0", "Fraction of traces that are sampled."),
     TELEMETRY_INTERVAL_MS("aquifer.telemetry.interval.ms", "15000", "Interval between metric exports.");
 
-    /** What every name begins with. */
+    /** The prefix of every name. */
     public static final String PREFIX = "aquifer.";
 
     private final String key;
@@ -68,7 +68,7 @@ public enum Property {
         return Optional.ofNullable(defaultText);
     }
 
-    /** What it does, for people. */
+    /** The property's description. */
     public String meaning() {
         return meaning;
     }

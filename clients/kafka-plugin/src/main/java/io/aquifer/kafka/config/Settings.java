@@ -36,7 +36,7 @@ public final class Settings {
     /**
      * Reads what Kafka hands to {@code configure}. Names that do not begin with {@code aquifer.} are Kafka's own and are left alone.
      *
-     * @throws SettingsException a name is unknown, the endpoints are missing, or a value is refused.
+     * @throws SettingsException a name is unknown, the endpoints are missing, or a value is invalid.
      */
     public static Settings parse(Role role, Map<String, ?> configs) {
         Map<Property, String> values = new HashMap<>();

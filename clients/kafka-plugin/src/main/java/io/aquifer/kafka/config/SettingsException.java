@@ -1,6 +1,6 @@
 package io.aquifer.kafka.config;
 
-/** A property is missing or its value is refused; the text is one line that names it and says what to give. */
+/** A property is missing or invalid; the one-line message names it and the expected value. */
 public final class SettingsException extends RuntimeException {
     private static final long serialVersionUID = 1L;
 

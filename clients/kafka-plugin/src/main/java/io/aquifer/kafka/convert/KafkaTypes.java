@@ -7,14 +7,14 @@ import org.apache.kafka.server.log.remote.storage.RemoteLogSegmentMetadata;
 import org.apache.kafka.server.log.remote.storage.RemoteLogSegmentMetadata.CustomMetadata;
 import org.apache.kafka.server.log.remote.storage.RemoteLogSegmentState;
 
-/** What differs between the storage API of Kafka 3.9 and that of 4.x: the flag for empty transaction indexes (KIP-1058). */
+/** Bridges the storage API of Kafka 3.9 and that of 4.x: the flag for empty transaction indexes (KIP-1058). */
 final class KafkaTypes {
     private static final boolean KNOWS_TXN_FLAG = knowsTxnFlag();
 
     private KafkaTypes() {
     }
 
-    /** Whether the segment surely has no transaction index; false on 3.9, which does not say. */
+    /** Whether the segment is known to have no transaction index; always false on 3.9. */
     static boolean isTxnIndexEmpty(RemoteLogSegmentMetadata metadata) {
         return KNOWS_TXN_FLAG && metadata.isTxnIdxEmpty();
     }

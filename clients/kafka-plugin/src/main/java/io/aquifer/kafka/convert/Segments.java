@@ -15,7 +15,7 @@ import org.apache.kafka.server.log.remote.storage.RemoteLogSegmentState;
 import org.apache.kafka.server.log.remote.storage.RemotePartitionDeleteState;
 import org.apache.kafka.server.log.remote.storage.RemoteStorageManager.IndexType;
 
-/** Kafka's values as messages of the contracts, and back. */
+/** Converts between Kafka's types and protobuf messages. */
 public final class Segments {
     private Segments() {
     }
@@ -67,7 +67,7 @@ public final class Segments {
                 message.getSegmentLeaderEpochsMap());
     }
 
-    /** Whether the segment surely has no transaction index; false on Kafka 3.9, which does not say. */
+    /** Whether the segment is known to have no transaction index; always false on Kafka 3.9. */
     public static boolean isTxnIndexEmpty(RemoteLogSegmentMetadata metadata) {
         return KafkaTypes.isTxnIndexEmpty(metadata);
     }

@@ -4,7 +4,10 @@ import io.aquifer.kafka.rpc.RpcException;
 import org.apache.kafka.server.log.remote.storage.RemoteResourceNotFoundException;
 import org.apache.kafka.server.log.remote.storage.RemoteStorageException;
 
-/** What Kafka's contracts allow out: {@code RemoteStorageException} and {@code RemoteResourceNotFoundException}. */
+/**
+ * The exceptions that Kafka's interfaces allow: {@code RemoteStorageException} and {@code
+ * RemoteResourceNotFoundException}.
+ */
 public final class StorageErrors {
     private StorageErrors() {
     }
@@ -12,7 +15,7 @@ public final class StorageErrors {
     /**
      * Turns any failure into one of the two.
      *
-     * @param what the operation and its subject, for people.
+     * @param what the operation and its subject, for the message.
      */
     public static RemoteStorageException of(String what, Throwable failure) {
         if (failure instanceof RemoteStorageException known) {

@@ -10,11 +10,11 @@ import java.util.TreeMap;
 import org.apache.kafka.common.Uuid;
 
 /**
- * The finished segments of one leader epoch, for look-ups by offset.
+ * The finished segments of one leader epoch, for lookups by offset.
  *
- * <p>A segment covers another one when it holds all its offsets and more, or the same and was finished later. Those that nothing
- * covers answer look-ups; their starts and ends both rise, so the one that begins last at or before an offset also reaches furthest.
- * What is covered answers again when the covering one is deleted. Not safe for several threads.
+ * <p>A segment covers another one when it holds all its offsets and more, or the same and was finished later. Lookups
+ * use the uncovered segments; their starts and ends both rise, so the one that begins last at or before an offset also
+ * reaches furthest. A covered segment is used again when the covering one is deleted. Not thread-safe.
  */
 final class EpochIndex {
     /**
@@ -36,7 +36,7 @@ final class EpochIndex {
     private long highest = -1;
     private long nextOrder;
 
-    /** Adds a finished segment; one that is there already changes nothing. */
+    /** Adds a finished segment; idempotent. */
     void add(Uuid id, long start, long end) {
         highest = Math.max(highest, end);
         if (!finished.containsKey(id)) {

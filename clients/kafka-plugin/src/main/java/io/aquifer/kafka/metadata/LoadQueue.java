@@ -6,8 +6,7 @@ import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
 
 /**
- * Lets so many loads run at once and no more, so that a broker with many partitions does not flood the service when it starts. Safe for
- * any number of threads.
+ * Limits concurrent loads, so that a broker with many partitions does not flood the service at start-up. Thread-safe.
  */
 final class LoadQueue {
     private static final Logger LOG = LoggerFactory.getLogger(LoadQueue.class);
@@ -29,7 +28,7 @@ final class LoadQueue {
         startNext();
     }
 
-    /** Makes room for the next one. */
+    /** Releases a load's slot. */
     void finished() {
         synchronized (this) {
             running--;
@@ -37,7 +36,7 @@ final class LoadQueue {
         startNext();
     }
 
-    /** One thread at a time starts loads, one after the other: a load may be finished when it comes back, and so may thousands. */
+    /** Starts loads in a loop, on one thread at a time, because thousands may complete synchronously. */
     private void startNext() {
         synchronized (this) {
             if (starting) {

@@ -31,8 +31,9 @@ import org.apache.kafka.server.log.remote.storage.RemoteResourceNotFoundExceptio
 import org.apache.kafka.server.log.remote.storage.RemoteStorageException;
 
 /**
- * The metadata service with local views of the partitions of this broker. Queries are answered from the views; the one exception is the
- * highest offset of an epoch, which the service is asked for once, because it counts deleted segments too. Safe for any number of threads.
+ * The metadata service with local views of the partitions of this broker. Queries are answered from the views; the one
+ * exception is the highest offset of an epoch, which the service is asked for once, because it counts deleted segments
+ * too. Thread-safe.
  */
 public final class MetadataClient implements AutoCloseable {
     private final Endpoints endpoints;
@@ -64,7 +65,7 @@ public final class MetadataClient implements AutoCloseable {
         views.assign(partitions);
     }
 
-    /** Forgets partitions; returns at once. */
+    /** Stops watching partitions, without blocking. */
     public void stop(Set<TopicIdPartition> partitions) {
         views.stop(partitions);
     }
@@ -113,12 +114,12 @@ public final class MetadataClient implements AutoCloseable {
         return highest < 0 ? Optional.empty() : Optional.of(highest);
     }
 
-    /** Every segment that is not gone, by start offset. */
+    /** Every segment that is not deleted, by start offset. */
     public Iterator<RemoteLogSegmentMetadata> list(TopicIdPartition partition) throws RemoteStorageException {
         return loaded(partition).list().iterator();
     }
 
-    /** Those of an epoch, by start offset. */
+    /** The segments of an epoch, by start offset. */
     public List<RemoteLogSegmentMetadata> list(TopicIdPartition partition, int epoch) throws RemoteStorageException {
         return loaded(partition).list(epoch);
     }
@@ -150,7 +151,8 @@ public final class MetadataClient implements AutoCloseable {
                 new RemoteResourceNotFoundException(partition + " is not assigned to this broker"));
         try {
             if (!view.awaitReady(readyWaitNanos)) {
-                // What Kafka's own manager throws, and what its clients retry; a RemoteStorageException is an unknown error to them.
+                // Kafka's own manager throws this, and clients retry it; they treat a RemoteStorageException as an
+                // unknown error.
                 throw new ReplicaNotAvailableException("the metadata of " + partition + " is still loading");
             }
         } catch (InterruptedException error) {

@@ -34,7 +34,7 @@ final class MetadataWrites implements AutoCloseable {
         void run(Operation operation) throws RpcException;
     }
 
-    /** A write that waits for its turn, then runs; its future is completed either way. */
+    /** A queued write, whose future always completes. */
     private record Turn(Runnable call, CompletableFuture<Void> written) implements Runnable {
         @Override
         public void run() {
@@ -82,7 +82,7 @@ final class MetadataWrites implements AutoCloseable {
                 caller.unary(operation, null, RemoteLogMetadataServiceGrpc.getPutRemotePartitionDeleteMetadataMethod(), request));
     }
 
-    /** Ends the writes under way and fails those that have not begun. */
+    /** Cancels the writes in flight and fails the queued ones. */
     @Override
     public void close() {
         for (Runnable waiting : executor.shutdownNow()) {

@@ -12,7 +12,7 @@ import org.apache.kafka.server.log.remote.storage.RemoteLogSegmentMetadata;
 import org.apache.kafka.server.log.remote.storage.RemoteLogSegmentState;
 import org.apache.kafka.server.log.remote.storage.RemotePartitionDeleteState;
 
-/** What one watch, with its renewals, has brought of a partition. Not safe for several threads; its view guards it. */
+/** A partition's state as received by one watch and its renewals. Not thread-safe; guarded by its view. */
 final class PartitionContents {
     private static final int GONE_REMEMBERED = 1_000;
     private static final long NEVER_ASKED = -2;
@@ -31,7 +31,7 @@ final class PartitionContents {
     private RemotePartitionDeleteState deleteState;
     private long version;
 
-    /** Takes a segment as it is after a change; a step back changes nothing. */
+    /** Applies a segment change; backward transitions are ignored. */
     void apply(RemoteLogSegmentMetadata segment, long changeVersion) {
         passed(changeVersion);
         Uuid id = segment.remoteLogSegmentId().id();
@@ -48,7 +48,7 @@ final class PartitionContents {
         }
     }
 
-    /** Takes a step of the partition's deletion. */
+    /** Applies a step of the partition's deletion. */
     void apply(RemotePartitionDeleteState state, long changeVersion) {
         passed(changeVersion);
         deleteState = state;
@@ -59,7 +59,7 @@ final class PartitionContents {
         }
     }
 
-    /** Takes the version of a change of something that Kafka does not ask for. */
+    /** Advances the version for a change that Kafka does not need. */
     void passed(long changeVersion) {
         version = Math.max(version, changeVersion);
     }
@@ -85,7 +85,7 @@ final class PartitionContents {
         return known == null ? gone.containsKey(id) : known.state().id() >= state.id();
     }
 
-    /** Whether the segment is not among those that are not gone. */
+    /** Whether the segment is unknown or deleted. */
     boolean lacks(Uuid id) {
         return !segments.containsKey(id);
     }
@@ -97,12 +97,12 @@ final class PartitionContents {
         return Optional.ofNullable(id).map(segments::get);
     }
 
-    /** Every segment that is not gone, by start offset. */
+    /** Every segment that is not deleted, by start offset. */
     List<RemoteLogSegmentMetadata> list() {
         return sorted(new ArrayList<>(segments.values()));
     }
 
-    /** Those of an epoch, by start offset. */
+    /** The segments of an epoch, by start offset. */
     List<RemoteLogSegmentMetadata> list(int epoch) {
         List<RemoteLogSegmentMetadata> found = new ArrayList<>();
         for (RemoteLogSegmentMetadata each : segments.values()) {
@@ -123,12 +123,12 @@ final class PartitionContents {
         return Optional.of(Math.max(asked, index == null ? -1 : index.highest()));
     }
 
-    /** Notes what the service says about deleted segments too; -1 for none. */
+    /** Caches the service's highest offset, which includes deleted segments; -1 for none. */
     void rememberHighest(int epoch, long offset) {
         highestFromService.put(epoch, offset);
     }
 
-    /** Number of segments that are not gone. */
+    /** Number of segments that are not deleted. */
     int size() {
         return segments.size();
     }

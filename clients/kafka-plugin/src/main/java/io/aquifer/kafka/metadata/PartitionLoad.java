@@ -17,8 +17,8 @@ import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
 
 /**
- * Finds out when the watch has brought everything that exists: a listing is taken after the watch was opened, and the view is ready
- * when it has all of it. The watch itself does not say where the present ends and news begin.
+ * Detects when a watch has caught up, which the watch itself does not signal. The view is ready once it contains a
+ * listing taken after the watch opened.
  */
 final class PartitionLoad {
     private static final Logger LOG = LoggerFactory.getLogger(PartitionLoad.class);
@@ -37,7 +37,7 @@ final class PartitionLoad {
 
     /**
      * @param isWanted false when the partition was stopped meanwhile.
-     * @param queue in which it has its turn, until the view is ready or no longer wanted.
+     * @param queue the queue whose slot it holds until the view is ready or no longer needed.
      */
     PartitionLoad(
             TopicIdPartition partition, PartitionView view, WatchConnections connections, BooleanSupplier isWanted, LoadQueue queue) {
@@ -61,7 +61,7 @@ final class PartitionLoad {
         target.stub().listRemoteLogSegments(request, new Listing(target));
     }
 
-    /** Whether the partition was stopped, or the watch began again, which has a load of its own. */
+    /** Whether the partition was stopped, or the watch restarted with a new load. */
     private boolean isOver() {
         return !isWanted.getAsBoolean() || view.load() != number;
     }
@@ -81,7 +81,7 @@ final class PartitionLoad {
         }
     }
 
-    /** Lets others go first: what is wrong may concern this partition only. */
+    /** Requeues the load, because the failure may affect only this partition. */
     private void anotherTurn(long afterMs) {
         queue.finished();
         connections.later(() -> queue.submit(this::start), afterMs);
@@ -111,7 +111,7 @@ final class PartitionLoad {
                 LOG.warn("Loading {} from {} failed; retrying: {}", partition, target, failure.getMessage());
             }
             if (failure.isEndpointDown()) {
-                // Nobody else would get further.
+                // Other loads would fail too.
                 connections.later(PartitionLoad.this::start, connections.backoffMs(failures));
             } else {
                 anotherTurn(connections.backoffMs(failures));

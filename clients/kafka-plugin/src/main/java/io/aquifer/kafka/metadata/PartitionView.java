@@ -10,9 +10,8 @@ import org.apache.kafka.server.log.remote.storage.RemoteLogSegmentState;
 import org.apache.kafka.server.log.remote.storage.RemotePartitionDeleteState;
 
 /**
- * What this broker knows of one partition's remote segments, in memory. Changes come from the watch alone, in the order of versions;
- * everything else asks. When the watch begins again, queries are answered from what was known until everything is here once more.
- * Safe for any number of threads.
+ * This broker's in-memory view of one partition's remote segments. Only the watch changes it, in version order. While a
+ * restarted watch reloads, queries use the previous state. Thread-safe.
  */
 final class PartitionView {
     private final VisibilityWaits waits = new VisibilityWaits();
@@ -21,19 +20,19 @@ final class PartitionView {
     private int load;
     private boolean ready;
 
-    /** Takes a segment as it is after a change. */
+    /** Applies a segment change. */
     synchronized void apply(RemoteLogSegmentMetadata segment, long changeVersion) {
         arriving.apply(segment, changeVersion);
         waits.changed(this::shows);
     }
 
-    /** Takes a step of the partition's deletion. */
+    /** Applies a step of the partition's deletion. */
     synchronized void apply(RemotePartitionDeleteState state, long changeVersion) {
         arriving.apply(state, changeVersion);
         waits.changed(this::shows);
     }
 
-    /** Takes a change of something that Kafka does not ask for. */
+    /** Advances the version for a change that Kafka does not need. */
     synchronized void passed(long changeVersion) {
         arriving.passed(changeVersion);
     }
@@ -43,13 +42,13 @@ final class PartitionView {
         return arriving.version();
     }
 
-    /** Expects everything once more, from version 0 on. */
+    /** Starts a reload from version 0. */
     synchronized void beginAgain() {
         arriving = new PartitionContents();
         load++;
     }
 
-    /** Number of the load under way: how often it began again. */
+    /** Generation of the current load. */
     synchronized int load() {
         return load;
     }
@@ -59,7 +58,7 @@ final class PartitionView {
         return ready;
     }
 
-    /** Notes that a load has brought everything; one that was overtaken by the next changes nothing. */
+    /** Completes a load, unless a newer one has superseded it. */
     synchronized void markReady(int finishedLoad) {
         if (finishedLoad != load) {
             return;
@@ -70,7 +69,7 @@ final class PartitionView {
         waits.changed(this::shows);
     }
 
-    /** Waits until it is ready; false when the time is over. */
+    /** Waits until it is ready; false on timeout. */
     synchronized boolean awaitReady(long timeoutNanos) throws InterruptedException {
         long ends = System.nanoTime() + timeoutNanos;
         while (!ready) {
@@ -93,12 +92,12 @@ final class PartitionView {
         return shown.find(epoch, offset);
     }
 
-    /** Every segment that is not gone, by start offset. */
+    /** Every segment that is not deleted, by start offset. */
     synchronized List<RemoteLogSegmentMetadata> list() {
         return shown.list();
     }
 
-    /** Those of an epoch, by start offset. */
+    /** The segments of an epoch, by start offset. */
     synchronized List<RemoteLogSegmentMetadata> list(int epoch) {
         return shown.list(epoch);
     }
@@ -108,18 +107,18 @@ final class PartitionView {
         return shown.highest(epoch);
     }
 
-    /** Notes what the service says about deleted segments too, -1 for none; returns the highest as it is now. */
+    /** Caches the service's highest offset (-1 for none), which includes deleted segments; returns the current highest. */
     synchronized long rememberHighest(int epoch, long offset) {
         shown.rememberHighest(epoch, offset);
         return shown.highest(epoch).orElse(offset);
     }
 
-    /** Number of segments that are not gone. */
+    /** Number of segments that are not deleted. */
     synchronized int size() {
         return shown.size();
     }
 
-    /** Fails the writes that wait to show. */
+    /** Fails the writes that are waiting to become visible. */
     synchronized void stop(String message) {
         waits.fail(message);
     }

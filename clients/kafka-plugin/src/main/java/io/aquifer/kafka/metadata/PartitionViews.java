@@ -24,7 +24,7 @@ final class PartitionViews {
         loads = new LoadQueue(settings.number(Property.LOADS_AT_ONCE));
     }
 
-    /** Begins to watch what is not watched yet; returns at once. */
+    /** Starts watching any new partitions, without blocking. */
     void assign(Set<TopicIdPartition> partitions) {
         for (TopicIdPartition partition : partitions) {
             PartitionView view = new PartitionView();
@@ -35,7 +35,7 @@ final class PartitionViews {
         }
     }
 
-    /** Forgets partitions; returns at once. */
+    /** Stops watching partitions, without blocking. */
     void stop(Set<TopicIdPartition> partitions) {
         for (TopicIdPartition partition : partitions) {
             Watched removed = all.remove(partition);
@@ -46,7 +46,7 @@ final class PartitionViews {
         }
     }
 
-    /** Forgets all partitions. */
+    /** Stops all watches. */
     void close() {
         stop(Set.copyOf(all.keySet()));
     }
@@ -61,7 +61,7 @@ final class PartitionViews {
         return all.size();
     }
 
-    /** Number of partitions that can be asked. */
+    /** Number of ready partitions. */
     long readyCount() {
         return all.values().stream().filter(each -> each.view().isReady()).count();
     }

@@ -13,8 +13,8 @@ import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
 
 /**
- * Keeps one partition's view fresh: a stream of changes that is opened again, at another endpoint when there is one, from the last
- * version received. When the service no longer keeps changes that far back, everything is loaded anew.
+ * Keeps one partition's view current. A failed stream resumes from the last version, on another endpoint if possible.
+ * If that history was pruned, the view is reloaded.
  */
 final class PartitionWatch {
     private static final Logger LOG = LoggerFactory.getLogger(PartitionWatch.class);
@@ -53,7 +53,7 @@ final class PartitionWatch {
         target.stub().watchPartition(request, current);
     }
 
-    /** Ends the stream for good. */
+    /** Closes the watch permanently. */
     synchronized void close() {
         closed = true;
         if (current != null) {
@@ -102,7 +102,7 @@ final class PartitionWatch {
         connections.later(this::open, connections.backoffMs(failures));
     }
 
-    /** One life of the watch. */
+    /** One stream of the watch. */
     private final class Stream implements ClientResponseObserver<WatchPartitionRequest, WatchPartitionResponse> {
         private final WatchConnections.Target target;
         private volatile ClientCallStreamObserver<WatchPartitionRequest> call;
@@ -121,7 +121,7 @@ final class PartitionWatch {
         public void onNext(WatchPartitionResponse change) {
             target.answered();
             received(change);
-            // One that is not understood fails the stream, and asking for it again at once would not help.
+            // An undecodable change fails the stream, and an immediate retry would not help.
             moved = true;
         }
 

@@ -9,12 +9,12 @@ import org.apache.kafka.server.log.remote.storage.RemoteLogSegmentState;
 import org.apache.kafka.server.log.remote.storage.RemotePartitionDeleteState;
 import org.apache.kafka.server.log.remote.storage.RemoteStorageException;
 
-/** Writes that the service has answered and that do not show in the view yet. Guarded by the view's lock. */
+/** Acknowledged writes that are not yet visible in the view. Guarded by the view's lock. */
 final class VisibilityWaits {
     /**
      * What a write waits for: a segment in a state or a later one, or a state of the partition's deletion.
      *
-     * @param future completed when it shows.
+     * @param future completed when the write is visible.
      */
     record Wanted(
             Uuid segmentId, RemoteLogSegmentState segmentState, RemotePartitionDeleteState deleteState, CompletableFuture<Void> future) {
@@ -34,7 +34,7 @@ final class VisibilityWaits {
         waiting.add(wanted);
     }
 
-    /** Completes what shows now; forgets what others completed. */
+    /** Completes the writes that are now visible, and drops those already completed. */
     void changed(Predicate<Wanted> shows) {
         waiting.removeIf(each -> {
             if (shows.test(each)) {

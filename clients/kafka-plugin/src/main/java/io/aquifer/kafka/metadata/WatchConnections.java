@@ -12,7 +12,7 @@ import java.util.concurrent.ScheduledExecutorService;
 import java.util.concurrent.ThreadLocalRandom;
 import java.util.concurrent.TimeUnit;
 
-/** Where watches go, and when they try again. */
+/** Chooses endpoints and retry delays for watches. */
 final class WatchConnections {
     private static final long FIRST_BACKOFF_MS = 100;
 
@@ -55,7 +55,7 @@ final class WatchConnections {
         }
     }
 
-    /** The next endpoint for a watch; lives differ, so that not all watches end at once. */
+    /** The next endpoint for a watch; lifetimes vary, so that not all watches end at once. */
     Target next() {
         return target((long) (lifetimeNanos * ThreadLocalRandom.current().nextDouble(0.8, 1.0)));
     }
@@ -82,7 +82,7 @@ final class WatchConnections {
         }
     }
 
-    /** The pause after so many failures in a row, with jitter. */
+    /** Backoff after the given number of consecutive failures, with jitter. */
     long backoffMs(int failures) {
         long longest = Math.min(backoffMaxMs, FIRST_BACKOFF_MS << Math.min(failures - 1, 10));
         return ThreadLocalRandom.current().nextLong(longest / 2, longest + 1);

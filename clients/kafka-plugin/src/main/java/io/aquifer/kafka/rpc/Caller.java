@@ -19,7 +19,7 @@ import java.util.concurrent.ExecutionException;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.TimeoutException;
 
-/** Makes calls: which endpoint, how much time, whether again. Safe for any number of threads. */
+/** Makes calls with failover, deadlines and retries. Thread-safe. */
 public final class Caller {
     private static final long RECONNECT_NANOS = TimeUnit.MILLISECONDS.toNanos(200);
 
@@ -37,7 +37,7 @@ public final class Caller {
     /**
      * One attempt of a call.
      *
-     * @param <T> what it answers.
+     * @param <T> the result type.
      */
     @FunctionalInterface
     public interface Attempt<T> {
@@ -46,9 +46,9 @@ public final class Caller {
     }
 
     /**
-     * Calls a method with one answer within {@code aquifer.deadline.ms}.
+     * Calls a unary method within {@code aquifer.deadline.ms}.
      *
-     * @throws RpcException what it finally failed with.
+     * @throws RpcException the final failure.
      */
     public <Q, A> A unary(Operation operation, String affinity, MethodDescriptor<Q, A> method, Q request) throws RpcException {
         Attempt<A> attempt = (channel, options) -> ClientCalls.blockingUnaryCall(channel, method, options, request);
@@ -60,7 +60,7 @@ public final class Caller {
      *
      * @param affinity see {@link Endpoints#order}.
      * @param total time for all of them.
-     * @throws RpcException what it finally failed with; an interrupt leaves the thread's flag set.
+     * @throws RpcException the final failure; an interrupt leaves the thread's flag set.
      */
     public <T> T call(Operation operation, String affinity, Duration total, Attempt<T> attempt) throws RpcException {
         long endsNanos = System.nanoTime() + total.toNanos();

@@ -9,7 +9,7 @@ import io.netty.channel.ChannelOption;
 import java.util.Optional;
 import java.util.concurrent.TimeUnit;
 
-/** Makes connections as settings ask for. */
+/** Creates channels from the settings. */
 final class ChannelFactory {
     private static final int MAX_MESSAGE_BYTES = 4 * 1024 * 1024;
 
@@ -22,7 +22,7 @@ final class ChannelFactory {
     }
 
     /**
-     * A connection, made by its first call.
+     * Creates a channel that connects on its first call.
      *
      * @param target as configured; certificates name it, not the addresses it resolves to.
      * @param material null for plaintext.

@@ -17,7 +17,7 @@ public final class Endpoint {
         this.channel = channel;
     }
 
-    /** Where it is. */
+    /** The endpoint's address. */
     public HostPort address() {
         return address;
     }
@@ -28,7 +28,7 @@ public final class Endpoint {
     }
 
     /**
-     * Connects again at once when the connection is broken: gRPC by itself would wait ever longer, up to two minutes.
+     * Reconnects a failed channel now, skipping gRPC's backoff of up to two minutes.
      *
      * @return completes when the connection is made or was not broken.
      */
@@ -41,7 +41,7 @@ public final class Endpoint {
         channel.shutdown();
     }
 
-    /** Ends its connections; calls under way fail. */
+    /** Closes its connections; calls in flight fail. */
     void shutdownNow() {
         channel.shutdownNow();
     }
@@ -51,7 +51,7 @@ public final class Endpoint {
         return channel.all();
     }
 
-    /** Whether it did not answer lately. */
+    /** Whether it was recently unavailable. */
     boolean isDown() {
         return downUntilNanos - System.nanoTime() > 0;
     }

@@ -19,10 +19,10 @@ import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicInteger;
 
 /**
- * The replicas of one service, and in which order to ask them: those that answer come first.
+ * The replicas of one service, ordered with the available ones first.
  *
- * <p>Calls with an affinity see them in the order of a rendezvous hash, so that one segment is read from one replica's cache, and only
- * the segments of a replica that is gone move. Calls without one go round.
+ * <p>Calls with an affinity see them in the order of a rendezvous hash, so that one segment is read from one replica's
+ * cache, and only the segments of a replica that is gone move. Calls without one use round robin.
  */
 public final class Endpoints implements AutoCloseable {
     private final Resolver resolver;
@@ -39,7 +39,7 @@ public final class Endpoints implements AutoCloseable {
     /**
      * The endpoints of settings; nothing is connected before the first call.
      *
-     * @throws SettingsException the files of {@code aquifer.tls} cannot be read or do not fit together.
+     * @throws SettingsException the files of {@code aquifer.tls} cannot be read or do not match.
      */
     public static Endpoints open(Settings settings) {
         return open(settings, InetAddress::getAllByName);
@@ -59,7 +59,7 @@ public final class Endpoints implements AutoCloseable {
         resolver.refresh();
     }
 
-    /** Shows how often the files of {@code aquifer.tls} were read again, and how often they were refused. */
+    /** Registers the metrics of TLS file reloads and rejections. */
     public void showIn(Telemetry telemetry) {
         if (tlsFiles != null) {
             telemetry.gauge("TlsReads", "tls.reads", tlsFiles::reads);
@@ -75,7 +75,7 @@ public final class Endpoints implements AutoCloseable {
     /**
      * Every endpoint once, in the order to try.
      *
-     * @param affinity calls with the same one go to the same endpoint while it answers; null: any.
+     * @param affinity calls with the same one go to the same endpoint while it is available; null: any.
      */
     public List<Endpoint> order(String affinity) {
         List<Endpoint> ordered = new ArrayList<>(all());
@@ -91,7 +91,7 @@ public final class Endpoints implements AutoCloseable {
         return ordered;
     }
 
-    /** Notes that an endpoint did not answer; it is asked last for a while. */
+    /** Marks an endpoint as unavailable, so that it is tried last for a while. */
     public void markDown(Endpoint endpoint) {
         endpoint.markDown(downNanos);
     }
@@ -101,7 +101,7 @@ public final class Endpoints implements AutoCloseable {
         endpoint.markUp();
     }
 
-    /** Ends every connection; calls under way fail. Returns within a few seconds. */
+    /** Closes all connections; calls in flight fail. Returns within a few seconds. */
     @Override
     public void close() {
         List<Endpoint> all = resolver.stop();

@@ -22,10 +22,10 @@ import java.util.regex.Matcher;
 import java.util.regex.Pattern;
 
 /**
- * What a file of {@code aquifer.tls} held when it was read.
+ * A snapshot of one {@code aquifer.tls} file.
  *
  * @param property that names it.
- * @param path where it is.
+ * @param path its location.
  * @param text its content; PEM is ASCII, and other bytes are of no interest.
  */
 record PemFile(Property property, Path path, String text) {
@@ -48,7 +48,7 @@ record PemFile(Property property, Path path, String text) {
         });
     }
 
-    /** The error for a file that is not there, or not for us. */
+    /** The error for a missing or unreadable file. */
     static SettingsException unreadable(Property property, Path path, IOException error) {
         return new SettingsException(property.key() + "=" + path + " cannot be read (" + error + "); specify a readable PEM file");
     }
@@ -56,7 +56,7 @@ record PemFile(Property property, Path path, String text) {
     /**
      * Its certificates, at least one.
      *
-     * @throws SettingsException there is none, or one is not whole.
+     * @throws SettingsException there is none, or one is truncated.
      */
     List<X509Certificate> certificates() {
         List<X509Certificate> found = new ArrayList<>();
@@ -97,7 +97,7 @@ record PemFile(Property property, Path path, String text) {
         return new SettingsException(property.key() + "=" + path + ": " + complaint + "; " + remedy);
     }
 
-    /** Contents of the blocks of a kind; what stands between them is left alone, a block that does not end is refused. */
+    /** Contents of the PEM blocks of a type. Text between blocks is ignored, and an unterminated block is an error. */
     private List<byte[]> blocks(String kind) {
         List<byte[]> found = new ArrayList<>();
         int whole = 0;

@@ -15,8 +15,8 @@ import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.function.Function;
 
 /**
- * The way to one service process. Calls begin with the newest certificates; those under way end on the connection on which they began,
- * which is closed when its last call has ended. Safe for any number of threads.
+ * A channel to one service process. New calls use the latest certificates; calls in flight finish on their old
+ * connection, which then closes. Thread-safe.
  */
 final class RenewedChannel extends Channel {
     /** One of gRPC's channels, whose credentials are fixed, and the number of calls that begin. Guarded by the owner's lock. */
@@ -74,10 +74,10 @@ final class RenewedChannel extends Channel {
     }
 
     /**
-     * Connects again at once when the connection is broken: gRPC by itself would wait ever longer, up to two minutes.
+     * Reconnects a failed channel now, skipping gRPC's backoff of up to two minutes.
      *
-     * @return completes when the connection is made or was not broken; the same for all who ask meanwhile, as gRPC keeps everyone who
-     *     waits for as long as the service is away.
+     * @return completes when the connection is made or was not broken; shared by all callers, because gRPC retains
+     *     every waiter for the whole outage.
      */
     CompletableFuture<Void> reconnect() {
         Connection connection = newest();
@@ -106,7 +106,7 @@ final class RenewedChannel extends Channel {
         all().forEach(ManagedChannel::shutdown);
     }
 
-    /** Ends every connection; calls under way fail. */
+    /** Closes all connections; calls in flight fail. */
     void shutdownNow() {
         synchronized (this) {
             closed = true;
@@ -163,7 +163,7 @@ final class RenewedChannel extends Channel {
         return new Connection(material, make.apply(material));
     }
 
-    /** Lets gRPC close those that nobody is about to use: it refuses new calls at once and waits for those that have begun. */
+    /** Shuts down replaced channels on which no call is starting; gRPC lets their running calls finish. */
     private void closeRetired() {
         List<ManagedChannel> unused;
         synchronized (this) {

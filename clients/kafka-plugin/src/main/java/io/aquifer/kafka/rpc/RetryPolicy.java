@@ -8,10 +8,10 @@ import java.util.Optional;
 import java.util.concurrent.ThreadLocalRandom;
 
 /**
- * When a failed attempt is repeated, and after how long.
+ * Decides whether and when a failed attempt is retried.
  *
- * <p>What did not answer is asked again with back-off and jitter; a spent quota when and as {@code RetryInfo} says; a write that
- * met another one at once. Nothing else is.
+ * <p>Unavailable services are retried with backoff and jitter, quota errors as {@code RetryInfo} specifies, and
+ * conflicting writes immediately. Nothing else is retried.
  *
  * @param maxAttempts attempts of one call, the first included.
  * @param backoffMin pause before the first retry; doubles.
@@ -48,7 +48,7 @@ public record RetryPolicy(int maxAttempts, Duration backoffMin, Duration backoff
         return Optional.of(failure.retryAfter().filter(asked -> asked.compareTo(backoff) > 0).orElse(backoff));
     }
 
-    /** The pause after so many failures in a row, without jitter. */
+    /** Backoff after the given number of consecutive failures, without jitter. */
     public Duration backoff(int failures) {
         Duration grown = backoffMin.multipliedBy(1L << Math.min(failures - 1, 20));
         return grown.compareTo(backoffMax) > 0 ? backoffMax : grown;

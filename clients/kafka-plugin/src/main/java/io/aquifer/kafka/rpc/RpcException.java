@@ -10,7 +10,7 @@ import io.grpc.protobuf.StatusProto;
 import java.time.Duration;
 import java.util.Optional;
 
-/** A call that failed, decoded: gRPC's code, the reason of {@code aquifer.errors.v1}, and when the service wants to be asked again. */
+/** A failed call, with its gRPC code, {@code aquifer.errors.v1} reason and retry delay. */
 public final class RpcException extends Exception {
     private static final long serialVersionUID = 1L;
     private static final String DOMAIN = "aquifer";
@@ -53,33 +53,33 @@ public final class RpcException extends Exception {
         return new RpcException(status.getCode(), reason, text(status), retryAfter, failure);
     }
 
-    /** The calling thread was interrupted; its interrupt flag is set again by whoever makes this. */
+    /** The calling thread was interrupted; the caller must restore the interrupt flag. */
     static RpcException interrupted(InterruptedException cause) {
         return new RpcException(Code.CANCELLED, "INTERRUPTED", "the calling thread was interrupted", null, cause);
     }
 
-    /** Nothing moved for too long. */
+    /** The transfer made no progress for too long. */
     public static RpcException stalled(Duration waited, Throwable cause) {
         String text = "the service made no progress for " + waited.toMillis() + " ms";
         return new RpcException(Code.UNAVAILABLE, PEER_UNAVAILABLE, text, null, cause);
     }
 
-    /** Received bytes are not what was sent. */
+    /** The received bytes are corrupt. */
     public static RpcException damaged(String complaint) {
         return new RpcException(Code.DATA_LOSS, "CHECKSUM_MISMATCH", complaint, null, null);
     }
 
-    /** The time for all attempts is over; the last failure is the cause. */
+    /** The overall deadline expired; the last failure is the cause. */
     static RpcException outOfTime(Throwable last) {
         return new RpcException(Code.DEADLINE_EXCEEDED, "DEADLINE_EXCEEDED", "no time was left for another attempt", null, last);
     }
 
-    /** The same, for an operation that must not be repeated after what the service has seen of it. */
+    /** The same failure, marked non-retriable because the service has received part of the operation. */
     public RpcException unrepeatable() {
         return new RpcException(getMessage(), code, reason, retryAfter, false, this);
     }
 
-    /** Whether a repetition may be thought of at all. */
+    /** Whether the operation may be retried. */
     boolean isRepeatable() {
         return repeatable;
     }
@@ -94,12 +94,12 @@ public final class RpcException extends Exception {
         return reason;
     }
 
-    /** How long the service wants to be left alone; empty when it did not say. */
+    /** The retry delay that the service requested, if any. */
     public Optional<Duration> retryAfter() {
         return Optional.ofNullable(retryAfter);
     }
 
-    /** Whether the endpoint did not answer, as opposed to answering with an error. */
+    /** Whether the endpoint was unreachable, as opposed to returning an error. */
     public boolean isEndpointDown() {
         return reason.equals(PEER_UNAVAILABLE) || reason.equals("NOT_READY");
     }
@@ -109,7 +109,7 @@ public final class RpcException extends Exception {
         return reason.equals("NOT_READY") || reason.equals("COPY_QUOTA");
     }
 
-    /** Whether the service says that the thing asked for is not there; what stands between may say the same of a route. */
+    /** Whether the service itself reported not found; a proxy may use the same code for a route. */
     public boolean isNotFound() {
         return code == Code.NOT_FOUND && !reason.equals(code.name());
     }

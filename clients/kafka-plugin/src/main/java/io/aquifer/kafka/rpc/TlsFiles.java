@@ -17,12 +17,11 @@ import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
 
 /**
- * The files of {@code aquifer.tls}, read again when they change: what was read last and fits together stays in use until something newer
- * does. Safe for any number of threads.
+ * The {@code aquifer.tls} files, reloaded on change. The last valid set stays in use. Thread-safe.
  */
 final class TlsFiles {
     private static final String STATE = "fileKey,size,lastModifiedTime";
-    // What permissions were before may be what is put right.
+    // A permission change may be the fix.
     private static final String STATE_ON_UNIX = "unix:fileKey,size,lastModifiedTime,ctime";
 
     private final Settings settings;
@@ -39,7 +38,7 @@ final class TlsFiles {
     /**
      * Reads the files.
      *
-     * @throws SettingsException one cannot be read, or they do not fit together.
+     * @throws SettingsException one cannot be read, or they do not match.
      */
     TlsFiles(Settings settings) {
         this.settings = settings;
@@ -52,7 +51,7 @@ final class TlsFiles {
         nextLookNanos = System.nanoTime() + intervalNanos;
     }
 
-    /** Looks at the files unless the last look is not an interval old; never fails. */
+    /** Checks the files at most once per interval; never throws. */
     void lookWhenDue() {
         if (nextLookNanos - System.nanoTime() <= 0 && looking.tryLock()) {
             try {
@@ -64,17 +63,17 @@ final class TlsFiles {
         }
     }
 
-    /** What to use now. */
+    /** The current TLS material. */
     TlsMaterial material() {
         return material;
     }
 
-    /** How often newer files were taken. */
+    /** Number of successful reloads. */
     long reads() {
         return reads.get();
     }
 
-    /** How many looks found files that do not fit together. */
+    /** Number of checks that found invalid files. */
     long refusals() {
         return refusals.get();
     }
@@ -87,13 +86,13 @@ final class TlsFiles {
             }
             TlsMaterial read = TlsMaterial.read(settings);
             if (!state().equals(found)) {
-                // Being written; the next look finds them whole.
+                // Being written; retry at the next check.
                 return;
             }
             seen = found;
             take(read);
         } catch (RuntimeException error) {
-            // SettingsException above all; whatever else it is, a call that has certificates must not fail because of newer ones.
+            // Usually a SettingsException. A failed reload must never fail a call that has valid certificates.
             refuse(error);
         }
     }

@@ -18,10 +18,10 @@ import java.util.stream.Stream;
 import javax.net.ssl.SSLException;
 
 /**
- * What the files of {@code aquifer.tls} held at one moment, checked to fit together.
+ * A validated snapshot of the {@code aquifer.tls} files.
  *
  * @param files those that settings name.
- * @param context what connections are made with.
+ * @param context the TLS context for new connections.
  */
 record TlsMaterial(List<PemFile> files, SslContext context) {
     private static final Map<String, String> SIGNATURES = Map.of("RSA", "SHA256withRSA", "EC", "SHA256withECDSA", "EdDSA", "EdDSA");
@@ -30,7 +30,7 @@ record TlsMaterial(List<PemFile> files, SslContext context) {
     /**
      * Reads the files that settings name.
      *
-     * @throws SettingsException one cannot be read or is not whole, or the key is not the certificate's.
+     * @throws SettingsException one cannot be read or is truncated, or the key is not the certificate's.
      */
     static TlsMaterial read(Settings settings) {
         Optional<PemFile> authorities = PemFile.read(settings, Property.TLS_CA_FILE);
@@ -55,7 +55,7 @@ record TlsMaterial(List<PemFile> files, SslContext context) {
         return files.equals(other.files);
     }
 
-    /** The key; a wrong one would only be found out by services, at each connection. */
+    /** Checks the key against the certificate; otherwise a mismatch would surface only in handshakes. */
     private static PrivateKey checked(PemFile file, X509Certificate certificate) {
         PrivateKey key = file.key(certificate);
         String algorithm = SIGNATURES.get(certificate.getPublicKey().getAlgorithm());

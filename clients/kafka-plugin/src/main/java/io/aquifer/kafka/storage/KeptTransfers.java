@@ -13,13 +13,12 @@ import java.util.concurrent.TimeUnit;
 import org.apache.kafka.common.Uuid;
 
 /**
- * Transfers whose reader has stopped before the end, each waiting a while for a reader that goes on there: the broker reads a segment in
- * many short reads, each of which opens a stream of its own. They wait stopped, by flow control; memory and time are bounded. Safe for
- * any number of threads.
+ * Partly read transfers, kept for a read that continues at their position: the broker reads a segment in many short
+ * reads, each opening a new stream. Flow control pauses them, and memory and time are bounded. Thread-safe.
  */
 final class KeptTransfers implements AutoCloseable {
     /**
-     * Which bytes a transfer brings.
+     * The byte range of a transfer.
      *
      * @param segment its segment.
      * @param endInclusive its last position; null for the end of the segment.
@@ -50,10 +49,10 @@ final class KeptTransfers implements AutoCloseable {
     private long continued;
 
     /**
-     * @param longest how long one waits.
-     * @param mostBytes of all together; the one that waits longest goes first.
-     * @param underWayBytes what each has under way besides the bytes that it holds.
-     * @param least time to its deadline that one must have to be continued.
+     * @param longest how long a transfer is kept.
+     * @param mostBytes total memory limit; the oldest transfer is evicted first.
+     * @param underWayBytes bytes in flight per transfer, besides those that it holds.
+     * @param least minimum time to its deadline for a transfer to be reused.
      */
     KeptTransfers(Duration longest, long mostBytes, long underWayBytes, Duration least) {
         this.longestMs = longest.toMillis();
@@ -73,7 +72,7 @@ final class KeptTransfers implements AutoCloseable {
         return mostBytes == 0 ? 0 : Transfer.KEPT_BYTES;
     }
 
-    /** Takes the one that can go on at a position; null when there is none. */
+    /** Takes a transfer that can continue at a position, or null. */
     Transfer take(Range range, long position) {
         List<Transfer> tooOld = new ArrayList<>();
         try {
@@ -83,7 +82,7 @@ final class KeptTransfers implements AutoCloseable {
         }
     }
 
-    /** Keeps one for a while, or ends it. */
+    /** Keeps a transfer for reuse, or closes it. */
     void keep(Range range, Transfer transfer) {
         List<Transfer> superfluous = new ArrayList<>();
         synchronized (this) {
@@ -104,7 +103,7 @@ final class KeptTransfers implements AutoCloseable {
         superfluous.forEach(Transfer::close);
     }
 
-    /** Ends those of a segment. */
+    /** Closes a segment's transfers. */
     void drop(Uuid segment) {
         List<Transfer> dropped = new ArrayList<>();
         synchronized (this) {
@@ -117,17 +116,17 @@ final class KeptTransfers implements AutoCloseable {
         dropped.forEach(Transfer::close);
     }
 
-    /** Number of those that wait. */
+    /** Number of kept transfers. */
     synchronized long count() {
         return all.size();
     }
 
-    /** How many were continued so far. */
+    /** Number of transfers reused so far. */
     synchronized long continued() {
         return continued;
     }
 
-    /** Ends all, and from now on every one at once. */
+    /** Closes all transfers, and keeps no more. */
     @Override
     public void close() {
         List<Transfer> dropped = new ArrayList<>();

@@ -7,8 +7,8 @@ import java.util.zip.CRC32C;
  * A message of a byte stream.
  *
  * @param position of the first byte in the file.
- * @param data the bytes; nobody changes them.
- * @param crc32c their CRC-32C as the service says.
+ * @param data the bytes, which must not be modified.
+ * @param crc32c their CRC-32C as sent by the service.
  */
 record Piece(long position, byte[] data, int crc32c) {
 

@@ -9,8 +9,8 @@ import java.io.IOException;
 import java.io.InputStream;
 
 /**
- * Reads messages of byte streams ({@code position = 1}, {@code data = 2}, {@code crc32c = 3}) into arrays of exactly the size of the
- * data. What protobuf's own parser would do copies all bytes once more.
+ * Reads messages of byte streams ({@code position = 1}, {@code data = 2}, {@code crc32c = 3}) into arrays of exactly
+ * the size of the data. Protobuf's parser would copy all bytes once more.
  */
 final class PieceMarshaller implements MethodDescriptor.Marshaller<Piece> {
     private static final int POSITION = 1 << 3 | WireFormat.WIRETYPE_VARINT;
@@ -20,7 +20,7 @@ final class PieceMarshaller implements MethodDescriptor.Marshaller<Piece> {
     private static final int FIXED32_BYTES = 4;
     private static final int FIXED64_BYTES = 8;
 
-    /** The same method with pieces for answers. */
+    /** The same method, with responses decoded as pieces. */
     static <Q> MethodDescriptor<Q, Piece> piecesOf(MethodDescriptor<Q, ?> method) {
         return method.toBuilder(method.getRequestMarshaller(), new PieceMarshaller()).build();
     }
@@ -66,7 +66,7 @@ final class PieceMarshaller implements MethodDescriptor.Marshaller<Piece> {
     }
 
     private static byte[] bytes(InputStream input, int length) throws IOException {
-        // A damaged length must not allocate what it says.
+        // A corrupt length must not cause a large allocation.
         if (length < 0 || length > MOST_BYTES) {
             throw new IOException("a field of " + length + " bytes");
         }

@@ -11,7 +11,7 @@ import java.time.Duration;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.TimeoutException;
 
-/** A server stream of pieces. One piece is under way ahead of the reader, besides what fits into the stream's window. */
+/** A server stream of pieces. One piece is requested ahead of the reader, besides what fits into the stream's window. */
 final class PieceStream implements AutoCloseable {
     private static final long LET_GO_NANOS = TimeUnit.SECONDS.toNanos(5);
 
@@ -54,7 +54,7 @@ final class PieceStream implements AutoCloseable {
         }
     }
 
-    /** Ends the transfer; what is under way is thrown away. */
+    /** Cancels the transfer and discards the data in flight. */
     @Override
     public void close() {
         if (!ended) {
@@ -63,7 +63,7 @@ final class PieceStream implements AutoCloseable {
         }
     }
 
-    /** Ends a call and takes what has arrived meanwhile: messages that nobody takes keep direct memory for ever. */
+    /** Cancels a call and drains it, because unread messages leak direct memory. */
     static void cancel(BlockingClientCall<?, ?> call, String reason) {
         call.cancel(reason, null);
         boolean interrupted = Thread.interrupted();

@@ -12,8 +12,8 @@ import java.util.function.Consumer;
 /**
  * The bytes of a segment from a position on, fetched as they are read. Closing it before the end hands the transfer back.
  *
- * <p>A transfer that breaks goes on from where it broke, at another endpoint when there is one. Not safe for several threads at once,
- * but {@link #close} may come from another one between two reads.
+ * <p>A failed transfer resumes at its position, on another endpoint if possible. Not thread-safe, but another thread
+ * may call {@link #close} between reads.
  */
 final class SegmentInputStream extends InputStream {
     /** Opens the transfer again. */
@@ -22,7 +22,7 @@ final class SegmentInputStream extends InputStream {
         /**
          * Opens at a position and reads the first piece.
          *
-         * @throws RpcException what it finally failed with, retries included.
+         * @throws RpcException the final failure, after retries.
          */
         Transfer open(long position) throws RpcException;
     }
@@ -47,7 +47,7 @@ final class SegmentInputStream extends InputStream {
     }
 
     /**
-     * Opens at once, so that a segment that is not there is known here.
+     * Opens eagerly, so that a missing segment is reported here.
      *
      * @param unfinished takes the transfer when this is closed before its end.
      */
@@ -57,7 +57,7 @@ final class SegmentInputStream extends InputStream {
         return new SegmentInputStream(source, unfinished, operation, opened, true);
     }
 
-    /** Goes on with a transfer that an earlier reader has left. */
+    /** Continues a transfer left by an earlier reader. */
     static SegmentInputStream goOn(Source source, Consumer<Transfer> unfinished, Operation operation, Transfer transfer) {
         operation.continuing();
         return new SegmentInputStream(source, unfinished, operation, transfer, false);
@@ -122,7 +122,7 @@ final class SegmentInputStream extends InputStream {
     private void resume(RpcException failure) throws IOException {
         long position = transfer.position();
         transfer.close();
-        // What another read has opened may have failed while nobody read it.
+        // A reused transfer may have failed while it was idle.
         boolean repeatable = failure.isEndpointDown() || !isOwn;
         if (!repeatable || ++resumes > MOST_RESUMES_WITHOUT_PROGRESS) {
             throw failed(new IOException("reading at position " + position + " failed: " + failure.getMessage(), failure));

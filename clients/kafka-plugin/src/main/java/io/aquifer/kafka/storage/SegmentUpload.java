@@ -52,9 +52,9 @@ final class SegmentUpload {
         return begun;
     }
 
-    /** Sends everything and waits for the answer. Ends the call whatever happens. */
+    /** Sends everything and waits for the response. Ends the call whatever happens. */
     CopyLogSegmentDataResponse run(Channel channel, CallOptions options) throws RpcException, StatusException, InterruptedException {
-        // The next piece is read and checked while this one is on its way.
+        // The next piece is read and checked while this one is in flight.
         CallOptions buffered = options.withOnReadyThreshold(2 * PIECE_BYTES);
         call = ClientCalls.blockingClientStreamingCall(channel, RemoteStorageServiceGrpc.getCopyLogSegmentDataMethod(), buffered);
         boolean done = false;
@@ -77,7 +77,7 @@ final class SegmentUpload {
         }
     }
 
-    /** False when the service has answered before it had everything. */
+    /** False if the service responded before receiving everything. */
     private boolean sendAll() throws IOException, InterruptedException, StatusException, TimeoutException {
         CopySpec.Builder spec = CopySpec.newBuilder().setMetadata(Segments.toProto(metadata));
         parts.forEach(part -> spec.addParts(PartSpec.newBuilder().setPart(part.part()).setSizeBytes(part.sizeBytes())));

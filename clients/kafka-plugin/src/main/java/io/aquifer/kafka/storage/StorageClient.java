@@ -26,8 +26,8 @@ import org.apache.kafka.server.log.remote.storage.RemoteLogSegmentMetadata;
 import org.apache.kafka.server.log.remote.storage.RemoteStorageManager.IndexType;
 
 /**
- * The calls of the storage service. Every call of one segment goes to the same endpoint while that answers, so that caches of replicas
- * do not overlap. Safe for any number of threads.
+ * The calls of the storage service. Every call of one segment goes to the same endpoint while it is available, so that
+ * caches of replicas do not overlap. Thread-safe.
  */
 public final class StorageClient implements AutoCloseable {
     private static final int PIECE_BYTES = 1024 * 1024;
@@ -57,7 +57,10 @@ public final class StorageClient implements AutoCloseable {
                 fetchDeadline.dividedBy(2));
     }
 
-    /** Copies a segment. Repeated only while the service has taken nothing: a second copy of one id could meet the clean-up of the first. */
+    /**
+     * Copies a segment. Retried only before the service has accepted data, because a second copy of an id could race
+     * with the first one's cleanup.
+     */
     public CopyLogSegmentDataResponse copy(Operation operation, RemoteLogSegmentMetadata metadata, LogSegmentData data)
             throws RpcException, IOException {
         SegmentUpload upload = new SegmentUpload(metadata, data, stall, operation);
@@ -72,8 +75,8 @@ public final class StorageClient implements AutoCloseable {
     }
 
     /**
-     * Opens the bytes from a position on; the operation ends when the stream is closed. A transfer that an earlier read has left there
-     * goes on.
+     * Opens the bytes from a position on; the operation ends when the stream is closed. Reuses a transfer left at that
+     * position.
      */
     public InputStream fetch(Operation operation, RemoteLogSegmentMetadata metadata, long start, Long endInclusive) throws RpcException {
         var range = new KeptTransfers.Range(metadata.remoteLogSegmentId().id(), endInclusive);
@@ -84,7 +87,7 @@ public final class StorageClient implements AutoCloseable {
                 : SegmentInputStream.open(source, transfer -> kept.keep(range, transfer), operation, start);
     }
 
-    /** Shows streams that wait and were continued, and reads of TLS files. */
+    /** Registers the metrics of kept streams and TLS reloads. */
     public void showIn(Telemetry telemetry) {
         telemetry.gauge("FetchesKept", "fetches.kept", kept::count);
         telemetry.gauge("FetchesContinued", "fetches.continued", kept::continued);
@@ -107,7 +110,7 @@ public final class StorageClient implements AutoCloseable {
         });
     }
 
-    /** Deletes a segment with its indexes; already gone is success. */
+    /** Deletes a segment with its indexes; idempotent. */
     public void delete(Operation operation, RemoteLogSegmentMetadata metadata) throws RpcException {
         kept.drop(metadata.remoteLogSegmentId().id());
         DeleteLogSegmentDataRequest request = DeleteLogSegmentDataRequest.newBuilder().setMetadata(Segments.toProto(metadata)).build();

@@ -8,8 +8,8 @@ import java.util.Iterator;
 import java.util.List;
 
 /**
- * The bytes of a segment as one stream brings them, with the last ones that were read: its next reader may begin a little before the
- * place where the last one stopped. Not safe for several threads at once.
+ * One stream of a segment's bytes. It retains the last bytes read, so that the next reader can start slightly earlier.
+ * Not thread-safe.
  */
 final class Transfer implements AutoCloseable {
     /** A read ends in the middle of a batch, and the next one begins at the batch or at the entry of the offset index before it. */
@@ -26,7 +26,7 @@ final class Transfer implements AutoCloseable {
     /**
      * @param first its first piece; null when there is nothing.
      * @param position of the first byte.
-     * @param endsNanos when the call's deadline is over, as {@link System#nanoTime}.
+     * @param endsNanos when the call's deadline expires, as {@link System#nanoTime}.
      * @param keptBytes how much of what was read is kept.
      */
     Transfer(PieceStream stream, Piece first, long position, long endsNanos, int keptBytes) {
@@ -83,14 +83,14 @@ final class Transfer implements AutoCloseable {
         return count;
     }
 
-    /** Whether it can go on at a position: one that it still holds, or the end of what it has brought. */
+    /** Whether it can continue at a position: within the retained bytes or at their end. */
     boolean reaches(long start) {
         Piece oldest = before.isEmpty() ? ahead.peekFirst() : before.peekFirst();
         Piece newest = ahead.isEmpty() ? before.peekLast() : ahead.peekLast();
         return oldest != null && oldest.position() <= start && start <= newest.end();
     }
 
-    /** Goes to a position that it reaches. */
+    /** Seeks to a position that it reaches. */
     void goTo(long start) {
         List<Piece> all = new ArrayList<>(before);
         all.addAll(ahead);

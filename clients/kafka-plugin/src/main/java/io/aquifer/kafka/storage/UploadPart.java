@@ -26,7 +26,7 @@ record UploadPart(SegmentPart part, long sizeBytes, Source source) {
         InputStream open() throws IOException;
     }
 
-    /** Every part in the order of the contract: indexes first, the log last. */
+    /** Every part in protocol order: indexes first, the log last. */
     static List<UploadPart> of(LogSegmentData data) throws IOException {
         List<UploadPart> parts = new ArrayList<>();
         parts.add(ofFile(SegmentPart.SEGMENT_PART_OFFSET_INDEX, data.offsetIndex()));

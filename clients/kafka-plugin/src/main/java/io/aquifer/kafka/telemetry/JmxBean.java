@@ -14,7 +14,7 @@ import javax.management.MBeanInfo;
 import javax.management.MBeanServer;
 import javax.management.ObjectName;
 
-/** Numbers of one manager in JMX, named {@code io.aquifer.kafka:type=<manager>,broker=<id>}. */
+/** Metrics of one manager in JMX, named {@code io.aquifer.kafka:type=<manager>,broker=<id>}. */
 final class JmxBean implements DynamicMBean, AutoCloseable {
     private static final int MOST_OF_A_NAME = 100;
 

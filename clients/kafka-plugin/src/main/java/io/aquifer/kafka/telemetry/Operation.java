@@ -12,9 +12,9 @@ import java.util.UUID;
 import java.util.concurrent.atomic.AtomicBoolean;
 
 /**
- * One thing that Kafka asked for, with all its attempts: a span, its metrics, and what travels along in the calls' headers.
+ * One Kafka operation across all its attempts: span, metrics and call headers.
  *
- * <p>End it exactly once with {@link #close}; further ends count for nothing.
+ * <p>End it with {@link #close}; later calls are ignored.
  */
 public final class Operation implements AutoCloseable {
     private static final Metadata.Key<String> REQUEST_ID = Metadata.Key.of("x-request-id", Metadata.ASCII_STRING_MARSHALLER);
@@ -41,17 +41,17 @@ public final class Operation implements AutoCloseable {
         return headers;
     }
 
-    /** Notes the endpoint that is asked now. */
+    /** Records the endpoint of the current attempt. */
     public void attempting(String endpoint) {
         span.setAttribute("aquifer.endpoint", endpoint);
     }
 
-    /** Notes which index is read. */
+    /** Records which index is read. */
     public void reading(String index) {
         span.setAttribute("aquifer.index", index);
     }
 
-    /** Notes that it goes on with what an earlier one has opened: no call begins. */
+    /** Records that it reuses an earlier stream instead of starting a call. */
     public void continuing() {
         span.setAttribute("aquifer.continued", true);
     }
@@ -65,12 +65,12 @@ public final class Operation implements AutoCloseable {
                 AttributeKey.longKey("aquifer.pause_ms"), pause.toMillis()));
     }
 
-    /** Notes bytes sent or received. */
+    /** Records bytes sent or received. */
     public void moved(long bytes) {
         metrics.moved(bytes);
     }
 
-    /** Notes what it failed with; returns the same. */
+    /** Records a failure and returns it. */
     public <E extends Throwable> E failed(E error) {
         failure = error;
         return error;

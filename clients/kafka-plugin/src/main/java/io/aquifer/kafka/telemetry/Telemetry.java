@@ -24,7 +24,7 @@ public final class Telemetry implements AutoCloseable {
     private final String brokerId;
     private final JmxBean jmx;
 
-    /** Telemetry as settings ask for; nothing is connected before there is something to send. */
+    /** Creates telemetry from the settings; it connects on the first export. */
     public Telemetry(Settings settings, String managerName) {
         openTelemetry = SdkFactory.create(settings, SCOPE);
         tracer = openTelemetry.getTracer(SCOPE);
@@ -44,14 +44,14 @@ public final class Telemetry implements AutoCloseable {
         return new Operation(metrics, span);
     }
 
-    /** Shows a number in JMX and, when configured, over OTLP as {@code aquifer.kafka.<name>}. */
+    /** Registers a gauge in JMX and, when configured, over OTLP as {@code aquifer.kafka.<name>}. */
     public void gauge(String jmxName, String name, LongSupplier value) {
         gauges.put(jmxName, value);
         openTelemetry.getMeter(SCOPE).gaugeBuilder("aquifer.kafka." + name).ofLongs()
                 .buildWithCallback(measurement -> measurement.record(value.getAsLong()));
     }
 
-    /** Sends what is left, for a few seconds at most. */
+    /** Flushes pending data, for a few seconds at most. */
     @Override
     public void close() {
         jmx.close();

@@ -43,7 +43,7 @@ class PreflightTest {
     }
 
     @Test
-    void whatIsWellConfiguredPasses() throws Exception {
+    void validConfigurationPasses() throws Exception {
         List<String> lines = new ArrayList<>();
         assertEquals(0, run(lines, "--offline"));
         assertTrue(lines.stream().allMatch(each -> each.startsWith("ok: ")), lines.toString());
@@ -83,7 +83,7 @@ class PreflightTest {
     }
 
     @Test
-    void theSwitchIsMissed() throws Exception {
+    void missingSwitchIsReported() throws Exception {
         properties.remove("remote.log.storage.system.enable");
         assertOneProblem("remote.log.storage.system.enable=false: tiering is off; set it to true");
     }
@@ -136,7 +136,7 @@ class PreflightTest {
     }
 
     @Test
-    void aFileThatIsNotThereIsOneLine() {
+    void missingFileIsReportedInOneLine() {
         ByteArrayOutputStream output = new ByteArrayOutputStream();
         String missing = folder.resolve("missing.properties").toString();
         assertEquals(1, Main.run(new String[] {"check", missing}, new PrintStream(output, true, StandardCharsets.UTF_8)));
@@ -144,7 +144,7 @@ class PreflightTest {
     }
 
     @Test
-    void argumentsThatMakeNoSenseShowTheUsage() {
+    void invalidArgumentsShowUsage() {
         ByteArrayOutputStream output = new ByteArrayOutputStream();
         assertEquals(2, Main.run(new String[] {}, new PrintStream(output, true, StandardCharsets.UTF_8)));
         assertTrue(output.toString(StandardCharsets.UTF_8).startsWith("usage: "));

@@ -24,7 +24,7 @@ import org.apache.kafka.server.log.remote.storage.RemoteResourceNotFoundExceptio
 import org.apache.kafka.server.log.remote.storage.RemoteStorageException;
 import org.junit.jupiter.api.Test;
 
-/** Kafka's own scenarios for metadata managers (Kafka's metadata manager tests), against a running service. */
+/** Kafka's own scenarios for metadata managers, against a running service. */
 class MetadataManagerContractTest extends MetadataScenario {
     @Test
     void aSegmentIsFoundOnlyAfterItsCopyFinished() throws Exception {
@@ -135,7 +135,7 @@ class MetadataManagerContractTest extends MetadataScenario {
     }
 
     @Test
-    void statesThatMakeNoSenseAreRefusedAtOnce() throws Exception {
+    void invalidStatesAreRejectedAtOnce() throws Exception {
         RemoteLogSegmentMetadata segment = add(0, 10, Map.of(0, 0L));
         RemoteLogSegmentMetadata wrong = segment.createWithUpdates(updateOf(segment, COPY_SEGMENT_FINISHED, Optional.empty()));
         assertThrows(IllegalArgumentException.class, () -> manager.addRemoteLogSegmentMetadata(wrong));

@@ -28,7 +28,7 @@ import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
 
-/** A broker whose way to the metadata service is cut, beside one whose way is not. */
+/** Two brokers, one of which is cut off from the metadata service. */
 @RequiresServices
 class MetadataOutageTest {
     private static final long NOW_MS = 1_700_000_000_000L;
@@ -58,7 +58,7 @@ class MetadataOutageTest {
     }
 
     @Test
-    void queriesGoOnWithWhatIsKnownAndCatchUpAfterwards() throws Exception {
+    void queriesUseCachedStateAndCatchUpAfterwards() throws Exception {
         cut.onPartitionLeadershipChanges(Set.of(), Set.of(partition));
         RemoteLogSegmentMetadata first = finished(other, 0, 99);
         Eventually.eventually("the first segment has arrived", () -> cut.remoteLogSegmentMetadata(partition, 0, 50).isPresent());

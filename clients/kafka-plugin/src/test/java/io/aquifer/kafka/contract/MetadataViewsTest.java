@@ -39,7 +39,7 @@ class MetadataViewsTest extends MetadataScenario {
     }
 
     @Test
-    void whatOneBrokerWritesAnotherOneSees() throws Exception {
+    void writesAreVisibleToOtherBrokers() throws Exception {
         try (GrpcRemoteLogMetadataManager follower = Services.metadataManager(Map.of())) {
             follower.onPartitionLeadershipChanges(Set.of(), Set.of(partition));
             RemoteLogSegmentMetadata segment = finished(0, 100, Map.of(0, 0L));

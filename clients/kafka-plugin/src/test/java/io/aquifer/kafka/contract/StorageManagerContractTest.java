@@ -57,7 +57,7 @@ class StorageManagerContractTest {
     }
 
     @Test
-    void aRepeatedCopyOfTheSameIdAnswersAsTheFirst() throws Exception {
+    void repeatedCopyIsIdempotent() throws Exception {
         BuiltSegment segment = BuiltSegment.of(folder, 10);
         var first = manager.copyLogSegmentData(segment.metadata(), segment.data());
         assertEquals(first, manager.copyLogSegmentData(segment.metadata(), segment.data()));
@@ -117,7 +117,7 @@ class StorageManagerContractTest {
     }
 
     @Test
-    void aDeletedSegmentIsGoneAndDeletedAgainInPeace() throws Exception {
+    void repeatedDeletionSucceeds() throws Exception {
         BuiltSegment segment = copied(10);
         manager.deleteLogSegmentData(segment.metadata());
         assertThrows(RemoteResourceNotFoundException.class, () -> manager.fetchLogSegment(segment.metadata(), 0));
@@ -125,7 +125,7 @@ class StorageManagerContractTest {
     }
 
     @Test
-    void aSegmentThatWasNeverCopiedIsDeletedInPeace() throws Exception {
+    void deletingUnknownSegmentSucceeds() throws Exception {
         manager.deleteLogSegmentData(BuiltSegment.of(folder, 10).metadata());
     }
 

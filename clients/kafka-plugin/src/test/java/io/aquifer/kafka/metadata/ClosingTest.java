@@ -21,13 +21,13 @@ import org.apache.kafka.server.log.remote.storage.RemoteLogSegmentMetadata;
 import org.apache.kafka.server.log.remote.storage.RemoteStorageException;
 import org.junit.jupiter.api.Test;
 
-/** A broker that stops while metadata is written: Kafka's threads wait for the futures without end. */
+/** A broker that stops while metadata is written: Kafka's threads wait for the futures indefinitely. */
 class ClosingTest {
     private static final long NOW_MS = 1_700_000_000_000L;
     private static final long LONGEST_S = 60;
 
     @Test
-    void everyWriteFailsThoseThatHaveNotBegunToo() throws Exception {
+    void closeFailsRunningAndQueuedWrites() throws Exception {
         TopicIdPartition partition = BuiltSegment.partition();
         List<CompletableFuture<Void>> writes = new ArrayList<>();
         try (ScriptedMetadata service = new ScriptedMetadata(); GrpcRemoteLogMetadataManager manager = new GrpcRemoteLogMetadataManager()) {

@@ -38,7 +38,7 @@ class EpochIndexTest {
     }
 
     @Test
-    void ofEqualCopiesTheLaterAnswers() {
+    void ofEqualCopiesTheLaterWins() {
         added(10, 100);
         Uuid b = added(10, 100);
         assertEquals(b, index.find(11));
@@ -54,7 +54,7 @@ class EpochIndexTest {
     }
 
     @Test
-    void whatWasCoveredAnswersAgainAfterADeletion() {
+    void coveredSegmentReappearsAfterDeletion() {
         Uuid a = added(10, 100);
         Uuid b = added(5, 150);
         index.remove(b);
@@ -65,7 +65,7 @@ class EpochIndexTest {
 
     @ParameterizedTest
     @ValueSource(longs = {1, 2, 3, 4, 5, 6, 7, 8})
-    void everyLookUpAgreesWithANaiveSearch(long seed) {
+    void everyLookupAgreesWithANaiveSearch(long seed) {
         Random random = new Random(seed);
         List<Copy> copies = new ArrayList<>();
         for (int step = 0; step < 200; step++) {

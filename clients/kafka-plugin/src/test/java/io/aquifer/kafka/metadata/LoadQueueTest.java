@@ -15,7 +15,7 @@ import org.junit.jupiter.api.Test;
 
 class LoadQueueTest {
     @Test
-    void thousandsThatHaveNothingToDoAnyMoreMakeRoomForTheNext() {
+    void thousandsOfObsoleteLoadsReleaseTheirSlots() {
         LoadQueue queue = new LoadQueue(2);
         queue.submit(() -> { });
         List<Integer> run = new ArrayList<>();

@@ -67,7 +67,7 @@ class LostHistoryTest {
     }
 
     @Test
-    void queriesAreAnsweredFromWhatWasKnownUntilAllIsHereAgain() throws Exception {
+    void queriesUsePreviousStateDuringReload() throws Exception {
         int before = service.listings();
         cutOffWhileTheFirstSegmentGoes();
         Eventually.eventually("a listing says what is to come", () -> service.listings() > before);
@@ -81,7 +81,7 @@ class LostHistoryTest {
     }
 
     @Test
-    void aWatchThatBreaksWhileAllIsLoadedAnewGoesOnWhereItBroke() throws Exception {
+    void watchThatFailsDuringReloadResumes() throws Exception {
         cutOffWhileTheFirstSegmentGoes();
         Eventually.eventually("the watch began again", () -> service.watchedFrom().equals(List.of(0L, 2L, 0L)));
         service.forget(1, 0);

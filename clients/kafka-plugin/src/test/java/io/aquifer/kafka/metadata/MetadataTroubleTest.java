@@ -25,7 +25,7 @@ import org.apache.kafka.server.log.remote.storage.RemoteLogSegmentMetadata;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
 
-/** What the metadata manager does when it cannot do what it should. */
+/** Failure handling of the metadata manager. */
 class MetadataTroubleTest {
     private static final long NOW_MS = 1_700_000_000_000L;
 
@@ -45,7 +45,7 @@ class MetadataTroubleTest {
     }
 
     @Test
-    void aChangeThatIsNotUnderstoodIsAskedForAgainMoreAndMoreSeldom() throws Exception {
+    void undecodableChangeIsRetriedWithBackoff() throws Exception {
         try (ScriptedMetadata service = new ScriptedMetadata(); GrpcRemoteLogMetadataManager manager = new GrpcRemoteLogMetadataManager()) {
             service.putNonsense(1, new RemoteLogSegmentMetadata(
                     new RemoteLogSegmentId(partition, Uuid.randomUuid()), 0, 99, NOW_MS, 1, NOW_MS, 10, Map.of(0, 0L)));

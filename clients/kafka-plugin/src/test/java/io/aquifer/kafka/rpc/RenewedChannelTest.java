@@ -16,7 +16,7 @@ import org.junit.jupiter.api.Test;
 
 class RenewedChannelTest {
     @Test
-    void everybodyWhoWaitsForAServiceThatIsAwayWaitsForTheSame() throws Exception {
+    void waitersShareOneReconnectFuture() throws Exception {
         Settings settings = Settings.parse(Role.STORAGE, Map.of(
                 "aquifer.storage.endpoints", "127.0.0.1:" + freePort(), "aquifer.max.attempts", "1", "aquifer.deadline.ms", "60000"));
         try (Telemetry telemetry = new Telemetry(settings, "RenewedChannelTest"); Endpoints endpoints = Endpoints.open(settings)) {

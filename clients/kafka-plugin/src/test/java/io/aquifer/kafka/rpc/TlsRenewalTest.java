@@ -95,7 +95,7 @@ class TlsRenewalTest {
     }
 
     @Test
-    void aReadUnderWayEndsOnItsConnection() throws Exception {
+    void aReadInFlightEndsOnItsConnection() throws Exception {
         configure();
         try (InputStream stream = manager.fetchLogSegment(segment.metadata(), 0)) {
             byte[] begun = stream.readNBytes(100);

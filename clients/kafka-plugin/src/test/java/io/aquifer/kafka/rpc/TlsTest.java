@@ -101,7 +101,7 @@ class TlsTest {
     }
 
     @Test
-    void aFileThatIsNoCertificateIsRefusedAtOnce() throws Exception {
+    void aFileThatIsNotACertificateIsRefusedAtOnce() throws Exception {
         String wrong = Files.writeString(folder.resolve("wrong.pem"), "not a certificate").toString();
         ConfigException error = assertThrows(ConfigException.class, () -> delete(Map.of("aquifer.tls.ca.file", wrong)));
         assertTrue(error.getMessage().startsWith("aquifer.tls.ca.file=" + wrong), error.getMessage());

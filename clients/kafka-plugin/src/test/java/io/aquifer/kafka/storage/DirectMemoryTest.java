@@ -12,7 +12,7 @@ import java.util.Map;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
 
-/** Memory outside the heap, which no garbage collection brings back. */
+/** Off-heap memory, which garbage collection does not free. */
 class DirectMemoryTest {
     private static final int WARM_UP = 200;
     private static final int READS = 800;
@@ -22,7 +22,7 @@ class DirectMemoryTest {
     Path folder;
 
     @Test
-    void readsThatStopEarlyGiveBackWhatWasUnderWay() throws Exception {
+    void earlyCloseReleasesBuffersInFlight() throws Exception {
         BuiltSegment segment = BuiltSegment.of(folder, 10);
         try (ScriptedStorage service = new ScriptedStorage(new byte[100 * 64 * 1024]);
                 GrpcRemoteStorageManager manager = new GrpcRemoteStorageManager()) {

@@ -26,7 +26,7 @@ import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
 
-/** Short reads one after the other, as the broker makes them: one stream serves them as long as each goes on where the last one ended. */
+/** Consecutive short reads, as the broker makes them, share one stream. */
 class KeptTransfersTest {
     private static final int PIECE = 64 * 1024;
     private static final int LOG_BYTES = 100 * PIECE;
@@ -57,7 +57,7 @@ class KeptTransfersTest {
     }
 
     @Test
-    void readsThatGoOnUseOneStream() throws Exception {
+    void consecutiveReadsUseOneStream() throws Exception {
         int step = 3 * PIECE + 1000;
         for (int position = 0; position < LOG_BYTES; position += step) {
             assertRead(position, step);
@@ -99,7 +99,7 @@ class KeptTransfersTest {
     }
 
     @Test
-    void aStreamThatNobodyGoesOnWithIsEnded() throws Exception {
+    void unusedStreamExpires() throws Exception {
         configure(Map.of("aquifer.fetch.keep.ms", "50"));
         assertRead(0, 1000);
         assertTrue(service.cancelled.await(LONGEST_S, TimeUnit.SECONDS));

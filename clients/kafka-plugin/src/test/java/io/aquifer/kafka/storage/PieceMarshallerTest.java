@@ -48,7 +48,7 @@ class PieceMarshallerTest {
     }
 
     @Test
-    void whatIsCutOrTooLongIsRefused() {
+    void truncatedOrOversizedMessageIsRejected() {
         byte[] whole = FetchLogSegmentResponse.newBuilder().setData(ByteString.copyFrom(new byte[1000])).build().toByteArray();
         assertRefused(Arrays.copyOf(whole, 500));
         assertRefused(Arrays.copyOf(whole, 1));

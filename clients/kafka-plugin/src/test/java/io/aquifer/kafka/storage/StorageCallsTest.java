@@ -32,7 +32,7 @@ import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
 
-/** What the storage manager does when a service does not do what it should. */
+/** The storage manager's handling of service faults. */
 class StorageCallsTest {
     private static final int LOG_BYTES = 40 * 64 * 1024;
     private static final long LONGEST_S = 60;
@@ -73,7 +73,7 @@ class StorageCallsTest {
     }
 
     @Test
-    void aBusyServiceIsAskedAgainWhenItSays() throws Exception {
+    void busyServiceIsRetriedAfterItsDelay() throws Exception {
         service.failures.add(ScriptedStorage.error(Code.RESOURCE_EXHAUSTED, "FETCH_QUOTA", 200L));
         long before = System.nanoTime();
         manager.deleteLogSegmentData(segment.metadata());
@@ -99,7 +99,7 @@ class StorageCallsTest {
     }
 
     @Test
-    void whatARetryCannotHelpIsNotRepeated() {
+    void permanentErrorsAreNotRetried() {
         service.failures.add(ScriptedStorage.error(Code.DATA_LOSS, "CHECKSUM_MISMATCH", null));
         assertThrows(RemoteStorageException.class, () -> manager.fetchLogSegment(segment.metadata(), 0));
         assertEquals(1, service.fetchedFrom.size());
@@ -112,14 +112,14 @@ class StorageCallsTest {
     }
 
     @Test
-    void aDeletionOfWhatIsGoneSucceeds() throws Exception {
+    void deletingMissingSegmentSucceeds() throws Exception {
         service.failures.add(ScriptedStorage.error(Code.NOT_FOUND, "SEGMENT_NOT_FOUND", null));
         manager.deleteLogSegmentData(segment.metadata());
         assertEquals(1, service.calls.size());
     }
 
     @Test
-    void whatSomebodyElseCallsNotFoundIsNotTakenForAnAnswerOfTheService() {
+    void notFoundFromProxyIsNotTrusted() {
         for (int call = 0; call < 2; call++) {
             service.failures.add(Status.NOT_FOUND.withDescription("no such route").asRuntimeException());
         }
@@ -150,7 +150,7 @@ class StorageCallsTest {
     }
 
     @Test
-    void aBrokenStreamGoesOnWhereItBroke() throws Exception {
+    void aBrokenStreamResumesWhereItBroke() throws Exception {
         service.breakAfterPieces = 7;
         try (InputStream stream = manager.fetchLogSegment(segment.metadata(), 0)) {
             assertArrayEquals(log, stream.readAllBytes());
@@ -176,7 +176,7 @@ class StorageCallsTest {
     }
 
     @Test
-    void damageOnTheWayIsNotHandedOn() {
+    void corruptionInTransitIsNotReturned() {
         service.damaging = true;
         var error = assertThrows(RemoteStorageException.class, () -> manager.fetchLogSegment(segment.metadata(), 0));
         assertTrue(error.getMessage().contains("does not match its CRC"), error.getMessage());
@@ -267,7 +267,7 @@ class StorageCallsTest {
         manager.configure(all);
     }
 
-    /** The call runs into silence, is interrupted, fails as Kafka expects, and the service learns of it. */
+    /** The call hangs, is interrupted, fails as Kafka expects, and the service learns of it. */
     private void assertInterruptible(Callable<?> call) throws Exception {
         service.silent = true;
         CompletableFuture<Boolean> flag = new CompletableFuture<>();

@@ -61,7 +61,7 @@ public record BuiltSegment(RemoteLogSegmentMetadata metadata, LogSegmentData dat
         return new BuiltSegment(metadata, data, logBytes, offsetBytes);
     }
 
-    /** A partition of a topic that nobody else has. */
+    /** A partition of a unique topic. */
     public static TopicIdPartition partition() {
         Uuid id = Uuid.randomUuid();
         return new TopicIdPartition(id, new TopicPartition("topic-" + id.toString().replaceAll("[^A-Za-z0-9]", "x"), 0));

@@ -65,7 +65,7 @@ public final class CuttingProxy implements AutoCloseable {
                     shut(far);
                 }
             } catch (IOException error) {
-                // Closed, or the service is not there: the caller sees a cut connection.
+                // Closed, or the service is unreachable: the caller sees a cut connection.
             }
         }
     }

@@ -10,7 +10,7 @@ public final class Eventually {
     private Eventually() {
     }
 
-    /** Asks again and again until the answer is yes; fails after a minute. */
+    /** Polls until the condition holds; fails after a minute. */
     public static void eventually(String what, Callable<Boolean> check) throws Exception {
         long ends = System.nanoTime() + TimeUnit.SECONDS.toNanos(LONGEST_S);
         while (!check.call()) {

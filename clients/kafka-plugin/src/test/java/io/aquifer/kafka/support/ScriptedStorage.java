@@ -40,7 +40,7 @@ import java.util.zip.CRC32C;
 import javax.net.ssl.SSLPeerUnverifiedException;
 import javax.net.ssl.SSLSession;
 
-/** A storage service that does what a test says: it fails first as often as told, sends a given log, breaks or stalls in the middle. */
+/** A scripted storage service: it can fail a number of times, send a given log, and break or stall in mid-stream. */
 public final class ScriptedStorage extends RemoteStorageServiceImplBase implements AutoCloseable {
     private static final int PIECE_BYTES = 64 * 1024;
 
@@ -48,7 +48,7 @@ public final class ScriptedStorage extends RemoteStorageServiceImplBase implemen
     public final Queue<StatusRuntimeException> failures = new ConcurrentLinkedQueue<>();
     /** First positions of fetches. */
     public final List<Long> fetchedFrom = new CopyOnWriteArrayList<>();
-    /** Counted down when a caller went away. */
+    /** Counted down when a caller cancelled. */
     public final CountDownLatch cancelled = new CountDownLatch(1);
     /** Counted down when a call has arrived. */
     public final CountDownLatch arrived = new CountDownLatch(1);
@@ -64,9 +64,9 @@ public final class ScriptedStorage extends RemoteStorageServiceImplBase implemen
     public volatile int piecesSent;
     /** Break the stream once after so many pieces; 0: never. */
     public volatile int breakAfterPieces;
-    /** What the stream breaks with; null: as if the service went away. */
+    /** The error that breaks the stream; null simulates an unavailable service. */
     public volatile StatusRuntimeException breaking;
-    /** Answer nothing. */
+    /** Never respond. */
     public volatile boolean silent;
     /** Damage every piece. */
     public volatile boolean damaging;
@@ -150,7 +150,7 @@ public final class ScriptedStorage extends RemoteStorageServiceImplBase implemen
 
             @Override
             public void onCompleted() {
-                // The answer went with the last message.
+                // The response was sent with the last message.
             }
         };
     }
