@@ -76,12 +76,12 @@ def main(arguments: list[str] | None = None) -> int:
         _fail("interrupted")
         return 130
     except OutputError as error:
-        _give_up_output()
+        _discard_output()
         return _fail(str(error))
     return int(code or 0)
 
 
-def _give_up_output() -> None:
+def _discard_output() -> None:
     """Prevents Python from retrying the failed write at exit and printing a warning."""
     with open(os.devnull, "w") as nowhere:
         os.dup2(nowhere.fileno(), sys.stdout.fileno())

@@ -351,14 +351,14 @@ class HostedPartitions:
             log = self._logs.get(topic, partition)
         except LogStorageError:
             # If the log dir comes back, the log in it is a stray. Remote data must not wait for that.
-            self._tell_stopped(topic_id_partition, was_hosted=was_hosted, deleted=deleted)
+            self._notify_stopped(topic_id_partition, was_hosted=was_hosted, deleted=deleted)
             return
         if log is None or log.topic_id_partition != topic_id_partition:
             return
         await self._logs.delete_log(topic, partition)
-        self._tell_stopped(topic_id_partition, was_hosted=was_hosted, deleted=deleted)
+        self._notify_stopped(topic_id_partition, was_hosted=was_hosted, deleted=deleted)
 
-    def _tell_stopped(
+    def _notify_stopped(
         self, topic_id_partition: TopicIdPartition, *, was_hosted: bool, deleted: bool
     ) -> None:
         if was_hosted or deleted:

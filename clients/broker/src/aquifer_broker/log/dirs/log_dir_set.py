@@ -80,7 +80,7 @@ class LogDirSet:
         for log_dir in self.online:
             try:
                 with log_dir.guard:
-                    for key, path in self._look_into(log_dir):
+                    for key, path in self._scan_dir(log_dir):
                         found[key].append((log_dir, path))
             except LogStorageError:
                 self._missing = [*self._missing, str(log_dir.path)]
@@ -288,7 +288,7 @@ class LogDirSet:
         self._refused[key] = why
         raise LogStorageError(why)
 
-    def _look_into(self, log_dir: LogDir) -> Iterable[tuple[_Key, Path]]:
+    def _scan_dir(self, log_dir: LogDir) -> Iterable[tuple[_Key, Path]]:
         self.leftovers += log_dir.leftovers()
         partitions = log_dir.partitions()
         log_dir.checkpoints.keep_only(partitions)

@@ -132,7 +132,7 @@ class LogUpload:
             self._slots.resize(1)
             await self._slots.acquire()  # granted once no part is in flight
         self.is_visible = True
-        if not await self._make_visible(sha256) and not await self._stands():
+        if not await self._make_visible(sha256) and not await self._accepts_existing():
             self.is_visible = False
             raise ConcurrentCopyError(f"another copy has written {self._key}")
 
@@ -153,7 +153,7 @@ class LogUpload:
         self.is_confirmed = written is Written.CONFIRMED
         return bool(written)
 
-    async def _stands(self) -> bool:
+    async def _accepts_existing(self) -> bool:
         """Whether the existing object is acceptable: our own write with a lost response, or identical bytes.
 
         A copy with different compression or encryption has a different size or content and must not be
