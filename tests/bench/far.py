@@ -63,8 +63,8 @@ class _Run:
     async def warm_up(self):
         """Let the JVMs compile the read path, and measure the raw GET."""
         for topic in await self._topics("warm", 1, 12, 4 * MIB, NEAR):
-            await self._seek(topic, topic.first_seeks() * scaled(8), NEAR, pause_s=0)
-            for _ in range(scaled(6)):
+            await self._seek(topic, topic.first_seeks() * scaled(5), NEAR, pause_s=0)
+            for _ in range(scaled(3)):
                 await asyncio.to_thread(load.consume, topic.side.bootstrap, topic.name, topic.ends)
         self._samples.clear()
         self._relay.use(FAR)
@@ -89,14 +89,14 @@ class _Run:
         try:
             environment[_HEDGE_RATIO] = "0"
             await restart(self._suite, "storage")
-            await self._seek(topics[0], topics[0].first_seeks(), FAR)
+            await self._seek(topics[0], topics[0].first_seeks(), FAR, pause_s=0)
             await self._slow_seeks(topics[0], "unhedged")
         finally:
             del environment[_HEDGE_RATIO]
         await restart(self._suite, "storage")
 
     async def cold_1p(self):
-        topics = await self._topics("1p", 1, 6, 128 * MIB)
+        topics = await self._topics("1p", 1, 4, 128 * MIB)
         for topic in topics:
             await self._first_bytes(topic, "_1p")
         for number in range(scaled(3)):
@@ -106,16 +106,14 @@ class _Run:
                         await self._consume(topic, label, model)
 
     async def cold_64p(self):
-        topics = await self._topics("64p", 64, 1, 8 * MIB)
-        for topic in topics * scaled(2):
+        topics = await self._topics("64p", 64, 1, 6 * MIB)
+        for topic in topics:
             await self._consume(topic, "64p", FAR)
 
     async def large_segments(self):
-        topics = await self._topics("1gib", 1, 1, GIB)
-        for topic in topics:
-            await self._first_bytes(topic, "_1gib")
-        for topic in topics:
-            await self._consume(topic, "1gib", FAR)
+        [topic] = await self._topics("1gib", 1, 1, GIB, sides=self._sides[:1])
+        await self._first_bytes(topic, "_1gib")
+        await self._consume(topic, "1gib", FAR)
 
     def figures(self):
         """Medians, their spread, and the ratios whose terms have been measured."""
@@ -133,11 +131,11 @@ class _Run:
         side = topic.side.name
         self._samples[name if side == "kafka" else f"{side}_{name}"] += values
 
-    async def _topics(self, label, partitions, segments, segment_bytes, model=FAR):
+    async def _topics(self, label, partitions, segments, segment_bytes, model=FAR, *, sides=None):
         self._relay.use(model)
         segment_bytes = max(MIB, scaled(segment_bytes))
         topics = []
-        for side in self._sides:
+        for side in sides or self._sides:
             name, config = f"{side.name}-{label}", {"segment.bytes": str(segment_bytes)}
             await asyncio.to_thread(load.create_topic, side.bootstrap, name, partitions, config)
             # Record overhead makes the last segment roll.
@@ -151,6 +149,7 @@ class _Run:
             ends, copy = await tiered(side, name, partitions)
             topics.append(_Topic(side, name, spans, ends))
             self._add(topics[-1], f"copy_{label}_mb_s", copy["copy_mb_s"])
+        await asyncio.to_thread(os.sync)  # or writeback would slow the side that is measured first
         return topics
 
     async def _prepare(self, topic, model):
@@ -166,7 +165,7 @@ class _Run:
         self._add(topic, f"first_byte{suffix}_ms", *cached)
 
     async def _slow_seeks(self, topic, label):
-        count = scaled(200 if topic.side.name == "kafka" else 101)
+        count = scaled(150 if topic.side.name == "kafka" else 101)
         positions = list(itertools.islice(itertools.cycle(topic.later_seeks()), count))
         await self._prepare(topic, SLOW)
         gets, _ = self._relay.counts()
@@ -218,7 +217,8 @@ class _Run:
         return found
 
 
-PARTS = ("cold_1p", "cold_64p", "large_segments", "seeks")
+PARTS = ("cold_1p", "large_segments", "seeks", "cold_64p")
+"""The last leaves background work for 64 partitions behind."""
 
 
 async def measure(parts):
@@ -257,5 +257,5 @@ def _ratios():
             name = f"first_byte{cache}{topic}"
             yield f"{side}{name}_over_get", f"{side}{name}_ms", "raw_get_ms"
             yield f"{side}{name}_over_peer", f"{side}{name}_ms", f"peer_{name}_ms"
-        for name in ("cold_1p", "cold_4p", "cold_64p", "cold_1gib"):
+        for name in ("cold_1p", "cold_4p", "cold_64p"):
             yield f"{side}{name}_over_peer", f"{side}{name}_mb_s", f"peer_{name}_mb_s"

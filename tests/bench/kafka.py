@@ -4,6 +4,7 @@ The same load, the same client, the same store, one run. Without the peer's jars
 """
 
 import os
+import signal
 import tempfile
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
@@ -28,6 +29,8 @@ _QUICK: Final = {
     "log.initial.task.delay.ms": _INTERVAL_MS,
     "log.segment.delete.delay.ms": "1000",
 }
+_JVM: Final = ("-Xms1g", "-Xmx1g", "-XX:+UseSerialGC", "-XX:+AlwaysPreTouch")
+"""Kafka's default heap size."""
 _FIGURES: Final = (
     "produce_mb_s",
     "local_consume_mb_s",
@@ -66,7 +69,7 @@ async def running_sides(relay=None, peer_properties=None):
     """Yield the stack and the sides that can run here, all reaching the store through the relay if given."""
     try:
         kafka = KafkaSettings(
-            installation=await install(), plugin=await plugin_jar(), properties=_QUICK
+            installation=await install(), plugin=await plugin_jar(), properties=_QUICK, jvm=_JVM
         )
     except KafkaUnavailableError as error:
         Console(stderr=True).print(f"kafka is left out: {error}")
@@ -96,6 +99,11 @@ async def running_sides(relay=None, peer_properties=None):
         if "broker" in names:
             sides.append(_broker(suite))
         yield suite, sides
+        # A clean stop would flush logs that are about to be deleted.
+        for child in (child for side in sides for child in side.processes):
+            if child.spec.name in (name_of(1), "broker-1"):
+                child.signal(signal.SIGKILL)
+                await child.stop()
 
 
 def _plugin(suite: Stack) -> Side:
