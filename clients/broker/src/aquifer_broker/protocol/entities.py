@@ -52,7 +52,7 @@ def build(entity_type: type[Entity], values: Mapping[str, Any]) -> Entity:
     Raises:
         KeyError: a name that no version of this entity has.
     """
-    schema: type[Any] = entity_type
+    schema: Any = entity_type
     converters = _converters(schema)
     if type(values) is Sparse:
         values = _blank(schema) | values

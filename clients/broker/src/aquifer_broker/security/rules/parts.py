@@ -50,7 +50,7 @@ def on_group(operation: Operation) -> Check:
 def on_transaction(operation: Operation) -> Check:
     """Requires an operation on a transactional id, or on a body's `transactional_id`."""
     return lambda access, item: access.check(
-        operation, ResourceType.TRANSACTIONAL_ID, getattr(item, "transactional_id", item)
+        operation, ResourceType.TRANSACTIONAL_ID, getattr(item, "transactional_id", item) or ""
     )
 
 

@@ -299,10 +299,11 @@ class S3ObjectStore:
         """Read ranges with one request."""
         total_bytes = sum(lengths_bytes)
         async with self._read_connections:
-            body, record, resources = await self._hedger.run(
+            opened = await self._hedger.run(
                 partial(self._open, key, position, total_bytes, attempt),
                 discard=lambda response: response.resources.close(),
             )
+            body, record, resources = opened
             started_s, left_bytes = time.monotonic(), total_bytes
             with resources:
                 try:
