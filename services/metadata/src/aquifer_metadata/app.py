@@ -1,5 +1,6 @@
 """Assembles the service from its concrete adapters."""
 
+import asyncio
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
@@ -79,6 +80,7 @@ from aquifer_metadata.settings import MetadataSettings
 
 logger = structlog.get_logger(__name__)
 
+_MIN_LEASE_CHECK_S = 0.05
 _DAY_MS = 24 * 3600 * 1000
 _ENDLESS_METHODS = (
     "/aquifer.metadata.v1.ClusterMetadataService/WatchClusterMetadata",
@@ -267,16 +269,21 @@ def _lease_loop(settings: MetadataSettings, brokers: BrokerStore) -> SupervisedL
             if not watchman.may_expire(await brokers.lease_clock_s()):
                 return
             gone = await brokers.expire_leases()
+            remaining_s = await brokers.shortest_lease_s()
         except BaseException:
             watchman.interrupted()
             raise
         if gone:
             logger.warning("broker_leases_expired", broker_ids=list(gone))
+        # Failover should not wait for the next regular check.
+        if remaining_s is not None and remaining_s < settings.cluster.lease_check_interval_s:
+            asyncio.get_running_loop().call_later(max(remaining_s, _MIN_LEASE_CHECK_S), loop.wake)
 
-    return SupervisedLoop(
+    loop = SupervisedLoop(
         "lease expiry",
         round_,
         interval_s=settings.cluster.lease_check_interval_s,
         backoff_max_s=2.0,
         run_deadline_s=settings.database.statement_timeout_ms / 1000 * 3,
     )
+    return loop

@@ -65,6 +65,10 @@ class BrokerStore(Protocol):
         """Time on the lease clock, in seconds since the Unix epoch."""
         ...
 
+    async def shortest_lease_s(self) -> float | None:
+        """Seconds until the first lease ends, negative if it is overdue; None without live brokers."""
+        ...
+
     async def expire_leases(self) -> Sequence[int]:
         """Expires overdue leases, elects new leaders and returns the affected brokers. Runs on one
         replica at a time.

@@ -140,6 +140,13 @@ class SqlBrokerStore:
 
         return await self._database.read(work)
 
+    async def shortest_lease_s(self) -> float | None:
+        """See `BrokerStore.shortest_lease_s`."""
+        remaining = func.extract("epoch", func.min(broker.c.lease_expires_at) - func.now())
+        query = select(remaining).where(broker.c.alive)
+        seconds = await self._database.read(lambda connection: connection.scalar(query))
+        return None if seconds is None else float(seconds)
+
     async def expire_leases(self) -> Sequence[int]:
         """See `BrokerStore.expire_leases`."""
         too_late = func.now() + timedelta(milliseconds=self._lease_ms) + _OTHERS_LEASES
