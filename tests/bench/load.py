@@ -41,8 +41,10 @@ def set_topic_config(bootstrap: str, topic: str, config: Mapping[str, str]) -> N
         future.result(_CLIENT_S)
 
 
-def produce(bootstrap: str, topic: str, partitions: int, total_bytes: int) -> float:
-    """Produces until all is acknowledged and returns MB/s of values."""
+def produce(
+    bootstrap: str, topic: str, partitions: int, total_bytes: int, *, mixed: bool = False
+) -> float:
+    """Produces until all is acknowledged and returns MB/s of values; `mixed` varies their sizes by up to half."""
     failures: list[object] = []
     producer = Producer(
         {
@@ -51,7 +53,8 @@ def produce(bootstrap: str, topic: str, partitions: int, total_bytes: int) -> fl
             "on_delivery": lambda error, _message: failures.append(error),
         }
     )
-    values = [os.urandom(RECORD_BYTES) for _ in range(1024)]
+    spreads = [each * 389 % (RECORD_BYTES // 2) if mixed else 0 for each in range(512)]
+    values = [os.urandom(RECORD_BYTES + sign * each) for each in spreads for sign in (1, -1)]
     count = total_bytes // RECORD_BYTES
     started = time.perf_counter()
     for number in range(count):

@@ -29,6 +29,7 @@ _BROKERS = (1, 2, 3)
 _SESSION_MS = 3000
 _PARTITIONS = 6
 _ROUNDS = 3
+_WARM_UP_ROUNDS = 10
 _DEADLINE_S = 180
 _SHARED = {
     "replica.lag.time.max.ms": "30000",
@@ -37,6 +38,7 @@ _SHARED = {
 }
 _RATIOS = {
     "produce_over_kafka": "produce_mb_s",
+    "produce_mixed_over_kafka": "produce_mixed_mb_s",
     "failover_over_kafka": "failover_s",
     "memory_over_kafka": "memory_mb",
 }
@@ -101,24 +103,39 @@ async def _measure_cluster(start):
 
 def _under_load(bootstrap, brokers):
     _create(bootstrap, NewTopic("load", _PARTITIONS, len(_BROKERS)))
-    # The first two rounds warm up the JVM.
-    rates = [
-        load.produce(bootstrap, "load", _PARTITIONS, _scaled(100_000_000))
-        for _ in range(2 + _ROUNDS)
-    ][2:]
+    processes = [psutil.Process(each.pid) for each in brokers.values()]
+    round_bytes = _scaled(100_000_000)
+
+    def rate(rounds, *, mixed=False):
+        rates = []
+        for _ in range(rounds):
+            # Otherwise a round pays for the writeback of earlier ones.
+            os.sync()
+            rates.append(load.produce(bootstrap, "load", _PARTITIONS, round_bytes, mixed=mixed))
+        return statistics.median(rates)
+
+    def cpu_s():
+        return sum(sum(each.cpu_times()[:2]) for each in processes)
+
+    rate(_WARM_UP_ROUNDS)
+    brokers_s, client_s = cpu_s(), time.process_time()
+    gib = _ROUNDS * round_bytes / 2**30
+    throughput = {
+        "produce_mb_s": rate(_ROUNDS),
+        "brokers_cpu_s_per_gib": (cpu_s() - brokers_s) / gib,
+        "client_cpu_s_per_gib": (time.process_time() - client_s) / gib,
+        "produce_mixed_mb_s": rate(_ROUNDS, mixed=True),
+    }
     producer = _producer(bootstrap)
     latencies = [
         _send_s(producer, "load", [number % _PARTITIONS]) for number in range(_scaled(1000))
     ]
     percentiles = statistics.quantiles(latencies[len(latencies) // 2 :], n=100, method="inclusive")
     return {
-        "produce_mb_s": statistics.median(rates),
+        **throughput,
         "produce_ms_p50": percentiles[49] * 1000,
         "produce_ms_p99": percentiles[98] * 1000,
-        "memory_mb": statistics.median(
-            psutil.Process(each.pid).memory_info().rss for each in brokers.values()
-        )
-        / 1e6,
+        "memory_mb": statistics.median(each.memory_info().rss for each in processes) / 1e6,
     }
 
 
@@ -142,7 +159,7 @@ def _idle_cpu_percent(bootstrap, brokers, topic, partitions):
     _create(bootstrap, NewTopic(topic, partitions, len(_BROKERS)))
     _send_s(_producer(bootstrap), topic, range(partitions))
     _until_in_sync(bootstrap, topic)
-    time.sleep(_scaled(3))
+    time.sleep(_scaled(5))
     processes = [psutil.Process(each.pid) for each in brokers.values()]
     for process in processes:
         process.cpu_percent()
