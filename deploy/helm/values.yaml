@@ -26,9 +26,20 @@ s3:
   accessKey: ""
   secretKey: ""
 
-tls:
-  # A Secret with ca.crt, tls.crt and tls.key turns on mutual TLS for all gRPC traffic.
+security:
+  # TLS, authentication and authorization on every port.
+  enabled: true
+  # A Secret with tokens and passwords (keys: docs/kubernetes.md); generated if empty.
+  # Set this and tls.existingSecret if you deploy the output of `helm template`, as Argo CD does.
   existingSecret: ""
+  # Additional gRPC callers, such as "dashboard viewer sha256:<digest of its token>".
+  identities: []
+
+tls:
+  # A Secret with ca.crt, tls.crt and tls.key; generated if empty.
+  existingSecret: ""
+  # Also require a certificate of that CA from every gRPC client.
+  clientAuth: false
   # A DNS name in that certificate.
   serverName: aquifer
 

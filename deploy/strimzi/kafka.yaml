@@ -17,9 +17,18 @@ spec:
       remote.log.storage.manager.class.name: io.aquifer.kafka.GrpcRemoteStorageManager
       remote.log.storage.manager.class.path: /opt/aquifer/aquifer-kafka-plugin.jar
       rsm.config.aquifer.storage.endpoints: aquifer-storage.aquifer.svc.cluster.local:7100
+      rsm.config.aquifer.tls.ca.file: /mnt/aquifer/ca.crt
+      rsm.config.aquifer.token.file: /mnt/aquifer/broker.token
       remote.log.metadata.manager.class.name: io.aquifer.kafka.GrpcRemoteLogMetadataManager
       remote.log.metadata.manager.class.path: /opt/aquifer/aquifer-kafka-plugin.jar
       rlmm.config.aquifer.metadata.endpoints: aquifer-metadata.aquifer.svc.cluster.local:7200
+      rlmm.config.aquifer.tls.ca.file: /mnt/aquifer/ca.crt
+      rlmm.config.aquifer.token.file: /mnt/aquifer/broker.token
+    template:
+      pod:
+        volumes: [{name: aquifer, secret: {secretName: aquifer-plugin}}]
+      kafkaContainer:
+        volumeMounts: [{name: aquifer, mountPath: /mnt/aquifer}]
   entityOperator:
     topicOperator: {}
 ---

@@ -8,7 +8,8 @@ from aquifer_broker.config.properties import load_properties
 from aquifer_core import __version__
 from aquifer_rpc.process.environment import refuse_unknown_variables
 from aquifer_storage.settings import StorageSettings
-from fixtures.helm import DOMAIN, helm, of_kind, pods, render
+from cryptography import x509
+from fixtures.helm import DOMAIN, helm, of_kind, pods, render, secret_data
 from fixtures.members import ROOT
 
 BROKERS = {"enabled": True}
@@ -33,6 +34,50 @@ def test_the_default_release_has_only_what_apache_kafka_needs():
     assert images == {
         f"example.com/aquifer/{name}:{__version__}" for name in ("storage", "metadata")
     }
+
+
+def test_the_default_release_is_secure_and_pods_get_only_their_own_token():
+    extra = f"dashboard viewer sha256:{'a' * 64}"
+    manifests = render(broker=BROKERS, security={"identities": [extra]})
+    properties = manifests["ConfigMap", "aquifer-broker"]["data"]["server.properties"]
+    assert "PLAINTEXT" not in properties
+    assert "authorizer.class.name=" in properties
+    assert "aquifer.auth.identities.file=" in properties
+    for pod in pods(manifests):
+        name = pod.container["name"]
+        assert (
+            name == "broker"
+            or f"AQUIFER_{name.upper()}_GRPC__AUTH__IDENTITIES_FILE" in variables(pod)
+        )
+        [volume] = (each for each in pod.spec["volumes"] if each["name"] == "credentials")
+        keys = {item["key"] for item in volume["secret"]["items"]}
+        assert keys <= {"identities", f"{name}.token", name == "broker" and "users.properties"}
+    credentials = secret_data(manifests, "aquifer-credentials")
+    assert len(set(credentials.values())) == len(credentials)
+    assert credentials["identities"].endswith(extra)
+    certificate = x509.load_pem_x509_certificate(
+        secret_data(manifests, "aquifer-tls")["tls.crt"].encode()
+    )
+    names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    expected = {
+        f"*.aquifer-broker.{DOMAIN}",
+        f"aquifer-storage.{DOMAIN}",
+        "aquifer-bootstrap.aquifer",
+    }
+    assert expected <= set(names.get_values_for_type(x509.DNSName))
+
+
+def test_existing_secrets_replace_the_generated_ones():
+    manifests = render(
+        security={"existingSecret": "a"}, tls={"existingSecret": "b", "clientAuth": True}
+    )
+    assert not [key for key in manifests if key[0] == "Secret"]
+    pod = first_pod(manifests, "storage")
+    assert {each["secret"]["secretName"] for each in pod.spec["volumes"] if "secret" in each} == {
+        "a",
+        "b",
+    }
+    assert "AQUIFER_STORAGE_GRPC__TLS__CLIENT_CA_FILE" in variables(pod)
 
 
 def test_each_workload_has_its_own_budget_and_headless_service():
@@ -139,6 +184,10 @@ def test_the_longest_release_names_stay_valid_and_distinct():
         ({"s3": ENDPOINT}, "s3.existingSecret"),
         ({"s3": ENDPOINT | {"accessKey": "a"}}, "s3.secretKey"),
         ({"s3": {"existingSecret": "a"}}, "s3.endpoint"),
+        ({"security": {"enabled": False}, "tls": {"existingSecret": "a"}}, "security.enabled"),
+        ({"security": {"identities": ["a admin cert:a"]}}, "identities"),
+        ({"security": {"identities": ["a viewer cert:a"]}}, "tls.clientAuth"),
+        ({"tls": {"clientAuth": True}}, "tls.existingSecret"),
         ({"brokers": BROKERS}, "brokers"),
         ({"storage": {"replicaCount": 3}}, "replicaCount"),
         ({"storage": {"persistence": {}}}, "persistence"),

@@ -40,3 +40,12 @@ labels:
 {{- define "aquifer.components" -}}
 storage metadata{{ if .Values.broker.enabled }} manager broker{{ end }}
 {{- end }}
+
+{{/* The names of the Secrets in use. Both take $. */}}
+{{- define "aquifer.tlsSecret" -}}
+{{ .Values.tls.existingSecret | default (include "aquifer.name" (list . "tls")) }}
+{{- end }}
+
+{{- define "aquifer.credentialsSecret" -}}
+{{ .Values.security.existingSecret | default (include "aquifer.name" (list . "credentials")) }}
+{{- end }}

@@ -63,8 +63,8 @@ livenessProbe:
   failureThreshold: 6
 readinessProbe:
   timeoutSeconds: 10
-  {{- if $tls.existingSecret }}
-  # The kubelet's gRPC probe cannot present a certificate.
+  {{- if (first .).Values.security.enabled }}
+  # The kubelet's gRPC probe does not support TLS.
   exec:
     command:
       - python

@@ -5,9 +5,10 @@
 {{ kindIs "string" . | ternary . (toJson .) }}
 {{- end }}
 
-{{/* The TLS properties of a gRPC client. Takes $. */}}
-{{- define "aquifer.clientTls" -}}
-{{- if .Values.tls.existingSecret -}}
+{{/* The TLS and token properties of a gRPC client. Takes $. */}}
+{{- define "aquifer.clientSecurity" -}}
+{{- if .Values.security.enabled -}}
+token.file: /etc/aquifer/credentials/token
 tls.ca.file: /etc/aquifer/tls/ca.crt
 tls.certificate.file: /etc/aquifer/tls/tls.crt
 tls.key.file: /etc/aquifer/tls/tls.key
@@ -16,9 +17,9 @@ tls.server.name: {{ .Values.tls.serverName | quote }}
 {{- end }}
 
 {{/* The same as variables. Takes (list $ GROUP). */}}
-{{- define "aquifer.clientTlsVariables" -}}
-{{- range $key, $value := include "aquifer.clientTls" (first .) | fromYaml }}
-{{ last $ }}__TLS__{{ trimPrefix "tls." $key | replace "." "_" | upper }}: {{ quote $value }}
+{{- define "aquifer.clientSecurityVariables" -}}
+{{- range $key, $value := include "aquifer.clientSecurity" (first .) | fromYaml }}
+{{ last $ }}__{{ replace "tls." "tls__" $key | replace "." "_" | upper }}: {{ quote $value }}
 {{- end }}
 {{- end }}
 
@@ -30,9 +31,12 @@ LOG__FORMAT: json
 {{- with $root.Values.otlpEndpoint }}
 TELEMETRY__OTLP_ENDPOINT: {{ quote . }}
 {{- end }}
-{{- if $root.Values.tls.existingSecret }}
+{{- if $root.Values.security.enabled }}
+GRPC__AUTH__IDENTITIES_FILE: /etc/aquifer/credentials/identities
 GRPC__TLS__CERTIFICATE_FILE: /etc/aquifer/tls/tls.crt
 GRPC__TLS__KEY_FILE: /etc/aquifer/tls/tls.key
+{{- end }}
+{{- if $root.Values.tls.clientAuth }}
 GRPC__TLS__CLIENT_CA_FILE: /etc/aquifer/tls/ca.crt
 {{- end }}
 {{ include (printf "aquifer.settings.%s" (last .)) $root }}
@@ -51,7 +55,7 @@ S3__SECRET_KEY: {name: {{ quote $secret }}, key: secret-key}
 S3__CREDENTIALS_PROVIDER: {{ $s3.credentialsProvider }}
 {{- end }}
 METADATA__ENDPOINTS: {{ include "aquifer.address" (list . "metadata") }}
-{{- include "aquifer.clientTlsVariables" (list . "METADATA__CLIENT") }}
+{{- include "aquifer.clientSecurityVariables" (list . "METADATA__CLIENT") }}
 {{- end }}
 
 {{/* Takes (list $ COMPONENT). */}}
@@ -72,11 +76,14 @@ DATA_DIR: /var/lib/aquifer/data/manager
 STORAGE__ENDPOINTS: {{ include "aquifer.address" (list . "storage") }}
 METADATA__ENDPOINTS: {{ include "aquifer.address" (list . "metadata") }}
 DELETION_FAILURE_BOOTSTRAP_SERVERS: {{ include "aquifer.address" (list . "bootstrap") }}
-{{- with include "aquifer.clientTls" . | fromYaml }}
+{{- with include "aquifer.clientSecurity" . | fromYaml }}
 STORAGE__PROPERTIES: {{ toJson . | quote }}
 METADATA__PROPERTIES: {{ toJson . | quote }}
+{{- $kafka := dict "security.protocol" "SASL_SSL" "sasl.mechanism" "SCRAM-SHA-512" "sasl.username" "manager" "ssl.ca.location" "/etc/aquifer/tls/ca.crt" }}
+DELETION_FAILURE_CLIENT_PROPERTIES: {{ toJson $kafka | quote }}
+DELETION_FAILURE_CLIENT_PROPERTIES__SASL.PASSWORD: {name: {{ include "aquifer.credentialsSecret" $ | quote }}, key: manager.password}
 {{- end }}
-{{- include "aquifer.clientTlsVariables" (list . "BROKER_CLIENT") }}
+{{- include "aquifer.clientSecurityVariables" (list . "BROKER_CLIENT") }}
 {{- end }}
 
 {{- define "aquifer.brokerDefaults" -}}
@@ -86,8 +93,23 @@ METADATA__PROPERTIES: {{ toJson . | quote }}
 {{- $managers = append $managers (printf "%s-%d.%s" (include "aquifer.name" $manager) . (include "aquifer.address" $manager)) -}}
 {{- end -}}
 {{- $replicas := min 3 .Values.broker.replicas -}}
-listeners: PLAINTEXT://:9092,REPLICATION://:9091
-listener.security.protocol.map: PLAINTEXT:PLAINTEXT,REPLICATION:PLAINTEXT
+listeners: CLIENT://:9092,REPLICATION://:9091
+{{- if .Values.security.enabled }}
+listener.security.protocol.map: CLIENT:SASL_SSL,REPLICATION:SASL_SSL
+ssl.keystore.location: /etc/aquifer/tls/tls.crt
+aquifer.ssl.key.location: /etc/aquifer/tls/tls.key
+ssl.truststore.location: /etc/aquifer/tls/ca.crt
+sasl.enabled.mechanisms: SCRAM-SHA-512,SCRAM-SHA-256,PLAIN
+sasl.mechanism.inter.broker.protocol: SCRAM-SHA-512
+aquifer.sasl.inter.broker.user: broker
+aquifer.sasl.users.file: /etc/aquifer/credentials/users.properties
+authorizer.class.name: org.apache.kafka.metadata.authorizer.StandardAuthorizer
+super.users: User:admin;User:broker;User:manager
+aquifer.auth.identities.file: /etc/aquifer/credentials/identities
+aquifer.tls.client.auth: {{ ternary "required" "none" .Values.tls.clientAuth }}
+{{- else }}
+listener.security.protocol.map: CLIENT:PLAINTEXT,REPLICATION:PLAINTEXT
+{{- end }}
 inter.broker.listener.name: REPLICATION
 log.dirs: /var/lib/aquifer/data/logs
 default.replication.factor: {{ $replicas }}
@@ -104,7 +126,7 @@ aquifer.log.format: json
 {{- with .Values.otlpEndpoint }}
 aquifer.telemetry.endpoint: {{ quote . }}
 {{- end }}
-{{- range $key, $value := include "aquifer.clientTls" . | fromYaml }}
+{{- range $key, $value := include "aquifer.clientSecurity" . | fromYaml }}
 aquifer.{{ $key }}: {{ quote $value }}
 {{- end }}
 {{- end }}
@@ -125,7 +147,7 @@ aquifer.{{ $key }}: {{ quote $value }}
 {{/* Kubernetes expands $(POD_NAME) and $(POD_INDEX) in arguments. */}}
 {{- define "aquifer.brokerArguments" -}}
 {{- $host := printf "$(POD_NAME).%s" (include "aquifer.host" (list . "broker")) -}}
-{{- $advertised := get .Values.broker.config "advertised.listeners" | default (printf "PLAINTEXT://%s:9092,REPLICATION://%s:9091" $host $host) -}}
+{{- $advertised := get .Values.broker.config "advertised.listeners" | default (printf "CLIENT://%s:9092,REPLICATION://%s:9091" $host $host) -}}
 - /etc/aquifer/config/server.properties
 - --override=node.id=$(POD_INDEX)
 - {{ printf "--override=advertised.listeners=%s" $advertised | quote }}

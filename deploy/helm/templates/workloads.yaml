@@ -80,7 +80,8 @@ spec:
             {{- if $broker }}
             - {name: config, mountPath: /etc/aquifer/config, readOnly: true}
             {{- end }}
-            {{- if $.Values.tls.existingSecret }}
+            {{- if $.Values.security.enabled }}
+            - {name: credentials, mountPath: /etc/aquifer/credentials, readOnly: true}
             - {name: tls, mountPath: /etc/aquifer/tls, readOnly: true}
             {{- end }}
             {{- with $own.volumeMounts }}{{ toYaml . | nindent 12 }}{{ end }}
@@ -89,8 +90,20 @@ spec:
         {{- if $broker }}
         - {name: config, configMap: {name: {{ include "aquifer.name" $component }}}}
         {{- end }}
-        {{- with $.Values.tls.existingSecret }}
-        - {name: tls, secret: {secretName: {{ quote . }}}}
+        {{- if $.Values.security.enabled }}
+        - {name: tls, secret: {secretName: {{ include "aquifer.tlsSecret" $ | quote }}}}
+        - name: credentials
+          secret:
+            secretName: {{ include "aquifer.credentialsSecret" $ | quote }}
+            # A pod gets only its own token.
+            items:
+              - {key: identities, path: identities}
+              {{- if ne $name "metadata" }}
+              - {key: {{ $name }}.token, path: token}
+              {{- end }}
+              {{- if $broker }}
+              - {key: users.properties, path: users.properties}
+              {{- end }}
         {{- end }}
         {{- with $own.volumes }}{{ toYaml . | nindent 8 }}{{ end }}
 {{- end }}

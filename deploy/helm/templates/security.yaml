@@ -1,0 +1,59 @@
+{{- $security := .Values.security }}
+{{- if and (not $security.enabled) (or $security.existingSecret $security.identities .Values.tls.existingSecret .Values.tls.clientAuth) }}
+{{- fail "security.existingSecret, security.identities and the tls values need security.enabled=true" }}
+{{- end }}
+{{- if and $security.existingSecret $security.identities }}
+{{- fail "move security.identities into the identities key of security.existingSecret" }}
+{{- end }}
+{{- if and .Values.tls.clientAuth (not .Values.tls.existingSecret) }}
+{{- fail "tls.clientAuth needs tls.existingSecret: the generated CA cannot issue client certificates" }}
+{{- end }}
+{{- if and (contains " cert:" (join "\n" $security.identities)) (not .Values.tls.clientAuth) }}
+{{- fail "cert: lines in security.identities need tls.clientAuth=true" }}
+{{- end }}
+
+{{- /* Upgrades keep generated values by reading the installed Secrets. */}}
+{{- if and $security.enabled (not .Values.tls.existingSecret) }}
+{{- $data := (lookup "v1" "Secret" .Release.Namespace (include "aquifer.tlsSecret" .)).data }}
+{{- if not $data }}
+{{- $names := list .Values.tls.serverName "localhost" }}
+{{- range $component := list "storage" "metadata" "manager" "broker" "bootstrap" }}
+{{- $name := include "aquifer.name" (list $ $component) }}
+{{- $qualified := printf "%s.%s" $name $.Release.Namespace }}
+{{- $host := include "aquifer.host" (list $ $component) }}
+{{- $names = concat $names (list $name $qualified (print $qualified ".svc") $host (print "*." $host)) }}
+{{- end }}
+{{- $ca := genCAWithKey "Aquifer CA" 3650 (genPrivateKey "ecdsa") }}
+{{- $pair := genSignedCertWithKey "aquifer" (list "127.0.0.1") $names 3650 $ca (genPrivateKey "ecdsa") }}
+{{- $data = dict "ca.crt" (b64enc $ca.Cert) "tls.crt" (b64enc $pair.Cert) "tls.key" (b64enc $pair.Key) }}
+{{- end }}
+---
+apiVersion: v1
+kind: Secret
+type: kubernetes.io/tls
+metadata: {{- include "aquifer.metadata" (list . "tls") | nindent 2 }}
+data: {{- toYaml $data | nindent 2 }}
+{{- end }}
+
+{{- if and $security.enabled (not $security.existingSecret) }}
+{{- $data := (lookup "v1" "Secret" .Release.Namespace (include "aquifer.credentialsSecret" .)).data | default dict }}
+{{- $identities := list }}
+{{- range $name, $role := dict "broker" "broker" "manager" "manager" "storage" "manager" "operator" "operator" "viewer" "viewer" }}
+{{- $token := get $data (print $name ".token") | b64dec | trim | default (randAlphaNum 48) }}
+{{- $_ := set $data (print $name ".token") (b64enc $token) }}
+{{- $identities = append $identities (printf "%s %s sha256:%s" $name $role (sha256sum $token)) }}
+{{- end }}
+{{- $users := list }}
+{{- range $name := list "admin" "broker" "manager" }}
+{{- $password := get $data (print $name ".password") | b64dec | trim | default (randAlphaNum 48) }}
+{{- $_ := set $data (print $name ".password") (b64enc $password) }}
+{{- $users = append $users (printf "%s=%s" $name $password) }}
+{{- end }}
+{{- $_ := set $data "identities" (concat $identities $security.identities | join "\n" | b64enc) }}
+{{- $_ := set $data "users.properties" (join "\n" $users | b64enc) }}
+---
+apiVersion: v1
+kind: Secret
+metadata: {{- include "aquifer.metadata" (list . "credentials") | nindent 2 }}
+data: {{- toYaml $data | nindent 2 }}
+{{- end }}
