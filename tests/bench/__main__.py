@@ -22,6 +22,7 @@ from pathlib import Path
 from aquifer_rpc.settings import LogLevel, LogSettings
 from aquifer_rpc.telemetry.log_setup import configure_logging
 from bench import far
+from bench.authorization import measure as measure_authorization
 from bench.compaction import measure as measure_compaction
 from bench.diskless import PARTS as DISKLESS_PARTS
 from bench.e2e import measure as measure_e2e
@@ -40,6 +41,7 @@ Measure = Callable[[], Awaitable[Mapping[str, float]] | AsyncIterator[Mapping[st
 
 AREAS: dict[str, dict[str, Measure]] = {
     "e2e": {"": measure_e2e},
+    "authorization": {"": measure_authorization},
     "compaction": {"": measure_compaction},
     "storage": {"": measure_storage},
     "metadata": {"": measure_metadata},

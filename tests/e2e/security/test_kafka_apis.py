@@ -120,7 +120,8 @@ async def test_listings_omit_what_may_not_be_described(admin, alice):
         [new] = (
             await user.ask(ApiKey.OFFSET_FETCH, 8, groups=[{"group_id": "t", "topics": None}])
         ).groups
-        assert {each.name for each in new.topics} == names
+        old = await user.ask(ApiKey.OFFSET_FETCH, 7, group_id="t", topics=None)
+        assert {each.name for each in old.topics} == {each.name for each in new.topics} == names
     page = await alice.ask(
         ApiKey.DESCRIBE_TOPIC_PARTITIONS, 0, topics=[], response_partition_limit=2
     )

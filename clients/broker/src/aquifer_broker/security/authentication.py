@@ -98,7 +98,7 @@ class Authenticator:
             )
         return Sparse(
             auth_bytes=token,
-            session_lifetime=self._lifetime_ms(client) if client.is_authenticated else 0,
+            session_lifetime=self._lifetime_ms(client) if client.sasl is None else 0,
         )
 
     async def _step(self, client: Client, token: bytes) -> bytes | None:
