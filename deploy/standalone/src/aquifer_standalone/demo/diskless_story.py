@@ -43,10 +43,13 @@ async def run_diskless_demo(
         settings = StackSettings(
             data_dir=folder,
             brokers=_ZONES,
-            metadata={"AQUIFER_METADATA_CLUSTER__WAL_EPOCH_MS": "4000"},
+            metadata={"AQUIFER_METADATA_CLUSTER__WAL_EPOCH_MS": "6000"},
+            # The embedded store is slow with uncompressed text; on a busy machine, parallel copies of it time out.
+            storage={"AQUIFER_STORAGE_COPYING__CODEC": "zstd"},
             manager={
-                "AQUIFER_MANAGER_TASK_INTERVAL_MS": "1000",
-                "AQUIFER_MANAGER_WAL_INTERVAL_MS": "1000",
+                "AQUIFER_MANAGER_THREAD_POOL_SIZE": "2",
+                "AQUIFER_MANAGER_TASK_INTERVAL_MS": "5000",
+                "AQUIFER_MANAGER_WAL_INTERVAL_MS": "3000",
                 "AQUIFER_MANAGER_WAL_SCAN_INTERVAL_MS": "20000",
             },
         )
