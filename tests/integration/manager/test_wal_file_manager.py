@@ -302,6 +302,10 @@ async def test_the_command_shows_files_and_pins(world, services, cluster_stub):
     shown = (await services.admin.run("wal")).out
     assert all(each in shown for each in (str(file), "orders-1", "to be tiered")), shown
     assert "orders-0" not in shown
+    await world.upload(*(TopicIdPartition(world.a.topic_id, "orders", n) for n in range(30)))
+    shown = (await services.admin.run("wal")).out
+    assert all(each in shown for each in ("20 of 30", "orders-3 and 26 more")), shown
+    assert len((await services.admin.json("wal"))["files"][1]["pinned_by"]) == 30
     refused = await services.admin.run("wal", f"--release={world.a.topic_id}", "--yes")
     assert (refused.code, "exists" in refused.err) == (1, True)
 

@@ -12,8 +12,25 @@ from aquifer_core.wal import PinReason
 from aquifer_admin.command import command
 from aquifer_admin.connection import Role, Session
 from aquifer_admin.documents import Document
-from aquifer_admin.render import Column, Report, as_bytes, as_duration, details, stacked, table
+from aquifer_admin.render import (
+    Column,
+    Report,
+    as_bytes,
+    as_duration,
+    as_text,
+    details,
+    stacked,
+    table,
+)
 from aquifer_admin.wal_files import describe_wal, recorded_files
+
+_NAMED_PARTITIONS: Final = 4
+
+
+def _abbreviated(names: list[str]) -> str:
+    more = len(names) - _NAMED_PARTITIONS
+    return as_text(names[:_NAMED_PARTITIONS]) + (f" and {more} more" if more > 0 else "")
+
 
 _WAITING_FOR: Final[dict[str, str]] = {
     PinReason.GRACE_PERIOD: "the floor to pass its files",
@@ -44,7 +61,7 @@ _FILES: Final = (
     Column(key="file", header="FILE"),
     _SIZE,
     Column(key="age_ms", header="AGE", show=as_duration, justify="right"),
-    Column(key="pinned_by", header="PINNED BY", wraps=True),
+    Column(key="pinned_by", header="PINNED BY", show=_abbreviated, wraps=True),
 )
 
 
@@ -56,7 +73,7 @@ def add_to(app: typer.Typer) -> None:
 async def wal(
     session: Session,
     *,
-    limit: Annotated[int, typer.Option(min=0, help="Files to list, oldest first; 0: all.")] = 20,
+    limit: Annotated[int, typer.Option(min=0, help="Rows per table, oldest first; 0: all.")] = 20,
     release: Annotated[
         str | None,
         typer.Option(
@@ -90,13 +107,17 @@ async def wal(
         }
         for file in await recorded_files(session, limit)
     ]
-    more = f"{limit} of {found.files}; --limit 0 lists all" if 0 < limit < found.files else None
+    oldest_pins = sorted(pins, key=lambda pin: -pin["oldest_age_ms"])[: limit or None]
     body = stacked(
         details("WAL", _SUMMARY, summary),
-        table("Pins", _PINS, pins),
-        table("Files", _FILES, files, caption=more),
+        table("Pins", _PINS, oldest_pins, caption=_caption(limit, len(pins))),
+        table("Files", _FILES, files, caption=_caption(limit, found.files)),
     )
     return Report(document={**summary, "pins": pins, "files": files}, body=body)
+
+
+def _caption(limit: int, total: int) -> str | None:
+    return f"{limit} of {total}; --limit 0 lists all" if 0 < limit < total else None
 
 
 async def _pins(session: Session) -> list[Document]:
