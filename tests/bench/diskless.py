@@ -1,6 +1,6 @@
 """Diskless topics in three zones: three replicas, acks=all, 40 ms added to store requests.
 
-`latency` reads spans, so it includes the cost of tracing. `load` runs untraced and counts bytes and
+`latency` reads the uploader's spans, so it includes its tracing. `load` runs untraced and counts bytes and
 requests in proxies. AQUIFER_BENCH_SCALE below 1 shrinks the run for a smoke test.
 """
 
@@ -11,9 +11,9 @@ import signal
 import statistics
 import tempfile
 import time
+from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager
-from dataclasses import replace
 from pathlib import Path
 
 import psutil
@@ -25,6 +25,7 @@ from aquifer_standalone.zones.stack import ZonedStack, zone_client
 from bench.load import create_topic
 from bench.replication import _scaled as scaled
 from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
+from minio import Minio
 
 _ZONES = range(3)
 _PARTITIONS = 10
@@ -40,10 +41,13 @@ _SINGLE_RECORDS = {"batch.num.messages": 1}
 async def latency():
     figures = {}
     async with TraceCollector() as collector, _cluster(collector.endpoint) as stack:
-        for partitions, suffix in ((_PARTITIONS, ""), (100, "_100p"), (1000, "_1000p")):
+        for partitions in (_PARTITIONS, 100, 1000):
+            suffix = "" if partitions == _PARTITIONS else f"_{partitions}p"
             client = await asyncio.to_thread(
                 _Client, stack, f"p{partitions}", scaled(partitions), {"linger.ms": 100}
             )
+            await asyncio.to_thread(_wait_until_idle)
+            await asyncio.to_thread(client.send, scaled(2 * 500), _RATE // 500, _RATE)  # warm-up
             started_ns = time.time_ns()
             rate = await asyncio.to_thread(client.send, scaled(8 * 500), _RATE // 500, _RATE)
             await asyncio.sleep(2)  # spans are exported once a second
@@ -62,7 +66,8 @@ async def load():
     async with _cluster(meter_brokers=True) as stack:
         # First, while the broker's memory has not grown yet.
         figures = await _stalled(stack)
-        for measure in (_pipelining, _traffic, _full_load):
+        for measure in (_pipelining, _traffic, _small_batches, _full_load):
+            await asyncio.to_thread(_wait_until_idle)
             figures |= await asyncio.to_thread(measure, stack)
         return figures
 
@@ -72,13 +77,19 @@ PARTS = {"latency": latency, "load": load}
 
 @asynccontextmanager
 async def _cluster(otlp_endpoint=None, **meters):
+    class Cluster(ZonedStack):
+        def _broker_properties(self, number):
+            properties = super()._broker_properties(number)
+            if otlp_endpoint and number == 0:
+                properties["aquifer.telemetry.endpoint"] = otlp_endpoint
+            return properties
+
     with tempfile.TemporaryDirectory(prefix="aquifer-bench-") as folder:
         settings = StackSettings(
             data_dir=Path(folder),
-            broker={"log.retention.check.interval.ms": "300000"}
-            | ({"aquifer.telemetry.endpoint": otlp_endpoint} if otlp_endpoint else {}),
+            broker={"log.retention.check.interval.ms": "300000"},
         )
-        async with ZonedStack(settings, **meters) as stack:
+        async with Cluster(settings, **meters) as stack:
             yield stack
             # A clean stop would flush logs that are about to be deleted.
             for zone in _ZONES:
@@ -115,6 +126,13 @@ class _Client:
         if error is not None:
             raise KafkaException(error)
         self.latencies_ms.append(message.latency() * 1000)
+
+
+def _wait_until_idle():
+    """Lets the manager adopt new partitions, and leaders read the previous measurement's files."""
+    for _ in range(scaled(30)):
+        if psutil.cpu_percent(1) < 40:
+            return
 
 
 def _settings(stack, zone):
@@ -168,7 +186,6 @@ def _pipelining(stack):
 
 def _traffic(stack):
     """Batches of 100 KiB at 5 MB/s, then a consumer in every zone. The GETs are those of the worst zone."""
-    time.sleep(1)  # leaders are still reading the files of the previous measurement
     before_gets = [link.wal_requests["GET"] for link in stack.store_links]
     before_puts = stack.traffic()["PUT"]
     client, count = _Client(stack, "traffic", _PARTITIONS, _SINGLE_RECORDS), scaled(300)
@@ -187,29 +204,52 @@ def _traffic(stack):
     }
 
 
+def _small_batches(stack):
+    client = _Client(stack, "small", _PARTITIONS, _SINGLE_RECORDS)
+    return {"small_batches_per_s": client.send(scaled(5000), 1000) * 1000}
+
+
+def _cpu_s(stack):
+    """CPU time so far. `client` is this process, so it includes the proxies."""
+    used = Counter(client=time.process_time())
+    for each in stack.supervisor.status():
+        if (role := each.name.partition("-")[0]) in ("broker", "storage", "s3"):
+            used[role] += sum(psutil.Process(each.pid).cpu_times()[:2])
+    return used
+
+
 def _full_load(stack):
     files = scaled(48)
+    _raw_put_mb_s(stack, scaled(8))  # warm-up
     raw = _raw_put_mb_s(stack, files)
     client, count = _Client(stack, "load", _PARTITIONS), files * _FILE_BYTES // _BATCH_BYTES
-    before = stack.traffic()
+    client.send(count // 2, _BATCH_BYTES)  # warm-up
+    _wait_until_idle()
+    before, before_s, gib = stack.traffic(), _cpu_s(stack), count * _BATCH_BYTES / 2**30
     rate = client.send(count, _BATCH_BYTES)
     return {
+        **{f"cpu_s_per_gib_{role}": s / gib for role, s in (_cpu_s(stack) - before_s).items()},
         "raw_put_mb_s": raw,
         "produce_mb_s": rate,
         "produce_over_raw_put": rate / raw,
-        "puts_per_gib": (stack.traffic() - before)["PUT"] * 2**30 / (count * _BATCH_BYTES),
+        "puts_per_gib": (stack.traffic() - before)["PUT"] / gib,
     }
 
 
 def _raw_put_mb_s(stack, files):
     """The `minio` client through the same proxy, with as many uploads in flight as fit a broker's buffer."""
-    target = replace(stack.s3.target, endpoint=stack.store_links[0].address)
+    target = stack.s3.target
+    client = Minio(
+        stack.store_links[0].address,
+        access_key=target.access_key,
+        secret_key=target.secret_key,
+        secure=False,
+        region=target.region,
+    )
     data = os.urandom(_FILE_BYTES)
 
     def put(number):
-        target.client(timeout_s=_DEADLINE_S).put_object(
-            BUCKET, f"raw/{number}", io.BytesIO(data), len(data), part_size=len(data)
-        )
+        client.put_object(BUCKET, f"raw/{number}", io.BytesIO(data), len(data), part_size=len(data))
 
     started = time.perf_counter()
     with ThreadPoolExecutor(_BUFFER_BYTES // _FILE_BYTES) as threads:
