@@ -29,6 +29,7 @@ from bench.e2e import measure as measure_e2e
 from bench.kafka import measure as measure_kafka
 from bench.manager import PARTS as MANAGER_PARTS
 from bench.metadata import measure as measure_metadata
+from bench.metadata_topic import measure as measure_metadata_topic
 from bench.replication import measure as measure_replication
 from bench.share import measure as measure_share
 from bench.storage import measure as measure_storage
@@ -45,6 +46,7 @@ AREAS: dict[str, dict[str, Measure]] = {
     "compaction": {"": measure_compaction},
     "storage": {"": measure_storage},
     "metadata": {"": measure_metadata},
+    "metadata_topic": {"": measure_metadata_topic},
     "manager": dict(MANAGER_PARTS),
     "tracing": {"": measure_tracing},
     "replication": {"": measure_replication},
@@ -55,7 +57,7 @@ AREAS: dict[str, dict[str, Measure]] = {
     "far": {part: partial(far.measure, [part]) for part in far.PARTS},
 }
 """The parts of each area; a part without name is the whole area."""
-LONG = frozenset({"far", "manager", "tracing", "transactions"})
+LONG = frozenset({"metadata_topic", "far", "manager", "tracing", "transactions"})
 """Only measured when named, so that the others finish within ten minutes."""
 OUTPUT = Path("build/bench.json")
 
