@@ -132,7 +132,7 @@ def _broker(suite: Stack) -> Side:
 async def _peer(
     suite: Stack, kafka: KafkaSettings, target, root: Path
 ) -> AsyncIterator[Sequence[Side]]:
-    """The peer's side, or none where its jars cannot be had."""
+    """The peer's side, or None if its jars are missing."""
     try:
         jars = peer_jars()
     except KafkaUnavailableError as error:
