@@ -76,7 +76,7 @@ _SERVICES: Final = {
     "aquifer.storage.v1.ClusterManifestService": {
         "PutManifest": Rule(_MANAGER),
         "ListManifests": Rule(_MANAGER | _OPERATOR | _VIEWER),
-        # Returns SCRAM verifiers.
+        # Returns the ACLs.
         "GetManifest": Rule(_OPERATOR, audited=True),
     },
     "aquifer.metadata.v1.RemoteLogMetadataService": {
@@ -164,7 +164,7 @@ _SERVICES: Final = {
     },
     "aquifer.metadata.v1.ClusterRecoveryService": {
         "DescribeRecovery": Rule(_ANY),
-        # Returns SCRAM verifiers.
+        # Returns the ACLs.
         "ExportManifest": Rule(_MANAGER),
         "RestoreCluster": Rule(_OPERATOR, audited=True),
         "ReportLocalLogs": Rule(_BROKER),
