@@ -59,7 +59,7 @@ async def latency():
                 figures[f"{name}_ms_p50{suffix}"] = percentiles[49]
                 figures[f"{name}_ms_p99{suffix}"] = percentiles[98]
             figures[f"paced_mb_s{suffix}"] = rate
-    return figures
+            yield figures
 
 
 async def load():
