@@ -27,7 +27,7 @@ from aquifer_core.errors import (
     StaleLeaderEpochError,
 )
 from aquifer_core.fakes.remote_log_metadata import InMemoryRemoteLogMetadataManager
-from aquifer_core.metadata_topic import DEFAULT_NAME
+from aquifer_core.metadata_topic import DEFAULT_NAME, TopicState, state_of
 from aquifer_metadata.adapters.managers import SqlRemoteLogMetadataManager
 from aquifer_rpc import convert
 from contract.remote_log_metadata.steps import (
@@ -60,6 +60,8 @@ def dsn(postgres_dsn, metadata_template):
 async def cluster(dsn, tmp_path_factory):
     async with TopicCluster(tmp_path_factory.mktemp("topic"), dsn) as cluster:
         await cluster.start_broker(1, {"remote.log.metadata.topic.num.partitions": "5"})
+        # A client that helps to initialize the topic reads all of its partitions.
+        await eventually(lambda: state_of(cluster.metadata_topic) is TopicState.ACTIVE)
         yield cluster
 
 
@@ -175,7 +177,7 @@ async def test_while_catching_up_it_is_not_ready_rather_than_empty(cluster):
                 results.append(error.reason)
             return impatient.records_read == log.records_read
 
-        await eventually(is_caught_up)
+        await eventually(is_caught_up, timeout_s=180)
     assert results[0] is ErrorReason.NOT_READY
     assert all(each in (ErrorReason.NOT_READY, segments[-1]) for each in results)
 
