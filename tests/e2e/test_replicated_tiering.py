@@ -9,6 +9,7 @@ import shutil
 import time
 import uuid
 
+import psycopg
 import pytest
 from aquifer_broker.cluster.ports import ConfigResource
 from aquifer_core.cluster import ConfigChange, NewPartitions, NewTopic
@@ -16,12 +17,15 @@ from aquifer_core.formats.record_batch import iter_batches
 from aquifer_core.formats.record_decompression import open_batch
 from aquifer_core.state import RemoteLogSegmentState
 from fixtures.broker_logs import client_batch
+from fixtures.kafka_clients import produce
+from fixtures.kafka_java_clients import JavaClients
 from fixtures.kafka_traffic import consume
 from fixtures.kafka_wire import KafkaWire
 from fixtures.node_cluster import NodeCluster
 from fixtures.polling import eventually
 from fixtures.scrub import scrub_topic, stored_objects
 from fixtures.suite import quick_settings, running_suite
+from fixtures.transactional_offsets import commit_as_former_members, copied
 from fixtures.wire_topic import WireTopic
 from fixtures.wire_transactions import WireProducer, read_committed
 from kio.schema.errors import ErrorCode
@@ -452,3 +456,80 @@ async def test_transactions_continue_after_all_brokers_were_down(cluster, protoc
     committed, batches = await cluster.read_remotely()
     assert (committed, values_of(batches)) == ([b"kept", b"last"], [b"kept", b"aborted", b"last"])
     assert batches[1].producer_epoch < batches[2].producer_epoch == retry.epoch
+
+
+@both_protocols
+async def test_fencing_that_the_database_refused_bumps_the_epoch_once(cluster, protocol):
+    await cluster.create(1, configs=ONE_BATCH_A_SEGMENT)
+    failing, smooth = await cluster.producer(protocol), await cluster.producer(protocol)
+    for producer in (failing, smooth):
+        await producer.send("t", b"aborted")
+    with psycopg.connect(cluster.suite.stack._postgres.dsn, autocommit=True) as database:
+        # A sequence counts the refusals, because it is not rolled back.
+        database.execute("""
+            CREATE SEQUENCE refusals;
+            CREATE FUNCTION refuse() RETURNS trigger LANGUAGE plpgsql
+                AS $$ BEGIN PERFORM nextval('refusals'); RAISE disk_full; END $$;
+            CREATE TRIGGER refuse BEFORE UPDATE ON transaction_log FOR EACH ROW EXECUTE FUNCTION refuse()
+        """)
+        retrying = asyncio.create_task(cluster.producer(protocol, failing.transactional_id))
+        try:
+            await eventually(
+                lambda: database.execute("SELECT FROM refusals WHERE last_value > 1").rowcount
+            )
+            assert not retrying.done()
+        finally:
+            database.execute("DROP FUNCTION refuse CASCADE; DROP SEQUENCE refusals")
+    for producer in (await retrying, await cluster.producer(protocol, smooth.transactional_id)):
+        await producer.send("t", b"kept")
+        await complete(producer, commit=True)
+    assert await failing.end(commit=True) in FENCED
+
+    committed, batches = await cluster.read_remotely()
+
+    assert committed == [b"kept", b"kept"]
+    assert batches[0].producer_epoch < batches[2].producer_epoch == batches[3].producer_epoch
+
+
+@pytest.fixture
+async def java(java_process, cluster):
+    clients = JavaClients(java_process, cluster.bootstrap)
+    yield clients
+    await clients.close_all()
+
+
+async def test_java_offsets_of_former_members_are_rejected(cluster, java):
+    await cluster.create(1, configs=ONE_BATCH_A_SEGMENT)
+    await commit_as_former_members(java, "t")
+    await eventually(lambda: cluster.log(1).last_stable_offset == 8)
+
+    committed, batches = await cluster.read_remotely()
+
+    assert (committed, len(batches)) == ([b"committed"], 4)
+
+
+async def test_java_copies_remote_records_exactly_once(cluster, java):
+    await cluster.create(1, configs=ONE_BATCH_A_SEGMENT)
+    values = [b"0", b"1", b"2", b"3"]
+    await asyncio.to_thread(
+        produce, cluster.bootstrap, "t", values, enable_idempotence=True, batch_num_messages=1
+    )
+    await cluster.until_local_start(3, 1)
+    kinds = [("classic", True), ("consumer", True), ("classic", False)]
+    target = NewTopic(
+        name="copy", assignments=dict.fromkeys(range(3), (2,)), configs=ONE_BATCH_A_SEGMENT
+    )
+    await cluster.metadata.create_topics([target])
+
+    async def copy_and_read(partition, protocol, member):
+        end = await copied(java, "t", 4, "copy", partition, protocol=protocol, member=member)
+        log = cluster.nodes[2].services.logs.get("copy", partition)
+        await eventually(lambda: log.local_log_start_offset == end - 1)
+        consumer = await java.consumer("copy", "read_committed")
+        await consumer.assign(partition)
+        return [value.encode() for _, value in await consumer.read(end, partition)]
+
+    copies = await asyncio.gather(*(copy_and_read(at, *kind) for at, kind in enumerate(kinds)))
+
+    assert copies == [values] * 3
+    await cluster.metadata.delete_topics(["copy"])

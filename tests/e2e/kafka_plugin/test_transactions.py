@@ -4,13 +4,13 @@ import asyncio
 import time
 
 import pytest
-from fixtures.kafka_cluster import KAFKA_GROUP, SETTLE_S, KafkaTopic, MakeKafkaTopic
-from fixtures.kafka_java_clients import JavaClients, JavaConsumer, group_alone
+from fixtures.kafka_cluster import KAFKA_GROUP, MakeKafkaTopic
+from fixtures.kafka_java_clients import JavaClients
 from fixtures.kafka_java_process import JavaError
 from fixtures.kafka_reads import remote_reads
 from fixtures.kafka_traffic import Record
 from fixtures.kafka_transactions import Seen, seen_from_remote, until_remote
-from fixtures.polling import eventually
+from fixtures.transactional_offsets import commit_as_former_members, copied
 
 pytestmark = [pytest.mark.xdist_group(KAFKA_GROUP), pytest.mark.timeout(900)]
 
@@ -142,54 +142,6 @@ async def test_a_producer_begins_once_and_may_abort_a_transaction_without_record
     assert seen.committed == seen.everything == ["1", "2"]
 
 
-async def until_member(consumer: JavaConsumer) -> None:
-    """Poll until the consumer is a member of its group."""
-
-    async def joined() -> bool:
-        await consumer.poll()
-        return bool((await consumer.group())["member"])
-
-    await eventually(joined, timeout_s=SETTLE_S)
-
-
-async def copied(
-    clients: JavaClients,
-    source: KafkaTopic,
-    target: KafkaTopic,
-    partition: int,
-    *,
-    protocol: str,
-    member: bool,
-) -> int:
-    """Copy all in transactions with the group's offsets, every second one of which is aborted; where the target ends."""
-    group_id = f"{target.name}-{partition}"
-    producer = await clients.producer(group_id)
-    await producer.init()
-    config = {"group_id": group_id, "group_protocol": protocol}
-    consumer = await clients.consumer(source.name, "read_committed", **config)
-    await consumer.subscribe()
-    source_end = (await source.offsets()).end
-    end, done, commit = 0, 0, False
-    async with asyncio.timeout(2 * SETTLE_S):
-        while done < source_end:
-            records = await consumer.poll()
-            if not records:
-                continue
-            commit = not commit
-            group = await consumer.group() if member else group_alone(group_id)
-            await producer.begin()
-            await producer.send(target.name, *(value for _, value in records), partition=partition)
-            await producer.send_offsets(source.name, records[-1][0] + 1, group)
-            end += len(records) + 1
-            if commit:
-                await producer.commit()
-                done = records[-1][0] + 1
-            else:
-                await producer.abort()
-                await consumer.rewind()
-    return end
-
-
 async def test_records_are_copied_exactly_once_from_one_topic_to_another(
     kafka_topics: MakeKafkaTopic, java_clients: JavaClients
 ) -> None:
@@ -205,7 +157,13 @@ async def test_records_are_copied_exactly_once_from_one_topic_to_another(
     for partition, (protocol, member) in enumerate(kinds):
         async with remote_reads(source) as reads:
             end = await copied(
-                java_clients, source, target, partition, protocol=protocol, member=member
+                java_clients,
+                source.name,
+                len(values),
+                target.name,
+                partition,
+                protocol=protocol,
+                member=member,
             )
             await reads.were({1: [0, 2, 4]})
         seen = await seen_from_remote(java_clients, target, end, partition)
@@ -218,34 +176,7 @@ async def test_offsets_of_former_member_are_rejected(
 ) -> None:
     """Another generation, another member, a static member that was replaced; then offset and metadata as they were sent."""
     topic = await kafka_topics()
-    producer = await java_clients.producer(topic.name)
-    await producer.init()
-    config = {"group_id": topic.name, "group_instance_id": "instance"}
-    replaced = await java_clients.consumer(topic.name, "read_committed", **config)
-    await replaced.subscribe()
-    await until_member(replaced)
-    old = await replaced.group()
-    present = await java_clients.consumer(topic.name, "read_committed", **config)
-    await present.subscribe()
-    await until_member(present)
-    new = await present.group()
-    anonymous = {**new, "instance": None}
-    for group, error in (
-        (old, "FencedInstanceIdException"),
-        ({**anonymous, "generation": new["generation"] + 1}, "CommitFailedException"),
-        ({**anonymous, "member": "nobody"}, "CommitFailedException"),
-    ):
-        await producer.begin()
-        await producer.send(topic.name, error)
-        with pytest.raises(JavaError) as refused:
-            await producer.send_offsets(topic.name, 1, group)
-        assert error in refused.value.names
-        await producer.abort()
-    await producer.begin()
-    await producer.send(topic.name, "committed")
-    await producer.send_offsets(topic.name, 7, new, metadata="some metadata", epoch=0)
-    await producer.commit()
-    assert await present.committed() == (7, 0, "some metadata")
+    await commit_as_former_members(java_clients, topic.name)
     seen = await seen_from_remote(java_clients, topic, end=8)
     assert seen.committed == ["committed"]
     assert len(seen.everything) == 4
