@@ -6,7 +6,7 @@ overrides `produce` and, if it promises more, `check`. Add either to `standard_w
 
 import threading
 import time
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import closing, contextmanager
 from functools import partial
 
@@ -264,7 +264,7 @@ class TransactionalWorkload(Workload):
             history.sent = value + 1
         for number in range(len(self.histories)):
             producer.produce(self.topic, b"%100d" % value, partition=number)
-        producer.send_offsets_to_transaction([TopicPartition(self.topic, 0, value + 1)], group, 30)
+        _send_offset(producer, TopicPartition(self.topic, 0, value + 1), group)
         # Pacing here makes most faults hit an open transaction.
         self.stopping.wait(0.2)
         if value % 3 == 2:
@@ -275,3 +275,20 @@ class TransactionalWorkload(Workload):
         producer.commit_transaction(30)
         for history in self.histories:
             history.acknowledged.append((None, value))
+
+
+def _send_offset(producer, offset, group):
+    """Enforces the timeout, which librdkafka does not do while it waits for the group coordinator."""
+    outcome = Future()
+
+    def send():
+        try:
+            outcome.set_result(producer.send_offsets_to_transaction([offset], group, 30))
+        except Exception as error:
+            outcome.set_exception(error)
+
+    threading.Thread(target=send, daemon=True).start()
+    try:
+        outcome.result(35)
+    except TimeoutError:
+        raise KafkaException(KafkaError(KafkaError._TIMED_OUT)) from None
