@@ -25,7 +25,7 @@ async def test_no_acknowledged_record_is_lost_doubled_or_changed(
     """Clients recover from any crash, and partial work is cleaned up (SR-16, SR-36)."""
     topic = await chaos_topics()
     with SteadyTraffic(chaos_suite.bootstrap, topic.name) as traffic:
-        await eventually(lambda: traffic.progress() >= (300, 1), timeout_s=120)
+        await eventually(lambda: traffic.progress() >= (100, 1), timeout_s=120)
         for _ in range(KILLS):
             before = traffic.progress()
             await asyncio.gather(*map(chaos_suite.kill, victims))

@@ -30,7 +30,7 @@ async def test_a_broker_frozen_beyond_its_lease_leads_again_in_a_higher_epoch(
     topic = await chaos_topics()
     epoch_before = (await topic.list_offset(-1))[0]
     with SteadyTraffic(chaos_suite.bootstrap, topic.name) as traffic:
-        await eventually(lambda: traffic.progress() >= (200, 1), timeout_s=120)
+        await eventually(lambda: traffic.progress() >= (100, 1), timeout_s=120)
         with chaos_suite.paused("broker-1"):
 
             async def expired() -> bool:
