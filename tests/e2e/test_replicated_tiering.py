@@ -464,7 +464,7 @@ async def test_fencing_that_the_database_refused_bumps_the_epoch_once(cluster, p
     failing, smooth = await cluster.producer(protocol), await cluster.producer(protocol)
     for producer in (failing, smooth):
         await producer.send("t", b"aborted")
-    with psycopg.connect(cluster.suite.stack._postgres.dsn, autocommit=True) as database:
+    with psycopg.connect(cluster.suite.stack.postgres.dsn, autocommit=True) as database:
         # A sequence counts the refusals, because it is not rolled back.
         database.execute("""
             CREATE SEQUENCE refusals;
