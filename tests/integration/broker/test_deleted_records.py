@@ -20,7 +20,10 @@ WAIT_S: Final = 120.0
 
 async def delete_records(tiered: TieredBroker, offset: int) -> None:
     services = SimpleNamespace(
-        partitions=tiered.partitions, logs=tiered.logs, remote=tiered.tiering.remote_log
+        view=tiered.view,
+        partitions=tiered.partitions,
+        logs=tiered.logs,
+        remote=tiered.tiering.remote_log,
     )
     wanted = SimpleNamespace(partition_index=0, offset=offset)
     body = SimpleNamespace(
