@@ -264,9 +264,12 @@ def test_an_exposed_server_warns_unless_it_enforces(site, monkeypatch, enforce, 
 
 
 def test_an_audit_target_has_config_keys_but_no_values():
-    changes = [{"key": "password", "value": "hidden"}]
+    changes = [{"key": "password", "value": "hidden", "operation": "CONFIG_OPERATION_SET"}]
     target = describe_target(cluster_pb.AlterConfigsRequest(resource_name="1", changes=changes))
-    assert (target["resource_name"], target["changes"]) == ("1", [{"key": "password"}])
+    assert (target["resource_name"], target["changes"]) == (
+        "1",
+        [{"key": "password", "operation": "CONFIG_OPERATION_SET"}],
+    )
 
 
 async def test_a_flood_of_refusals_is_counted_and_hides_no_other_event(events):
