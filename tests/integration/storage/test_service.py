@@ -277,7 +277,7 @@ async def test_workers_share_the_port_and_the_disk_cache(
         workers = psutil.Process(service.process.pid).children()
         assert len(workers) == 2
         assert await joined(service.client.fetch_log_segment(metadata, 0)) == segment.log
-        await eventually(lambda: entries(tmp_path) == 1)
+        await eventually(lambda: entries(tmp_path) == 4)  # chunks of 768 KiB
         await service.client.delete_log_segment_data(metadata)
         assert entries(tmp_path) == 0
     assert not any(worker.is_running() for worker in workers)
