@@ -246,3 +246,27 @@ async def test_brokers_replicate_over_a_named_listener_with_mutual_tls(cluster, 
 
     assert await produce(topic, client_batch(value=b"x" * 500_000)) == (OK, 0)
     assert set(cluster.nodes[1].servers) == {"PLAINTEXT", "SSL"}
+
+
+async def test_batches_behind_a_refused_one_are_retriable_until_the_gap_is_real(cluster):
+    await cluster.start(1)
+    await cluster.register_silent(2)
+    topic = await cluster.create(1, 2, min_insync_replicas="2")
+    await cluster.metadata.expire(2)
+    refused = ErrorCode.not_enough_replicas
+
+    async def send(sequence, acks=1):
+        batch = client_batch(producer_id=7, epoch=0, sequence=sequence)
+        return (await topic.produce(batch, acks=acks)).error_code
+
+    async def below_min_isr():
+        return await send(0, acks=-1) is refused
+
+    assert await send(0) is OK
+    await eventually(below_min_isr)
+    assert await send(1, acks=-1) is refused
+    # acks=1 passes the ISR check, like a request that arrives just after the ISR has expanded.
+    assert [await send(2), await send(3)] == [refused, refused]
+    assert await send(2) is ErrorCode.out_of_order_sequence_number
+    assert [await send(each) for each in (1, 2, 3)] == [OK] * 3
+    assert cluster.log(1).log_end_offset == 4

@@ -1,6 +1,7 @@
 """Produce: appends record batches to the log."""
 
 import asyncio
+from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
@@ -17,6 +18,7 @@ from aquifer_broker.diskless.messages import Commit
 from aquifer_broker.diskless.zones import is_diskless
 from aquifer_broker.handlers.error_codes import error_code_of
 from aquifer_broker.handlers.produce_diskless import DisklessWrites
+from aquifer_broker.handlers.produce_gaps import SequenceGaps, sequenced_batches
 from aquifer_broker.handlers.services import INTERNAL_TOPICS, BrokerServices, topic_key
 from aquifer_broker.log.append.client_batch import validate_client_batch_async
 from aquifer_broker.log.values import AppendInfo
@@ -38,6 +40,7 @@ class ProduceHandler:
 
     def __init__(self, services: BrokerServices) -> None:
         self._services = services
+        self._gaps = SequenceGaps()
 
     async def __call__(self, call: Call) -> Answer | Deferred[Answer] | None:
         """Appends every partition in order; acks=0 gets no response, and a closed connection on an error."""
@@ -68,12 +71,15 @@ class ProduceHandler:
             _close_on_failure(topics)
             return None
         response = {"responses": topics}
+        finish = partial(self._gaps.propagate_errors, sequenced_batches(body, topics))
         if commits or stored is not None:
             # librdkafka sends one batch per request, and a connection must be able to fill a WAL file.
             entries = sum(len(each.partition_data) or 1 for each in body.topic_data)
             return Deferred(
-                partial(_when_committed, commits, stored, response), min(entries, DEFAULT_WEIGHT)
+                partial(_when_committed, commits, stored, finish, response),
+                min(entries, DEFAULT_WEIGHT),
             )
+        finish()
         return response
 
     async def _append(
@@ -173,11 +179,15 @@ def _refuse(body: Any, data: Any) -> ErrorCode:
 
 
 async def _when_committed(
-    commits: PendingCommits, stored: asyncio.Future[Any] | None, response: Answer
+    commits: PendingCommits,
+    stored: asyncio.Future[Any] | None,
+    finish: Callable[[], None],
+    response: Answer,
 ) -> Answer:
     await commits.wait()
     if stored is not None:
         await asyncio.shield(stored)
+    finish()
     return response
 
 

@@ -1,0 +1,60 @@
+"""Gives a pipelined batch the retriable error of its predecessor, instead of a sequence error.
+
+On OUT_OF_ORDER_SEQUENCE_NUMBER librdkafka bumps its epoch and renumbers the unacknowledged batches of
+all partitions. Those already appended would then be stored twice.
+"""
+
+import struct
+from collections.abc import Sequence
+from typing import Any, Final, NamedTuple
+
+from cachetools import LRUCache
+from kio.schema.errors import ErrorCode
+
+_PRODUCER_FIELDS: Final = struct.Struct(">43xqhii")
+_SEQUENCES: Final = 2**31
+_MAX_GAPS: Final = 10_000
+
+
+class SequencedBatch(NamedTuple):
+    """A batch of an idempotent producer, and its entry in the response."""
+
+    producer_partition: int
+    first_sequence: int
+    record_count: int
+    result: dict[str, Any]
+
+
+def sequenced_batches(body: Any, topics: list[dict[str, Any]]) -> list[SequencedBatch]:
+    """The idempotent batches of a request. A transaction needs no help: a gap aborts it."""
+    if body.transactional_id is not None:
+        return []
+    batches = []
+    for requested, topic in zip(body.topic_data, topics, strict=True):
+        name = topic.get("name"), topic.get("topic_id")
+        for data, result in zip(
+            requested.partition_data, topic["partition_responses"], strict=True
+        ):
+            if len(data.records or b"") >= _PRODUCER_FIELDS.size:
+                producer_id, epoch, first, count = _PRODUCER_FIELDS.unpack_from(data.records)
+                if producer_id >= 0:
+                    # A hash bounds memory for any topic name; a collision costs one retry.
+                    key = hash((name, data.index, producer_id, epoch))
+                    batches.append(SequencedBatch(key, first, count, result))
+    return batches
+
+
+class SequenceGaps:
+    """The gaps that this broker's retriable errors have left."""
+
+    def __init__(self) -> None:
+        self._errors: LRUCache[tuple[int, int], ErrorCode] = LRUCache(_MAX_GAPS)
+
+    def propagate_errors(self, batches: Sequence[SequencedBatch]) -> None:
+        """Rewrites final results. Each error is used once, so a real gap shows on the retry."""
+        for key, first, count, result in batches:
+            code = result["error_code"]
+            if code is ErrorCode.out_of_order_sequence_number:
+                code = result["error_code"] = self._errors.pop((key, first), code)
+            if code.retriable:
+                self._errors[key, (first + count) % _SEQUENCES] = code
