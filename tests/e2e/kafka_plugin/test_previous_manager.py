@@ -85,6 +85,8 @@ async def read_and_delete(suite, acked, old_store):
 
     await topic.delete_records(1)
     await eventually(lambda: start_offsets(old_store) == [1, 2], timeout_s=SETTLE_S)
+    # Kafka abandons a topic's remote deletion if a segment that it listed is deleted meanwhile.
+    await topic.until_settled()
     await topic.delete()
     await eventually(lambda: not stored_objects(suite), timeout_s=SETTLE_S, interval_s=0.1)
     assert start_offsets(old_store) == []

@@ -24,12 +24,15 @@ async def _one_then_never(request: Any, context: Any) -> AsyncIterator[Any]:
     await asyncio.Event().wait()
 
 
-async def test_server_reports_its_operation_before_deadline() -> None:
-    # A quarter of a second to answer in: a busy machine needs more than the few milliseconds of a short deadline.
-    settings = GrpcServerSettings(deadline_reserve_s=1.0)
+async def test_server_reports_its_operation_before_deadline(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    # Reserve most of the deadline, so that a stalled server still responds before it expires.
+    monkeypatch.setattr("aquifer_rpc.server.methods._RESERVE_SHARE", 0.95)
+    settings = GrpcServerSettings(deadline_reserve_s=20.0)
     async with talking(ScriptedStorage(describe=_never), settings=settings) as (stub, _):
         with pytest.raises(DeadlineExceededError) as raised:
-            await call_unary(stub.DescribeSegment, pb.DescribeSegmentRequest(), deadline_s=5.0)
+            await call_unary(stub.DescribeSegment, pb.DescribeSegmentRequest(), deadline_s=20.0)
 
     assert "RemoteStorageService/DescribeSegment" in raised.value.message
     assert "while in" in raised.value.message

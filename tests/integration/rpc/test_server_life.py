@@ -186,9 +186,10 @@ async def test_watches_end_at_once_when_the_server_drains() -> None:
 
 
 async def test_a_drain_is_not_upset_by_a_watch_whose_own_deadline_has_just_passed() -> None:
-    cleaning, cleaned = asyncio.Event(), asyncio.Event()
+    begun, cleaning, cleaned = asyncio.Event(), asyncio.Event(), asyncio.Event()
 
     async def fetch(request: Any, context: Any) -> AsyncIterator[Any]:
+        begun.set()
         try:
             yield pb.FetchLogSegmentResponse(position=1)
             await asyncio.Event().wait()
@@ -204,11 +205,13 @@ async def test_a_drain_is_not_upset_by_a_watch_whose_own_deadline_has_just_passe
         asyncio.timeout(60),
     ):
         stub = pb_grpc.RemoteStorageServiceStub(channel)
-        watch = call_stream(stub.FetchLogSegment, pb.FetchLogSegmentRequest(), deadline_s=0.5)
-        async with aclosing(watch):
-            with pytest.raises(DeadlineExceededError):
-                async for _ in watch:
-                    pass
+        await channel.channel_ready()
+        while not begun.is_set():  # the deadline can expire before the handler starts
+            watch = call_stream(stub.FetchLogSegment, pb.FetchLogSegmentRequest(), deadline_s=0.5)
+            async with aclosing(watch):
+                with pytest.raises(DeadlineExceededError):
+                    async for _ in watch:
+                        pass
         await cleaning.wait()
         stopping = asyncio.create_task(server.stop())
         await eventually(lambda: not server.ready)

@@ -26,8 +26,8 @@ def stop(*_):
     if on_stop == "obey":
         sys.exit(0)
 signal.signal(signal.SIGTERM, stop)
-write("started")
 print(f"{name} speaks", flush=True)
+write("started")
 while True:
     signal.pause()
 """

@@ -82,8 +82,10 @@ async def test_a_segment_lives_through_a_transient_fault_of_every_operation(
 
 
 async def test_completion_with_error_in_200_is_retried(
-    storage: RemoteStorage, faulty_s3: FaultyS3
+    behind_proxy: Callable[..., S3ObjectStore], faulty_s3: FaultyS3
 ) -> None:
+    # With a short read timeout, a slow completion would be sent a third time.
+    storage = RemoteStorage(behind_proxy(read_timeout_s=60), options=OPTIONS, writer_version="1")
     faulty_s3.fail("complete_upload", fault=Fault(error_in_200=True), times=1)
     metadata = await copied(storage, builders.segment(LOG))
     assert faulty_s3.requests["complete_upload"] == 2

@@ -177,12 +177,14 @@ async def test_a_run_cancelled_during_an_upload_is_rolled_back_by_the_next_one(
 
     async def hanging(metadata: RemoteLogSegmentMetadata) -> CopyResult:
         await world.upload(metadata)
+        deadline.reschedule(asyncio.get_running_loop().time())
         await asyncio.Event().wait()
         raise AssertionError
 
     world.broker.upload = hanging
+    deadline = asyncio.timeout(None)
     with pytest.raises(TimeoutError):
-        async with asyncio.timeout(0.01):
+        async with deadline:
             await world.copy()
     assert await world.listed() == [(0, 99, "COPY_SEGMENT_STARTED")]
     world.broker.upload = world.upload

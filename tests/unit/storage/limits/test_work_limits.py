@@ -18,6 +18,7 @@ from aquifer_storage.domain.limits.work_limits import (
 )
 from contract.object_store import ObjectStoreContract
 from fixtures.hooked_object_store import HookedObjectStore
+from fixtures.virtual_loop import run_virtually
 
 
 class TestUnlimited(ObjectStoreContract):
@@ -37,11 +38,14 @@ async def pay(gate: WorkGate, sizes: Sequence[int]) -> float:
     return loop.time() - start
 
 
-async def test_rate_is_enforced_with_one_second_burst() -> None:
-    gate = WorkGate()
-    gate.change(WorkLimit(bytes_per_s=10_000))
-    assert await pay(gate, [1_000] * 4) >= 0.29
-    assert await pay(gate, [0]) >= 0.09
+def test_rate_is_enforced_with_one_second_burst() -> None:
+    async def scenario() -> None:
+        gate = WorkGate()
+        gate.change(WorkLimit(bytes_per_s=10_000))
+        assert await pay(gate, [1_000] * 4) >= 0.29
+        assert await pay(gate, [0]) >= 0.09
+
+    run_virtually(scenario())
 
 
 async def test_request_above_burst_size_is_admitted() -> None:
