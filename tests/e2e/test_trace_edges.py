@@ -6,6 +6,7 @@ from collections.abc import Iterator
 import pytest
 from aquifer_standalone.trace_collector import Span, Trace
 from fixtures.kafka_traffic import consume, produce, records_of
+from fixtures.remote_index_reach import index_folder
 from fixtures.suite import E2E_GROUP, RunningSuite
 from fixtures.tiered_topic import MakeTopic
 
@@ -78,6 +79,10 @@ async def test_a_cold_read_is_one_trace(suite: RunningSuite, topics: MakeTopic) 
     """Broker -> manager -> metadata -> SQL to plan it, broker -> storage -> S3 for the records (SR-23)."""
     wanted = {(BROKER, MANAGER, METADATA, "SQL"), (BROKER, STORAGE, "S3")}
     topic = await topics()
+    # The manager plans without metadata once it has a local index. A file in its place prevents that.
+    index = index_folder(suite.stack.settings.data_dir, topic.tip())
+    index.parent.mkdir(exist_ok=True)
+    index.touch(exist_ok=False)
     await asyncio.to_thread(produce, suite.bootstrap, topic.name, records_of(200))
     offsets = await topic.until_cold()
     await asyncio.to_thread(consume, suite.bootstrap, topic.name, offsets.end)
