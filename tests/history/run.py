@@ -8,7 +8,7 @@ from collections import ChainMap, Counter
 from contextlib import ExitStack
 
 from history.cluster import LEASE_S, running_cluster
-from history.faults import DESTRUCTIVE
+from history.faults import DESTRUCTIVE, kill_all_and_wipe_one
 
 
 async def run_history(data_dir, workloads, rounds, lease_s=LEASE_S):
@@ -29,6 +29,9 @@ async def run_history(data_dir, workloads, rounds, lease_s=LEASE_S):
             for workload in workloads:
                 clients.enter_context(workload.running(cluster.bootstrap))
             for injections in rounds:
+                kills_all = any(each.fault is kill_all_and_wipe_one for each in injections)
+                for workload in workloads:
+                    workload.expect_full_restart(expected=kills_all)
                 await on_all(lambda workload: workload.until_progress())
                 if any(each.fault in DESTRUCTIVE for each in injections):
                     await cluster.until_in_sync()

@@ -50,6 +50,7 @@ class Workload:
         self.stopping = threading.Event()
         self._configs = {"min_insync_replicas": "2", "retention_ms": "-1", **configs}
         self._identical_replicas = identical_replicas
+        self._max_in_flight = _MAX_IN_FLIGHT
 
     def create(self, bootstrap):
         # Explicit replicas work even while a lease has lapsed on a busy machine.
@@ -71,6 +72,15 @@ class Workload:
                 yield
             finally:
                 self.stopping.set()
+
+    def expect_full_restart(self, *, expected):
+        """Suspends pipelining if segments roll during the run; in effect after `until_progress`.
+
+        A restarted leader knows only each producer's last batch before the roll, and rejects
+        the retry of an earlier one (docs/limits.md).
+        """
+        rolls = self._configs.keys() & {"segment_ms", "diskless_enable"}
+        self._max_in_flight = 1 if expected and rolls else _MAX_IN_FLIGHT
 
     def until_progress(self):
         """Waits until every partition has acknowledged a record sent from now on."""
@@ -95,7 +105,7 @@ class Workload:
     def produce(self, bootstrap):
         producer = self.producer(bootstrap)
         while not self.stopping.wait(0.04):
-            if len(producer) < _MAX_IN_FLIGHT:
+            if len(producer) < self._max_in_flight:
                 for number, history in enumerate(self.histories):
                     value, history.sent = history.sent, history.sent + 1
                     producer.produce(
