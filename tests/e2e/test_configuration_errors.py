@@ -170,6 +170,8 @@ async def test_plugin_receives_its_prefixed_properties_unchanged(
         },
     )
     code, stderr = await run(argv, {"PYTHONPATH": str(tmp_path)}, stop_when=told)
+    # A broker that is stopped in the middle of its registration cannot unregister.
+    await suite.fence(77)
     configs = json.loads(told.read_text())
     assert code == 0, stderr
     assert configs["number"] == "007"

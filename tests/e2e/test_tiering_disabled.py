@@ -80,6 +80,7 @@ async def plain_broker(suite: RunningSuite, folder: Path) -> AsyncIterator[Plain
         yield PlainBroker(
             process=psutil.Process(child.pid), port=port.number, log_file=child.log_file
         )
+    await suite.fence(BROKER_ID)
 
 
 async def create_topic(broker: PlainBroker, name: str, **configs: str) -> None:
