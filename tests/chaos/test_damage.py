@@ -92,6 +92,7 @@ async def test_a_damaged_log_object_is_found_and_never_served(
     topic = await chaos_topics()
     acked = await asyncio.to_thread(produce, chaos_suite.bootstrap, topic.name, records_of(300))
     await topic.until_cold()
+    await topic.until_settled()
     segments = await topic.segments()
     victim = segments[1]
     assert await actions(chaos_suite, topic) == []
@@ -125,6 +126,7 @@ async def test_a_segment_that_the_store_does_not_know_is_missing(
     topic = await chaos_topics()
     await asyncio.to_thread(produce, chaos_suite.bootstrap, topic.name, records_of(200))
     await topic.until_cold()
+    await topic.until_settled()
     victim = (await topic.segments())[0]
     async with without_manifest(chaos_suite, victim):
         # Use a new process, which has not cached it.

@@ -47,9 +47,9 @@ class Member:
             self.consume_some()
         return self.seen
 
-    def consume_some(self) -> None:
+    def consume_some(self, max_records: int = 50) -> None:
         """Consume what comes within a moment, and commit it."""
-        messages = self._consumer.consume(50, timeout=0.5)
+        messages = self._consumer.consume(max_records, timeout=0.5)
         for message in messages:
             if message.error() is None:
                 partition, offset = message.partition(), message.offset()
@@ -118,8 +118,9 @@ async def test_a_group_shares_partitions_and_takes_over_from_a_member_that_leave
         deadline = time.monotonic() + 120
         while len({partition for partition, _ in left.seen}) == 0 or not right.seen:
             assert time.monotonic() < deadline, "both members get partitions"
+            # One record at a time, or the first member could drain the other's partitions.
             await asyncio.gather(
-                asyncio.to_thread(left.consume_some), asyncio.to_thread(right.consume_some)
+                asyncio.to_thread(left.consume_some, 1), asyncio.to_thread(right.consume_some, 1)
             )
         await asyncio.to_thread(left.close)
         while len({*left.seen, *right.seen}) < 800:

@@ -41,8 +41,14 @@ async def test_recreated_topic_starts_empty(suite: RunningSuite, topics: MakeTop
     await old.until_cold()
     await old.delete()
     new = await topics(name=old.name)
-    assert new.topic_id != old.topic_id
-    assert (await new.offsets()).end == 0
+
+    async def is_empty() -> bool:
+        assert await new.is_served()
+        assert new.topic_id != old.topic_id
+        return (await new.offsets()).end == 0
+
+    # A broker may not have seen the deletion that the other one acknowledged.
+    await eventually(is_empty)
     acked = await asyncio.to_thread(produce, suite.bootstrap, new.name, records_of(250, seed=5))
     offsets = await new.until_cold()
     assert_same(await asyncio.to_thread(consume, suite.bootstrap, new.name, offsets.end), acked)

@@ -104,7 +104,7 @@ async def test_offsets_by_time_in_both_tiers_through_stock_clients(
         return int(consumer.offsets_for_times(asked, timeout=60)[0].offset)
 
     try:
-        cold, hot = offsets.local_start // 2, offsets.local_start + 1
+        cold, hot = offsets.local_start // 2, min(offsets.local_start + 1, offsets.end - 1)
         for number in (0, 1, cold, offsets.tiered, offsets.local_start, hot, offsets.end - 1):
             assert await asyncio.to_thread(at, start_ms + number) == number
         assert await asyncio.to_thread(at, 1) == 0
