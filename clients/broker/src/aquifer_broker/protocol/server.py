@@ -347,7 +347,12 @@ class KafkaServer:
     async def __aexit__(self, *exc: object) -> None:
         self.draining = True
         assert self._server is not None
-        self._server.close()
+        try:
+            # asyncio leaks a socket that is accepted but has no transport yet when its server
+            # closes. Timers run after I/O callbacks, so no socket is in that state after one.
+            await asyncio.sleep(0.001)
+        finally:
+            self._server.close()
         for connection in tuple(self._connections):
             connection.drain()
         await self._join_workers(self._drain_timeout_s)
