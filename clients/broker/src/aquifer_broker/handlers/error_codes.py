@@ -60,6 +60,16 @@ def error_code_of(
     return ErrorCode.unknown_server_error
 
 
+def coordinator_error_code(error: BaseException, unavailable: ErrorCode) -> ErrorCode:
+    """The code for a coordinator's failure; `unavailable` for any dependency that is down or slow.
+
+    Clients retry only a few codes of each coordinator API, and REQUEST_TIMED_OUT is often fatal.
+    """
+    code = error_code_of(error, unavailable=unavailable)
+    is_outage = code in (ErrorCode.request_timed_out, ErrorCode.coordinator_not_available)
+    return unavailable if is_outage else code
+
+
 def error_code_of_reason(reason: ErrorReason) -> ErrorCode:
     """The error code for the reason in a per-item result."""
     return _BY_REASON.get(reason, ErrorCode.unknown_server_error)

@@ -7,7 +7,7 @@ from kio.schema.errors import ErrorCode
 
 from aquifer_broker.coordination.group import Group
 from aquifer_broker.coordination.group_values import GroupState
-from aquifer_broker.handlers.error_codes import error_code_of
+from aquifer_broker.handlers.error_codes import coordinator_error_code
 from aquifer_broker.handlers.services import BrokerServices
 from aquifer_broker.protocol.dispatch import Answer, Call
 
@@ -42,7 +42,7 @@ class DescribeGroupsHandler:
                 elif version >= 6:
                     error = ErrorCode.group_id_not_found
             except Exception as failure:
-                error = error_code_of(failure, unavailable=ErrorCode.coordinator_load_in_progress)
+                error = coordinator_error_code(failure, ErrorCode.coordinator_load_in_progress)
         if error is not ErrorCode.none or group is None:
             return _described(group_id, error, state)
         return {
@@ -68,7 +68,7 @@ class ListGroupsHandler:
             others = await groups.load_all()
         except Exception as failure:
             logger.warning("groups_not_listed", error=str(failure))
-            code = error_code_of(failure, unavailable=ErrorCode.coordinator_load_in_progress)
+            code = coordinator_error_code(failure, ErrorCode.coordinator_load_in_progress)
             return {"error_code": code, "groups": ()}
         listed = [_listed(group_id, group) for group_id, group in here.items()]
         listed += [
@@ -114,7 +114,7 @@ class DeleteGroupsHandler:
                 error = await self._services.groups.delete(group_id)
             except Exception as failure:
                 logger.warning("group_not_deleted", group=group_id, error=str(failure))
-                error = error_code_of(failure, unavailable=ErrorCode.coordinator_not_available)
+                error = coordinator_error_code(failure, ErrorCode.coordinator_not_available)
             results.append({"group_id": group_id, "error_code": error})
         return {"results": results}
 

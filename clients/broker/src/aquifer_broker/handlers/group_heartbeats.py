@@ -4,7 +4,7 @@ import uuid
 from typing import Any
 
 import structlog
-from aquifer_core.errors import DeadlineExceededError, InvalidRequestError
+from aquifer_core.errors import InvalidRequestError
 from aquifer_core.ids import KafkaUuid
 from kio.schema.errors import ErrorCode
 
@@ -19,7 +19,7 @@ from aquifer_broker.coordination.heartbeat.values import (
     Heartbeat,
     Member,
 )
-from aquifer_broker.handlers.error_codes import error_code_of
+from aquifer_broker.handlers.error_codes import coordinator_error_code
 from aquifer_broker.handlers.services import BrokerServices
 from aquifer_broker.protocol.dispatch import Answer, Call
 from aquifer_broker.protocol.entities import millis
@@ -31,10 +31,8 @@ def error_fields(
     error: Exception, unavailable: ErrorCode = ErrorCode.coordinator_not_available
 ) -> dict[str, Any]:
     """The error code and message of a failed group request."""
-    code = error_code_of(error, unavailable=unavailable)
-    if isinstance(error, DeadlineExceededError):
-        code = unavailable  # Group members treat REQUEST_TIMED_OUT as fatal.
-    elif code is ErrorCode.unknown_server_error:
+    code = coordinator_error_code(error, unavailable)
+    if code is ErrorCode.unknown_server_error:
         logger.error("group_request_failed", exc_info=error)
     return {"error_code": code, "error_message": str(error)[:1000]}
 

@@ -11,13 +11,15 @@ from kio.schema.errors import ErrorCode
 from aquifer_broker.coordination.group_values import GroupState, MemberIdentity
 from aquifer_broker.coordination.heartbeat.values import GroupType
 from aquifer_broker.coordination.subscriptions import subscribed_topics
-from aquifer_broker.handlers.error_codes import error_code_of
+from aquifer_broker.handlers.error_codes import coordinator_error_code
 from aquifer_broker.handlers.services import BrokerServices, topic_key
 from aquifer_broker.protocol.dispatch import Answer, Call
 
 logger = structlog.get_logger(__name__)
 
 _MEMBER_EPOCH_FROM_VERSION: Final = 9
+_RETRY_OFFSET_FETCH: Final = ErrorCode.coordinator_load_in_progress
+"""After COORDINATOR_NOT_AVAILABLE, librdkafka leaves the partitions idle until the next rebalance."""
 
 
 class OffsetCommitHandler:
@@ -85,7 +87,7 @@ class OffsetCommitHandler:
             )
         except Exception as error:
             logger.warning("offsets_not_committed", group=body.group_id, error=str(error))
-            return error_code_of(error, unavailable=ErrorCode.coordinator_not_available)
+            return coordinator_error_code(error, ErrorCode.coordinator_not_available)
 
     def _uses_member_epochs(self, body: Any) -> bool:
         group = self._services.groups.loaded(body.group_id)
@@ -121,6 +123,8 @@ class OffsetFetchHandler:
 
     async def _group(self, asked: Any, *, stable: bool) -> dict[str, Any]:
         error = self._services.groups.refusal(asked.group_id) or await self._check_member(asked)
+        if error is ErrorCode.coordinator_not_available:
+            error = _RETRY_OFFSET_FETCH
         found: list[GroupOffset] = []
         pending: set[tuple[str, int]] = set()
         if error is ErrorCode.none:
@@ -130,7 +134,7 @@ class OffsetFetchHandler:
                 found = await self._fetch(asked)
             except Exception as failure:
                 logger.warning("offsets_not_fetched", group=asked.group_id, error=str(failure))
-                error = error_code_of(failure, unavailable=ErrorCode.coordinator_load_in_progress)
+                error = coordinator_error_code(failure, _RETRY_OFFSET_FETCH)
         topics = self._asked_topics(asked, found) if asked.topics is not None else self._all(found)
         if pending:
             self._mark_unstable(topics, pending)
@@ -228,7 +232,7 @@ class OffsetDeleteHandler:
                     await groups.delete_offsets(body.group_id, free, coordination)
         except Exception as failure:
             logger.warning("offsets_not_deleted", group=body.group_id, error=str(failure))
-            error = error_code_of(failure, unavailable=ErrorCode.coordinator_not_available)
+            error = coordinator_error_code(failure, ErrorCode.coordinator_not_available)
         if error is not ErrorCode.none:
             return {"error_code": error, "topics": ()}
         in_use = ErrorCode.group_subscribed_to_topic

@@ -6,7 +6,7 @@ import structlog
 from aquifer_core.transactions import NO_PRODUCER, ProducerIdentity
 from kio.schema.errors import ErrorCode
 
-from aquifer_broker.handlers.error_codes import error_code_of
+from aquifer_broker.handlers.error_codes import coordinator_error_code
 from aquifer_broker.handlers.services import BrokerServices
 from aquifer_broker.handlers.transactions import client_error
 from aquifer_broker.protocol.dispatch import Answer, Call
@@ -31,7 +31,7 @@ class InitProducerIdHandler:
             code = client_error(error, knows_fenced=call.version >= 4)
         except Exception as error:
             logger.warning("producer_id_not_allocated", error=str(error))
-            code = error_code_of(error, unavailable=ErrorCode.coordinator_load_in_progress)
+            code = coordinator_error_code(error, ErrorCode.coordinator_load_in_progress)
         return {
             "error_code": code,
             "producer_id": producer.producer_id,
