@@ -11,6 +11,7 @@ from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_rpc import convert
 from aquifer_standalone.stack import BUCKET
 from fixtures.kafka_traffic import assert_same, consume, produce, records_of
+from fixtures.polling import eventually
 from fixtures.scrub import stored_objects
 from fixtures.suite import CHAOS_GROUP, RunningSuite
 from fixtures.tiered_topic import MakeTopic, TieredTopic
@@ -25,7 +26,8 @@ async def actions(suite: RunningSuite, topic: TieredTopic) -> list[tuple[int, st
         topic_id_partition=convert.tip_to_pb(topic.tip()), type=pb.TASK_TYPE_SCRUB
     )
     async with suite.manager_stub() as manager:
-        answer = await manager.RunTask(request, timeout=120)
+        # The manager may not have reconnected to a restarted storage service yet.
+        answer = await eventually(lambda: manager.RunTask(request, timeout=120), timeout_s=120)
     return [(each.segment.start_offset, each.action) for each in answer.actions]
 
 
