@@ -12,6 +12,7 @@ from aquifer_rpc.settings import GrpcServerSettings
 from aquifer_standalone.programs import run_program
 from aquifer_storage.app import running_server
 from aquifer_storage.settings import Backend, FilesystemSettings, StorageSettings
+from fixtures.programs import require_program
 
 _POM: Final = Path(__file__).parents[3] / "clients" / "kafka-plugin" / "pom.xml"
 _LONGEST_S: Final = 1700
@@ -37,6 +38,7 @@ async def test_the_tests_of_the_plugin_pass_against_running_services(
     storage_server: GrpcServer, metadata_server: GrpcServer, tmp_path: Path
 ) -> None:
     """Kafka's metadata manager tests and Kafka's RemoteStorageManager in Java, compiled in a folder of their own; the jar is built first, so that Maven has all it needs."""
+    require_program("mvn")
     services = (
         f"AQUIFER_TEST_STORAGE_ENDPOINTS=127.0.0.1:{storage_server.port}",
         f"AQUIFER_TEST_METADATA_ENDPOINTS=127.0.0.1:{metadata_server.port}",
@@ -64,6 +66,7 @@ def test_jar_bundles_no_broker_classes(kafka_plugin: Path) -> None:
 async def test_preflight_passes_or_reports_problems(
     kafka_plugin: Path, storage_server: GrpcServer, metadata_server: GrpcServer, tmp_path: Path
 ) -> None:
+    require_program("java")
     properties = {
         "remote.log.storage.system.enable": "true",
         "remote.log.storage.manager.class.name": "io.aquifer.kafka.GrpcRemoteStorageManager",
