@@ -16,11 +16,12 @@ from aquifer_core.errors import (
     PreconditionError,
     RemoteStorageUnavailableError,
 )
-from sqlalchemy import text
+from sqlalchemy import event, text
 from sqlalchemy.exc import DataError, DBAPIError, InterfaceError, OperationalError
 from sqlalchemy.exc import TimeoutError as PoolTimeoutError
 from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine
 
+from aquifer_metadata.adapters.postgres.engine.commits import Commits
 from aquifer_metadata.adapters.postgres.engine.dsn import connection_parameters
 from aquifer_metadata.adapters.postgres.engine.error_text import describe
 from aquifer_metadata.adapters.postgres.engine.idle_connections import ping_idle_connections
@@ -92,6 +93,10 @@ class DatabaseOptions:
 class Database:
     """A pool of tested connections, with transactions that are retried where that is safe.
 
+    Attributes:
+        connections_opened: While it stays the same and `is_pooled` is false, statements go to the same run of the same server.
+        is_pooled: A transaction pooler was seen, behind which the server may change at any time.
+
     Raises from `read`, `snapshot` and `write`:
         RemoteStorageUnavailableError: PostgreSQL does not respond (DATABASE_UNAVAILABLE).
         ConcurrentUpdateError: conflicts persisted through every attempt.
@@ -124,12 +129,17 @@ class Database:
         self._pool = pools.record_of(self.engine.sync_engine)
         self._returns: set[asyncio.Task[None]] = set()
         self._contended = asyncio.Semaphore(_CONTENDED_CONNECTIONS)
+        self._commits = Commits(self.parameters, patience_s=options.statement_timeout_ms / 1000 + 1)
+        self.connections_opened = 0
+        self.is_pooled = False
+        event.listen(self.engine.sync_engine, "connect", self._opened)
 
     async def __aenter__(self) -> Self:
         return self
 
     async def __aexit__(self, *exc_info: object) -> None:
         self._pool.close()
+        await self._commits.close()
         if self._returns:  # releases whose callers were cancelled
             await asyncio.wait(self._returns, timeout=_RETURN_S)
         await self.engine.dispose()
@@ -210,12 +220,18 @@ class Database:
                 if pooled or transaction is not None:
                     await _set_apart(connection, transaction or _WRITE)
                 if pooled:
+                    self.is_pooled = True
                     await connection.run_sync(apply_local_settings)
                 committing = commits
                 async with _left_when_read_only(connection):
+                    if commits and not pooled:
+                        return await self._commits.run(work(connection), connection, stack)
                     result = await work(connection)
-                    if pooled or transaction is not None:
-                        committing = commits or transaction is not None
+                    if commits or transaction is _WRITE:
+                        committing = True
+                        await self._commits.run(connection.commit(), connection, stack)
+                    elif pooled or transaction is not None:
+                        committing = transaction is not None
                         await connection.commit()
                     return result
         except PoolTimeoutError as error:
@@ -224,6 +240,9 @@ class Database:
             raise self._translated(error, committing=committing) from error
         except OSError as error:
             raise self._unavailable(f"the database cannot be reached: {error}") from error
+
+    def _opened(self, *_connection: object) -> None:
+        self.connections_opened += 1
 
     async def _release(self, connection: AsyncConnection) -> None:
         """Returns a connection to the pool even if the caller is cancelled, so that it does not leak."""

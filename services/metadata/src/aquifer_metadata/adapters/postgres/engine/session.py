@@ -27,6 +27,9 @@ _SET_LOCAL: Final = "aquifer_set_local"
 _SESSION: Final = """
 SELECT to_regclass('remote_log_segment') IS NOT NULL, ARRAY(SELECT lower(name) FROM pg_settings WHERE source = 'client')
 """
+_DURABLE_COMMIT: Final = """
+SELECT CASE WHEN mode IN ('off', 'local') THEN 'on' ELSE mode END FROM current_setting('synchronous_commit') AS mode
+"""
 _UNMARKED_SCHEMA: Final = """
 SELECT relnamespace::regnamespace::text FROM pg_class
 WHERE oid = to_regclass('remote_log_segment') AND obj_description(to_regclass('alembic_version'), 'pg_class') IS DISTINCT FROM %s
@@ -58,6 +61,10 @@ def create_engine(
         try:
             pooled = await detect_pooler(connection, pooling)
             settings = await _settings(connection, parameters, defaults) | dict(overrides or {})
+            # Brokers delete data on the strength of a commit. Set in any case, so that a reload cannot lower it.
+            [(settings["synchronous_commit"],)] = await (
+                await connection.execute(_DURABLE_COMMIT, prepare=False)
+            ).fetchall()
             statement = sql.SQL("SELECT ") + sql.SQL(", ").join(
                 sql.SQL("set_config({}, {}, {})").format(name, str(value), pooled)
                 for name, value in settings.items()

@@ -1,0 +1,100 @@
+"""Shields commits from cancellation.
+
+A commit that waits for a synchronous standby is invisible to other sessions. Cancelling it ends the wait but not the commit, which is
+then visible although a failover would lose it.
+"""
+
+import asyncio
+import os
+import socket
+from collections.abc import Awaitable, Mapping
+from contextlib import AsyncExitStack, suppress
+from typing import Any, Final, TypeVar
+
+import psycopg
+import structlog
+from sqlalchemy.exc import SQLAlchemyError
+from sqlalchemy.ext.asyncio import AsyncConnection
+
+logger = structlog.get_logger(__name__)
+
+T = TypeVar("T")
+
+_ASK_S: Final = 5.0
+_WAITING_FOR_STANDBY: Final = """
+SELECT EXISTS (SELECT FROM pg_stat_activity WHERE datname = current_database() AND wait_event = 'SyncRep')
+"""
+
+
+class Commits:
+    """Finishes the commits whose callers were cancelled.
+
+    Each keeps its place in the pool while PostgreSQL waits for a standby, which bounds the sessions that a long outage leaves waiting.
+    """
+
+    def __init__(self, parameters: Mapping[str, Any], *, patience_s: float) -> None:
+        """After `patience_s`, a commit that does not wait for a standby loses its connection."""
+        self._parameters = parameters
+        self._patience_s = patience_s
+        self._abandoned: set[asyncio.Task[None]] = set()
+
+    async def run(
+        self, commit: Awaitable[T], connection: AsyncConnection, release: AsyncExitStack
+    ) -> T:
+        """Awaits a commit. If the caller is cancelled, takes over `release`, which returns the connection to the pool."""
+
+        async def committed() -> T:
+            return await commit
+
+        running = asyncio.create_task(committed())
+        try:
+            return await asyncio.shield(running)
+        except asyncio.CancelledError:
+            finishing = asyncio.create_task(self._finish(running, connection, release.pop_all()))
+            self._abandoned.add(finishing)
+            finishing.add_done_callback(self._abandoned.discard)
+            raise
+
+    async def close(self) -> None:
+        """Disconnects from abandoned commits; PostgreSQL completes them."""
+        await asyncio.sleep(0)  # a task that is cancelled before it starts does not clean up
+        for each in self._abandoned:
+            each.cancel()
+        if self._abandoned:
+            await asyncio.wait(self._abandoned)
+
+    async def _finish(
+        self, running: asyncio.Task[Any], connection: AsyncConnection, release: AsyncExitStack
+    ) -> None:
+        async with release:
+            try:
+                await asyncio.wait([running], timeout=self._patience_s)
+                while not running.done() and await self._waits_for_standby():
+                    logger.warning(
+                        "commit_waits_for_standby",
+                        remedy="start a standby named in synchronous_standby_names",
+                    )
+                    await asyncio.wait([running], timeout=self._patience_s)
+            finally:
+                if not running.done():
+                    _disconnect(connection)
+                await asyncio.gather(running, return_exceptions=True)
+
+    async def _waits_for_standby(self) -> bool:
+        """Asks on a connection of its own: waiting commits may hold the whole pool."""
+        with suppress(psycopg.Error, TimeoutError):
+            async with (
+                asyncio.timeout(_ASK_S),
+                await psycopg.AsyncConnection.connect(**self._parameters) as own,
+            ):
+                return await (await own.execute(_WAITING_FOR_STANDBY)).fetchone() == (True,)
+        return False
+
+
+def _disconnect(connection: AsyncConnection) -> None:
+    """Fails the statement in flight on this side only; cancelling its task would send PostgreSQL a cancel request."""
+    assert connection.sync_connection is not None
+    with suppress(OSError, psycopg.Error, SQLAlchemyError):
+        driver: Any = connection.sync_connection.connection.driver_connection
+        with socket.socket(fileno=os.dup(driver.fileno())) as duplicate:
+            duplicate.shutdown(socket.SHUT_RDWR)
