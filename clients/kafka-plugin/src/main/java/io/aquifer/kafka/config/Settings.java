@@ -18,13 +18,15 @@ public final class Settings {
     private final Map<Property, String> values;
     private final List<HostPort> endpoints;
     private final String brokerId;
+    private final Optional<Path> logDir;
     private final Map<String, Object> previousConfigs;
 
-    private Settings(Role role, Map<Property, String> values, String brokerId, Map<String, Object> previousConfigs) {
+    private Settings(Role role, Map<Property, String> values, String brokerId, Optional<Path> logDir, Map<String, Object> previousConfigs) {
         this.previousConfigs = Map.copyOf(previousConfigs);
         this.role = role;
         this.values = values;
         this.brokerId = brokerId;
+        this.logDir = logDir;
         String text = values.get(role.endpoints());
         if (text == null) {
             throw new SettingsException(role.endpoints().key() + " is missing; use host:port, or several separated by commas");
@@ -51,7 +53,8 @@ public final class Settings {
             }
         });
         Object broker = configs.get("broker.id");
-        return new Settings(role, values, broker == null ? "unknown" : broker.toString(), previous);
+        Optional<Path> logDir = Optional.ofNullable(configs.get("log.dir")).map(each -> Path.of(each.toString()));
+        return new Settings(role, values, broker == null ? "unknown" : broker.toString(), logDir, previous);
     }
 
     /** The previous RemoteStorageManager's settings, without their prefix. */
@@ -72,6 +75,11 @@ public final class Settings {
     /** Kafka's broker id, for names of metrics and for traces. */
     public String brokerId() {
         return brokerId;
+    }
+
+    /** The broker's first log directory, which Kafka gives to the metadata manager. */
+    public Optional<Path> logDir() {
+        return logDir;
     }
 
     /** The text of a property, or its default. */

@@ -2,6 +2,7 @@ package io.aquifer.kafka.rpc;
 
 import io.aquifer.kafka.config.HostPort;
 import io.aquifer.kafka.config.Property;
+import io.aquifer.kafka.config.Role;
 import io.aquifer.kafka.config.Settings;
 import io.grpc.ManagedChannel;
 import io.grpc.netty.NettyChannelBuilder;
@@ -15,10 +16,12 @@ final class ChannelFactory {
 
     private final Settings settings;
     private final Optional<BearerToken> token;
+    private final Optional<DatabaseWitness> witness;
 
     ChannelFactory(Settings settings) {
         this.settings = settings;
         this.token = settings.file(Property.TOKEN_FILE).map(file -> new BearerToken(file, settings.duration(Property.TLS_RELOAD_MS)));
+        this.witness = settings.logDir().filter(each -> settings.role() == Role.METADATA).map(DatabaseWitness::new);
     }
 
     /**
@@ -37,6 +40,7 @@ final class ChannelFactory {
                 .withOption(ChannelOption.CONNECT_TIMEOUT_MILLIS, settings.number(Property.CONNECT_TIMEOUT_MS))
                 // Retries at two levels multiply; ours know RetryInfo.
                 .disableRetry();
+        witness.ifPresent(each -> builder.intercept(each));
         if (!address.equals(target)) {
             builder.overrideAuthority(target.toString()).proxyDetector(ignored -> null);
         }
