@@ -128,7 +128,7 @@ async def test_logins_and_acls_work_while_postgresql_is_down(metadata_dsn, tmp_p
             await carol.visible()
 
 
-@pytest.mark.parametrize("database", ["lost", "rolled back and not rebuilt"])
+@pytest.mark.parametrize("database", ["lost", "rolled back"])
 async def test_a_restored_database_grants_nothing_until_it_is_confirmed(
     tmp_path, metadata_dsn, database
 ):
@@ -153,11 +153,9 @@ async def test_a_restored_database_grants_nothing_until_it_is_confirmed(
         await cluster.stop()
         if database == "lost":
             await cluster.lose_database()
-            await eventually(
-                lambda: cluster.json("aquifer metadata rebuild --apply"), interval_s=0.5
-            )
         else:
             await cluster.restore_backup(backup)
+        await eventually(lambda: cluster.json("aquifer metadata rebuild --apply"), interval_s=0.5)
         await cluster.start_broker(1, properties)
 
         preview, confirm = documented("Confirm ACLs and users")

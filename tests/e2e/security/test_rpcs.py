@@ -5,11 +5,13 @@ import json
 import re
 import uuid
 from contextlib import aclosing
+from dataclasses import replace
 
 import grpc
 import pytest
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as cluster_pb
 from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadataServiceStub
+from aquifer_core.database_position import POSITION_HEADER, DatabasePosition
 from aquifer_rpc.auth.identities import Role
 from aquifer_rpc.auth.rules import RULES
 from aquifer_rpc.channel import connect
@@ -125,6 +127,17 @@ async def test_only_brokers_read_incarnations(secure_stack, role):
     assert [bool(broker.incarnation) for broker in brokers] == [role is Role.BROKER] * 2
     delta = cluster_pb.WatchClusterMetadataResponse(delta={"brokers": brokers})
     assert "incarnation" not in str(RULES[watch.name].redact(delta))
+
+
+async def test_a_viewer_cannot_declare_the_database_outdated(secure_stack):
+    async with open_channel(secure_stack, "metadata") as channel:
+        list_groups = ClusterMetadataServiceStub(channel).ListGroups
+        headers = (("authorization", f"Bearer {token_of(secure_stack, Role.VIEWER)}"),)
+        call = list_groups(cluster_pb.ListGroupsRequest(), timeout=60, metadata=headers)
+        seen = DatabasePosition.parse((await call.trailing_metadata())[POSITION_HEADER])
+        headers += ((POSITION_HEADER, str(replace(seen, writer="1" * 16))),)
+        call = list_groups(cluster_pb.ListGroupsRequest(), timeout=60, metadata=headers)
+        assert await call.code() is StatusCode.OK
 
 
 @pytest.mark.parametrize(("role", "allowed"), [("viewer", False), ("operator", True)])

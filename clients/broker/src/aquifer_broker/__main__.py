@@ -19,6 +19,7 @@ from aquifer_rpc.telemetry.log_setup import configure_logging, log_unhandled
 from aquifer_rpc.telemetry.setup import telemetry
 
 from aquifer_broker.app import BrokerNode
+from aquifer_broker.cluster.recovery import DATABASE_REPLACED
 from aquifer_broker.config.broker_config import BrokerConfig
 from aquifer_broker.config.plugins import check_plugins
 from aquifer_broker.config.properties import load_broker_config
@@ -106,10 +107,7 @@ async def _serve(config: BrokerConfig) -> None:
             gc.freeze()
             await node.stopping.wait()
         if node.database_replaced:
-            raise InvalidConfigurationError(
-                "the metadata database was replaced or rolled back, so the broker stopped to protect"
-                " its logs; stop all brokers and run `aquifer metadata rebuild` (docs/recovery.md)"
-            )
+            raise InvalidConfigurationError(DATABASE_REPLACED)
         if node.superseded:
             raise PreconditionError(
                 f"another broker has registered with node.id={config.node_id}; each broker needs a unique id"

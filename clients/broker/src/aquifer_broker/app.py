@@ -8,10 +8,12 @@ import structlog
 from aquifer_core.clock import SystemClock
 from aquifer_core.cluster import REPLICATION_FEATURE, BrokerInfo
 from aquifer_core.errors import AquiferError, InvalidConfigurationError
+from aquifer_core.formats.segment_files import META_PROPERTIES_NAME
 from aquifer_core.ids import KafkaUuid
 from aquifer_core.metadata_topic import METADATA_TOPIC_FEATURE
 from aquifer_core.transactions import TRANSACTIONS_FEATURE
 from aquifer_rpc.channel import connect
+from aquifer_rpc.client.witness import DatabaseWitness
 from aquifer_rpc.process.supervised import SupervisedLoop
 
 from aquifer_broker.cluster.hosted_partitions import HostedPartitions
@@ -20,7 +22,7 @@ from aquifer_broker.cluster.metadata_client import GrpcClusterMetadata
 from aquifer_broker.cluster.metadata_link import BrokerLease, ClusterWatch
 from aquifer_broker.cluster.ports import ClusterMetadata
 from aquifer_broker.cluster.preferred_leaders import reclaim_leadership
-from aquifer_broker.cluster.recovery import report_local_logs
+from aquifer_broker.cluster.recovery import DATABASE_REPLACED, report_local_logs
 from aquifer_broker.cluster.replica_reporter import ReplicaReporter
 from aquifer_broker.cluster.view import ClusterChange, ClusterView
 from aquifer_broker.config.broker_config import BrokerConfig
@@ -85,6 +87,7 @@ class BrokerNode:
         self._metadata_topic: MetadataTopicKeeper | None = None
         self._security: Security
         self._made_services: BrokerServices | None = None
+        self._start_up: asyncio.Timeout | None = None
         self._running = AsyncExitStack()
 
     async def __aenter__(self) -> "BrokerNode":
@@ -97,7 +100,15 @@ class BrokerNode:
         self._plugins = check_plugins(self.config)
         self._security = Security(self.config)
         async with AsyncExitStack() as starting:
-            await self._start(starting)
+            try:
+                async with asyncio.timeout(None) as self._start_up:
+                    await self._start(starting)
+            except TimeoutError:
+                if not self.database_replaced:
+                    raise
+                raise InvalidConfigurationError(DATABASE_REPLACED) from None
+            finally:
+                self._start_up = None
             self._running = starting.pop_all()
         return self
 
@@ -181,8 +192,14 @@ class BrokerNode:
         if self._metadata is not None:
             return self._metadata
         settings = client_settings(self.config.values)
+        witness = DatabaseWitness(
+            self.config.log_dirs,
+            only_beside=META_PROPERTIES_NAME,
+            on_refused=lambda _error: self._database_replaced(),
+        )
+        await starting.enter_async_context(witness)
         channel = await starting.enter_async_context(
-            connect(self.config.metadata_endpoints, settings=settings)
+            connect(self.config.metadata_endpoints, settings=settings, witness=witness)
         )
         await report_local_logs(channel, self.config.node_id, self.config.log_dirs)
         return GrpcClusterMetadata(channel, deadline_s=self.config.request_timeout_ms / 1000)
@@ -253,6 +270,8 @@ class BrokerNode:
         self.services.groups.registered_as(broker_epoch)
 
     def _database_replaced(self) -> None:
+        if self._start_up is not None and not self.database_replaced:
+            self._start_up.reschedule(0)  # it would wait for the metadata service forever
         self.database_replaced = True
         self.stopping.set()
 

@@ -4,6 +4,7 @@ from collections.abc import Mapping
 
 from aquifer_core.errors import InvalidConfigurationError
 from aquifer_rpc.channel import Channel, connect
+from aquifer_rpc.client.witness import PLUGIN_WITNESS
 
 from aquifer_client._config import RemoteRoleConfig
 
@@ -24,7 +25,11 @@ class Connection:
         if self._channel is not None:
             raise InvalidConfigurationError("already configured; create a new instance")
         self._config = RemoteRoleConfig.parse(configs)
-        self._channel = connect(self._config.endpoints, settings=self._config.client_settings())
+        self._channel = connect(
+            self._config.endpoints,
+            settings=self._config.client_settings(),
+            witness=PLUGIN_WITNESS.get(),
+        )
         return self._channel
 
     @property

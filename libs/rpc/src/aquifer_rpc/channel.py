@@ -14,6 +14,7 @@ from aquifer_rpc.auth.tokens import TokenFile, shared_token_file
 from aquifer_rpc.client.calls import Method
 from aquifer_rpc.client.resolver import Resolver
 from aquifer_rpc.client.retry import RetryPolicy
+from aquifer_rpc.client.witness import DatabaseWitness
 from aquifer_rpc.flow_control import window_options
 from aquifer_rpc.settings import GrpcClientSettings
 from aquifer_rpc.tls.files import client_files
@@ -23,7 +24,10 @@ _CONNECTED_S: Final = 3.0
 
 
 def connect(
-    target: str | Sequence[str], *, settings: GrpcClientSettings | None = None
+    target: str | Sequence[str],
+    *,
+    settings: GrpcClientSettings | None = None,
+    witness: DatabaseWitness | None = None,
 ) -> "Channel":
     """A channel to one address, or to several replicas of one service.
 
@@ -32,13 +36,14 @@ def connect(
     Args:
         target: `host:port`, several of them separated by commas, or a list.
         settings: None takes the defaults.
+        witness: for the metadata service; lets it notice that its database went back.
 
     Raises:
         InvalidConfigurationError: a TLS file cannot be read, or the files do not match.
     """
     texts = target.split(",") if isinstance(target, str) else target
     targets = list(dict.fromkeys(text.strip() for text in texts if text.strip()))
-    return Channel(targets, settings or GrpcClientSettings())
+    return Channel(targets, settings or GrpcClientSettings(), witness)
 
 
 def check_credentials(settings: GrpcClientSettings) -> None:
@@ -60,8 +65,14 @@ class Channel(grpc.aio.Channel):
                 async for piece in pieces: ...
     """
 
-    def __init__(self, targets: Sequence[str], settings: GrpcClientSettings) -> None:
+    def __init__(
+        self,
+        targets: Sequence[str],
+        settings: GrpcClientSettings,
+        witness: DatabaseWitness | None = None,
+    ) -> None:
         self._settings = settings
+        self._witness = witness
         self._token = _token_file(settings)
         self._resolver = Resolver(targets, settings, partial(_raw_channel, settings))
         self._endpoints = self._resolver.endpoints
@@ -138,6 +149,7 @@ class Channel(grpc.aio.Channel):
             default_deadline_s=self._settings.deadline_s,
             request_streaming=request == "stream",
             response_streaming=response == "stream",
+            witness=self._witness,
         )
 
 

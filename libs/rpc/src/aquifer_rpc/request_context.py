@@ -2,10 +2,12 @@
 
 import os
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Final
 
+from aquifer_core.database_position import RECOVERY_HEADER
 from opentelemetry import trace
 from opentelemetry.context import Context
 from opentelemetry.propagators.textmap import TextMapPropagator
@@ -13,6 +15,7 @@ from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapProp
 
 REQUEST_ID_KEY: Final = "x-request-id"
 REQUEST_ID: Final[ContextVar[str]] = ContextVar("aquifer_request_id", default="")
+_RECOVERING: Final[ContextVar[bool]] = ContextVar("aquifer_recovering", default=False)
 
 _propagator: TextMapPropagator = TraceContextTextMapPropagator()
 _LEGAL_ID = re.compile(r"[!-~]{1,128}")
@@ -43,7 +46,19 @@ def outgoing_metadata(span: trace.Span) -> list[tuple[str, str]]:
     """Metadata for a call: the trace context of its span and the current (or a new) request id."""
     carrier: dict[str, str] = {REQUEST_ID_KEY: REQUEST_ID.get() or new_request_id()}
     _propagator.inject(carrier, context=trace.set_span_in_context(span))
+    if _RECOVERING.get():
+        carrier[RECOVERY_HEADER] = "true"
     return list(carrier.items())
+
+
+@contextmanager
+def despite_outdated_database() -> Iterator[None]:
+    """Calls made in the block are served even from a database that went back. For diagnosis and repair only."""
+    token = _RECOVERING.set(True)
+    try:
+        yield
+    finally:
+        _RECOVERING.reset(token)
 
 
 def current_trace_id() -> str:

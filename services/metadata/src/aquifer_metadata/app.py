@@ -15,6 +15,7 @@ from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import (
 from aquifer.metadata.v1.cluster_recovery_service_pb2_grpc import (
     add_ClusterRecoveryServiceServicer_to_server,
 )
+from aquifer.metadata.v1.database_service_pb2_grpc import add_DatabaseServiceServicer_to_server
 from aquifer.metadata.v1.group_state_service_pb2_grpc import add_GroupStateServiceServicer_to_server
 from aquifer.metadata.v1.metadata_topic_service_pb2_grpc import (
     add_MetadataTopicServiceServicer_to_server,
@@ -54,6 +55,7 @@ from aquifer_metadata.adapters.postgres.cluster.watch import SqlClusterWatch
 from aquifer_metadata.adapters.postgres.engine.change_signal import ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database, DatabaseOptions
 from aquifer_metadata.adapters.postgres.engine.tracing import trace_statements
+from aquifer_metadata.adapters.postgres.recovery.positions import SqlPositionStore
 from aquifer_metadata.adapters.postgres.recovery.store import SqlRecoveryStore
 from aquifer_metadata.adapters.postgres.remote_log.manager import (
     PostgresRemoteLogMetadataManager,
@@ -64,12 +66,15 @@ from aquifer_metadata.adapters.postgres.wal import epochs
 from aquifer_metadata.adapters.postgres.wal.catalog import SqlWalCatalog
 from aquifer_metadata.domain.lease_expiry import LeaseExpiryGuard
 from aquifer_metadata.domain.ports import BrokerStore
+from aquifer_metadata.domain.rollback import RollbackDetector
 from aquifer_metadata.servicer.access_control_servicer import AccessControlServicer
 from aquifer_metadata.servicer.cluster_metadata_servicer import (
     ClusterMetadataServicer,
     ClusterStores,
 )
 from aquifer_metadata.servicer.cluster_recovery_servicer import ClusterRecoveryServicer
+from aquifer_metadata.servicer.database_guard import DatabaseGuard
+from aquifer_metadata.servicer.database_servicer import DatabaseServicer
 from aquifer_metadata.servicer.group_state_servicer import GroupStateServicer
 from aquifer_metadata.servicer.metadata_topic_servicer import MetadataTopicServicer
 from aquifer_metadata.servicer.remote_log_history_servicer import RemoteLogHistoryServicer
@@ -113,12 +118,25 @@ async def running_server(settings: MetadataSettings) -> AsyncIterator[GrpcServer
         await initialize_cluster(database)
         signal = await stack.enter_async_context(ChangeSignal(database))
         stores = _cluster_stores(settings, database, signal)
+        positions = SqlPositionStore(database)
+        detector = RollbackDetector(positions, SystemClock())
+        await stack.enter_async_context(
+            SupervisedLoop(
+                "rollback detection",
+                detector.refresh,
+                interval_s=1.0,
+                backoff_max_s=2.0,
+                run_deadline_s=options.statement_timeout_ms / 1000,
+            )
+        )
         server = GrpcServer(
             settings.grpc,
             name="metadata",
             probes={"postgresql": database.ping},
             endless_methods=_ENDLESS_METHODS,
+            guard=DatabaseGuard(detector),
         )
+        server.add(add_DatabaseServiceServicer_to_server, DatabaseServicer(detector, positions))
         server.add(add_ClusterMetadataServiceServicer_to_server, ClusterMetadataServicer(stores))
         server.add(
             add_RemoteStoreServiceServicer_to_server,

@@ -8,18 +8,14 @@ from dataclasses import dataclass, field
 import builders
 import psycopg
 import pytest
-from aquifer_client import GrpcRemoteLogMetadataManager
 from aquifer_core.errors import PreconditionError
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.segment import RemoteLogSegmentMetadata
+from aquifer_metadata.adapters.managers import SqlRemoteLogMetadataManager
 from aquifer_metadata.adapters.postgres.engine.database import DatabaseOptions
 from aquifer_metadata.adapters.postgres.schema import head_revision, migrate
-from aquifer_metadata.app import running_server
-from aquifer_metadata.settings import DatabaseSettings
 from contract.remote_log_metadata.steps import DELETED, brought_to, found, listed
-from fixtures.metadata_service import metadata_settings
 from fixtures.polling import eventually
-from pydantic import SecretStr
 
 WAIT_S = 90
 WRITERS = 4
@@ -35,7 +31,7 @@ SELECT gen_random_uuid(), n % 50, 'filler', 0, 1 FROM generate_series(1, 20000) 
 class Writers:
     """Each adds and finishes segments of its own partition, deletes every fifth, and looks up what it wrote."""
 
-    rlmm: GrpcRemoteLogMetadataManager
+    rlmm: SqlRemoteLogMetadataManager
     written: dict[TopicIdPartition, list[RemoteLogSegmentMetadata]] = field(default_factory=dict)
     rounds: int = 0
     ending: bool = False
@@ -74,29 +70,27 @@ class Writers:
 
 @asynccontextmanager
 async def writers(dsn: str) -> AsyncIterator[Writers]:
-    """Writers through gRPC, at work; at the end they stop and everything they wrote is checked."""
+    """Writers at work; at the end they stop and everything they wrote is checked.
+
+    They use the plugin, whose tables every revision has. The service needs the newest schema.
+    """
+    rlmm = SqlRemoteLogMetadataManager()
     # Writers that give up would wait no longer, which is not what is to be shown.
-    patient = DatabaseSettings(
-        dsn=SecretStr(dsn), pool_size=6, lock_timeout_ms=60_000, statement_timeout_ms=60_000
-    )
-    settings = metadata_settings(dsn).model_copy(update={"database": patient})
-    async with running_server(settings) as server:
-        rlmm = GrpcRemoteLogMetadataManager()
-        await rlmm.configure({"endpoints": f"127.0.0.1:{server.port}", "deadline.ms": "60000"})
-        work = Writers(rlmm)
-        try:
-            async with asyncio.timeout(4 * WAIT_S), asyncio.TaskGroup() as group:
-                for _ in range(WRITERS):
-                    group.create_task(work.write(builders.topic_id_partition()))
-                try:
-                    await work.go_on()
-                    yield work
-                    await work.go_on()
-                finally:
-                    work.ending = True
-            await work.check()
-        finally:
-            await rlmm.close()
+    await rlmm.configure({"dsn": dsn, "lock.timeout.ms": "60000", "statement.timeout.ms": "60000"})
+    work = Writers(rlmm)
+    try:
+        async with asyncio.timeout(4 * WAIT_S), asyncio.TaskGroup() as group:
+            for _ in range(WRITERS):
+                group.create_task(work.write(builders.topic_id_partition()))
+            try:
+                await work.go_on()
+                yield work
+                await work.go_on()
+            finally:
+                work.ending = True
+        await work.check()
+    finally:
+        await rlmm.close()
 
 
 @pytest.fixture

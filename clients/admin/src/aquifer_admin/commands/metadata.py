@@ -6,6 +6,7 @@ from typing import Annotated
 
 import typer
 from aquifer_core.metadata_topic import TopicState, state_of
+from aquifer_rpc.request_context import despite_outdated_database
 
 from aquifer_admin.bounds import MAX_INT32
 from aquifer_admin.cluster import in_parallel, read_snapshot, topic_in
@@ -23,6 +24,7 @@ from aquifer_admin.recovery.cluster_restore import (
     find_manifests,
     plan_restore,
 )
+from aquifer_admin.recovery.database import complete_segment_rebuild
 from aquifer_admin.render import (
     Column,
     Report,
@@ -127,8 +129,8 @@ async def rebuild(
     if state is not None and not segments_only:
         current_id = "" if offline else state.cluster_id
         manifests = await find_manifests(storage, current_id=current_id, wanted_id=cluster_id)
-    replaced = await read_topic_in_use(metadata) if offline and not segments_only else None
-    with progress_by_count() as progress:
+    with despite_outdated_database(), progress_by_count() as progress:
+        replaced = await read_topic_in_use(metadata) if offline and not segments_only else None
         holdings = await read_holdings(storage, topic, progress)
         planned = await plan(
             metadata, holdings.segments, offline=offline, replaces_topic=bool(replaced)
@@ -151,6 +153,8 @@ async def rebuild(
                 # The restore may have cancelled the partition deletion that rejected them.
                 again = await plan(metadata, holdings.segments, offline=offline)
                 refused = await apply(metadata, again, progress)
+        if write and topic is None and restore is None:
+            await complete_segment_rebuild(metadata)
     return _report(holdings, planned, refused, restore, applied=write)
 
 

@@ -13,6 +13,7 @@ from aquifer.storage.v1 import remote_storage_service_pb2 as storage_pb2
 from aquifer.storage.v1.remote_storage_service_pb2_grpc import RemoteStorageServiceStub
 from aquifer_core.errors import AquiferError, RemoteResourceNotFoundError
 from aquifer_rpc.client.calls import call_unary
+from aquifer_rpc.request_context import despite_outdated_database
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 from rich.console import RenderableType
 
@@ -23,6 +24,7 @@ from aquifer_admin.documents import Document
 from aquifer_admin.managed import read_partitions
 from aquifer_admin.partition_health import is_under_replicated, unhealthy_partitions
 from aquifer_admin.recovery.cluster_restore import describe_recovery
+from aquifer_admin.recovery.database import database_findings
 from aquifer_admin.recovery.expiration import is_paused
 from aquifer_admin.render import Column, Report, as_bytes, as_duration, details, stacked, table
 
@@ -78,6 +80,11 @@ def add_to(app: typer.Typer) -> None:
 
 async def status(session: Session) -> Report:
     """Check every service and broker; exit code 1 when something is down."""
+    with despite_outdated_database():
+        return await _check(session)
+
+
+async def _check(session: Session) -> Report:
     replicas = [peer for role in Role for peer in session.replicas(role)]
     services = await in_parallel(_service(session, peer) for peer in replicas)
     try:
@@ -86,8 +93,9 @@ async def status(session: Session) -> Report:
     except AquiferError as error:
         return _report(services, None, None, [f"cluster: {error.message}"])
     brokers = await in_parallel(_broker(session, each) for each in snapshot.brokers)
-    totals, errors = _cluster_totals(snapshot), []
-    if recovery is not None and recovery.outdated:
+    totals = _cluster_totals(snapshot)
+    errors, warnings = await database_findings(session)
+    if recovery is not None and recovery.outdated and not errors:  # an older metadata service
         errors.append("recovery: the database is out of date; see `aquifer metadata rebuild`")
     # Without topics this may be an Apache Kafka cluster, whose brokers never report.
     if recovery is not None and recovery.awaited_brokers and snapshot.topics:
@@ -96,7 +104,9 @@ async def status(session: Session) -> Report:
         totals.update(_managed_totals(await read_partitions(session, "")))
     except AquiferError as error:
         errors.append(f"partitions: {error.message}")
-    return _report(services, brokers, totals, errors, unhealthy_partitions(snapshot))
+    return _report(
+        services, brokers, totals, errors, unhealthy_partitions(snapshot), warnings=warnings
+    )
 
 
 def _report(
@@ -105,6 +115,8 @@ def _report(
     partitions: Document | None,
     errors: list[str],
     unhealthy: Sequence[Document] = (),
+    *,
+    warnings: Sequence[str] = (),
 ) -> Report:
     down = [f"{each['service']} at {each['address']}" for each in services if _is_down(each)]
     down += [f"broker {each['broker_id']}" for each in brokers or () if _broker_is_down(each)]
@@ -115,6 +127,7 @@ def _report(
         "ok": ok,
         "down": down,
         "errors": errors,
+        "warnings": list(warnings),
         "services": services,
         "brokers": brokers,
         "partitions": partitions,
@@ -129,7 +142,7 @@ def _report(
         parts.append(table("Unhealthy partitions", _UNHEALTHY, unhealthy[:_MAX_ROWS]))
     if len(unhealthy) > _MAX_ROWS:
         parts.append(f"{len(unhealthy) - _MAX_ROWS} more are listed in the JSON output.")
-    parts += errors
+    parts += [*errors, *(f"Warning: {each}" for each in warnings)]
     parts.append("Everything is up." if ok else f"Down: {', '.join(down) or 'see the errors'}.")
     return Report(document=document, body=stacked(*parts), exit_code=int(not ok))
 

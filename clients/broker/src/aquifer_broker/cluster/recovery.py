@@ -11,6 +11,7 @@ import structlog
 from aquifer.metadata.v1 import cluster_recovery_service_pb2 as pb
 from aquifer.metadata.v1.cluster_recovery_service_pb2_grpc import ClusterRecoveryServiceStub
 from aquifer_core.cluster import ClusterUpdate
+from aquifer_core.database_position import REBUILD_REMEDY
 from aquifer_core.errors import AquiferError, InvalidRequestError
 from aquifer_core.recovery import RESTORE_VERSION_GAP
 from aquifer_rpc.channel import Channel
@@ -23,6 +24,8 @@ from aquifer_broker.log.disk_work import on_disk
 from aquifer_broker.log.recovery.remote_check import require_check
 
 logger = structlog.get_logger(__name__)
+
+DATABASE_REPLACED: Final = f"the metadata database was replaced or rolled back, so the broker stopped to protect its logs; {REBUILD_REMEDY}"
 
 _RETRY_S: Final = 0.5
 _ATTEMPTS_PER_LOG_LINE: Final = 30

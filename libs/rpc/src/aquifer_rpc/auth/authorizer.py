@@ -108,6 +108,11 @@ class CallAccess:
             if self._refused:
                 raise
 
+    @property
+    def is_viewer(self) -> bool:
+        """Whether the caller may only look."""
+        return self._principal is not None and self._principal.role is Role.VIEWER
+
     def visible(self, response: Any) -> Any:
         """The part of a response that the caller may read."""
         redact, authorizer = self.rule.redact, self._authorizer

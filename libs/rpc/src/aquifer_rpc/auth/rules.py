@@ -169,6 +169,10 @@ _SERVICES: Final = {
         "RestoreCluster": Rule(_OPERATOR, audited=True),
         "ReportLocalLogs": Rule(_BROKER),
     },
+    "aquifer.metadata.v1.DatabaseService": {
+        "DescribeDatabase": Rule(_ANY),
+        "CompleteSegmentRebuild": Rule(_OPERATOR, audited=True),
+    },
     "aquifer.metadata.v1.MetadataTopicService": {
         "DescribeMetadataTopic": Rule(_ANY),
         "CreateMetadataTopic": Rule(_BROKER, audited=True),

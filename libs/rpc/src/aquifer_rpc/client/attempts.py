@@ -12,6 +12,7 @@ from aquifer_rpc.client.call_record import CallRecord
 from aquifer_rpc.client.endpoints import Endpoint
 from aquifer_rpc.client.resolver import Resolver
 from aquifer_rpc.client.retry import RetryPolicy
+from aquifer_rpc.client.witness import DatabaseWitness
 from aquifer_rpc.errors import from_cancellation, from_rpc_error
 
 # Exceptions of a grpc.aio call. UsageError and InvalidStateError mean that the channel is closed or
@@ -43,8 +44,14 @@ class Attempts:
     """Hands out endpoints sequentially until the call succeeds or cannot be retried."""
 
     def __init__(
-        self, resolver: Resolver, policy: RetryPolicy, options: CallOptions, record: CallRecord
+        self,
+        resolver: Resolver,
+        policy: RetryPolicy,
+        options: CallOptions,
+        record: CallRecord,
+        witness: DatabaseWitness | None = None,
     ) -> None:
+        self._witness = witness
         self._resolver = resolver
         self._endpoints = resolver.endpoints
         self._policy = policy
@@ -107,6 +114,8 @@ class Attempts:
             decoded = cut
         if decoded.reason in (ErrorReason.PEER_UNAVAILABLE, ErrorReason.NOT_READY):
             self._endpoints.mark_down(endpoint)
+        if self._witness is not None:
+            self._witness.failed(decoded)
         return decoded
 
     def _remaining_s(self) -> float | None:

@@ -9,6 +9,7 @@ from weakref import WeakKeyDictionary
 
 import grpc
 import grpc.aio
+from aquifer_core.database_position import POSITION_HEADER
 
 from aquifer_rpc.auth.tokens import TokenFile
 from aquifer_rpc.client.attempts import CALL_FAILURES, Attempts, CallOptions
@@ -17,6 +18,8 @@ from aquifer_rpc.client.endpoints import Endpoint
 from aquifer_rpc.client.resolver import Resolver
 from aquifer_rpc.client.retry import RetryPolicy
 from aquifer_rpc.client.sender import Sender
+from aquifer_rpc.client.witness import DatabaseWitness
+from aquifer_rpc.request_context import text_metadata
 
 Req = TypeVar("Req")
 Res = TypeVar("Res")
@@ -113,6 +116,7 @@ class Method:
     default_deadline_s: float
     request_streaming: bool
     response_streaming: bool
+    witness: DatabaseWitness | None = None
 
     def __call__(self, request: Any, *, timeout: float | None = None) -> Any:
         """Dispatches by RPC type; `timeout` is the deadline in seconds."""
@@ -131,7 +135,11 @@ class Method:
             while True:
                 endpoint, timeout_s = await attempts.next()
                 try:
-                    answer = await self._start(endpoint, record, timeout_s, request)
+                    call = self._start(endpoint, record, timeout_s, request)
+                    answer = await call
+                    if self.witness is not None:
+                        trailers = text_metadata(await call.trailing_metadata())
+                        await self.witness.observe(trailers.get(POSITION_HEADER, ""))
                 except CALL_FAILURES as error:
                     await attempts.failed(endpoint, error)
                 else:
@@ -151,6 +159,8 @@ class Method:
                     call = self._start(endpoint, record, timeout_s, request)
                     while (message := await call.read()) is not grpc.aio.EOF:
                         started = True
+                        if self.witness is not None:
+                            await self.witness.observe(getattr(message, "database_position", ""))
                         yield message
                 except CALL_FAILURES as error:
                     if started:
@@ -198,7 +208,7 @@ class Method:
         options = CallOptions(
             deadline_s=None if chosen_s == FOREVER else chosen_s, retry=retry, affinity=affinity
         )
-        return Attempts(self.resolver, self.policy, options, record)
+        return Attempts(self.resolver, self.policy, options, record, self.witness)
 
     def _start(
         self, endpoint: Endpoint, record: CallRecord, timeout_s: float | None, *request: Any
@@ -208,8 +218,10 @@ class Method:
         inner = self.bound.get(endpoint)
         if inner is None:
             inner = self.bound[endpoint] = self.bind(endpoint.channel)
-        credentials = () if self.token is None else (self.token.header(),)
-        call = inner(*request, timeout=timeout_s, metadata=record.metadata + credentials)
+        headers = record.metadata if self.token is None else (*record.metadata, self.token.header())
+        if self.witness is not None:
+            headers += self.witness.headers()
+        call = inner(*request, timeout=timeout_s, metadata=headers)
         endpoint.track(call)
         return call
 

@@ -4,7 +4,7 @@ import random
 from dataclasses import dataclass
 
 from aquifer_core.backoff import Backoff
-from aquifer_core.errors import AquiferError, QuotaExceededError, UnavailableError
+from aquifer_core.errors import AquiferError, ErrorReason, QuotaExceededError, UnavailableError
 
 from aquifer_rpc.settings import GrpcClientSettings
 
@@ -13,7 +13,7 @@ from aquifer_rpc.settings import GrpcClientSettings
 class RetryPolicy:
     """Retries UNAVAILABLE with backoff and jitter, and RESOURCE_EXHAUSTED only with `RetryInfo`.
 
-    ABORTED is not retried here, because the caller must reread its state first.
+    ABORTED is not retried here, because the caller must reread its state first. Nor is DATABASE_OUTDATED, which needs an operator.
     """
 
     max_attempts: int
@@ -41,7 +41,7 @@ class RetryPolicy:
         asked_s = None if error.retry_after_ms is None else error.retry_after_ms / 1000
         if isinstance(error, QuotaExceededError):
             return None if asked_s is None else asked_s * random.uniform(1.0, 1.1)
-        if not isinstance(error, UnavailableError):
+        if not isinstance(error, UnavailableError) or error.reason is ErrorReason.DATABASE_OUTDATED:
             return None
         backoff = Backoff.between(self.backoff_min_s, self.backoff_max_s)
         return max(asked_s or 0.0, backoff.delay_s(attempt))

@@ -18,6 +18,7 @@ from aquifer_rpc.auth.authorizer import Authorizer
 from aquifer_rpc.auth.exposure import is_exposed
 from aquifer_rpc.flow_control import window_options
 from aquifer_rpc.process.supervised import SupervisedLoop
+from aquifer_rpc.server.guard import CallGuard
 from aquifer_rpc.server.health import Probe, Readiness
 from aquifer_rpc.server.methods import Decoder, ServedMethods
 from aquifer_rpc.settings import GrpcServerSettings
@@ -61,6 +62,7 @@ class GrpcServer:
         probes: Mapping[str, Probe] | None = None,
         endless_methods: Collection[str] = (),
         decoders: Mapping[str, Decoder] | None = None,
+        guard: CallGuard | None = None,
     ) -> None:
         """Configures the server without binding.
 
@@ -72,6 +74,7 @@ class GrpcServer:
                 ("/aquifer.metadata.v1.RemoteLogMetadataService/WatchPartition") of watch streams;
                 only these run without a deadline.
             decoders: custom request decoders, by full method name.
+            guard: surrounds every authorized RPC, except those of health and reflection.
         """
         self.port = 0
         self._settings = settings
@@ -82,6 +85,7 @@ class GrpcServer:
             endless_methods=_BUILT_IN_ENDLESS | frozenset(endless_methods),
             decoders=decoders or {},
             authorizer=self._authorizer,
+            guard=guard,
         )
         self._readiness = Readiness(probes or {}, probe_deadline_s=settings.probe_deadline_s)
         self._tls_files: TlsFiles | None = None

@@ -23,6 +23,7 @@ from aquifer_core.errors import (
 from google.protobuf.message import DecodeError
 
 from aquifer_rpc.auth.authorizer import Authorizer, CallAccess
+from aquifer_rpc.server.guard import CallGuard, GuardedCall
 from aquifer_rpc.server.rpc_record import RpcRecord
 from aquifer_rpc.settings import GrpcServerSettings
 from aquifer_rpc.telemetry.code_location import innermost_frame
@@ -59,7 +60,9 @@ class ServedMethods(grpc.GenericRpcHandler):
         endless_methods: frozenset[str],
         decoders: Mapping[str, Decoder],
         authorizer: Authorizer | None,
+        guard: CallGuard | None = None,
     ) -> None:
+        self._guard = guard
         self.service_names: list[str] = []
         self._settings = settings
         self._decoders = decoders
@@ -107,20 +110,29 @@ class ServedMethods(grpc.GenericRpcHandler):
         streams = handler.request_streaming
         behavior: Any = handler.stream_unary if streams else handler.unary_unary
 
-        def call(request: Any, context: Context, _access: CallAccess | None) -> Any:
-            return behavior(request, context)
+        guard = self._guard_of(method)
+
+        def call(request: Any, context: Context, access: CallAccess | None) -> Any:
+            if guard is None:
+                return behavior(request, context)
+            return guard.unary(
+                _guarded(method, context, access), lambda: behavior(request, context)
+            )
 
         return self._rebuilt(call, method, handler)
 
     def _streaming(self, method: str, handler: Handler) -> Handler:
         streams = handler.request_streaming
         behavior: Any = handler.stream_stream if streams else handler.unary_stream
+        guard = self._guard_of(method)
 
         async def drive(request: Any, context: Context, access: CallAccess | None) -> None:
             answers = behavior(request, context)
             if not hasattr(answers, "__aiter__"):
                 await answers
                 return
+            if guard is not None:
+                answers = guard.stream(_guarded(method, context, access), answers)
             write = context.write
             async with AsyncExitStack() as stack:
                 if hasattr(answers, "aclose"):
@@ -137,6 +149,9 @@ class ServedMethods(grpc.GenericRpcHandler):
                         raise
 
         return self._rebuilt(drive, method, handler)
+
+    def _guard_of(self, method: str) -> CallGuard | None:
+        return None if method.startswith("/grpc.") else self._guard
 
     # Coroutines where context managers would read better: this is on the path of every RPC, and generators are slow.
     async def _serve(self, method: str, context: Context, behavior: Behavior, request: Any) -> Any:
@@ -212,6 +227,14 @@ class ServedMethods(grpc.GenericRpcHandler):
             response_serializer=_unless_encoded(handler.response_serializer),
         )
         return made
+
+
+def _guarded(method: str, context: Context, access: CallAccess | None) -> GuardedCall:
+    return GuardedCall(
+        name=method.rpartition("/")[2],
+        context=context,
+        is_viewer=access is not None and access.is_viewer,
+    )
 
 
 def _with_deferred_request(behavior: Behavior) -> Behavior:

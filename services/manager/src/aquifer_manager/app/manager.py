@@ -21,6 +21,7 @@ from aquifer_core.ids import KafkaUuid
 from aquifer_core.plugins import create_plugin
 from aquifer_core.ports import Clock, RemoteLogMetadataManager, RemoteStorageManager
 from aquifer_rpc.channel import Channel, connect
+from aquifer_rpc.client.witness import DatabaseWitness
 from aquifer_rpc.errors import is_unimplemented
 from aquifer_rpc.process.supervised import SupervisedLoop
 from aquifer_rpc.server.lifecycle import GrpcServer
@@ -140,7 +141,9 @@ class Manager:
     async def _start(self, stack: AsyncExitStack) -> None:
         settings, clock = self._settings, self._clock
         storage = self._storage or await _storage(settings, stack)
-        metadata = self._metadata or await _metadata(settings, stack)
+        witness = await stack.enter_async_context(DatabaseWitness([settings.data_dir]))
+        with witness.for_plugins():
+            metadata = self._metadata or await _metadata(settings, stack)
         brokers = GrpcBrokerConnections(
             settings.broker_client,
             plaintext_ports=settings.broker_plaintext_ports,
@@ -174,7 +177,7 @@ class Manager:
         )
         topic = await _failure_topic(settings, stack)
         failures = DeletionFailures(storage, topic, clock=clock)
-        channels = self._service_channels(stack)
+        channels = self._service_channels(stack, witness)
         parts = manager_parts(
             settings,
             storage,
@@ -231,7 +234,7 @@ class Manager:
             await self._start_wal(stack, wal)
         await stack.enter_async_context(self.server)
 
-    def _service_channels(self, stack: AsyncExitStack) -> list[Channel]:
+    def _service_channels(self, stack: AsyncExitStack, witness: DatabaseWitness) -> list[Channel]:
         """Channels to metadata and storage; none if another plugin replaces either."""
         roles = (self._settings.metadata, self._settings.storage)
         if self._metadata or self._storage or not all(role.is_grpc for role in roles):
@@ -239,7 +242,10 @@ class Manager:
             logger.info("wal_deletion_disabled", requires="the metadata and storage services")
             return []
         configs = [_service_config(role) for role in roles]
-        channels = [connect(each.endpoints, settings=each.client_settings()) for each in configs]
+        channels = [
+            connect(each.endpoints, settings=each.client_settings(), witness=its_witness)
+            for each, its_witness in zip(configs, (witness, None), strict=True)
+        ]
         for channel in channels:
             stack.push_async_callback(channel.close)
         return channels

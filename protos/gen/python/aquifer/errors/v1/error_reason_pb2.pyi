@@ -106,6 +106,8 @@ class _ErrorReasonEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_ErrorReas
     """The key that wrapped a segment's data key is missing or wrong. Metadata: `keyId`. Restore it to the key ring."""
     ERROR_REASON_STORE_MISMATCH: _ErrorReason.ValueType  # 41
     """Storage is configured with another bucket or prefix than the one metadata describes. Correct its settings."""
+    ERROR_REASON_DATABASE_OUTDATED: _ErrorReason.ValueType  # 42
+    """The database has lost commits, or is not the one that the caller has used. Run `aquifer metadata rebuild`."""
 
 class ErrorReason(_ErrorReason, metaclass=_ErrorReasonEnumTypeWrapper):
     """Value of `google.rpc.ErrorInfo.reason` (without the enum prefix) in the domain `aquifer`. Programs switch on it; the message
@@ -196,4 +198,6 @@ ERROR_REASON_ENCRYPTION_KEY_UNAVAILABLE: ErrorReason.ValueType  # 40
 """The key that wrapped a segment's data key is missing or wrong. Metadata: `keyId`. Restore it to the key ring."""
 ERROR_REASON_STORE_MISMATCH: ErrorReason.ValueType  # 41
 """Storage is configured with another bucket or prefix than the one metadata describes. Correct its settings."""
+ERROR_REASON_DATABASE_OUTDATED: ErrorReason.ValueType  # 42
+"""The database has lost commits, or is not the one that the caller has used. Run `aquifer metadata rebuild`."""
 Global___ErrorReason: _TypeAlias = ErrorReason  # noqa: Y015

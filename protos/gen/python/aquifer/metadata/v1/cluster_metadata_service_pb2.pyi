@@ -1522,6 +1522,7 @@ class WatchClusterMetadataResponse(_message.Message):
     CONTINUES_FIELD_NUMBER: _builtins.int
     WAL_EPOCH_FIELD_NUMBER: _builtins.int
     WAL_FLOOR_FIELD_NUMBER: _builtins.int
+    DATABASE_POSITION_FIELD_NUMBER: _builtins.int
     version: _builtins.int
     """Version after this message; strictly increasing."""
     continues: _builtins.bool
@@ -1532,6 +1533,8 @@ class WatchClusterMetadataResponse(_message.Message):
     """Epoch of new WAL files. Set in the first part of every snapshot and delta."""
     wal_floor: _builtins.int
     """Leaders refuse batches from WAL files up to this epoch. Sent with `wal_epoch`; unset: -1."""
+    database_position: _builtins.str
+    """Covers this message, as the trailer `aquifer-database-position` covers a unary response."""
     @_builtins.property
     def snapshot(self) -> Global___ClusterSnapshot:
         """Replaces the receiver's state."""
@@ -1549,10 +1552,11 @@ class WatchClusterMetadataResponse(_message.Message):
         continues: _builtins.bool = ...,
         wal_epoch: _builtins.int = ...,
         wal_floor: _builtins.int | None = ...,
+        database_position: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_wal_floor", b"_wal_floor", "change", b"change", "delta", b"delta", "snapshot", b"snapshot", "wal_floor", b"wal_floor"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_wal_floor", b"_wal_floor", "change", b"change", "continues", b"continues", "delta", b"delta", "snapshot", b"snapshot", "version", b"version", "wal_epoch", b"wal_epoch", "wal_floor", b"wal_floor"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_wal_floor", b"_wal_floor", "change", b"change", "continues", b"continues", "database_position", b"database_position", "delta", b"delta", "snapshot", b"snapshot", "version", b"version", "wal_epoch", b"wal_epoch", "wal_floor", b"wal_floor"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__wal_floor: _TypeAlias = _typing.Literal["wal_floor"]  # noqa: Y015
     _WhichOneofArgType__wal_floor: _TypeAlias = _typing.Literal["_wal_floor", b"_wal_floor"]  # noqa: Y015

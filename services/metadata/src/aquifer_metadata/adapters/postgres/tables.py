@@ -347,6 +347,14 @@ cluster_recovery = Table(
     Column("excluded_topic_ids", ARRAY(Uuid), nullable=False),
 )
 
+database_position = Table(
+    "database_position",
+    metadata,
+    Column("writer", Text, primary_key=True),
+    Column("number", BigInteger, nullable=False),
+    Column("cluster_version", BigInteger, nullable=False),
+)
+
 recovery_report = Table(
     "recovery_report",
     metadata,

@@ -81,12 +81,15 @@ async def begin(connection: AsyncConnection) -> ClusterTransaction:
     query = select(cluster.c.cluster_id, cluster.c.version).where(cluster.c.id == _ROW)
     row = (await connection.execute(query.with_for_update())).one_or_none()
     if row is None:
-        raise RemoteStorageUnavailableError(
-            "the cluster has not been initialized yet",
-            reason=ErrorReason.NOT_READY,
-            retry_after_ms=500,
-        )
+        raise not_initialized()
     return ClusterTransaction(connection, row.cluster_id, row.version)
+
+
+def not_initialized() -> RemoteStorageUnavailableError:
+    """The error for a database without the cluster row."""
+    return RemoteStorageUnavailableError(
+        "the cluster has not been initialized yet", reason=ErrorReason.NOT_READY, retry_after_ms=500
+    )
 
 
 async def current_version(connection: AsyncConnection) -> int:

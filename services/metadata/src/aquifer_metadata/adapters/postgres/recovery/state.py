@@ -18,7 +18,7 @@ class RecoveryState:
 
     Attributes:
         manifest_sequence: Of the last export. A stored manifest with a higher one proves that the database lost commits.
-        outdated: Such a manifest was seen, and no restore has followed.
+        outdated: The database was found to have lost commits, and no rebuild has followed.
         awaited_brokers: Not empty while a recovery is in progress.
         cluster_id_unknown: The first broker with a surviving disk supplies the cluster id.
         excluded_topic_ids: See `ClusterManifest`.

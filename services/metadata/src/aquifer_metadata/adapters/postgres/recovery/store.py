@@ -2,27 +2,26 @@
 
 import asyncio
 from dataclasses import asdict
-from typing import Final
 
+from aquifer_core.database_position import REBUILD_REMEDY
 from aquifer_core.errors import (
     ConcurrentUpdateError,
     ErrorReason,
     InvalidConfigurationError,
     PreconditionError,
 )
-from aquifer_core.recovery import EXPIRATION_PAUSED
 from sqlalchemy import exists, func, select, update
 from sqlalchemy.dialects.postgresql import insert
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.cluster import change_log
-from aquifer_metadata.adapters.postgres.cluster.access import advance_access
 from aquifer_metadata.adapters.postgres.cluster.change_log import ClusterTransaction
 from aquifer_metadata.adapters.postgres.cluster.rows import from_uuid
 from aquifer_metadata.adapters.postgres.engine.change_signal import CLUSTER, ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.recovery import manifest
 from aquifer_metadata.adapters.postgres.recovery.completion import complete
+from aquifer_metadata.adapters.postgres.recovery.positions import mark_outdated, record_rebuild
 from aquifer_metadata.adapters.postgres.recovery.restore import restore
 from aquifer_metadata.adapters.postgres.recovery.state import (
     RecoveryState,
@@ -34,7 +33,6 @@ from aquifer_metadata.adapters.postgres.tables import (
     broker,
     cluster,
     recovery_report,
-    topic,
     topic_partition,
 )
 from aquifer_metadata.domain.recovery.ports import (
@@ -44,9 +42,7 @@ from aquifer_metadata.domain.recovery.ports import (
     RestoreOptions,
     RestoreResult,
 )
-
-_REMEDY: Final = "stop all brokers and run `aquifer metadata rebuild` (docs/recovery.md)"
-_OUTDATED: Final = f"the database is older than the cluster manifest in the object store; {_REMEDY}"
+from aquifer_metadata.domain.rollback import OUTDATED
 
 
 class SqlRecoveryStore:
@@ -88,12 +84,10 @@ class SqlRecoveryStore:
             if state.outdated:
                 return state
             if stored_sequence > state.manifest_sequence:
-                state.outdated = True
-                await advance_access(connection, suspended=True)
-                await _pause_expiration(changes)
+                await mark_outdated(changes, state)
             else:
                 state.manifest_sequence += 1
-            await save_state(connection, state)
+                await save_state(connection, state)
             return state
 
         async def snapshot(connection: AsyncConnection) -> manifest.ClusterManifest | None:
@@ -105,7 +99,7 @@ class SqlRecoveryStore:
 
         state = await self._database.write(advance)
         if state.outdated:
-            raise PreconditionError(_OUTDATED, reason=ErrorReason.NOT_READY)
+            raise PreconditionError(OUTDATED, reason=ErrorReason.NOT_READY)
         found = await self._database.snapshot(snapshot)
         if found is None or not (found.topics or stored_sequence):
             return state.manifest_sequence, b""
@@ -114,21 +108,33 @@ class SqlRecoveryStore:
     async def restore(self, data: bytes, options: RestoreOptions) -> RestoreResult:
         """See `RecoveryStore.restore`."""
         stored = await asyncio.to_thread(manifest.decode, data) if options.sequence else None
-        result = await self._database.write(lambda connection: restore(connection, stored, options))
+
+        async def work(connection: AsyncConnection) -> RestoreResult:
+            before = await change_log.begin(connection)
+            result = await restore(connection, stored, options)
+            if await change_log.current_version(connection) != before.version:
+                await record_rebuild(connection)
+            return result
+
+        result = await self._database.write(work)
         self._signal.changed(CLUSTER)
         return result
 
     async def report(self, report: LogReport) -> ReportResult:
         """See `RecoveryStore.report`."""
 
-        async def work(connection: AsyncConnection) -> ReportResult:
+        async def work(connection: AsyncConnection) -> ReportResult | str:
             changes = await change_log.begin(connection)
             state = await load_state(connection)
             if state.awaited_brokers:
                 await self._record(changes, state, report)
             else:
                 _check_cluster_id(changes, report)
-                await _check_up_to_date(connection, state, report)
+                if state.outdated:
+                    return OUTDATED
+                if problem := await _newer_log(connection, report):
+                    await mark_outdated(changes, state)
+                    return problem
             first_start = select(
                 exists().where(recovery_report.c.broker_id == report.broker_id)
                 & ~exists().where(broker.c.broker_id == report.broker_id)
@@ -138,7 +144,11 @@ class SqlRecoveryStore:
                 recovered=bool(await connection.scalar(first_start)),
             )
 
-        return await self._database.write(work)
+        # Raised outside the transaction, which must commit the mark.
+        result = await self._database.write(work)
+        if isinstance(result, str):
+            raise InvalidConfigurationError(result)
+        return result
 
     async def _record(
         self, changes: ClusterTransaction, state: RecoveryState, report: LogReport
@@ -166,25 +176,16 @@ class SqlRecoveryStore:
         await save_state(connection, state)
 
 
-async def _pause_expiration(changes: ClusterTransaction) -> None:
-    paused = update(topic).values(configs=topic.c.configs.concat({EXPIRATION_PAUSED: "true"}))
-    changes.topic_ids.update(await changes.connection.scalars(paused.returning(topic.c.topic_id)))
-    await changes.finish(force=True)
-
-
 def _check_cluster_id(changes: ClusterTransaction, report: LogReport) -> None:
     if report.cluster_id not in ("", changes.cluster_id):
         raise InvalidConfigurationError(
             f"log.dirs belongs to cluster {report.cluster_id!r}, but the metadata service has cluster"
-            f" {changes.cluster_id!r}; check log.dirs and aquifer.metadata.endpoints. If the database was lost, {_REMEDY}"
+            f" {changes.cluster_id!r}; check log.dirs and aquifer.metadata.endpoints. If the database was lost, {REBUILD_REMEDY}"
         )
 
 
-async def _check_up_to_date(
-    connection: AsyncConnection, state: RecoveryState, report: LogReport
-) -> None:
-    if state.outdated:
-        raise InvalidConfigurationError(_OUTDATED)
+async def _newer_log(connection: AsyncConnection, report: LogReport) -> str:
+    """Describes a log that is newer than the database, if any. It is the only evidence on disks without a database position."""
     columns = topic_partition.c
     # A partition without an ISR takes its next epoch from its replicas' logs.
     query = select(columns.topic_id, columns.partition, columns.leader_epoch).where(
@@ -197,7 +198,8 @@ async def _check_up_to_date(
     for log in report.logs:
         known = epochs.get((log.topic_id, log.partition), log.leader_epoch)
         if log.leader_epoch > known:
-            raise InvalidConfigurationError(
+            return (
                 f"the database is out of date: {log.topic}-{log.partition} has leader epoch"
-                f" {log.leader_epoch} on disk and {known} in the database; {_REMEDY}"
+                f" {log.leader_epoch} on disk and {known} in the database; {REBUILD_REMEDY}"
             )
+    return ""

@@ -1,0 +1,128 @@
+"""Remembers how far the metadata database has come, and presents that with every request."""
+
+import asyncio
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import AsyncExitStack, contextmanager, suppress
+from contextvars import ContextVar
+from pathlib import Path
+from typing import Final, Self
+
+import structlog
+from aquifer_core.database_position import POSITION_HEADER, DatabasePosition
+from aquifer_core.errors import AquiferError, ErrorReason
+
+from aquifer_rpc.client.position_file import flush_position, read_position, write_position
+from aquifer_rpc.process.supervised import SupervisedLoop
+
+logger = structlog.get_logger(__name__)
+
+PLUGIN_WITNESS: Final[ContextVar["DatabaseWitness | None"]] = ContextVar(
+    "aquifer_plugin_witness", default=None
+)
+"""See `DatabaseWitness.for_plugins`."""
+
+_WRITE_WAIT_S: Final = 0.5
+_FLUSH_INTERVAL_S: Final = 1.0
+
+
+class DatabaseWitness:
+    """A process's newest database position, kept in files so that it outlives the process.
+
+    A position is written before the response that brought it is returned, and flushed within a second. A disk that fails or hangs
+    does not stop the calls.
+    """
+
+    def __init__(
+        self,
+        directories: Sequence[Path],
+        *,
+        only_beside: str = ".",
+        on_refused: Callable[[AquiferError], None] = lambda _error: None,
+    ) -> None:
+        """Initialize.
+
+        Args:
+            directories: Each gets a copy.
+            only_beside: A directory without this file is skipped, because it may be an empty mount point.
+            on_refused: Called whenever the service reports that its database went back.
+        """
+        self.position: DatabasePosition | None = None
+        self._directories = directories
+        self._only_beside = only_beside
+        self._on_refused = on_refused
+        self._written: DatabasePosition | None = None
+        self._flushed: DatabasePosition | None = None
+        self._writing: asyncio.Task[None] | None = None
+        self._is_stalled = False
+        self._failing: set[tuple[Path, str]] = set()
+        self._running = AsyncExitStack()
+
+    async def __aenter__(self) -> Self:
+        stored = await asyncio.to_thread(lambda: list(map(read_position, self._directories)))
+        self.position = self._written = self._flushed = max(filter(None, stored), default=None)
+        self._running.push_async_callback(self._close)
+        await self._running.enter_async_context(
+            SupervisedLoop("database position", self._flush, interval_s=_FLUSH_INTERVAL_S)
+        )
+        return self
+
+    async def __aexit__(self, *exc: object) -> None:
+        await self._running.aclose()
+
+    @contextmanager
+    def for_plugins(self) -> Iterator[None]:
+        """Gives this witness to the channels of plugins configured in the block; their properties hold only text."""
+        token = PLUGIN_WITNESS.set(self)
+        try:
+            yield
+        finally:
+            PLUGIN_WITNESS.reset(token)
+
+    def headers(self) -> tuple[tuple[str, str], ...]:
+        """What to add to a request."""
+        return () if self.position is None else ((POSITION_HEADER, str(self.position)),)
+
+    async def observe(self, text: str) -> None:
+        """Takes the position of a response. Older services send none."""
+        position = DatabasePosition.parse(text)
+        if position is None:
+            return
+        self.position = max(position, self.position or position)
+        while not self._is_stalled and (self._written is None or self._written < position):
+            if self._writing is None or self._writing.done():
+                self._writing = asyncio.create_task(self._write(self.position))
+            writing = self._writing
+            await asyncio.wait([writing], timeout=_WRITE_WAIT_S)
+            self._is_stalled = not writing.done()
+
+    def failed(self, error: AquiferError) -> None:
+        """Takes the error of a call."""
+        if error.reason is ErrorReason.DATABASE_OUTDATED:
+            self._on_refused(error)
+
+    async def _write(self, position: DatabasePosition) -> None:
+        await asyncio.to_thread(self._in_each, "write", lambda path: write_position(path, position))
+        self._written, self._is_stalled = position, False
+
+    async def _flush(self) -> None:
+        await self.observe(str(self.position))  # catches up after a stall
+        if (written := self._written) != self._flushed:
+            await asyncio.to_thread(self._in_each, "flush", flush_position)
+            self._flushed = written
+
+    async def _close(self) -> None:
+        if self._writing is not None:
+            await self._writing
+        await self._flush()
+
+    def _in_each(self, action: str, work: Callable[[Path], None]) -> None:
+        for directory in self._directories:
+            try:
+                with suppress(FileNotFoundError):
+                    (directory / self._only_beside).stat()
+                    work(directory)
+                self._failing.discard((directory, action))
+            except OSError as error:
+                if (directory, action) not in self._failing:
+                    self._failing.add((directory, action))
+                    logger.warning("position_not_saved", path=str(directory), error=str(error))

@@ -1,0 +1,47 @@
+"""Lets a service put one check around all of its RPCs."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
+from dataclasses import dataclass
+from typing import Any, Protocol, TypeVar
+
+import grpc.aio
+
+from aquifer_rpc.request_context import REQUEST_ID, REQUEST_ID_KEY, text_metadata
+
+T = TypeVar("T")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class GuardedCall:
+    """An authorized RPC.
+
+    Attributes:
+        name: The method without its service.
+        is_viewer: The caller may change nothing, so its headers must have no effect either.
+    """
+
+    name: str
+    context: grpc.aio.ServicerContext[Any, Any]
+    is_viewer: bool = False
+
+    def headers(self) -> Mapping[str, str]:
+        """The request's text metadata."""
+        return text_metadata(self.context.invocation_metadata())
+
+    def set_trailer(self, key: str, value: str) -> None:
+        """Sets the one trailer that a successful response has beside the request id."""
+        self.context.set_trailing_metadata(((REQUEST_ID_KEY, REQUEST_ID.get()), (key, value)))
+
+
+class CallGuard(Protocol):
+    """May refuse a call before its handler runs, or withhold what the handler produced."""
+
+    async def unary(self, call: GuardedCall, handle: Callable[[], Awaitable[T]]) -> T:
+        """Returns the response of `handle`."""
+
+    def stream(
+        self, call: GuardedCall, responses: AsyncGenerator[T, None]
+    ) -> AsyncGenerator[T, None]:
+        """Yields the responses, and closes their generator."""

@@ -1,0 +1,159 @@
+"""`PositionStore` on PostgreSQL. The table has one row for each run of the service that changed something."""
+
+from collections.abc import Collection, Sequence
+from typing import Final
+
+from aquifer_core.database_position import DatabasePosition, cluster_digest
+from aquifer_core.recovery import EXPIRATION_PAUSED
+from sqlalchemy import exists, select, text, update
+from sqlalchemy.ext.asyncio import AsyncConnection
+
+from aquifer_metadata.adapters.postgres.cluster import change_log
+from aquifer_metadata.adapters.postgres.cluster.access import advance_access
+from aquifer_metadata.adapters.postgres.cluster.change_log import ClusterTransaction
+from aquifer_metadata.adapters.postgres.engine.database import Database
+from aquifer_metadata.adapters.postgres.engine.driver_statement import DriverStatement
+from aquifer_metadata.adapters.postgres.engine.durability import durability_warnings
+from aquifer_metadata.adapters.postgres.recovery.state import RecoveryState, load_state, save_state
+from aquifer_metadata.adapters.postgres.tables import broker, topic
+from aquifer_metadata.domain.rollback import History
+
+# Two writers are reserved. The first stands for every position up to its number. The second holds the highest number found missing, so
+# that the rebuild exceeds it whatever the clock says.
+_REBUILD: Final = "0" * 16
+_LOST: Final = "f" * 16
+
+_NEXT: Final = """greatest(
+  (extract(epoch FROM clock_timestamp()) * 1000000)::bigint, (SELECT max(number) + 1 FROM database_position))"""
+_UPSERT: Final = """
+INSERT INTO database_position AS p (writer, number, cluster_version) SELECT {writer}, {number}, version FROM cluster WHERE {condition}
+ON CONFLICT (writer) DO UPDATE SET number = greatest(p.number, excluded.number), cluster_version = excluded.cluster_version
+RETURNING number, (SELECT cluster_id FROM cluster)
+"""
+_HAS: Final = f"""EXISTS (
+  SELECT FROM database_position WHERE writer IN (%(seen_writer)s, '{_REBUILD}') AND number >= %(seen_number)s)"""
+_ADVANCE: Final = DriverStatement(
+    _UPSERT.format(
+        writer="%(writer)s",
+        number=_NEXT,
+        condition=f"(%(seen_number)s = 0 OR {_HAS}) AND NOT EXISTS (SELECT FROM cluster_recovery WHERE outdated)",
+    )
+)
+_RECORD_LOST: Final = _UPSERT.format(
+    writer=f"'{_LOST}'", number="%(seen_number)s", condition=f"NOT {_HAS}"
+)
+_RECORD_REBUILD: Final = text(
+    _UPSERT.format(writer=f"'{_REBUILD}'", number=_NEXT, condition="true")
+)
+# A crash resets the statistics, but does not restart the postmaster.
+_HISTORY: Final = DriverStatement(f"""
+SELECT c.cluster_id, EXISTS (SELECT FROM cluster_recovery WHERE outdated),
+  concat(pg_postmaster_start_time(), pg_stat_get_bgwriter_stat_reset_time()), current_setting('synchronous_standby_names') <> '',
+  p.writer, p.number, p.cluster_version >= c.version
+FROM cluster c LEFT JOIN database_position p
+  ON p.writer = ANY(%(writers)s) OR p.writer = '{_REBUILD}' OR p.number = (SELECT max(number) FROM database_position)
+ORDER BY p.number DESC, p.writer DESC
+""")
+_REWRITE_A_ROW: Final = text("UPDATE producer_id_block SET next_producer_id = next_producer_id")
+
+
+class SqlPositionStore:
+    """Implements `PositionStore`."""
+
+    def __init__(self, database: Database) -> None:
+        self._database = database
+        self._server_run = ""
+
+    @property
+    def connections(self) -> int | None:
+        """See `PositionStore.connections`."""
+        return None if self._database.is_pooled else self._database.connections_opened
+
+    async def history(self, writers: Collection[str]) -> History:
+        """See `PositionStore.history`."""
+
+        async def work(connection: AsyncConnection) -> tuple[History, str, bool]:
+            connections = self.connections
+            rows = await _HISTORY.rows(connection, {"writers": list(writers)})
+            if not rows:
+                raise change_log.not_initialized()
+            cluster_id, outdated, server_run, has_standby, writer, number, covers = rows[0]
+            cluster = cluster_digest(cluster_id)
+            numbers = {row[4]: row[5] for row in rows if row[4] is not None}
+            history = History(
+                cluster=cluster,
+                outdated=outdated,
+                newest=writer and DatabasePosition(number=number, writer=writer, cluster=cluster),
+                numbers=numbers,
+                rebuilt_through=numbers.get(_REBUILD, 0),
+                covers_cluster=bool(covers),
+                connections=connections,
+            )
+            return history, server_run, has_standby
+
+        history, server_run, has_standby = await self._database.read(work)
+        if has_standby and server_run != self._server_run:
+            # A restart shows the commits that were waiting for the standby. Once it has a later one, it has those too.
+            await self._database.write(lambda connection: connection.execute(_REWRITE_A_ROW))
+        self._server_run = server_run
+        return history
+
+    async def advance(self, writer: str, after: DatabasePosition | None) -> DatabasePosition | None:
+        """See `PositionStore.advance`."""
+        values = {"writer": writer, **_seen(after)}
+        rows = await self._database.write_once(lambda connection: _ADVANCE.rows(connection, values))
+        if not rows:
+            return None
+        [(number, cluster_id)] = rows
+        return DatabasePosition(number=number, writer=writer, cluster=cluster_digest(cluster_id))
+
+    async def mark_outdated(self, lost: DatabasePosition) -> None:
+        """See `PositionStore.mark_outdated`. It fails on a standby, so one that merely lags is not marked."""
+
+        async def work(connection: AsyncConnection) -> None:
+            changes = await change_log.begin(connection)
+            if (await connection.exec_driver_sql(_RECORD_LOST, _seen(lost))).all():
+                await mark_outdated(changes, await load_state(connection))
+
+        await self._database.write(work)
+
+    async def complete_segment_rebuild(self) -> None:
+        """See `PositionStore.complete_segment_rebuild`."""
+
+        async def work(connection: AsyncConnection) -> None:
+            await change_log.begin(connection)
+            if await connection.scalar(select(exists(broker.select()) | exists(topic.select()))):
+                return
+            state = await load_state(connection)
+            state.outdated = False
+            await save_state(connection, state)
+            await record_rebuild(connection)
+
+        await self._database.write(work)
+
+    async def durability_warnings(self) -> Sequence[str]:
+        """See `PositionStore.durability_warnings`."""
+        return await self._database.read(durability_warnings)
+
+
+async def mark_outdated(changes: ClusterTransaction, state: RecoveryState) -> None:
+    """Stops the cluster until a rebuild. Access and expiration are suspended too, for replicas that ignore the mark."""
+    if state.outdated:
+        return
+    state.outdated = True
+    await save_state(changes.connection, state)
+    await advance_access(changes.connection, suspended=True)
+    paused = update(topic).values(configs=topic.c.configs.concat({EXPIRATION_PAUSED: "true"}))
+    changes.topic_ids.update(await changes.connection.scalars(paused.returning(topic.c.topic_id)))
+    await changes.finish(force=True)
+
+
+async def record_rebuild(connection: AsyncConnection) -> None:
+    """Accepts every earlier position from now on: the rebuild has replaced what was lost."""
+    await connection.execute(_RECORD_REBUILD)
+
+
+def _seen(position: DatabasePosition | None) -> dict[str, str | int]:
+    if position is None:
+        return {"seen_writer": "", "seen_number": 0}
+    return {"seen_writer": position.writer, "seen_number": position.number}

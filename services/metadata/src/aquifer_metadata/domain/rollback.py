@@ -1,0 +1,199 @@
+"""Notices a database that went back, whatever the lost commits held.
+
+After a change, and before it is acknowledged, the service commits a new position. PostgreSQL loses only the newest commits, so a
+database with that position has the change too. This process and its callers remember the newest position, and a database that lacks it
+is marked as outdated.
+"""
+
+import secrets
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Final, Protocol
+
+import structlog
+from aquifer_core.database_position import REBUILD_REMEDY, DatabasePosition
+from aquifer_core.errors import ErrorReason, RemoteStorageUnavailableError
+from aquifer_core.gathered import RequestBatcher
+from aquifer_core.ports import Clock
+
+logger = structlog.get_logger(__name__)
+
+OUTDATED: Final = f"the database is out of date: it has lost commits; {REBUILD_REMEDY}"
+_FOREIGN: Final = (
+    "{caller} has used the database of another cluster, or this one was lost; check the DSN and its endpoint."
+    f" If the database was lost, {REBUILD_REMEDY}. To move that process to this cluster, stop it and delete"
+    " its `database-position` files"
+)
+_FOREIGN_REPORTED_S: Final = 60.0
+_MAX_BATCH: Final = 4096
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class History:
+    """What the database says about its positions.
+
+    Attributes:
+        cluster: The digest of its cluster id.
+        numbers: The last number of the requested writers and of the newest one.
+        rebuilt_through: Positions up to this number were replaced by a rebuild.
+        covers_cluster: No broker, topic or config has changed since `newest`.
+        connections: `PositionStore.connections` at the time of the query.
+    """
+
+    cluster: str
+    outdated: bool
+    newest: DatabasePosition | None
+    numbers: Mapping[str, int]
+    rebuilt_through: int
+    covers_cluster: bool
+    connections: int | None
+
+    def contains(self, position: DatabasePosition) -> bool:
+        """Whether the database has this position, provided that its writer was requested."""
+        return position.number <= max(self.numbers.get(position.writer, 0), self.rebuilt_through)
+
+
+class PositionStore(Protocol):
+    """The positions in the database."""
+
+    @property
+    def connections(self) -> int | None:
+        """Changes whenever statements may reach another server, or a restarted one; None if that cannot be seen."""
+
+    async def history(self, writers: Collection[str]) -> History:
+        """Reads the positions, once they and everything before them are durable."""
+
+    async def advance(self, writer: str, after: DatabasePosition | None) -> DatabasePosition | None:
+        """Commits a new position; None if the database lacks `after` or is outdated."""
+
+    async def mark_outdated(self, lost: DatabasePosition) -> None:
+        """Marks the database as outdated, unless it has the position by now."""
+
+    async def complete_segment_rebuild(self) -> None:
+        """See `CompleteSegmentRebuild`."""
+
+    async def durability_warnings(self) -> Sequence[str]:
+        """Settings under which commits can be lost."""
+
+
+class RollbackDetector:
+    """Compares the database with the positions of this process and its callers. Concurrent callers share statements."""
+
+    def __init__(self, store: PositionStore, clock: Clock) -> None:
+        self._store = store
+        self._clock = clock
+        self._writer = secrets.token_hex(8)
+        self._history: History | None = None
+        self._foreign: tuple[DatabasePosition, str, float] | None = None
+        self.position: DatabasePosition | None = None
+        self._reads: RequestBatcher[DatabasePosition | None, History] = RequestBatcher(
+            self._read, most_at_once=2, most_together=_MAX_BATCH, is_of_one=lambda _: False
+        )
+        self._advances: RequestBatcher[None, None] = RequestBatcher(
+            self._advance, most_at_once=1, most_together=_MAX_BATCH, is_of_one=lambda _: False
+        )
+
+    async def admit(self, seen: DatabasePosition | None, caller: str) -> None:
+        """Returns if a caller that has seen this position may be served.
+
+        Raises:
+            RemoteStorageUnavailableError: It may not (DATABASE_OUTDATED), or PostgreSQL is unavailable.
+        """
+        history = self._current()
+        if history is None or not (seen is None or self._is_known(seen, history)):
+            history = await self._reads.answer(seen)
+            if seen is not None and not (history.outdated or history.contains(seen)):
+                self._foreign = seen, caller, self._clock.monotonic_s()
+                raise _refusal(_FOREIGN.format(caller=caller))
+        if history.outdated:
+            raise _refusal(OUTDATED)
+
+    async def cover_read(self) -> None:
+        """Returns if what was just read came from a database that has not gone back. Usually without a query."""
+        await self.admit(None, "")
+
+    async def cover_cluster(self) -> None:
+        """As `cover_read`, and `position` then covers the cluster metadata, which also changes without a request."""
+        history = await self.refresh()
+        if history.outdated:
+            raise _refusal(OUTDATED)
+        if not history.covers_cluster:
+            await self.cover_change()
+
+    async def cover_change(self) -> None:
+        """Returns once `position` covers everything committed so far."""
+        await self._advances.answer(None)
+
+    async def refresh(self) -> History:
+        """Compares now, and learns the positions of other replicas."""
+        return await self._reads.answer(None)
+
+    async def problem(self) -> str:
+        """Why requests are refused, or were in the last minute; empty if none."""
+        foreign = self._foreign
+        history = await self._reads.answer(foreign[0] if foreign else None)
+        if history.outdated:
+            return OUTDATED
+        if foreign is None or history.contains(foreign[0]):
+            return ""
+        is_recent = self._clock.monotonic_s() - foreign[2] < _FOREIGN_REPORTED_S
+        return _FOREIGN.format(caller=foreign[1]) if is_recent else ""
+
+    def _current(self) -> History | None:
+        """The last comparison, if it still holds. A rebuild through another replica may have ended an outdated state."""
+        history, connections = self._history, self._store.connections
+        if history is None or history.outdated or connections is None:
+            return None
+        return history if history.connections == connections else None
+
+    def _is_known(self, seen: DatabasePosition, history: History) -> bool:
+        own = self.position
+        is_own = own is not None and seen.writer == own.writer and seen.number <= own.number
+        return is_own or history.contains(seen)
+
+    async def _read(self, asked: Sequence[DatabasePosition | None]) -> list[History]:
+        seen = {each for each in (*asked, self.position) if each is not None}
+        writers = {each.writer for each in seen}
+        history = await self._store.history(writers)
+        lost = [
+            each for each in seen if each.cluster == history.cluster and not history.contains(each)
+        ]
+        if lost and (history.newest is None or not history.outdated or max(lost) > history.newest):
+            self._history = None
+            await self._store.mark_outdated(max(lost))
+            history = await self._store.history(writers)
+        if history.outdated and not (self._history and self._history.outdated):
+            logger.critical("database_outdated", remedy=REBUILD_REMEDY)
+        self._history = history
+        if not history.outdated:
+            if self.position in seen and not history.contains(self.position):
+                # The database of another cluster. Its callers decide whether that is right.
+                self.position, self._writer = None, secrets.token_hex(8)
+            self._learn(history.newest)
+        return [history] * len(asked)
+
+    async def _advance(self, asked: Sequence[None]) -> list[None]:
+        try:
+            position = await self._store.advance(self._writer, self.position)
+        except BaseException:
+            # It may have committed. A writer must know its last number, or it could reach it again after a rollback.
+            self._writer = secrets.token_hex(8)
+            raise
+        if position is None:
+            if (await self.refresh()).outdated:
+                raise _refusal(OUTDATED)
+            raise RemoteStorageUnavailableError(
+                "the database was replaced during the request",
+                reason=ErrorReason.DATABASE_UNAVAILABLE,
+            )
+        self._learn(position)
+        return list(asked)
+
+    def _learn(self, position: DatabasePosition | None) -> None:
+        if position is not None and (self.position is None or position > self.position):
+            self.position = position
+
+
+def _refusal(message: str) -> RemoteStorageUnavailableError:
+    """Unavailable, because every client already treats that as a reason to change nothing."""
+    return RemoteStorageUnavailableError(message, reason=ErrorReason.DATABASE_OUTDATED)

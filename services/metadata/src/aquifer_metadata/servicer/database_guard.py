@@ -1,0 +1,107 @@
+"""Puts the `RollbackDetector` around every RPC."""
+
+from collections.abc import AsyncGenerator, Awaitable, Callable
+from contextlib import aclosing
+from typing import Final, TypeVar
+
+from aquifer.metadata.v1.cluster_metadata_service_pb2 import WatchClusterMetadataResponse
+from aquifer_core.database_position import POSITION_HEADER, RECOVERY_HEADER, DatabasePosition
+from aquifer_core.errors import AquiferError, ErrorReason, UnavailableError
+from aquifer_rpc.server.guard import GuardedCall
+
+from aquifer_metadata.domain.rollback import RollbackDetector
+
+T = TypeVar("T")
+
+_NO_NEW_POSITION: Final = (
+    *("Describe", "Fetch", "Find", "Get", "Is", "List", "Sample", "Summarize", "Sync"),
+    # An idle cluster repeats these. Their loss is harmless, and must not cost a rebuild.
+    *("Heartbeat", "ExpireTransactions", "ApplyWalReport", "ReportLocalLogs"),
+    # These commit a position themselves, except in a dry run.
+    *("RestoreCluster", "CompleteSegmentRebuild"),
+)
+"""Prefixes of unary RPCs; all others count as changes."""
+
+_PART_OF_RECOVERY: Final = frozenset(
+    {
+        *("DescribeDatabase", "DescribeRecovery", "RestoreCluster", "CompleteSegmentRebuild"),
+        *("ReportLocalLogs", "UnregisterBroker"),
+        # The storage service must start for the rebuild.
+        *("GetStoreBinding", "PutStoreBinding", "SampleSegments"),
+    }
+)
+
+_MAY_MARK_OUTDATED: Final = frozenset({"ReportLocalLogs", "ExportManifest"})
+
+
+class DatabaseGuard:
+    """Implements `CallGuard`.
+
+    The database is compared after the handler as well as before it, because a failover may happen in between.
+    """
+
+    def __init__(self, detector: RollbackDetector) -> None:
+        self._detector = detector
+
+    async def unary(self, call: GuardedCall, handle: Callable[[], Awaitable[T]]) -> T:
+        """See `CallGuard.unary`."""
+        if not await self._admit(call):
+            return await handle()
+        try:
+            response = await handle()
+        except AquiferError as error:
+            await self._cover_error(call, error)
+            raise
+        is_change = not call.name.startswith(_NO_NEW_POSITION)
+        cover = self._detector.cover_change if is_change else self._detector.cover_read
+        if await _is_trusted(call, cover()) and self._detector.position is not None:
+            call.set_trailer(POSITION_HEADER, str(self._detector.position))
+        return response
+
+    async def stream(
+        self, call: GuardedCall, responses: AsyncGenerator[T, None]
+    ) -> AsyncGenerator[T, None]:
+        """See `CallGuard.stream`."""
+        async with aclosing(responses):
+            if not await self._admit(call):
+                async for response in responses:
+                    yield response
+                return
+            try:
+                async for response in responses:
+                    if isinstance(response, WatchClusterMetadataResponse):
+                        if await _is_trusted(call, self._detector.cover_cluster()):
+                            response.database_position = str(self._detector.position)
+                    else:
+                        await _is_trusted(call, self._detector.cover_read())
+                    yield response
+            except AquiferError as error:
+                await self._cover_error(call, error)
+                raise
+        # The end of a listing says that there is nothing more.
+        await _is_trusted(call, self._detector.cover_read())
+
+    async def _admit(self, call: GuardedCall) -> bool:
+        text = "" if call.is_viewer else call.headers().get(POSITION_HEADER, "")
+        seen = DatabasePosition.parse(text)
+        caller = "" if seen is None else call.context.peer()
+        return await _is_trusted(call, self._detector.admit(seen, caller))
+
+    async def _cover_error(self, call: GuardedCall, error: AquiferError) -> None:
+        """An error such as NOT_FOUND describes the database too."""
+        if call.name in _MAY_MARK_OUTDATED:
+            await self._detector.refresh()
+        elif not isinstance(error, UnavailableError):
+            await _is_trusted(call, self._detector.cover_read())
+
+
+async def _is_trusted(call: GuardedCall, check: Awaitable[None]) -> bool:
+    """False for a call that is served although the check fails. It gets no position, so that its caller keeps the evidence."""
+    try:
+        await check
+    except UnavailableError as error:
+        is_exempt = call.name in _PART_OF_RECOVERY or RECOVERY_HEADER in call.headers()
+        if not is_exempt or error.reason is not ErrorReason.DATABASE_OUTDATED:
+            raise
+        return False
+    return True
