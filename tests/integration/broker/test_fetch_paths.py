@@ -93,3 +93,26 @@ async def test_an_offset_that_is_not_remote_is_refused(
 
     with pytest.raises(OffsetOutOfRangeError):
         await path.fetch(_fetch(5), 30)
+
+
+async def test_reads_stop_where_the_lineage_leaves_a_segment(
+    tiered: TieredBroker, path: FetchPath
+) -> None:
+    """Epoch 0 went on past offset 10, where epoch 1 took over. The second read reuses the first one's plan."""
+    await _put(tiered, *(batch(n, 2) for n in range(6, 14, 2)), end_offset=13, epoch=0)
+    await _put(tiered, batch(14, 2), end_offset=15, epoch=0)
+    await _put(tiered, batch(10, 5, epoch=1), batch(15, 5, epoch=1), end_offset=19, epoch=1)
+
+    assert await _offsets(path, _fetch(6)) == [6, 8]
+    assert await _offsets(path, _fetch(8)) == [8]
+    assert await _offsets(path, _fetch(10)) == [10, 15]
+
+
+@pytest.mark.parametrize("min_one_batch", [True, False])
+async def test_a_gap_before_given_up_records_leads_to_those_that_replaced_them(
+    tiered: TieredBroker, path: FetchPath, min_one_batch: bool
+) -> None:
+    await _put(tiered, batch(0, 3), batch(11, 4), end_offset=14, epoch=0)
+    await _put(tiered, batch(10, 5, epoch=1), batch(15, 5, epoch=1), end_offset=19, epoch=1)
+
+    assert await _offsets(path, _fetch(5, min_one_batch=min_one_batch)) == [10, 15]

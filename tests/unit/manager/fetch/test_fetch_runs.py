@@ -53,7 +53,7 @@ async def test_committed_reads_with_possible_aborts_are_planned_individually(
     reads: Reads, epoch: int
 ) -> None:
     """The marker of a transaction may be far behind, in another leader epoch."""
-    lineage = (LeaderEpochEntry(0, 0), LeaderEpochEntry(1, 30))
+    lineage = (LeaderEpochEntry(0, 0), LeaderEpochEntry(1, 30 if epoch else 40))
     for base in range(0, 30, 10):
         await reads.put(*(batch(base + n) for n in range(10)))
     start = 30 if epoch else 20

@@ -1,11 +1,12 @@
 """Direct and manager-proxied paths of a remote fetch (`aquifer.remote.fetch.path`)."""
 
-from collections.abc import Sequence
+from collections.abc import AsyncIterator, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass, replace
 from typing import Final, Protocol
 
 from aquifer_core.errors import InternalError, RemoteResourceNotFoundError
+from aquifer_core.lineage import batches_until
 from aquifer_core.ports import RemoteStorageManager
 from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_core.segment_run import bytes_left
@@ -45,7 +46,7 @@ class FetchPath(Protocol):
     """A way to read the cold part of a log."""
 
     async def fetch(self, request: RemoteFetch, deadline_s: float) -> FetchedRecords:
-        """Reads.
+        """Reads from one segment, up to where the request's lineage leaves it.
 
         Raises:
             OffsetOutOfRangeError, RemoteResourceNotFoundError, QuotaExceededError, UnavailableError, CorruptDataError.
@@ -71,6 +72,9 @@ class ManagerFetchPath:
                     pieces.append(answer)
         if plan is None:
             raise InternalError("the manager's fetch response has no plan")
+        if plan.segment is not None:
+            # A manager of an earlier release reads to the segment's end.
+            pieces = await _in_lineage(request, plan.segment, plan.fetch_offset, pieces)
         return FetchedRecords(plan=plan, pieces=pieces)
 
 
@@ -93,7 +97,7 @@ class DirectFetchPath:
                 size_bytes = sum(map(len, pieces))
                 _FETCHED.add(size_bytes, {semconv.TOPIC.key: request.topic_id_partition.topic})
                 return FetchedRecords(plan=plan, pieces=pieces)
-            behind = following(request, plan.segment.end_offset + 1)
+            behind = following(request, request.last_offset_of(plan.segment, plan.fetch_offset) + 1)
             if behind is None:
                 return FetchedRecords(plan=replace(plan, segment=None), pieces=())
             wanted = behind
@@ -127,7 +131,7 @@ class DirectFetchPath:
         """
         if plan.reusable and bytes_left(segment, plan.fetch_offset) <= request.rest_bytes:
             plan = replace(plan, max_bytes=request.most_bytes)
-        return plan, await self._records(segment, plan, request.min_one_batch)
+        return plan, await self._records(segment, plan, request)
 
     async def _planned(
         self, request: RemoteFetch, deadline_s: float, *, fresh: bool = False
@@ -140,16 +144,17 @@ class DirectFetchPath:
         return plan
 
     async def _records(
-        self, segment: RemoteLogSegmentMetadata, plan: FetchPlan, min_one_batch: bool
+        self, segment: RemoteLogSegmentMetadata, plan: FetchPlan, request: RemoteFetch
     ) -> list[bytes | memoryview]:
         records = self._storage.fetch_records(
             segment,
             plan.fetch_offset,
             plan.max_bytes,
-            min_one_batch=min_one_batch,
+            min_one_batch=request.min_one_batch,
             next_segment=plan.next_segment,
         )
-        return [piece async for piece in records]
+        pieces = [piece async for piece in records]
+        return await _in_lineage(request, segment, plan.fetch_offset, pieces)
 
     async def _is_gap(
         self, segment: RemoteLogSegmentMetadata, plan: FetchPlan, request: RemoteFetch
@@ -157,4 +162,23 @@ class DirectFetchPath:
         """Distinguish "no batch is left in the segment" from "the first batch is larger than allowed"."""
         if request.min_one_batch:
             return True
-        return not await self._records(segment, replace(plan, max_bytes=1), True)
+        probe = replace(request, min_one_batch=True)
+        return not await self._records(segment, replace(plan, max_bytes=1), probe)
+
+
+async def _in_lineage(
+    request: RemoteFetch,
+    segment: RemoteLogSegmentMetadata,
+    fetch_offset: int,
+    pieces: list[bytes | memoryview],
+) -> list[bytes | memoryview]:
+    """The batches of a read without those that an unclean election gave up."""
+    last_offset = request.last_offset_of(segment, fetch_offset)
+    if last_offset == segment.end_offset:
+        return pieces
+
+    async def stream() -> AsyncIterator[bytes | memoryview]:
+        for piece in pieces:
+            yield piece
+
+    return [piece async for piece in batches_until(stream(), last_offset)]

@@ -5,6 +5,7 @@ from typing import NamedTuple
 
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.leader_epoch import LeaderEpochCache, LeaderEpochEntry
+from aquifer_core.lineage import readable_until
 from aquifer_core.segment import IsolationLevel, RemoteLogSegmentMetadata
 
 
@@ -33,6 +34,11 @@ class RemoteFetch:
     def most_bytes(self) -> int:
         """Maximum size of the result, except for an oversized first batch."""
         return max(self.max_bytes, self.rest_bytes)
+
+    def last_offset_of(self, segment: RemoteLogSegmentMetadata, fetch_offset: int) -> int:
+        """The last offset to read from a segment: its end, or where the lineage leaves it."""
+        lineage = [LeaderEpochEntry(*entry) for entry in self.lineage]
+        return readable_until(segment, lineage, fetch_offset)
 
 
 def following(request: RemoteFetch, offset: int) -> RemoteFetch | None:

@@ -1,6 +1,7 @@
 """Explains why a remote segment is not yet deleted."""
 
 from aquifer_core.errors import ErrorReason
+from aquifer_core.lineage import last_offset_in
 from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_core.state import RemoteLogSegmentState
 
@@ -146,6 +147,12 @@ def _kept(facts: Evidence, segment: RemoteLogSegmentMetadata) -> Explanation:
         return _said(segment, WhyReason.BEHIND_COPY_IN_PROGRESS, text)
     if not isinstance(log, Unknown) and not is_in_lineage(log, segment):
         text = f"the leader's log ends at {log.log_end_offset}, epochs {log.lineage()}"
+        shared = last_offset_in(segment, log.leader_epochs)
+        if shared is not None and shared < segment.end_offset:
+            text += (
+                f"; offsets up to {shared} are in its lineage and can be read, the rest was given up."
+                " The segment is deleted once the log start has passed its end"
+            )
         return _said(segment, WhyReason.BEYOND_LOG_END, text)
     if retention is None or (retention.retention_ms < 0 and retention.retention_bytes < 0):
         return _said(segment, WhyReason.RETENTION_UNLIMITED, "retention has no time or size limit")

@@ -10,6 +10,7 @@ from aquifer_core.formats.transaction_index import (
     decode_entries,
 )
 from aquifer_core.leader_epoch import LeaderEpochCache
+from aquifer_core.lineage import readable_until
 from aquifer_core.segment import IndexType, RemoteLogSegmentMetadata
 
 from aquifer_manager.domain.fetch.segment_finder import SegmentFinder
@@ -48,12 +49,16 @@ class AbortedTransactions:
         max_bytes: int,
         *,
         local_log_start_offset: int | None = None,
+        last_offset: int | None = None,
     ) -> tuple[AbortedTransaction, ...]:
         """Distinct aborted transactions in up to `max_bytes` of a segment, from an offset.
 
         The result may include transactions after the range, which consumers ignore. No index is
-        read when no segment from this one on has a transaction index.
+        read when no segment from this one on has a transaction index. Markers after the lineage left a
+        segment decide nothing; `last_offset` is that point in the first segment, if the caller knows it.
         """
+        if last_offset is None:
+            last_offset = readable_until(segment, lineage.entries, fetch_offset)
         search = _Search(
             segment=segment,
             lineage=lineage,
@@ -66,13 +71,19 @@ class AbortedTransactions:
         while current is not None:
             if not current.txn_index_empty:
                 data = await self._indexes.index(current, IndexType.TRANSACTION)
+                entries = [each for each in decode_entries(data) if each.last_offset <= last_offset]
                 found, complete = collect_aborted(
-                    decode_entries(data), fetch_offset, await self._upper_bound(search)
+                    entries, fetch_offset, await self._upper_bound(search)
                 )
                 chosen.update(dict.fromkeys(found))
                 if complete:
                     break
-            current = await self._next_with_index(search, current.end_offset + 1)
+            offset = last_offset + 1
+            current = await self._next_with_index(search, offset)
+            if current is not None:
+                last_offset = readable_until(
+                    current, lineage.entries, max(offset, current.start_offset)
+                )
         return tuple(sorted(chosen, key=lambda entry: (entry.first_offset, entry.producer_id)))
 
     async def _upper_bound(self, search: _Search) -> int:

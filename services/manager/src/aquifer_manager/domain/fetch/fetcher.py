@@ -13,6 +13,7 @@ from aquifer_core.errors import (
     QuotaExceededError,
     RemoteResourceNotFoundError,
 )
+from aquifer_core.lineage import batches_until, readable_until
 from aquifer_core.ports import Clock, RemoteStorageManager
 from aquifer_core.segment import IsolationLevel, RemoteLogSegmentMetadata
 from aquifer_core.segment_run import SegmentRun
@@ -64,7 +65,7 @@ class FetchService:
         self._backoff = backoff
 
     async def plan(self, request: FetchRequest, timeout_s: float) -> FetchPlan:
-        """Plans a fetch; the caller reads the data from storage.
+        """Plans a fetch; the caller reads the data from storage, up to where its lineage leaves the segment.
 
         Args:
             request: the fetch.
@@ -96,7 +97,7 @@ class FetchService:
     async def fetch(
         self, request: FetchRequest, timeout_s: float
     ) -> AsyncGenerator[FetchPlan | Piece, None]:
-        """Yields the plan, then the record batches as they arrive from storage.
+        """Yields the plan, then the record batches as they arrive from storage, up to where the lineage leaves the segment.
 
         A gap at a segment's end is skipped, and the plan names the next segment. A plan without a
         segment has no data.
@@ -195,7 +196,7 @@ class FetchService:
             plan = found
             if not await self._is_gap(request, plan):
                 break
-            plan = await self._following(request, segment)
+            plan = await self._following(request, _last_offset(request, segment, plan) + 1)
         if plan is None:
             raise _not_remote(request, fresh=fresh)
         yield plan
@@ -210,9 +211,15 @@ class FetchService:
             min_one_batch=request.min_one_batch,
             next_segment=plan.next_segment,
         )
+        last_offset = _last_offset(request, segment, plan)
         async with closing(records) as pieces:
-            async for piece in pieces:
-                yield piece
+            if last_offset == segment.end_offset:
+                async for piece in pieces:
+                    yield piece
+                return
+            async with closing(batches_until(pieces, last_offset)) as kept:
+                async for piece in kept:
+                    yield piece
 
     async def _plan(self, request: FetchRequest) -> FetchPlan:
         fresh = request.fresh
@@ -238,7 +245,7 @@ class FetchService:
         """A plan for more than one read, unless each read has to find its own aborted transactions."""
         if not run.segments:
             return None
-        segment, *following = run.segments
+        segment, *following = _in_lineage(request, run)
         plan = FetchPlan(
             segment=segment,
             fetch_offset=request.fetch_offset,
@@ -287,14 +294,12 @@ class FetchService:
             plan.fetch_offset,
             request.max_bytes,
             local_log_start_offset=request.local_log_start_offset,
+            last_offset=_last_offset(request, plan.segment, plan),
         )
         return replace(plan, aborted=aborted)
 
-    async def _following(
-        self, request: FetchRequest, segment: RemoteLogSegmentMetadata
-    ) -> FetchPlan:
-        """The plan that continues after a gap at the end of a segment."""
-        offset = segment.end_offset + 1
+    async def _following(self, request: FetchRequest, offset: int) -> FetchPlan:
+        """The plan that continues at an offset, after a gap at the end of a segment."""
         epoch = request.epochs().epoch_for_offset(offset)
         plan = None if epoch is None else await self._located(request, epoch, offset)
         return plan or FetchPlan(segment=None, fetch_offset=offset, max_bytes=request.max_bytes)
@@ -305,7 +310,7 @@ class FetchService:
         """The segment to read ahead into, once a reader nears the end of the one before."""
         if not _nears_end(request, segment):
             return None
-        offset = segment.end_offset + 1
+        offset = readable_until(segment, request.lineage, request.fetch_offset) + 1
         epoch = request.epochs().epoch_for_offset(offset)
         if epoch is None:
             return None
@@ -318,7 +323,11 @@ class FetchService:
         """Distinguish "no batch is left in the segment" from "the first batch is larger than allowed"."""
         if request.min_one_batch or plan.segment is None:
             return True
-        probe = self._storage.fetch_records(plan.segment, plan.fetch_offset, 1, min_one_batch=True)
+        probe = self._records(
+            replace(request, min_one_batch=True),
+            plan.segment,
+            replace(plan, max_bytes=1, next_segment=None),
+        )
         async with closing(probe) as pieces:
             async for _ in pieces:
                 return False
@@ -329,6 +338,18 @@ class FetchService:
         if self._clock.monotonic_s() + pause_s >= deadline_s:
             raise error
         await self._clock.sleep(pause_s)
+
+
+def _in_lineage(request: FetchRequest, run: SegmentRun) -> list[RemoteLogSegmentMetadata]:
+    """A run without the segments that its epoch's leader wrote after the lineage left that epoch."""
+    first, *following = run.segments
+    later = (each.start_offset for each in request.lineage if each.epoch > request.leader_epoch)
+    end = min(later, default=None)
+    return [first, *(each for each in following if end is None or each.start_offset < end)]
+
+
+def _last_offset(request: FetchRequest, segment: RemoteLogSegmentMetadata, plan: FetchPlan) -> int:
+    return readable_until(segment, request.lineage, plan.fetch_offset)
 
 
 def _nears_end(request: FetchRequest, segment: RemoteLogSegmentMetadata) -> bool:

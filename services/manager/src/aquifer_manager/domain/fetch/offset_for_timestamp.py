@@ -11,6 +11,7 @@ from aquifer_core.formats.record_batch import RecordBatch, TimestampType, iter_b
 from aquifer_core.formats.record_decompression import open_batch
 from aquifer_core.formats.time_index import TimeIndex
 from aquifer_core.ids import RemoteLogSegmentId, TopicIdPartition
+from aquifer_core.lineage import last_offset_in, lineage_entries
 from aquifer_core.ports import Clock, RemoteStorageManager
 from aquifer_core.segment import IndexType, RemoteLogSegmentMetadata
 
@@ -94,6 +95,7 @@ class OffsetForTimestamp:
 
     async def _find(self, query: TimestampQuery) -> FoundOffset | None:
         min_offset = query.log_start_offset
+        lineage = lineage_entries(query.lineage)
         gone: RemoteLogSegmentId | None = None
         while True:
             segment = await self._finder.for_timestamp(
@@ -105,8 +107,13 @@ class OffsetForTimestamp:
             )
             if segment is None or segment.start_offset >= query.local_log_start_offset:
                 return None
+            last_offset = last_offset_in(segment, lineage)
+            if last_offset is None or last_offset < min_offset:
+                # Only a plugin that ignores the lineage returns such a segment.
+                min_offset = segment.end_offset + 1
+                continue
             try:
-                found = await self._search(segment, query)
+                found = await self._search(segment, query, last_offset)
             except RemoteResourceNotFoundError:
                 if segment.segment_id == gone:
                     raise
@@ -115,11 +122,11 @@ class OffsetForTimestamp:
                 continue
             if found is not None:
                 return found
-            # The segment's records with such timestamps are below the log start.
-            min_offset = segment.end_offset + 1
+            # The segment's records with such timestamps are below the log start, or outside the lineage.
+            min_offset = last_offset + 1
 
     async def _search(
-        self, segment: RemoteLogSegmentMetadata, query: TimestampQuery
+        self, segment: RemoteLogSegmentMetadata, query: TimestampQuery, last_offset: int
     ) -> FoundOffset | None:
         index = TimeIndex(
             await self._indexes.index(segment, IndexType.TIMESTAMP), segment.start_offset
@@ -129,6 +136,8 @@ class OffsetForTimestamp:
         )
         async with closing(self._batches(segment, begin)) as batches:
             async for batch in batches:
+                if batch.last_offset > last_offset:
+                    break
                 found = self._first_in(batch, query)
                 if found is not None:
                     return found

@@ -173,7 +173,8 @@ class SegmentFinder:
             found = await self._metadata.next_segment_with_txn_index(
                 tip, entry.epoch, max(offset, entry.start_offset)
             )
-            if found is not None:
+            # The epoch's leader may have written segments after the lineage left the epoch.
+            if found is not None and (number == len(ends) or found.start_offset < ends[number]):
                 return found
         return None
 

@@ -1,0 +1,119 @@
+"""Starts a follower inside a remote segment, whose later records may have been given up in an unclean election.
+
+The leader vouches only for the offsets below its local log. The segment's producer snapshot and leader epochs
+describe its end, so the state at an earlier offset is rebuilt from an older snapshot and the batches after it.
+"""
+
+import asyncio
+from collections.abc import Callable, Sequence
+from typing import Final
+
+import structlog
+from aquifer_core.errors import CorruptIndexError, ErrorReason, RemoteStorageUnavailableError
+from aquifer_core.formats.control_records import marker_of
+from aquifer_core.formats.record_batch import iter_batches
+from aquifer_core.leader_epoch import LeaderEpochCache
+from aquifer_core.lineage import readable_until
+from aquifer_core.ports import RemoteLogMetadataManager, RemoteStorageManager
+from aquifer_core.segment import RemoteLogSegmentMetadata
+
+from aquifer_broker.log.partition_log import PartitionLog
+from aquifer_broker.log.producers.state import ProducerState
+from aquifer_broker.log.values import AppendedBatch
+from aquifer_broker.tiering.restore.remote_part import fetch_leader_epochs, fetch_producer_snapshot
+
+logger = structlog.get_logger(__name__)
+
+_READ_BYTES: Final = 4 << 20
+_CALL_TIMEOUT_S: Final = 30.0
+
+_Part = tuple[RemoteLogSegmentMetadata, int]
+"""A segment and the last offset to read from it."""
+
+
+class SegmentPrefix:
+    """The state of a log up to an offset of a remote segment."""
+
+    def __init__(self, metadata: RemoteLogMetadataManager, storage: RemoteStorageManager) -> None:
+        self._metadata = metadata
+        self._storage = storage
+
+    async def restart(
+        self,
+        log: PartitionLog,
+        segment: RemoteLogSegmentMetadata,
+        *,
+        last_offset: int,
+        log_start_offset: int,
+        admit: Callable[[], None],
+    ) -> None:
+        """Empties a log and continues it after `last_offset`, which ends a batch of the segment.
+
+        Raises:
+            AquiferError: Remote storage failed or did not respond in time; nothing was changed.
+        """
+        epochs = LeaderEpochCache(await fetch_leader_epochs(self._storage, segment, [segment]))
+        epochs.truncate_from_end(last_offset + 1)
+        try:
+            producers, parts = await self._base((segment, last_offset), epochs, log_start_offset)
+            await self._replay(producers, parts)
+        except TimeoutError as error:
+            raise RemoteStorageUnavailableError(
+                f"rebuilding the producer state of {log.topic_id_partition} at offset {last_offset}:"
+                f" a call timed out after {_CALL_TIMEOUT_S:g} s",
+                reason=ErrorReason.PEER_UNAVAILABLE,
+            ) from error
+        await log.restart_from_remote(
+            last_offset + 1,
+            log_start_offset=min(log_start_offset, last_offset + 1),
+            epochs=epochs.entries,
+            producer_snapshot=producers.to_snapshot(),
+            admit=admit,
+        )
+        log.update_highest_offset_in_remote_storage(last_offset)
+
+    async def _base(
+        self, last: _Part, epochs: LeaderEpochCache, log_start_offset: int
+    ) -> tuple[ProducerState, list[_Part]]:
+        """The newest snapshot that lies wholly in the lineage, and the parts of segments after it, oldest first."""
+        parts = [last]
+        while (offset := parts[0][0].start_offset - 1) >= log_start_offset:
+            epoch = epochs.epoch_for_offset(offset)
+            if epoch is None:
+                break
+            async with asyncio.timeout(_CALL_TIMEOUT_S):
+                before = await self._metadata.remote_log_segment_metadata(
+                    last[0].topic_id_partition, epoch, offset
+                )
+            if before is None:
+                break
+            if before.end_offset <= min(readable_until(before, epochs.entries, offset), last[1]):
+                return await self._snapshot_of(before), parts
+            parts.insert(0, (before, offset))
+        return ProducerState(parts[0][0].start_offset), parts
+
+    async def _snapshot_of(self, segment: RemoteLogSegmentMetadata) -> ProducerState:
+        """Without a usable snapshot a retried batch may be duplicated, but the follower can start."""
+        snapshot = await fetch_producer_snapshot(self._storage, segment)
+        if snapshot is not None:
+            try:
+                return ProducerState.from_snapshot(segment.end_offset + 1, snapshot)
+            except CorruptIndexError as error:
+                logger.error(
+                    "remote_producer_snapshot_corrupt",
+                    partition=str(segment.topic_id_partition),
+                    error=error.message,
+                )
+        return ProducerState(segment.end_offset + 1)
+
+    async def _replay(self, producers: ProducerState, parts: Sequence[_Part]) -> None:
+        for segment, last_offset in parts:
+            while (offset := max(producers.map_end_offset, segment.start_offset)) <= last_offset:
+                async with asyncio.timeout(_CALL_TIMEOUT_S):
+                    pieces = self._storage.fetch_records(segment, offset, _READ_BYTES)
+                    data = b"".join([piece async for piece in pieces])
+                batches = [each for each in iter_batches(data) if each.last_offset <= last_offset]
+                if not batches:
+                    break
+                for batch in batches:
+                    producers.apply(batch, AppendedBatch.of(batch), marker_of(batch))
