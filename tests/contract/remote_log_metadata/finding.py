@@ -171,6 +171,24 @@ class LookupContract:
         assert await start_of(100, min_end_offset=20) == 20
         assert await rlmm.find_segment_for_timestamp(partition, {3: 0}, 0) is None
 
+    async def test_a_search_by_time_finds_a_segment_until_the_lineage_leaves_it(
+        self, rlmm: Manager
+    ) -> None:
+        partition = tip()
+        for start, end, epoch in [(0, 9, 0), (10, 19, 0), (5, 14, 1)]:
+            segment = builders.remote_segment(
+                partition, start, end, {epoch: start}, max_timestamp_ms=100
+            )
+            await brought_to(rlmm, segment)
+
+        async def start_of(min_end_offset: int) -> int | None:
+            segment = await rlmm.find_segment_for_timestamp(
+                partition, {0: 0, 1: 5}, 0, min_end_offset
+            )
+            return None if segment is None else segment.start_offset
+
+        assert [await start_of(offset) for offset in (0, 4, 5, 15)] == [0, 0, 5, None]
+
 
 class ListingContract:
     """Listing segments and their sizes."""

@@ -17,6 +17,7 @@ from aquifer_core.errors import (
     UnavailableError,
 )
 from aquifer_core.ids import RemoteLogSegmentId, TopicIdPartition
+from aquifer_core.log_start import RecordedLogStart
 from aquifer_core.partition_summary import PartitionSummary, SummariesUnsupportedError
 from aquifer_core.ports import (
     PartitionChange,
@@ -275,6 +276,31 @@ class GrpcRemoteLogMetadataManager(RemoteLogMetadataManager):
         )
         answer = await call_unary(self._stub.GetEarliestLogOffset, request)
         return answer.offset if answer.HasField("offset") else None
+
+    async def recorded_log_start(
+        self, topic_id_partition: TopicIdPartition
+    ) -> RecordedLogStart | None:
+        """See `LogStarts`."""
+        request = pb.GetEarliestLogOffsetRequest(
+            topic_id_partition=convert.tip_to_pb(topic_id_partition), with_leader_epoch=True
+        )
+        answer = await call_unary(self._stub.GetEarliestLogOffset, request)
+        if not answer.HasField("offset"):
+            return None
+        epoch = answer.leader_epoch if answer.HasField("leader_epoch") else None
+        return RecordedLogStart(offset=answer.offset, leader_epoch=epoch)
+
+    async def replace_log_start(
+        self, topic_id_partition: TopicIdPartition, recorded: int, offset: int, leader_epoch: int
+    ) -> None:
+        """See `LogStarts`."""
+        request = pb.UpdateEarliestLogOffsetRequest(
+            topic_id_partition=convert.tip_to_pb(topic_id_partition),
+            offset=offset,
+            leader_epoch=leader_epoch,
+            replaces=recorded,
+        )
+        await call_unary(self._stub.UpdateEarliestLogOffset, request)
 
     async def update_earliest_log_offset(
         self, topic_id_partition: TopicIdPartition, offset: int, leader_epoch: int

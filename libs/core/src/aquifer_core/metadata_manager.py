@@ -160,6 +160,9 @@ class RemoteLogMetadataManager(ABC):
     ) -> RemoteLogSegmentMetadata | None:
         """First finished segment in the lineage whose max timestamp is at or after `timestamp_ms`.
 
+        A segment that leaves the lineage counts if its part in the lineage reaches `min_end_offset`. The
+        caller searches only that part.
+
         Args:
             lineage: leader epoch -> start offset of the leader's epoch cache.
             min_end_offset: segments that end below this offset (the log start) are ignored.

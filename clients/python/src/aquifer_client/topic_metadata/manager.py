@@ -17,6 +17,7 @@ from aquifer_core.errors import (
     UnavailableError,
 )
 from aquifer_core.ids import RemoteLogSegmentId, TopicIdPartition
+from aquifer_core.log_start import RecordedLogStart
 from aquifer_core.partition_summary import MAX_SUMMARIES, PartitionSummary
 from aquifer_core.ports import (
     PartitionChange,
@@ -198,6 +199,19 @@ class TopicBasedRemoteLogMetadataManager(RemoteLogMetadataManager):
         """See `RemoteLogMetadataManager`."""
         return await self._read(topic_id_partition, lambda view: view.earliest_log_offset)
 
+    async def recorded_log_start(
+        self, topic_id_partition: TopicIdPartition
+    ) -> RecordedLogStart | None:
+        """See `LogStarts`."""
+        return await self._read(topic_id_partition, lambda view: view.recorded_log_start())
+
+    async def replace_log_start(
+        self, topic_id_partition: TopicIdPartition, recorded: int, offset: int, leader_epoch: int
+    ) -> None:
+        """See `LogStarts`."""
+        await self._prepare(topic_id_partition)
+        await self._write_offsets(topic_id_partition, leader_epoch, offset, replaces=recorded)
+
     async def update_earliest_log_offset(
         self, topic_id_partition: TopicIdPartition, offset: int, leader_epoch: int
     ) -> None:
@@ -318,13 +332,19 @@ class TopicBasedRemoteLogMetadataManager(RemoteLogMetadataManager):
                 await self._write_offsets(tip, leader_epoch, None)
 
     async def _write_offsets(
-        self, tip: TopicIdPartition, leader_epoch: int, earliest: int | None
+        self,
+        tip: TopicIdPartition,
+        leader_epoch: int,
+        earliest: int | None,
+        *,
+        replaces: int | None = None,
     ) -> None:
         command = pb.MetadataCommand(
             kind=pb.COMMAND_KIND_OFFSETS,
             topic_id_partition=convert.tip_to_pb(tip),
             leader_epoch=leader_epoch,
             earliest_log_offset=earliest,
+            replaces=replaces,
         )
         await self._log.write(tip, (command, None))
 

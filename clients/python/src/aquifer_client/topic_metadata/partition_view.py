@@ -8,10 +8,8 @@ from typing import Final
 
 from aquifer.metadata.v1 import remote_log_metadata_service_pb2 as pb
 from aquifer_core.ids import RemoteLogSegmentId, TopicIdPartition
-from aquifer_core.leader_epoch import (
-    build_filtered_leader_epoch_map,
-    is_segment_within_leader_epochs,
-)
+from aquifer_core.lineage import has_records_of, lineage_entries
+from aquifer_core.log_start import RecordedLogStart
 from aquifer_core.partition_summary import PartitionSummary
 from aquifer_core.ports import PartitionChange, SegmentEvent
 from aquifer_core.segment import RemoteLogSegmentMetadata
@@ -104,18 +102,13 @@ class PartitionView:
         self, lineage: Mapping[int, int], timestamp_ms: int, min_end_offset: int
     ) -> RemoteLogSegmentMetadata | None:
         """The first finished segment of a lineage that reaches a time."""
-        filtered = build_filtered_leader_epoch_map(lineage)
+        entries = lineage_entries(lineage)
         for (change,) in self._sql(
             f"{_SEGMENTS} AND finished AND max_timestamp_ms >= ? AND end_offset >= ? ORDER BY start_offset, end_offset DESC, s.subject",
             (self._id, timestamp_ms, min_end_offset),
         ):
             found = decode_segment(_verified(change))
-            if is_segment_within_leader_epochs(
-                segment_leader_epochs=found.segment_leader_epochs,
-                end_offset=found.end_offset,
-                log_end_offset=2**63 - 1,
-                lineage=filtered,
-            ):
+            if has_records_of(found, entries, min_end_offset):
                 return found
         return None
 
@@ -136,6 +129,18 @@ class PartitionView:
     def highest_offsets(self) -> dict[int, int]:
         """Highest copied offset by leader epoch."""
         return dict(self._sql("SELECT epoch, end_offset FROM highest WHERE part = ?", (self._id,)))
+
+    def recorded_log_start(self) -> RecordedLogStart | None:
+        """The log start offset. The `history` of its event is the writer's leader epoch, or empty if that is unknown."""
+        if self.earliest_log_offset is None:
+            return None
+        row = self._sql(
+            "SELECT history FROM event INDEXED BY event_by_version WHERE part = ? AND subject = ? ORDER BY version DESC LIMIT 1",
+            (self._id, b"start"),
+        ).fetchone()
+        stored = _verified(row[0]) if row else b""
+        epoch = int.from_bytes(stored, signed=True) if stored else None
+        return RecordedLogStart(offset=self.earliest_log_offset, leader_epoch=epoch)
 
     def summary(self) -> PartitionSummary:
         """Counts and bounds."""

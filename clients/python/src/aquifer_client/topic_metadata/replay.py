@@ -10,6 +10,7 @@ from aquifer_core.errors import InvalidRequestError
 from aquifer_core.formats.records import Record
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.java_hash import metadata_partition
+from aquifer_core.log_start import moves_log_start
 from aquifer_core.ports import PartitionChange, SegmentEvent
 from aquifer_core.segment import RemoteLogSegmentMetadata, RemoteLogSegmentMetadataUpdate
 from aquifer_core.state import RemoteLogSegmentState, RemotePartitionDeleteState
@@ -98,11 +99,14 @@ class _Writer(PartitionView):
         for epoch, offset in self._command.highest_offsets.items():
             self._raise_highest(epoch, offset)
         offset, current = self._command.earliest_log_offset, self.earliest_log_offset
-        if self._command.HasField("earliest_log_offset") and (current is None or offset > current):
+        replaces = self._command.replaces if self._command.HasField("replaces") else None
+        if self._command.HasField("earliest_log_offset") and moves_log_start(
+            current, offset, replaces
+        ):
             self.earliest_log_offset = offset
-            self._log(
-                b"start", PartitionChange(version=self.version + 1, earliest_log_offset=offset)
-            )
+            change = PartitionChange(version=self.version + 1, earliest_log_offset=offset)
+            writer = self._writer_epoch
+            self._log(b"start", change, b"" if writer is None else writer.to_bytes(4, signed=True))
 
     def set_deletion(self) -> None:
         command, state = self._command, None

@@ -41,6 +41,7 @@ class PartitionFacts:
     highest_offsets: dict[int, int] = field(default_factory=dict)
     highest_leader_epoch: int | None = None
     earliest_log_offset: int | None = None
+    log_start_epoch: int | None = None
     deletion: RemotePartitionDeleteMetadata | None = None
     version: int = 0
     changes: list[PartitionChange] = field(default_factory=list)

@@ -9,10 +9,8 @@ from aquifer_core.errors import InvalidRequestError
 from aquifer_core.fakes.partition_facts import PartitionFacts
 from aquifer_core.fakes.segment_history import SegmentHistory
 from aquifer_core.ids import KafkaUuid, RemoteLogSegmentId, TopicIdPartition
-from aquifer_core.leader_epoch import (
-    build_filtered_leader_epoch_map,
-    is_segment_within_leader_epochs,
-)
+from aquifer_core.lineage import has_records_of, lineage_entries
+from aquifer_core.log_start import RecordedLogStart, moves_log_start
 from aquifer_core.partition_summary import MAX_SUMMARIES, PartitionSummary
 from aquifer_core.ports import (
     Clock,
@@ -33,7 +31,6 @@ from aquifer_core.state import RemoteLogSegmentState
 from aquifer_core.task_pauses import PauseTarget, TaskPause, check_new_pauses
 
 _State = RemoteLogSegmentState
-_NO_END = 2**63 - 1
 _Key = tuple[KafkaUuid, int]
 
 
@@ -215,19 +212,14 @@ class InMemoryRemoteLogMetadataManager(RemoteLogMetadataManager):
         min_end_offset: int = 0,
     ) -> RemoteLogSegmentMetadata | None:
         """See `RemoteLogMetadataManager`."""
-        filtered = build_filtered_leader_epoch_map(lineage)
+        entries = lineage_entries(lineage)
         matching = (
             metadata
             for metadata in self._of(topic_id_partition).listed()
             if metadata.state is _State.COPY_SEGMENT_FINISHED
             and metadata.max_timestamp_ms >= timestamp_ms
             and metadata.end_offset >= min_end_offset
-            and is_segment_within_leader_epochs(
-                segment_leader_epochs=metadata.segment_leader_epochs,
-                end_offset=metadata.end_offset,
-                log_end_offset=_NO_END,
-                lineage=filtered,
-            )
+            and has_records_of(metadata, entries, min_end_offset)
         )
         return min(
             matching,
@@ -249,17 +241,40 @@ class InMemoryRemoteLogMetadataManager(RemoteLogMetadataManager):
         """See `RemoteLogMetadataManager`."""
         return self._of(topic_id_partition).earliest_log_offset
 
+    async def recorded_log_start(
+        self, topic_id_partition: TopicIdPartition
+    ) -> RecordedLogStart | None:
+        """See `LogStarts`."""
+        partition = self._of(topic_id_partition)
+        if partition.earliest_log_offset is None:
+            return None
+        return RecordedLogStart(
+            offset=partition.earliest_log_offset, leader_epoch=partition.log_start_epoch
+        )
+
+    async def replace_log_start(
+        self, topic_id_partition: TopicIdPartition, recorded: int, offset: int, leader_epoch: int
+    ) -> None:
+        """See `LogStarts`."""
+        self._move_log_start(topic_id_partition, offset, leader_epoch, replaces=recorded)
+
     async def update_earliest_log_offset(
         self, topic_id_partition: TopicIdPartition, offset: int, leader_epoch: int
     ) -> None:
         """See `RemoteLogMetadataManager`."""
-        partition = self._of(topic_id_partition)
-        partition.check_epoch(topic_id_partition, leader_epoch)
+        self._move_log_start(topic_id_partition, offset, leader_epoch, replaces=None)
+
+    def _move_log_start(
+        self, tip: TopicIdPartition, offset: int, leader_epoch: int, *, replaces: int | None
+    ) -> None:
+        partition = self._of(tip)
+        partition.check_epoch(tip, leader_epoch)
         partition.see_epoch(leader_epoch)
-        current = partition.earliest_log_offset
-        if partition.forgotten or (current is not None and offset <= current):
-            return
-        partition.raise_log_start(offset)
+        if not partition.forgotten and moves_log_start(
+            partition.earliest_log_offset, offset, replaces
+        ):
+            partition.raise_log_start(offset)
+            partition.log_start_epoch = leader_epoch
 
     async def partition_summaries(
         self, partitions: Sequence[tuple[TopicIdPartition, int | None]]

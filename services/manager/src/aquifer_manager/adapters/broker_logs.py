@@ -116,6 +116,7 @@ class GrpcBrokerLogs:
         *,
         log_start_offset: int | None = None,
         highest_remote_offset: int | None = None,
+        latest_epoch: int | None = None,
     ) -> int:
         """See `BrokerLogs`."""
         request = pb.UpdateRemoteLogOffsetsRequest(
@@ -123,6 +124,7 @@ class GrpcBrokerLogs:
             leader_epoch=leader_epoch,
             log_start_offset=log_start_offset,
             highest_remote_offset=highest_remote_offset,
+            latest_epoch=latest_epoch,
         )
         answer = await call_unary(
             self._stub.UpdateRemoteLogOffsets, request, deadline_s=self._call_timeout_s

@@ -104,8 +104,12 @@ class BrokerLogs(Protocol):
         *,
         log_start_offset: int | None = None,
         highest_remote_offset: int | None = None,
+        latest_epoch: int | None = None,
     ) -> int:
-        """Raises the broker's remote offsets; lower values change nothing. Returns its new log start offset."""
+        """Raises the broker's remote offsets; lower values change nothing. Returns its new log start offset.
+
+        With `latest_epoch`, the offsets apply only while that is the last epoch of the log's lineage.
+        """
         ...
 
     async def roll_segment(self, topic_id_partition: TopicIdPartition, leader_epoch: int) -> int:

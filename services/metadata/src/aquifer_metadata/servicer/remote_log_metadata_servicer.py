@@ -11,6 +11,7 @@ from aquifer.metadata.v1.remote_log_metadata_service_pb2_grpc import (
 )
 from aquifer_core.errors import PreconditionError
 from aquifer_core.ids import TopicIdPartition
+from aquifer_core.log_start import LogStarts, recorded_log_start
 from aquifer_core.partition_summary import PartitionSummaries
 from aquifer_core.ports import RemoteLogMetadataManager
 from aquifer_core.segment import RemoteLogSegmentMetadata
@@ -209,17 +210,24 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
     ) -> pb.GetEarliestLogOffsetResponse:
         """See the .proto file."""
         tip = await self._owned(request.topic_id_partition)
-        return pb.GetEarliestLogOffsetResponse(offset=await self._manager.earliest_log_offset(tip))
+        if not request.with_leader_epoch:
+            offset = await self._manager.earliest_log_offset(tip)
+            return pb.GetEarliestLogOffsetResponse(offset=offset)
+        start = await recorded_log_start(self._manager, tip)
+        if start is None:
+            return pb.GetEarliestLogOffsetResponse()
+        return pb.GetEarliestLogOffsetResponse(offset=start.offset, leader_epoch=start.leader_epoch)
 
     async def UpdateEarliestLogOffset(
         self, request: pb.UpdateEarliestLogOffsetRequest, context: Context
     ) -> pb.UpdateEarliestLogOffsetResponse:
         """See the .proto file."""
-        await self._manager.update_earliest_log_offset(
-            await self._owned(request.topic_id_partition, write=True),
-            request.offset,
-            request.leader_epoch,
-        )
+        tip = await self._owned(request.topic_id_partition, write=True)
+        offset, epoch = request.offset, request.leader_epoch
+        if request.HasField("replaces") and isinstance(self._manager, LogStarts):
+            await self._manager.replace_log_start(tip, request.replaces, offset, epoch)
+        else:
+            await self._manager.update_earliest_log_offset(tip, offset, epoch)
         return pb.UpdateEarliestLogOffsetResponse()
 
     async def ListRetentionCandidates(

@@ -119,10 +119,12 @@ class BrokerLogs:
         *,
         log_start_offset: int | None,
         highest_remote_offset: int | None,
+        latest_epoch: int | None = None,
     ) -> int:
         """Applies the remote offsets and triggers local retention; returns the log start offset.
 
-        Lower values are ignored. Also applies to followers.
+        Lower values are ignored, and so are values for a lineage that ended in another `latest_epoch`: a
+        follower may have replaced its records since it was described.
 
         Raises:
             StaleLeaderEpochError: Another epoch is current.
@@ -131,6 +133,8 @@ class BrokerLogs:
         """
         hosted = self._current(topic_id_partition, leader_epoch)
         log = hosted.log
+        if latest_epoch is not None and latest_epoch != log.latest_epoch:
+            return log.log_start_offset
         if log_start_offset is not None:
             if not hosted.is_leader:
                 # A lagging follower catches up with the rest through its fetches.

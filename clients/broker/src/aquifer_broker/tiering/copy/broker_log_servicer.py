@@ -66,6 +66,7 @@ class BrokerLogServicer(BrokerLogServiceServicer):
             highest_remote_offset=(
                 request.highest_remote_offset if request.HasField("highest_remote_offset") else None
             ),
+            latest_epoch=request.latest_epoch if request.HasField("latest_epoch") else None,
         )
         return pb.UpdateRemoteLogOffsetsResponse(log_start_offset=log_start_offset)
 

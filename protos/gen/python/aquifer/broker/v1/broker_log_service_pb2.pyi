@@ -378,12 +378,17 @@ class UpdateRemoteLogOffsetsRequest(_message.Message):
     LEADER_EPOCH_FIELD_NUMBER: _builtins.int
     LOG_START_OFFSET_FIELD_NUMBER: _builtins.int
     HIGHEST_REMOTE_OFFSET_FIELD_NUMBER: _builtins.int
+    LATEST_EPOCH_FIELD_NUMBER: _builtins.int
     leader_epoch: _builtins.int
     """Leader epoch of the manager's view."""
     log_start_offset: _builtins.int
     """Raises the log start offset; absent: unchanged."""
     highest_remote_offset: _builtins.int
     """Highest offset of a finished copy; absent: unchanged."""
+    latest_epoch: _builtins.int
+    """Last epoch of the lineage that the offsets were computed for. If the log's is another, they are ignored: a follower may
+    have replaced its records since. Absent: unconditional.
+    """
     @_builtins.property
     def topic_id_partition(self) -> _partition_pb2.TopicIdPartition:
         """Partition."""
@@ -395,17 +400,22 @@ class UpdateRemoteLogOffsetsRequest(_message.Message):
         leader_epoch: _builtins.int = ...,
         log_start_offset: _builtins.int | None = ...,
         highest_remote_offset: _builtins.int | None = ...,
+        latest_epoch: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_highest_remote_offset", b"_highest_remote_offset", "_log_start_offset", b"_log_start_offset", "highest_remote_offset", b"highest_remote_offset", "log_start_offset", b"log_start_offset", "topic_id_partition", b"topic_id_partition"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_highest_remote_offset", b"_highest_remote_offset", "_latest_epoch", b"_latest_epoch", "_log_start_offset", b"_log_start_offset", "highest_remote_offset", b"highest_remote_offset", "latest_epoch", b"latest_epoch", "log_start_offset", b"log_start_offset", "topic_id_partition", b"topic_id_partition"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_highest_remote_offset", b"_highest_remote_offset", "_log_start_offset", b"_log_start_offset", "highest_remote_offset", b"highest_remote_offset", "leader_epoch", b"leader_epoch", "log_start_offset", b"log_start_offset", "topic_id_partition", b"topic_id_partition"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_highest_remote_offset", b"_highest_remote_offset", "_latest_epoch", b"_latest_epoch", "_log_start_offset", b"_log_start_offset", "highest_remote_offset", b"highest_remote_offset", "latest_epoch", b"latest_epoch", "leader_epoch", b"leader_epoch", "log_start_offset", b"log_start_offset", "topic_id_partition", b"topic_id_partition"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__highest_remote_offset: _TypeAlias = _typing.Literal["highest_remote_offset"]  # noqa: Y015
     _WhichOneofArgType__highest_remote_offset: _TypeAlias = _typing.Literal["_highest_remote_offset", b"_highest_remote_offset"]  # noqa: Y015
+    _WhichOneofReturnType__latest_epoch: _TypeAlias = _typing.Literal["latest_epoch"]  # noqa: Y015
+    _WhichOneofArgType__latest_epoch: _TypeAlias = _typing.Literal["_latest_epoch", b"_latest_epoch"]  # noqa: Y015
     _WhichOneofReturnType__log_start_offset: _TypeAlias = _typing.Literal["log_start_offset"]  # noqa: Y015
     _WhichOneofArgType__log_start_offset: _TypeAlias = _typing.Literal["_log_start_offset", b"_log_start_offset"]  # noqa: Y015
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__highest_remote_offset) -> _WhichOneofReturnType__highest_remote_offset | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__latest_epoch) -> _WhichOneofReturnType__latest_epoch | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__log_start_offset) -> _WhichOneofReturnType__log_start_offset | None: ...
 

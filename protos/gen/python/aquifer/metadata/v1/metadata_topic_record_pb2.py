@@ -26,7 +26,7 @@ from aquifer.common.v1 import partition_pb2 as aquifer_dot_common_dot_v1_dot_par
 from aquifer.common.v1 import segment_pb2 as aquifer_dot_common_dot_v1_dot_segment__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n/aquifer/metadata/v1/metadata_topic_record.proto\x12\x13\x61quifer.metadata.v1\x1a!aquifer/common/v1/partition.proto\x1a\x1f\x61quifer/common/v1/segment.proto\"\x99\x04\n\x0fMetadataCommand\x12.\n\x04kind\x18\x01 \x01(\x0e\x32 .aquifer.metadata.v1.CommandKind\x12\x10\n\x08topic_id\x18\x02 \x01(\t\x12?\n\x12topic_id_partition\x18\x03 \x01(\x0b\x32#.aquifer.common.v1.TopicIdPartition\x12\x19\n\x0cleader_epoch\x18\x04 \x01(\x05H\x00\x88\x01\x01\x12\x0e\n\x06reason\x18\x05 \x01(\t\x12\x10\n\x08trace_id\x18\x06 \x01(\t\x12 \n\x13\x65\x61rliest_log_offset\x18\x07 \x01(\x03H\x01\x88\x01\x01\x12Q\n\x0fhighest_offsets\x18\x08 \x03(\x0b\x32\x38.aquifer.metadata.v1.MetadataCommand.HighestOffsetsEntry\x12H\n\x0c\x64\x65lete_state\x18\t \x01(\x0e\x32-.aquifer.common.v1.RemotePartitionDeleteStateH\x02\x88\x01\x01\x12\x16\n\x0e\x64\x65lete_version\x18\n \x01(\x03\x1a\x35\n\x13HighestOffsetsEntry\x12\x0b\n\x03key\x18\x01 \x01(\x05\x12\r\n\x05value\x18\x02 \x01(\x03:\x02\x38\x01\x42\x0f\n\r_leader_epochB\x16\n\x14_earliest_log_offsetB\x0f\n\r_delete_state*\xc4\x01\n\x0b\x43ommandKind\x12\x1c\n\x18\x43OMMAND_KIND_UNSPECIFIED\x10\x00\x12\x17\n\x13\x43OMMAND_KIND_HEADER\x10\x01\x12\x18\n\x14\x43OMMAND_KIND_SEGMENT\x10\x02\x12\x18\n\x14\x43OMMAND_KIND_RESTORE\x10\x03\x12\x18\n\x14\x43OMMAND_KIND_OFFSETS\x10\x04\x12\x19\n\x15\x43OMMAND_KIND_DELETION\x10\x05\x12\x15\n\x11\x43OMMAND_KIND_SEAL\x10\x06\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n/aquifer/metadata/v1/metadata_topic_record.proto\x12\x13\x61quifer.metadata.v1\x1a!aquifer/common/v1/partition.proto\x1a\x1f\x61quifer/common/v1/segment.proto\"\xbd\x04\n\x0fMetadataCommand\x12.\n\x04kind\x18\x01 \x01(\x0e\x32 .aquifer.metadata.v1.CommandKind\x12\x10\n\x08topic_id\x18\x02 \x01(\t\x12?\n\x12topic_id_partition\x18\x03 \x01(\x0b\x32#.aquifer.common.v1.TopicIdPartition\x12\x19\n\x0cleader_epoch\x18\x04 \x01(\x05H\x00\x88\x01\x01\x12\x0e\n\x06reason\x18\x05 \x01(\t\x12\x10\n\x08trace_id\x18\x06 \x01(\t\x12 \n\x13\x65\x61rliest_log_offset\x18\x07 \x01(\x03H\x01\x88\x01\x01\x12Q\n\x0fhighest_offsets\x18\x08 \x03(\x0b\x32\x38.aquifer.metadata.v1.MetadataCommand.HighestOffsetsEntry\x12H\n\x0c\x64\x65lete_state\x18\t \x01(\x0e\x32-.aquifer.common.v1.RemotePartitionDeleteStateH\x02\x88\x01\x01\x12\x16\n\x0e\x64\x65lete_version\x18\n \x01(\x03\x12\x15\n\x08replaces\x18\x0b \x01(\x03H\x03\x88\x01\x01\x1a\x35\n\x13HighestOffsetsEntry\x12\x0b\n\x03key\x18\x01 \x01(\x05\x12\r\n\x05value\x18\x02 \x01(\x03:\x02\x38\x01\x42\x0f\n\r_leader_epochB\x16\n\x14_earliest_log_offsetB\x0f\n\r_delete_stateB\x0b\n\t_replaces*\xc4\x01\n\x0b\x43ommandKind\x12\x1c\n\x18\x43OMMAND_KIND_UNSPECIFIED\x10\x00\x12\x17\n\x13\x43OMMAND_KIND_HEADER\x10\x01\x12\x18\n\x14\x43OMMAND_KIND_SEGMENT\x10\x02\x12\x18\n\x14\x43OMMAND_KIND_RESTORE\x10\x03\x12\x18\n\x14\x43OMMAND_KIND_OFFSETS\x10\x04\x12\x19\n\x15\x43OMMAND_KIND_DELETION\x10\x05\x12\x15\n\x11\x43OMMAND_KIND_SEAL\x10\x06\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -35,10 +35,10 @@ if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
   _globals['_METADATACOMMAND_HIGHESTOFFSETSENTRY']._loaded_options = None
   _globals['_METADATACOMMAND_HIGHESTOFFSETSENTRY']._serialized_options = b'8\001'
-  _globals['_COMMANDKIND']._serialized_start=681
-  _globals['_COMMANDKIND']._serialized_end=877
+  _globals['_COMMANDKIND']._serialized_start=717
+  _globals['_COMMANDKIND']._serialized_end=913
   _globals['_METADATACOMMAND']._serialized_start=141
-  _globals['_METADATACOMMAND']._serialized_end=678
-  _globals['_METADATACOMMAND_HIGHESTOFFSETSENTRY']._serialized_start=567
-  _globals['_METADATACOMMAND_HIGHESTOFFSETSENTRY']._serialized_end=620
+  _globals['_METADATACOMMAND']._serialized_end=714
+  _globals['_METADATACOMMAND_HIGHESTOFFSETSENTRY']._serialized_start=590
+  _globals['_METADATACOMMAND_HIGHESTOFFSETSENTRY']._serialized_end=643
 # @@protoc_insertion_point(module_scope)

@@ -97,6 +97,7 @@ class MetadataCommand(_message.Message):
     HIGHEST_OFFSETS_FIELD_NUMBER: _builtins.int
     DELETE_STATE_FIELD_NUMBER: _builtins.int
     DELETE_VERSION_FIELD_NUMBER: _builtins.int
+    REPLACES_FIELD_NUMBER: _builtins.int
     kind: Global___CommandKind.ValueType
     """Selects the fields that apply."""
     topic_id: _builtins.str
@@ -113,6 +114,8 @@ class MetadataCommand(_message.Message):
     """DELETION: absent if the partition accepts segments again."""
     delete_version: _builtins.int
     """DELETION: the partition's version in PostgreSQL. Only a higher one than before has an effect."""
+    replaces: _builtins.int
+    """OFFSETS: while this is the log start offset, a lower `earliest_log_offset` replaces it."""
     @_builtins.property
     def topic_id_partition(self) -> _partition_pb2.TopicIdPartition:
         """OFFSETS and DELETION: the user partition."""
@@ -134,10 +137,11 @@ class MetadataCommand(_message.Message):
         highest_offsets: _abc.Mapping[_builtins.int, _builtins.int] | None = ...,
         delete_state: _segment_pb2.RemotePartitionDeleteState.ValueType | None = ...,
         delete_version: _builtins.int = ...,
+        replaces: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_delete_state", b"_delete_state", "_earliest_log_offset", b"_earliest_log_offset", "_leader_epoch", b"_leader_epoch", "delete_state", b"delete_state", "earliest_log_offset", b"earliest_log_offset", "leader_epoch", b"leader_epoch", "topic_id_partition", b"topic_id_partition"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_delete_state", b"_delete_state", "_earliest_log_offset", b"_earliest_log_offset", "_leader_epoch", b"_leader_epoch", "_replaces", b"_replaces", "delete_state", b"delete_state", "earliest_log_offset", b"earliest_log_offset", "leader_epoch", b"leader_epoch", "replaces", b"replaces", "topic_id_partition", b"topic_id_partition"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_delete_state", b"_delete_state", "_earliest_log_offset", b"_earliest_log_offset", "_leader_epoch", b"_leader_epoch", "delete_state", b"delete_state", "delete_version", b"delete_version", "earliest_log_offset", b"earliest_log_offset", "highest_offsets", b"highest_offsets", "kind", b"kind", "leader_epoch", b"leader_epoch", "reason", b"reason", "topic_id", b"topic_id", "topic_id_partition", b"topic_id_partition", "trace_id", b"trace_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_delete_state", b"_delete_state", "_earliest_log_offset", b"_earliest_log_offset", "_leader_epoch", b"_leader_epoch", "_replaces", b"_replaces", "delete_state", b"delete_state", "delete_version", b"delete_version", "earliest_log_offset", b"earliest_log_offset", "highest_offsets", b"highest_offsets", "kind", b"kind", "leader_epoch", b"leader_epoch", "reason", b"reason", "replaces", b"replaces", "topic_id", b"topic_id", "topic_id_partition", b"topic_id_partition", "trace_id", b"trace_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__delete_state: _TypeAlias = _typing.Literal["delete_state"]  # noqa: Y015
     _WhichOneofArgType__delete_state: _TypeAlias = _typing.Literal["_delete_state", b"_delete_state"]  # noqa: Y015
@@ -145,11 +149,15 @@ class MetadataCommand(_message.Message):
     _WhichOneofArgType__earliest_log_offset: _TypeAlias = _typing.Literal["_earliest_log_offset", b"_earliest_log_offset"]  # noqa: Y015
     _WhichOneofReturnType__leader_epoch: _TypeAlias = _typing.Literal["leader_epoch"]  # noqa: Y015
     _WhichOneofArgType__leader_epoch: _TypeAlias = _typing.Literal["_leader_epoch", b"_leader_epoch"]  # noqa: Y015
+    _WhichOneofReturnType__replaces: _TypeAlias = _typing.Literal["replaces"]  # noqa: Y015
+    _WhichOneofArgType__replaces: _TypeAlias = _typing.Literal["_replaces", b"_replaces"]  # noqa: Y015
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__delete_state) -> _WhichOneofReturnType__delete_state | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__earliest_log_offset) -> _WhichOneofReturnType__earliest_log_offset | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__leader_epoch) -> _WhichOneofReturnType__leader_epoch | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__replaces) -> _WhichOneofReturnType__replaces | None: ...
 
 Global___MetadataCommand: _TypeAlias = MetadataCommand  # noqa: Y015

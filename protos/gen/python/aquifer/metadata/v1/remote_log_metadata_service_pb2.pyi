@@ -912,6 +912,9 @@ class GetEarliestLogOffsetRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     TOPIC_ID_PARTITION_FIELD_NUMBER: _builtins.int
+    WITH_LEADER_EPOCH_FIELD_NUMBER: _builtins.int
+    with_leader_epoch: _builtins.bool
+    """Also look up the leader epoch that recorded it, which searches the partition's history."""
     @_builtins.property
     def topic_id_partition(self) -> _partition_pb2.TopicIdPartition:
         """Partition."""
@@ -920,10 +923,11 @@ class GetEarliestLogOffsetRequest(_message.Message):
         self,
         *,
         topic_id_partition: _partition_pb2.TopicIdPartition | None = ...,
+        with_leader_epoch: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["topic_id_partition", b"topic_id_partition"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["topic_id_partition", b"topic_id_partition"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["topic_id_partition", b"topic_id_partition", "with_leader_epoch", b"with_leader_epoch"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -936,19 +940,28 @@ class GetEarliestLogOffsetResponse(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     OFFSET_FIELD_NUMBER: _builtins.int
+    LEADER_EPOCH_FIELD_NUMBER: _builtins.int
     offset: _builtins.int
     """Absent: never recorded."""
+    leader_epoch: _builtins.int
+    """Leader epoch that recorded the offset, which does not apply to records of later epochs. Absent: unknown or not requested."""
     def __init__(
         self,
         *,
         offset: _builtins.int | None = ...,
+        leader_epoch: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_offset", b"_offset", "offset", b"offset"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_leader_epoch", b"_leader_epoch", "_offset", b"_offset", "leader_epoch", b"leader_epoch", "offset", b"offset"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_offset", b"_offset", "offset", b"offset"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_leader_epoch", b"_leader_epoch", "_offset", b"_offset", "leader_epoch", b"leader_epoch", "offset", b"offset"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__leader_epoch: _TypeAlias = _typing.Literal["leader_epoch"]  # noqa: Y015
+    _WhichOneofArgType__leader_epoch: _TypeAlias = _typing.Literal["_leader_epoch", b"_leader_epoch"]  # noqa: Y015
     _WhichOneofReturnType__offset: _TypeAlias = _typing.Literal["offset"]  # noqa: Y015
     _WhichOneofArgType__offset: _TypeAlias = _typing.Literal["_offset", b"_offset"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__leader_epoch) -> _WhichOneofReturnType__leader_epoch | None: ...
+    @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__offset) -> _WhichOneofReturnType__offset | None: ...
 
 Global___GetEarliestLogOffsetResponse: _TypeAlias = GetEarliestLogOffsetResponse  # noqa: Y015
@@ -962,10 +975,13 @@ class UpdateEarliestLogOffsetRequest(_message.Message):
     TOPIC_ID_PARTITION_FIELD_NUMBER: _builtins.int
     OFFSET_FIELD_NUMBER: _builtins.int
     LEADER_EPOCH_FIELD_NUMBER: _builtins.int
+    REPLACES_FIELD_NUMBER: _builtins.int
     offset: _builtins.int
     """New log start offset."""
     leader_epoch: _builtins.int
     """Leader epoch of the writing broker."""
+    replaces: _builtins.int
+    """A recorded offset that belongs to an abandoned lineage. While it is the recorded one, a lower `offset` replaces it."""
     @_builtins.property
     def topic_id_partition(self) -> _partition_pb2.TopicIdPartition:
         """Partition."""
@@ -976,12 +992,15 @@ class UpdateEarliestLogOffsetRequest(_message.Message):
         topic_id_partition: _partition_pb2.TopicIdPartition | None = ...,
         offset: _builtins.int = ...,
         leader_epoch: _builtins.int = ...,
+        replaces: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["topic_id_partition", b"topic_id_partition"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_replaces", b"_replaces", "replaces", b"replaces", "topic_id_partition", b"topic_id_partition"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["leader_epoch", b"leader_epoch", "offset", b"offset", "topic_id_partition", b"topic_id_partition"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_replaces", b"_replaces", "leader_epoch", b"leader_epoch", "offset", b"offset", "replaces", b"replaces", "topic_id_partition", b"topic_id_partition"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__replaces: _TypeAlias = _typing.Literal["replaces"]  # noqa: Y015
+    _WhichOneofArgType__replaces: _TypeAlias = _typing.Literal["_replaces", b"_replaces"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__replaces) -> _WhichOneofReturnType__replaces | None: ...
 
 Global___UpdateEarliestLogOffsetRequest: _TypeAlias = UpdateEarliestLogOffsetRequest  # noqa: Y015
 

@@ -319,7 +319,7 @@ class RemoteLogMetadataServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def UpdateEarliestLogOffset(self, request, context):
-        """Raises the recorded log start offset; a lower value changes nothing.
+        """Raises the recorded log start offset; a lower value changes nothing unless `replaces` applies.
 
         Errors:
         * `FAILED_PRECONDITION` (STALE_LEADER_EPOCH): a higher leader epoch has been seen. Refresh

@@ -130,7 +130,7 @@ class RemoteLogMetadataServiceStub:
     Errors: only the common ones.
     """
     UpdateEarliestLogOffset: _grpc.UnaryUnaryMultiCallable[_remote_log_metadata_service_pb2.UpdateEarliestLogOffsetRequest, _remote_log_metadata_service_pb2.UpdateEarliestLogOffsetResponse]
-    """Raises the recorded log start offset; a lower value changes nothing.
+    """Raises the recorded log start offset; a lower value changes nothing unless `replaces` applies.
 
     Errors:
     * `FAILED_PRECONDITION` (STALE_LEADER_EPOCH): a higher leader epoch has been seen. Refresh
@@ -281,7 +281,7 @@ class RemoteLogMetadataServiceAsyncStub(RemoteLogMetadataServiceStub):
     Errors: only the common ones.
     """
     UpdateEarliestLogOffset: _aio.UnaryUnaryMultiCallable[_remote_log_metadata_service_pb2.UpdateEarliestLogOffsetRequest, _remote_log_metadata_service_pb2.UpdateEarliestLogOffsetResponse]  # type: ignore[assignment]
-    """Raises the recorded log start offset; a lower value changes nothing.
+    """Raises the recorded log start offset; a lower value changes nothing unless `replaces` applies.
 
     Errors:
     * `FAILED_PRECONDITION` (STALE_LEADER_EPOCH): a higher leader epoch has been seen. Refresh
@@ -525,7 +525,7 @@ class RemoteLogMetadataServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _remote_log_metadata_service_pb2.UpdateEarliestLogOffsetRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_remote_log_metadata_service_pb2.UpdateEarliestLogOffsetResponse, _abc.Awaitable[_remote_log_metadata_service_pb2.UpdateEarliestLogOffsetResponse]]:
-        """Raises the recorded log start offset; a lower value changes nothing.
+        """Raises the recorded log start offset; a lower value changes nothing unless `replaces` applies.
 
         Errors:
         * `FAILED_PRECONDITION` (STALE_LEADER_EPOCH): a higher leader epoch has been seen. Refresh

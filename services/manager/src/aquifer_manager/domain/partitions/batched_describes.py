@@ -252,6 +252,7 @@ class _BatchedLogs:
         *,
         log_start_offset: int | None = None,
         highest_remote_offset: int | None = None,
+        latest_epoch: int | None = None,
     ) -> int:
         """See `BrokerLogs`."""
         return await self._logs.update_remote_log_offsets(
@@ -259,6 +260,7 @@ class _BatchedLogs:
             leader_epoch,
             log_start_offset=log_start_offset,
             highest_remote_offset=highest_remote_offset,
+            latest_epoch=latest_epoch,
         )
 
     async def roll_segment(self, topic_id_partition: TopicIdPartition, leader_epoch: int) -> int:

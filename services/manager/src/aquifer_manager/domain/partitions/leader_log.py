@@ -6,6 +6,7 @@ import structlog
 from aquifer_core.errors import NotLeaderError, StaleLeaderEpochError
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.leader_epoch import LeaderEpochCache, bound_highest_remote_offset
+from aquifer_core.log_start import LogStarts, recorded_log_start
 from aquifer_core.partition_summary import PartitionSummary
 from aquifer_core.ports import RemoteLogMetadataManager
 from aquifer_core.state import RemoteLogSegmentState
@@ -64,8 +65,8 @@ class LeaderLogs:
     async def prepare(self, assignment: Assignment, *, max_segments: int = 0) -> LogDescription:
         """Describe the leader's log, after announcing its epoch to metadata and synchronizing the highest remote offset.
 
-        The first time in a leader epoch: fences older leaders, raises the log start to what
-        metadata knows, and looks for the highest remote offset. The partition's local remote index
+        The first time in a leader epoch: fences older leaders, agrees on the log start with
+        metadata, and looks for the highest remote offset. The partition's local remote index
         is updated asynchronously.
 
         Args:
@@ -137,6 +138,9 @@ class LeaderLogs:
         work.announced = True
         summary = await self._facts.summary(tip)
         log_start = await find_log_start_offset(self._metadata, log, summary)
+        recorded = await _recorded_offset(self._metadata, tip, summary)
+        if recorded is not None and recorded > log_start:
+            await self._replace_log_start(assignment, recorded, log_start)
         raises = log_start > log.log_start_offset
         if raises:
             await self.raise_log_start(assignment, log_start)
@@ -146,9 +150,22 @@ class LeaderLogs:
         _same_epoch(assignment)
         if work.copied_offset is None:
             work.copied_offset = highest
-        if summary is not None and summary.earliest_log_offset is not None:
-            work.recorded_log_start = max(work.recorded_log_start, summary.earliest_log_offset)
+        if recorded is not None:
+            work.recorded_log_start = max(work.recorded_log_start, min(recorded, log_start))
         return None if raises else log
+
+    async def _replace_log_start(self, assignment: Assignment, recorded: int, offset: int) -> None:
+        """Takes back a log start of an abandoned lineage, so that no restored log or rebuild applies it."""
+        tip = assignment.topic_id_partition
+        logger.warning(
+            "recorded_log_start_abandoned",
+            topic=tip.topic,
+            partition=tip.partition,
+            recorded=recorded,
+            log_start_offset=offset,
+        )
+        if isinstance(self._metadata, LogStarts):
+            await self._metadata.replace_log_start(tip, recorded, offset, assignment.leader_epoch)
 
     async def _adopt_abandoned(self, assignment: Assignment) -> None:
         """Schedule the rollback of copies that another manager abandoned.
@@ -226,16 +243,37 @@ async def find_log_start_offset(
     Never below the log start that the broker knows. Source: `RLMCopyTask.findLogStartOffset`.
     """
     tip = log.topic_id_partition
-    if summary is None:
-        recorded = await metadata.earliest_log_offset(tip)
-    else:
-        recorded = summary.earliest_log_offset
+    recorded = await find_recorded_log_start(metadata, log, summary)
     if recorded is not None:
-        return max(recorded, log.log_start_offset)
+        return recorded
     first = None
     if summary is None or summary.segments:
         first = await _first_remote_offset(metadata, tip, log.lineage())
     return max(log.local_log_start_offset if first is None else first, log.log_start_offset)
+
+
+async def find_recorded_log_start(
+    metadata: RemoteLogMetadataManager, log: LogDescription, summary: PartitionSummary | None
+) -> int | None:
+    """A log's start offset after applying as much of the recorded one as its lineage shares; None if none is recorded."""
+    tip = log.topic_id_partition
+    offset = await _recorded_offset(metadata, tip, summary)
+    if offset is None:
+        return None
+    if offset <= log.log_start_offset:
+        return log.log_start_offset
+    start = await recorded_log_start(metadata, tip)
+    if start is None:
+        return None
+    return max(start.within(log.leader_epochs, log.log_end_offset), log.log_start_offset)
+
+
+async def _recorded_offset(
+    metadata: RemoteLogMetadataManager, tip: TopicIdPartition, summary: PartitionSummary | None
+) -> int | None:
+    if summary is None:
+        return await metadata.earliest_log_offset(tip)
+    return summary.earliest_log_offset
 
 
 async def find_highest_remote_offset(

@@ -3,7 +3,10 @@
 from aquifer_core.errors import NotLeaderError
 from aquifer_core.ports import RemoteLogMetadataManager
 
-from aquifer_manager.domain.partitions.leader_log import find_highest_remote_offset
+from aquifer_manager.domain.partitions.leader_log import (
+    find_highest_remote_offset,
+    find_recorded_log_start,
+)
 from aquifer_manager.domain.partitions.registry import Registry
 from aquifer_manager.domain.partitions.summaries import SummaryLookup
 from aquifer_manager.domain.ports import BrokerConnections, LogQuery
@@ -51,18 +54,16 @@ class FollowerTask:
             )
         summary = await self._facts.summary(tip)
         highest = await find_highest_remote_offset(self._metadata, log, summary)
-        if summary is None:
-            earliest = await self._metadata.earliest_log_offset(tip)
-        else:
-            earliest = summary.earliest_log_offset
-        start = log.log_start_offset if earliest is None else max(earliest, log.log_start_offset)
+        recorded = await find_recorded_log_start(self._metadata, log, summary)
+        start = log.log_start_offset if recorded is None else recorded
         self._indexes.should_reach(tip, log.leader_epochs, start, highest)
-        raises_start = earliest is not None and earliest > log.log_start_offset
+        raises_start = start > log.log_start_offset
         if highest > log.highest_remote_offset or raises_start:
             await broker.update_remote_log_offsets(
                 tip,
                 assignment.leader_epoch,
-                log_start_offset=earliest if raises_start else None,
+                log_start_offset=start if raises_start else None,
                 highest_remote_offset=highest if highest >= 0 else None,
+                latest_epoch=log.leader_epochs[-1].epoch if log.leader_epochs else None,
             )
         return TaskOutcome()

@@ -4,6 +4,7 @@ from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequen
 
 from aquifer_core.errors import UnavailableError
 from aquifer_core.ids import RemoteLogSegmentId, TopicIdPartition
+from aquifer_core.log_start import RecordedLogStart
 from aquifer_core.partition_summary import PartitionSummary
 from aquifer_core.ports import (
     Clock,
@@ -203,6 +204,20 @@ class PostgresRemoteLogMetadataManager(RemoteLogMetadataManager):
     async def earliest_log_offset(self, topic_id_partition: TopicIdPartition) -> int | None:
         """See `RemoteLogMetadataManager`."""
         return await self._reads.earliest_log_offset(topic_id_partition)
+
+    async def recorded_log_start(
+        self, topic_id_partition: TopicIdPartition
+    ) -> RecordedLogStart | None:
+        """See `LogStarts`."""
+        return await self._reads.recorded_log_start(topic_id_partition)
+
+    async def replace_log_start(
+        self, topic_id_partition: TopicIdPartition, recorded: int, offset: int, leader_epoch: int
+    ) -> None:
+        """See `LogStarts`."""
+        await self._writes.raise_earliest(
+            topic_id_partition, offset, leader_epoch, replaces=recorded
+        )
 
     async def update_earliest_log_offset(
         self, topic_id_partition: TopicIdPartition, offset: int, leader_epoch: int

@@ -26,7 +26,7 @@ old AS (
   LEFT JOIN remote_log_partition p ON p.topic_id = b.topic_id AND p.partition = b.partition
   WHERE b.timestamp_ms < :before_ms AND CASE
     WHEN b.segment_id IS NULL THEN
-      b.earliest_log_offset < p.earliest_log_offset OR b.delete_state IS DISTINCT FROM p.delete_state
+      b.earliest_log_offset <> p.earliest_log_offset OR b.delete_state IS DISTINCT FROM p.delete_state
         AND b.delete_state IS NOT NULL
     ELSE b.to_state = {_GONE} OR EXISTS (
       SELECT FROM remote_log_segment_event n

@@ -5,10 +5,8 @@ from collections.abc import AsyncIterator, Mapping
 from typing import Any
 
 from aquifer_core.ids import KafkaUuid, RemoteLogSegmentId, TopicIdPartition
-from aquifer_core.leader_epoch import (
-    build_filtered_leader_epoch_map,
-    is_segment_within_leader_epochs,
-)
+from aquifer_core.lineage import has_records_of, lineage_entries
+from aquifer_core.log_start import RecordedLogStart
 from aquifer_core.ports import SegmentEvent
 from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_core.state import RemoteLogSegmentState, RemotePartitionDeleteState
@@ -27,7 +25,6 @@ from aquifer_metadata.adapters.postgres.remote_log.rows import (
 
 _FORGOTTEN = int(RemotePartitionDeleteState.DELETE_PARTITION_FINISHED)
 _FINISHED = int(RemoteLogSegmentState.COPY_SEGMENT_FINISHED)
-_NO_END = 2**63 - 1
 _FIRST_ID = uuid.UUID(bytes=KafkaUuid.ZERO.raw)
 _LAST_ID = uuid.UUID(int=2**128 - 1)
 
@@ -98,6 +95,17 @@ SELECT earliest_log_offset FROM remote_log_partition
 WHERE topic_id = :topic_id AND partition = :partition AND delete_state IS DISTINCT FROM {_FORGOTTEN}
 """)
 
+# Pruning keeps the event of the current offset. An offset that a rebuild restored has none.
+_RECORDED_START = text(f"""
+SELECT p.earliest_log_offset, (
+  SELECT e.leader_epoch FROM remote_log_segment_event e
+  WHERE e.topic_id = :topic_id AND e.partition = :partition AND e.earliest_log_offset = p.earliest_log_offset
+  ORDER BY e.version DESC LIMIT 1) AS leader_epoch
+FROM remote_log_partition p
+WHERE p.topic_id = :topic_id AND p.partition = :partition AND p.earliest_log_offset IS NOT NULL
+  AND p.delete_state IS DISTINCT FROM {_FORGOTTEN}
+""")
+
 _HISTORY = text("""
 SELECT sequence, from_state, to_state, broker_id, leader_epoch, reason, trace_id, timestamp_ms
 FROM remote_log_segment_event
@@ -156,7 +164,7 @@ class RemoteLogReads:
         min_end_offset: int,
     ) -> RemoteLogSegmentMetadata | None:
         """See `RemoteLogMetadataManager.find_segment_for_timestamp`."""
-        filtered = build_filtered_leader_epoch_map(lineage)
+        entries = lineage_entries(lineage)
         after: dict[str, Any] = {"after_start": -1, "after_end": 0, "after_id": _FIRST_ID}
         while True:
             rows = await self._rows(
@@ -169,12 +177,7 @@ class RemoteLogReads:
             )
             for row in rows:
                 found = segment_from_row(tip, row)
-                if is_segment_within_leader_epochs(
-                    segment_leader_epochs=found.segment_leader_epochs,
-                    end_offset=found.end_offset,
-                    log_end_offset=_NO_END,
-                    lineage=filtered,
-                ):
+                if has_records_of(found, entries, min_end_offset):
                     return found
             if len(rows) < _MATCHES_PER_READ:
                 return None
@@ -189,6 +192,15 @@ class RemoteLogReads:
         """See `RemoteLogMetadataManager.earliest_log_offset`."""
         rows = await self._rows(_EARLIEST, tip)
         return rows[0]["earliest_log_offset"] if rows else None
+
+    async def recorded_log_start(self, tip: TopicIdPartition) -> RecordedLogStart | None:
+        """See `LogStarts.recorded_log_start`."""
+        rows = await self._rows(_RECORDED_START, tip)
+        if not rows:
+            return None
+        return RecordedLogStart(
+            offset=rows[0]["earliest_log_offset"], leader_epoch=rows[0]["leader_epoch"]
+        )
 
     async def history(self, segment_id: RemoteLogSegmentId) -> list[SegmentEvent]:
         """See `RemoteLogMetadataManager.segment_history`."""

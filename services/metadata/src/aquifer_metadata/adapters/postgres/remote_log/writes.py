@@ -7,6 +7,7 @@ from weakref import WeakValueDictionary
 
 from aquifer_core import segment_lifecycle as lifecycle
 from aquifer_core.ids import KafkaUuid, RemoteLogSegmentId, TopicIdPartition
+from aquifer_core.log_start import moves_log_start
 from aquifer_core.ports import Clock
 from aquifer_core.segment import (
     RemoteLogSegmentMetadata,
@@ -133,8 +134,10 @@ class RemoteLogWrites:
 
         await self._write(tip, work)
 
-    async def raise_earliest(self, tip: TopicIdPartition, offset: int, leader_epoch: int) -> None:
-        """See `RemoteLogMetadataManager.update_earliest_log_offset`."""
+    async def raise_earliest(
+        self, tip: TopicIdPartition, offset: int, leader_epoch: int, *, replaces: int | None = None
+    ) -> None:
+        """See `RemoteLogMetadataManager.update_earliest_log_offset` and `LogStarts.replace_log_start`."""
         values = partition_key(tip).values | {
             "offset": offset,
             "leader_epoch": leader_epoch,
@@ -145,7 +148,7 @@ class RemoteLogWrites:
             partition = await _take(connection, tip, leader_epoch)
             current = partition["earliest_log_offset"]
             forgotten = _delete_state(partition) is _FORGOTTEN
-            if forgotten or (current is not None and offset <= current):
+            if forgotten or not moves_log_start(current, offset, replaces):
                 return False
             await connection.execute(
                 statements.MOVE_EARLIEST, values | {"version": partition["version"]}
