@@ -222,3 +222,43 @@ def test_log_comparison_considers_epochs_without_records(epoch, ends, winner):
     for broker_id, end in enumerate(ends, 1):
         partition = report(partition, broker_id, end)
     assert partition.leader == winner
+
+
+ONLY = PartitionInfo(partition=0, replicas=(1,), isr=(1,), leader=1, leader_epoch=4)
+
+
+def test_handovers_within_the_isr_need_no_recovery():
+    assert not restart(PARTITION, 1).leader_recovering
+    assert not leadership.fenced(PARTITION, {1}, {2, 3}, unclean=False).leader_recovering
+    assert not restart(ONLY, 1, intact=True).leader_recovering
+
+
+def test_every_other_way_to_lead_begins_with_a_recovery():
+    offline = leadership.fenced(PARTITION, {1, 2}, {3}, unclean=False)
+    compared = restart(restart(offline, 1, live={1, 3}), 2)
+    for broker_id in (1, 2, 3):
+        compared = report(compared, broker_id, (4, broker_id))
+    for after, leader in (
+        (leadership.elected(offline, {3}, unclean=True), 3),
+        (report(offline, 3, (4, 7), live={3}, unclean=True), 3),
+        (compared, 3),
+        (restart(ONLY, 1), 1),
+        (restart(report(ONLY, 1, offline=True), 1, intact=True), 1),
+    ):
+        assert (after.leader, after.leader_recovering) == (leader, True)
+
+
+def test_a_recovery_lasts_until_the_current_leader_reports_where_it_resumes():
+    crashed = restart(ONLY, 1)
+    stopped = leadership.fenced(crashed, {1}, set(), unclean=False)
+    back = restart(stopped, 1, intact=True)
+    assert back.leader_recovering
+    assert report(back, 1, resume_offset=0, leader_epoch=crashed.leader_epoch) == back
+    assert not report(back, 1, resume_offset=0).leader_recovering
+    replicated = replace(PARTITION, leader_recovering=True)
+    assert report(replicated, 2, resume_offset=0) == replicated
+
+
+def test_a_leader_of_an_older_release_ends_its_recovery_by_changing_the_isr():
+    before = replace(PARTITION, leader_recovering=True)
+    assert not leadership.with_isr(before, isr_change((1, 2, 3)), LIVE).leader_recovering

@@ -4,6 +4,10 @@ Invariant: every ISR member holds every committed record. A replica that may hav
 leaves the ISR even if it is the last member. The next leader is then chosen by comparing logs, as
 in the unclean recovery of KIP-966.
 
+Such a leader, and an only replica that may have lost records, is `leader_recovering` (KIP-704): it
+takes no writes until it has reported the offset at which its log resumes. The state belongs to the
+partition, so it outlasts crashes and further elections.
+
 `live` holds the brokers with a lease. `unclean` is the topic's `unclean.leader.election.enable`.
 A transition with nothing to do returns an equal partition.
 """
@@ -82,6 +86,8 @@ def reported(
         after = _withdrawn(partition, {broker_id}, live, intact=False)
     elif report.log_end is not None and partition.leader == NO_LEADER:
         after = replace(partition, log_ends={**partition.log_ends, broker_id: report.log_end})
+    elif report.resume_offset is not None and partition.leader == broker_id:
+        after = replace(partition, leader_recovering=False)
     elif (
         report.committed_without_last_known_isr
         and partition.leader == broker_id
@@ -157,7 +163,9 @@ def with_isr(partition: PartitionInfo, change: IsrChange, live: Mapping[int, int
             raise ConcurrentUpdateError(f"broker {added} is not alive, or its replica is offline")
         if change.broker_epochs.get(added, live[added]) != live[added]:
             raise ConcurrentUpdateError(f"broker {added} has registered again since it fetched")
-    return _versioned(partition, _completed(_with_members(partition, members), live))
+    # A broker without LEADER_RECOVERY_FEATURE leads at once and never reports a resume offset.
+    after = replace(_with_members(partition, members), leader_recovering=False)
+    return _versioned(partition, _completed(after, live))
 
 
 def reassigned(
@@ -198,12 +206,14 @@ def _withdrawn(
 ) -> PartitionInfo:
     """Takes leadership and ISR membership from brokers; intact ones stay if no live member would."""
     isr = _without(partition.isr, broker_ids)
-    if len(partition.replicas) == 1 or (intact and not _among(isr, live)):
+    is_only_replica = len(partition.replicas) == 1
+    if is_only_replica or (intact and not _among(isr, live)):
         isr = partition.isr
     return replace(
         _with_members(partition, isr),
         leader=NO_LEADER if partition.leader in broker_ids else partition.leader,
         log_ends={each: end for each, end in partition.log_ends.items() if each not in broker_ids},
+        leader_recovering=partition.leader_recovering or (is_only_replica and not intact),
     )
 
 
@@ -254,7 +264,12 @@ def _led_by_best_log(partition: PartitionInfo, available: tuple[int, ...]) -> Pa
     )
     # After a database rebuild the logs know higher epochs than the metadata.
     epoch = max([partition.leader_epoch, *epochs.values()])
-    return replace(_with_members(partition, {leader}), leader=leader, leader_epoch=epoch)
+    return replace(
+        _with_members(partition, {leader}),
+        leader=leader,
+        leader_epoch=epoch,
+        leader_recovering=True,
+    )
 
 
 def _completed(partition: PartitionInfo, live: Collection[int]) -> PartitionInfo:

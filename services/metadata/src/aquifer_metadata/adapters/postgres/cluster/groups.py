@@ -7,9 +7,10 @@ from sqlalchemy import ColumnElement, delete, select, text
 from sqlalchemy.dialects.postgresql import insert
 from sqlalchemy.ext.asyncio import AsyncConnection
 
+from aquifer_metadata.adapters.postgres.cluster.group_rewind import without_lost_records
 from aquifer_metadata.adapters.postgres.cluster.rows import names_one_of
 from aquifer_metadata.adapters.postgres.engine.database import Database
-from aquifer_metadata.adapters.postgres.tables import group_offset
+from aquifer_metadata.adapters.postgres.tables import group_offset, topic, topic_partition
 from aquifer_metadata.domain.coordination import check_coordinator
 
 _REGISTRATIONS = text("""
@@ -17,6 +18,15 @@ SELECT max(broker_epoch) FILTER (WHERE alive AND broker_id = :broker_id) AS live
   coalesce(max(broker_epoch), 0) AS newest_epoch FROM broker
 """)
 _VALUES = ("offset", "leader_epoch", "metadata", "commit_timestamp_ms")
+_RESUMED_AT = (
+    select(topic_partition.c.resumed_at)
+    .join(topic, topic.c.topic_id == topic_partition.c.topic_id)
+    .where(
+        topic.c.name == group_offset.c.topic,
+        topic_partition.c.partition == group_offset.c.partition,
+    )
+    .label("resumed_at")
+)
 
 
 class SqlGroupStore:
@@ -68,17 +78,20 @@ class SqlGroupStore:
         self, group_id: str, partitions: Sequence[TopicPartition]
     ) -> Sequence[GroupOffset]:
         """See `GroupStore.fetch`."""
-        query = select(group_offset).where(group_offset.c.group_id == group_id)
+        query = select(group_offset, _RESUMED_AT).where(group_offset.c.group_id == group_id)
         if partitions:
             query = query.where(_named(partitions))
         query = query.order_by(group_offset.c.topic, group_offset.c.partition)
 
         async def work(connection: AsyncConnection) -> Sequence[GroupOffset]:
             return [
-                GroupOffset(
-                    topic=row.topic,
-                    partition=row.partition,
-                    **{name: row._mapping[name] for name in _VALUES},
+                without_lost_records(
+                    GroupOffset(
+                        topic=row.topic,
+                        partition=row.partition,
+                        **{name: row._mapping[name] for name in _VALUES},
+                    ),
+                    row.resumed_at or (),
                 )
                 for row in await connection.execute(query)
             ]

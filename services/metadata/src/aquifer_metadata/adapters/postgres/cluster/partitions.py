@@ -4,7 +4,9 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import Protocol, TypeVar
 
 from aquifer_core.cluster import (
+    LEADER_RECOVERY_FEATURE,
     NO_LEADER,
+    BrokerInfo,
     IsrChange,
     PartitionInfo,
     PartitionResult,
@@ -24,6 +26,7 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.cluster import change_log as cluster_log
 from aquifer_metadata.adapters.postgres.cluster.change_log import ClusterTransaction
+from aquifer_metadata.adapters.postgres.cluster.group_rewind import ResumedLog, rewind_groups
 from aquifer_metadata.adapters.postgres.cluster.rows import (
     PartitionKey,
     StoredPartition,
@@ -93,7 +96,10 @@ class SqlPartitionStore:
     async def report_replicas(
         self, broker_id: int, broker_epoch: int, reports: Sequence[ReplicaReport]
     ) -> None:
-        """See `PartitionStore.report_replicas`."""
+        """See `PartitionStore.report_replicas`.
+
+        Groups are rewound in the transaction that ends a leader's recovery, so exactly once and before any write.
+        """
 
         async def work(changes: ClusterTransaction) -> list[PartitionResult]:
             live = await live_broker_epochs(changes.connection)
@@ -103,13 +109,22 @@ class SqlPartitionStore:
                     reason=ErrorReason.STALE_BROKER_EPOCH,
                     metadata={"brokerId": str(broker_id)},
                 )
-            return await _apply_each(
-                changes,
-                zip(reports, await _by_id(changes.connection, reports), strict=True),
-                lambda report, stored: leadership.reported(
-                    stored.state, broker_id, report, live, unclean=stored.unclean
-                ),
-            )
+            resumed: list[ResumedLog] = []
+
+            def reported(report: ReplicaReport, stored: StoredPartition) -> PartitionInfo:
+                before = stored.state
+                after = leadership.reported(before, broker_id, report, live, unclean=stored.unclean)
+                has_recovered = before.leader_recovering and not after.leader_recovering
+                if has_recovered and report.resume_offset is not None:
+                    resumed.append(
+                        ResumedLog(*stored.key, after.leader_epoch, report.resume_offset)
+                    )
+                return after
+
+            found = await _by_id(changes.connection, reports)
+            results = await _apply_each(changes, zip(reports, found, strict=True), reported)
+            await rewind_groups(changes.connection, resumed)
+            return results
 
         await self._write(work)
 
@@ -119,16 +134,23 @@ class SqlPartitionStore:
         """See `PartitionStore.elect_leaders`."""
         elect = leadership.elected_by_type if per_partition else leadership.elected
 
-        def elected(stored: StoredPartition, live: Mapping[int, int]) -> PartitionInfo:
-            if unclean and stored.diskless and stored.state.leader == NO_LEADER:
+        def elected(stored: StoredPartition, live: Mapping[int, BrokerInfo]) -> PartitionInfo:
+            after = elect(stored.state, live, unclean=unclean)
+            is_unclean = unclean and stored.state.leader == NO_LEADER
+            if (
+                is_unclean
+                and stored.diskless
+                and LEADER_RECOVERY_FEATURE not in live[after.leader].features
+            ):
                 raise NotLeaderError(
                     f"topic {stored.topic!r} is or was diskless, so an out-of-sync replica may refer"
-                    " to deleted WAL files; restart an in-sync replica instead"
+                    f" to deleted WAL files; upgrade broker {after.leader}, or restart an in-sync replica"
                 )
-            return elect(stored.state, live, unclean=unclean)
+            return after
 
         async def work(changes: ClusterTransaction) -> list[PartitionResult]:
-            live = await live_broker_epochs(changes.connection)
+            brokers = await load_brokers(changes.connection)
+            live = {each.broker_id: each for each in brokers if each.alive}
             found = await _by_name(
                 changes.connection, partitions if partitions or per_partition else None
             )

@@ -1,0 +1,84 @@
+"""Moves groups back when a log resumes below their positions.
+
+Otherwise they would skip the new records that take the offsets of lost ones.
+"""
+
+from collections.abc import Iterable, Sequence
+from dataclasses import replace
+from typing import Final, NamedTuple
+from uuid import UUID
+
+from aquifer_core.cluster import GroupOffset
+from sqlalchemy import text
+from sqlalchemy.ext.asyncio import AsyncConnection
+
+_REMEMBERED: Final = 16
+
+_RESUMED: Final = """unnest(
+  CAST(:topic_ids AS uuid[]), CAST(:partitions AS int[]), CAST(:epochs AS int[]), CAST(:offsets AS bigint[])
+) r (topic_id, partition, leader_epoch, resume_offset)"""
+_STATEMENTS: Final = tuple(
+    text(each)
+    for each in (
+        f"""
+UPDATE topic_partition p
+SET resumed_at = (jsonb_build_array(jsonb_build_array(r.leader_epoch, resume_offset)) || resumed_at) - {_REMEMBERED}
+FROM {_RESUMED} WHERE p.topic_id = r.topic_id AND p.partition = r.partition
+""",
+        # Pending offsets go first: a transaction that ends meanwhile moves them to group_offset.
+        f"""
+UPDATE pending_group_offset o SET "offset" = resume_offset, leader_epoch = -1
+FROM {_RESUMED} WHERE o.topic_id = r.topic_id AND o.partition = r.partition AND "offset" > resume_offset
+""",
+        f"""
+UPDATE group_offset o SET "offset" = resume_offset, leader_epoch = -1
+FROM {_RESUMED} JOIN topic t USING (topic_id)
+WHERE o.topic = t.name AND o.partition = r.partition AND "offset" > resume_offset
+""",
+        # Resetting the token ends the claim of a former leader that is still running.
+        f"""
+UPDATE share_state s SET token = 0, start_offset = least(start_offset, resume_offset), ranges = (
+  SELECT coalesce(jsonb_agg(
+    jsonb_set(span, '{{1}}', to_jsonb(least(CAST(span ->> 1 AS bigint), resume_offset - 1))) ORDER BY number), '[]')
+  FROM jsonb_array_elements(ranges) WITH ORDINALITY spans (span, number)
+  WHERE CAST(span ->> 0 AS bigint) < resume_offset)
+FROM {_RESUMED} WHERE s.topic_id = r.topic_id AND s.partition = r.partition
+""",
+    )
+)
+
+
+class ResumedLog(NamedTuple):
+    """A log whose records from `offset` on are those of `leader_epoch` and later epochs."""
+
+    topic_id: UUID
+    partition: int
+    leader_epoch: int
+    offset: int
+
+
+async def rewind_groups(connection: AsyncConnection, logs: Sequence[ResumedLog]) -> None:
+    """Lowers committed offsets, pending transactional offsets and share state to where the logs resume.
+
+    Call it before the logs take writes: afterwards it would move back groups that have read the new records.
+    """
+    if not logs:
+        return
+    columns = map(list, zip(*logs, strict=True))
+    values = dict(zip(("topic_ids", "partitions", "epochs", "offsets"), columns, strict=True))
+    for statement in _STATEMENTS:
+        await connection.execute(statement, values)
+
+
+def without_lost_records(
+    committed: GroupOffset, resumed_at: Iterable[Sequence[int]]
+) -> GroupOffset:
+    """Lowers an offset that was committed after a rewind for records from before it.
+
+    Only its leader epoch tells it from progress in the new records, so an offset without one is kept.
+    """
+    later = (offset for epoch, offset in resumed_at if 0 <= committed.leader_epoch < epoch)
+    bound = min(later, default=committed.offset)
+    if bound >= committed.offset:
+        return committed
+    return replace(committed, offset=bound, leader_epoch=-1)
