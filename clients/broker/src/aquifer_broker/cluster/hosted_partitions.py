@@ -42,6 +42,9 @@ class LeadershipListener:
 class HostedPartitions:
     """Follows a `ClusterView`; `loop`, entered by the owner, applies changes in order and retries what fails.
 
+    A recovering leader stays inactive until its log has been checked, `ReplicaReporter` has reported
+    where it resumes, and the view shows the recovery as complete.
+
     Attributes:
         awaited: Logs that are not hosted yet because remote storage may have records that they
             lost.
@@ -80,6 +83,7 @@ class HostedPartitions:
         self._deleted: list[TopicInfo] = []
         self._listeners: list[LeadershipListener] = []
         self._role_listeners: list[Callable[[Partition], None]] = []
+        self._checked_listeners: list[Callable[[], None]] = []
         self._broker_epoch = view.broker_epoch
         self._context = PartitionContext(
             node_id=node_id,
@@ -106,6 +110,10 @@ class HostedPartitions:
     def on_role_changed(self, listener: Callable[[Partition], None]) -> None:
         """Calls the listener in the same step as a partition starts or stops leading or following."""
         self._role_listeners.append(listener)
+
+    def on_checked(self, listener: Callable[[], None]) -> None:
+        """Calls the listener when a recovering leader knows where its log resumes; it must not block."""
+        self._checked_listeners.append(listener)
 
     def hosted(self) -> Iterable[Partition]:
         """All partitions with a replica on this broker."""
@@ -162,11 +170,14 @@ class HostedPartitions:
         self.loop.wake()
 
     async def wait_settled(self, timeout_s: float) -> bool:
-        """Waits until the current view is applied and pending remote checks were attempted; False on timeout."""
+        """Waits until the current view is applied, pending remote checks were attempted and checked logs lead; False on timeout."""
         try:
             async with asyncio.timeout(timeout_s):
                 await self._settled.wait()
-                while await self.awaited.wait_asked():
+                while await self.awaited.wait_asked() or self._has_unreported_recovery():
+                    await self._view.wait_until(
+                        lambda: not self._has_unreported_recovery(), timeout_s
+                    )
                     await self._settled.wait()
         except TimeoutError:
             return False
@@ -179,12 +190,29 @@ class HostedPartitions:
             LogStorageError: Its log dir failed.
         """
         await awaited.log.confirm_records()
+        if awaited.is_leader:
+            awaited.log.checked_epoch = awaited.leader_epoch
         tip = awaited.topic_id_partition
         if tip in self.awaited:
             self._settled.clear()
             self.awaited.discard(tip)
             self._dirty[tip.topic] = None
             self.loop.wake()
+
+    async def write_checkpoints(self) -> None:
+        """Call after shortening a held-back log: a stale recovery point would exempt its next records from crash recovery."""
+        await self._logs.write_checkpoints()
+
+    def _has_unreported_recovery(self) -> bool:
+        return any(
+            self._is_recovering(each.info)
+            and each.log.checked_epoch == each.leader_epoch
+            and each.log.is_online
+            for each in self._hosted.values()
+        )
+
+    def _is_recovering(self, info: PartitionInfo) -> bool:
+        return info.leader_recovering and info.leader == self._node_id and self._may_act(info)
 
     def _why_not(self, topic: str, partition: int) -> ErrorCode:
         known = self._view.topic(topic)
@@ -222,18 +250,23 @@ class HostedPartitions:
         log, info = hosted.log, hosted.info
         if not self._may_act(info):
             hosted.stop()
-        elif not self._must_await_remote(log, info) and not log.is_restructuring:
+        elif not (
+            self._is_recovering(info) or self._must_await_remote(log, info) or log.is_restructuring
+        ):
             hosted.start()
 
     def _may_act(self, info: PartitionInfo) -> bool:
         """Until the view has this process's registration, its roles are those of the previous process, whose log may be lost."""
         is_registered = self._view.broker_epoch >= 0
-        return self._node_id in info.replicas and (is_registered or len(info.replicas) == 1)
+        is_first = len(info.replicas) == 1 and self._node_id not in self._view.brokers
+        return self._node_id in info.replicas and (is_registered or is_first)
 
     def _must_await_remote(self, log: PartitionLog, info: PartitionInfo) -> bool:
         """A follower gets what its log lacks through its leader instead."""
         follows = len(info.replicas) > 1 and info.leader not in (NO_LEADER, self._node_id)
-        return self._remote_storage and log.may_lack_records and not follows
+        is_unchecked = self._is_recovering(info) and log.checked_epoch != info.leader_epoch
+        may_lack_records = log.may_lack_records or (is_unchecked and log.tiering_enabled)
+        return self._remote_storage and may_lack_records and not follows
 
     def _live_epoch(self, broker_id: int) -> int | None:
         broker = self._view.brokers.get(broker_id)
@@ -319,6 +352,10 @@ class HostedPartitions:
         if self._current(topic_id_partition) != info:
             # It changed concurrently and will be applied again.
             return
+        hosted = self._hosted.get(key)
+        if hosted is not None and hosted.is_leader:
+            # Metadata replicas of an older release do not pass on that a leader is recovering.
+            log.checked_epoch = info.leader_epoch
         if self._must_await_remote(log, info):
             self.awaited.add(
                 AwaitedLog(
@@ -330,9 +367,12 @@ class HostedPartitions:
             )
             return
         self.awaited.discard(topic_id_partition)
-        hosted = self._hosted.get(key)
         if hosted is None:
             hosted = self._hosted[key] = Partition(log, info, self._context)
+        if self._is_recovering(info):
+            log.checked_epoch = info.leader_epoch
+            for on_checked in self._checked_listeners:
+                on_checked()
         self._start_if_ready(hosted)
         hosted.refresh()
         for listener in self._listeners:

@@ -82,6 +82,9 @@ class ReplicaReporter:
         if info.leader == NO_LEADER:
             end = read_log_end(log)
             return None if info.log_ends.get(self._node_id) == end else report(log_end=end)
+        if info.leader == self._node_id and info.leader_recovering:
+            is_checked = log.checked_epoch == info.leader_epoch
+            return report(resume_offset=log.log_end_offset) if is_checked else None
         if info.leader == self._node_id and info.last_known_isr:
             first_end = self._first_ends.setdefault(_state_key(topic, info), log.log_end_offset)
             if log.high_watermark > first_end:

@@ -77,6 +77,9 @@ class PartitionLog:
 
     A change may have to wait for another one. Its `admit` callback runs after that wait, in the same step as the change begins, and
     raises to prevent it: that is where leadership is checked.
+
+    Attributes:
+        checked_epoch: The leader epoch for which the log was last found fit to lead; -1: none since it was opened.
     """
 
     def __init__(self, state: LogState, resources: LogResources) -> None:
@@ -84,6 +87,7 @@ class PartitionLog:
         self._state = state
         self._guard = LogGuard(resources.guard, str(state.topic_id_partition))
         self.diskless = DisklessLog(state, self._guard)
+        self.checked_epoch = -1
         self._waiters = LogWaiters()
         self._resources = resources
         self._replicated = True
@@ -244,6 +248,11 @@ class PartitionLog:
         """The highest leader epoch known."""
         latest = self._state.leader_epochs.latest
         return None if latest is None else latest.epoch
+
+    @property
+    def last_record_epoch(self) -> int | None:
+        """The leader epoch of the last record, local or remote; None if it is unknown."""
+        return self._state.leader_epochs.epoch_for_offset(self._state.log_end_offset - 1)
 
     @property
     def is_online(self) -> bool:
@@ -530,6 +539,8 @@ class PartitionLog:
 
     async def confirm_records(self) -> None:
         """Marks the log as checked against, or restored from, remote storage. Idempotent."""
+        if not self._state.may_lack_records:
+            return
         async with self._restructuring:
             with self._guard:
                 await on_disk(remove_check, self._state.directory)

@@ -13,6 +13,7 @@ from aquifer_core.errors import (
 )
 from aquifer_core.leader_epoch import LeaderEpochEntry
 from aquifer_core.ports import RemoteLogMetadataManager, RemoteStorageManager
+from aquifer_core.segment import RemoteLogSegmentMetadata
 
 from aquifer_broker.cluster.awaited_logs import AwaitedLog
 from aquifer_broker.log.partition_log import PartitionLog
@@ -29,22 +30,20 @@ _LOOKUP_TIMEOUT_S: Final = 15.0
 
 
 class LogRestoration:
-    """Continues a log after its remote part: a leader's whose disk was lost, or a follower's that is behind the leader's local log."""
+    """Continues a log after its remote part: a leader's that lost records, or a follower's that is behind the leader's local log."""
 
     def __init__(self, metadata: RemoteLogMetadataManager, storage: RemoteStorageManager) -> None:
         self._metadata = metadata
         self._storage = storage
 
-    async def restore(self, awaited: AwaitedLog, admit: Callable[[], None]) -> None:
-        """Continue the log after the last remote record, unless it already extends further. Idempotent.
+    async def final_remote_part(self, awaited: AwaitedLog) -> RemotePart:
+        """Fences older leaders, so that nothing is added to the result. Needs only metadata. Idempotent.
 
         Raises:
-            RemoteStorageUnavailableError: Remote storage does not respond, or this broker has yet to get a
-                leader epoch above all that are remote; nothing was changed.
-            AquiferError: Remote storage failed; the log may be empty and must not be used.
+            RemoteStorageUnavailableError: Metadata does not respond, or this broker has yet to get a
+                leader epoch above all that are remote.
         """
-        tip, log = awaited.topic_id_partition, awaited.log
-        # Older leaders are now fenced, so the following listing is final.
+        tip = awaited.topic_id_partition
         await self._metadata.on_partition_leadership_changes({tip: awaited.leader_epoch}, [])
         remote = await find_remote_part(self._metadata, tip)
         if remote.newest_epoch >= awaited.leader_epoch:
@@ -53,8 +52,24 @@ class LogRestoration:
                 f"epoch {awaited.leader_epoch}",
                 reason=ErrorReason.NOT_READY,
             )
-        if not _reaches_further(remote, log):
+        return remote
+
+    async def restore(self, awaited: AwaitedLog, admit: Callable[[], None]) -> None:
+        """Continue the log after the last remote record, unless it already extends further. Idempotent.
+
+        Raises:
+            RemoteStorageUnavailableError: See `final_remote_part`; nothing was changed.
+            AquiferError: Remote storage failed; the log may be empty and must not be used.
+        """
+        await self.resume_after(await self.final_remote_part(awaited), awaited.log, admit)
+
+    async def resume_after(
+        self, remote: RemotePart, log: PartitionLog, admit: Callable[[], None]
+    ) -> None:
+        """As `restore`, given the result of `final_remote_part`."""
+        if continues(log, remote):
             return
+        tip = log.topic_id_partition
         before = log.log_end_offset
         await self._restart(log, remote, admit)
         logger.warning(
@@ -152,12 +167,20 @@ class LogRestoration:
             log.update_highest_offset_in_remote_storage(last.end_offset)
 
 
-def _reaches_further(remote: RemotePart, log: PartitionLog) -> bool:
-    """Whether remote storage has, or had, records that the local log lacks at its end."""
-    if remote.end_offset <= log.log_end_offset:
+def continues(log: PartitionLog, remote: RemotePart) -> bool:
+    """Whether the log holds, or has moved past, every record that remote storage has or had."""
+    if log.log_end_offset < (remote.recorded_start or 0):
         return False
-    has_records = log.size_bytes > 0
-    # A local tail in a newer epoch supersedes a longer remote one.
-    return not (
-        has_records and log.latest_epoch is not None and log.latest_epoch > remote.newest_epoch
-    )
+    last, local_epoch = remote.last, log.last_record_epoch
+    if last is None:
+        return True
+    remote_epoch = _last_record_epoch(last)
+    if local_epoch is None or local_epoch == remote_epoch:
+        return log.log_end_offset > last.end_offset
+    # The newer epoch wins whatever the lengths: the other side's tail was given up.
+    return local_epoch > remote_epoch
+
+
+def _last_record_epoch(segment: RemoteLogSegmentMetadata) -> int:
+    starts = segment.segment_leader_epochs
+    return max((each for each in starts if starts[each] <= segment.end_offset), default=min(starts))

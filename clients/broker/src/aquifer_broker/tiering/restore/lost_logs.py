@@ -13,9 +13,11 @@ from aquifer_rpc.process.supervised import SupervisedLoop
 
 from aquifer_broker.cluster.awaited_logs import AwaitedLog
 from aquifer_broker.cluster.hosted_partitions import HostedPartitions, LeadershipListener
+from aquifer_broker.log.partition_log import PartitionLog
 from aquifer_broker.replication.partition import Partition
-from aquifer_broker.tiering.restore.log_restoration import LogRestoration
-from aquifer_broker.tiering.restore.remote_part import find_remote_part
+from aquifer_broker.tiering.restore.log_restoration import LogRestoration, continues
+from aquifer_broker.tiering.restore.released_tail import ReleasedTails
+from aquifer_broker.tiering.restore.remote_part import RemotePart, find_remote_part
 
 logger = structlog.get_logger(__name__)
 
@@ -29,8 +31,11 @@ _BACKOFF_MAX_S: Final = 5.0
 class LostLogs:
     """Restores `HostedPartitions.awaited` and logs that lack leader epochs, retrying indefinitely.
 
-    An async context manager. A newly created log needs only one metadata lookup; restoration has its own
-    loop, so that new partitions do not wait for it.
+    An async context manager. A log that is new or lost nothing needs only metadata; restoration has its own
+    loop, so that those do not wait for the store.
+
+    Attributes:
+        released_tails: Set by the owner if this broker can reach WAL files.
     """
 
     def __init__(
@@ -49,6 +54,7 @@ class LostLogs:
             storage: Provides their leader epochs and producer snapshots.
             completed: Called when a hosted log has all its leader epochs; must not block.
         """
+        self.released_tails: ReleasedTails | None = None
         self._partitions = partitions
         self._metadata = metadata
         self._restoration = LogRestoration(metadata, storage)
@@ -91,7 +97,7 @@ class LostLogs:
             self._restoring.wake()
 
     async def _compare(self) -> None:
-        """Confirms the logs that have no remote data; the others must be restored."""
+        """Confirms the logs that remote storage has nothing to add to; the others must be restored."""
         awaited = self._partitions.awaited.logs()
         errors = await self._for_each(
             [each for each in awaited if each.topic_id_partition not in self._lost],
@@ -103,23 +109,32 @@ class LostLogs:
     async def _compare_one(self, awaited: AwaitedLog) -> None:
         tip = awaited.topic_id_partition
         try:
-            remote = await find_remote_part(self._metadata, tip)
+            # In the first epoch there is no older leader to fence.
+            if is_final := awaited.is_leader and awaited.leader_epoch > 0:
+                remote = await self._restoration.final_remote_part(awaited)
+            else:
+                remote = await find_remote_part(self._metadata, tip)
         except BaseException:
             self._partitions.awaited.asked(tip)
             raise
-        if remote.is_empty:
+        if self._needs_nothing(awaited.log, remote) if is_final else remote.is_empty:
             await self._partitions.confirm(awaited)
             return
-        logger.warning(
-            "log_lacks_remote_records",
-            partition=str(tip),
-            local_end_offset=awaited.log.log_end_offset,
-            remote_end_offset=remote.end_offset,
-        )
+        if not continues(awaited.log, remote):
+            logger.warning(
+                "log_lacks_remote_records",
+                partition=str(tip),
+                local_end_offset=awaited.log.log_end_offset,
+                remote_end_offset=remote.end_offset,
+            )
         self._lost.add(tip)
         if not awaited.is_leader:
             self._partitions.awaited.asked(tip)
         self._restoring.wake()
+
+    def _needs_nothing(self, log: PartitionLog, remote: RemotePart) -> bool:
+        tails = self.released_tails
+        return continues(log, remote) and not (tails and tails.may_have_one(log, remote.end_offset))
 
     async def _restore(self) -> None:
         awaited = self._partitions.awaited
@@ -144,8 +159,14 @@ class LostLogs:
                     f"the leader of {awaited.topic_id_partition} changed during its restoration"
                 )
 
+        log, end_offset = awaited.log, awaited.log.log_end_offset
         try:
-            await self._restoration.restore(awaited, admit)
+            remote = await self._restoration.final_remote_part(awaited)
+            await self._restoration.resume_after(remote, log, admit)
+            if self.released_tails is not None:
+                await self.released_tails.drop(log, remote.end_offset, admit)
+            if log.log_end_offset < end_offset:
+                await self._partitions.write_checkpoints()
             await self._partitions.confirm(awaited)
         finally:
             self._partitions.awaited.asked(awaited.topic_id_partition)

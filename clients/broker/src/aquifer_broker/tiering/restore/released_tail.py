@@ -1,0 +1,102 @@
+"""Drops placeholders that a later leader gave up, from a log that leads after all (rule W7 of docs/diskless.md)."""
+
+import asyncio
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import aclosing
+from typing import Final
+
+import structlog
+from aquifer.metadata.v1 import wal_metadata_service_pb2 as pb
+from aquifer.metadata.v1.wal_metadata_service_pb2_grpc import WalMetadataServiceStub
+from aquifer_core.errors import RemoteResourceNotFoundError
+from aquifer_core.ids import TopicIdPartition
+from aquifer_core.wal import WalFileId, WalStore
+from aquifer_rpc.channel import Channel
+from aquifer_rpc.client.calls import call_stream
+from aquifer_rpc.wal_convert import file_from_pb
+
+from aquifer_broker.cluster.view import ClusterView
+from aquifer_broker.log.partition_log import PartitionLog
+
+logger = structlog.get_logger(__name__)
+
+_DEADLINE_S: Final = 60.0
+
+_Pins = Mapping[WalFileId, tuple[TopicIdPartition, ...]]
+
+
+class ReleasedTails:
+    """A replica that missed a leader change may end with placeholders that were never committed.
+
+    The later leader has released their files. Committing them now would leave offsets that can be neither read nor tiered.
+    """
+
+    def __init__(self, metadata: Channel, store: WalStore, view: ClusterView) -> None:
+        self._stub = WalMetadataServiceStub(metadata)
+        self._store = store
+        self._view = view
+        self._listing = asyncio.Lock()
+        self._next_pins: list[_Pins] = []
+
+    def may_have_one(self, log: PartitionLog, remote_end_offset: int) -> bool:
+        """Whether `drop` has anything to check."""
+        return any(self._suspects(log, remote_end_offset))
+
+    async def drop(
+        self, log: PartitionLog, remote_end_offset: int, admit: Callable[[], None]
+    ) -> None:
+        """Truncates at the first released placeholder that is neither remote nor known to be committed. Idempotent.
+
+        Raises:
+            AquiferError, TimeoutError: The catalog or the store is unavailable; nothing was changed.
+        """
+        first_offsets: dict[WalFileId, int] = {}
+        for offset, file in self._suspects(log, remote_end_offset):
+            first_offsets.setdefault(file, offset)
+        if not first_offsets:
+            return
+        pins = await self._pins()
+        for file, offset in first_offsets.items():
+            # A file is missing from the catalog before it is registered, and after it was deleted.
+            if log.topic_id_partition in pins[file] if file in pins else await self._exists(file):
+                continue
+            logger.warning(
+                "released_placeholders_dropped",
+                partition=str(log.topic_id_partition),
+                offset=offset,
+                log_end_offset=log.log_end_offset,
+                file=str(file),
+            )
+            await log.truncate_to(offset, admit=admit)
+            return
+
+    def _suspects(
+        self, log: PartitionLog, remote_end_offset: int
+    ) -> Iterator[tuple[int, WalFileId]]:
+        start = max(log.high_watermark, remote_end_offset)
+        for segment in log.diskless.segments:
+            if segment.end_offset > start:
+                for offset, file in zip(segment.offsets, segment.files, strict=False):
+                    if offset >= start and file is not None and file.epoch <= self._view.wal_floor:
+                        yield offset, file
+
+    async def _pins(self) -> _Pins:
+        """A listing that began after this call; concurrent callers share it."""
+        shared = self._next_pins
+        async with self._listing:
+            if not shared:
+                self._next_pins = []
+                request = pb.ListWalFilesRequest(with_pins=True)
+                responses = call_stream(self._stub.ListWalFiles, request, deadline_s=_DEADLINE_S)
+                async with aclosing(responses):
+                    files = [file_from_pb(each.file) async for each in responses]
+                shared.append({each.id: each.partitions for each in files})
+        return shared[0]
+
+    async def _exists(self, file: WalFileId) -> bool:
+        try:
+            async with asyncio.timeout(_DEADLINE_S):
+                await self._store.read(file, 0, 1)
+        except RemoteResourceNotFoundError:
+            return False
+        return True
