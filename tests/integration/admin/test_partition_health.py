@@ -2,6 +2,7 @@
 
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
 from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadataServiceStub
+from aquifer_core.cluster import LEADER_RECOVERY_FEATURE
 from aquifer_metadata.adapters.postgres.cluster.health import PartitionHealth
 from aquifer_metadata.adapters.postgres.engine.database import Database, DatabaseOptions
 from aquifer_rpc.channel import connect
@@ -43,3 +44,25 @@ async def test_status_and_metrics_report_the_partitions_of_a_stopped_broker(
         "aquifer.cluster.partitions.offline": 1,
         "aquifer.cluster.partitions.under_replicated": 1,
     }
+
+
+async def test_status_counts_a_recovering_leader_unless_its_release_has_no_recovery(admin_suite):
+    async with connect(admin_suite.admin.metadata) as channel:
+        stub = ClusterMetadataServiceStub(channel)
+        for broker_id, features in {7: [LEADER_RECOVERY_FEATURE], 8: []}.items():
+            lease = await register(stub, broker_id, endpoints=[], features=features)
+            await create(
+                stub, f"on-{broker_id}", assignments=[pb.ReplicaAssignment(replicas=[broker_id])]
+            )
+            await call_unary(
+                stub.UnregisterBroker,
+                pb.UnregisterBrokerRequest(broker_id=broker_id, broker_epoch=lease.broker_epoch),
+            )
+            await register(stub, broker_id, incarnation="next", endpoints=[], features=features)
+
+    status = (await admin_suite.admin.run("status", "--json")).document
+    rows = status["unhealthy_partitions"]
+    assert [(row["topic"], row["state"], row["waiting_for"]) for row in rows] == [
+        ("on-7", "recovering", [7])
+    ]
+    assert status["partitions"]["leaderless_partitions"] == 1
