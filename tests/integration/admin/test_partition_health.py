@@ -58,7 +58,7 @@ async def test_status_counts_a_recovering_leader_unless_its_release_has_no_recov
                 stub.UnregisterBroker,
                 pb.UnregisterBrokerRequest(broker_id=broker_id, broker_epoch=lease.broker_epoch),
             )
-            await register(stub, broker_id, incarnation="next", endpoints=[], features=features)
+            await register(stub, broker_id, endpoints=[], features=features)
 
     status = (await admin_suite.admin.run("status", "--json")).document
     rows = status["unhealthy_partitions"]

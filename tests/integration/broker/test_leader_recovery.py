@@ -8,7 +8,7 @@ from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.log.config import LogConfig
 from aquifer_broker.log.diskless.placeholder import make_placeholder
 from aquifer_broker.tiering.restore.released_tail import ReleasedTails
-from aquifer_core.cluster import GroupOffset
+from aquifer_core.cluster import Coordination, GroupOffset
 from aquifer_core.errors import (
     RemoteResourceNotFoundError,
     RemoteStorageUnavailableError,
@@ -142,8 +142,13 @@ async def test_groups_move_back_before_a_disk_from_a_clean_shutdown_takes_writes
     shutil.copytree(disk, snapshot)
     await cluster.start(1)
     await cluster.produce(b"b", b"c")
-    metadata = cluster.nodes[2].services.metadata
-    await metadata.commit_offsets("g", [GroupOffset(topic="t", partition=0, offset=3)])
+    metadata, view = cluster.nodes[2].services.metadata, cluster.nodes[1].view
+    coordination = Coordination(
+        broker_id=1, broker_epoch=view.broker_epoch, cluster_version=view.version
+    )
+    await metadata.commit_offsets(
+        "g", [GroupOffset(topic="t", partition=0, offset=3)], coordination
+    )
     await cluster.stop(1)
     shutil.rmtree(disk)
     snapshot.rename(disk)

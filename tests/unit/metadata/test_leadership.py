@@ -60,7 +60,9 @@ def test_a_broker_restarted_within_its_lease_loses_leadership_and_isr_membership
 
 def test_a_sole_replica_leads_again_under_a_new_epoch():
     sole = replace(PARTITION, replicas=(1,), isr=(1,))
-    assert restart(sole, 1) == replace(sole, leader_epoch=5, partition_epoch=10)
+    assert restart(sole, 1) == replace(
+        sole, leader_epoch=5, partition_epoch=10, leader_recovering=True
+    )
 
 
 def test_only_an_intact_isr_member_leads_an_offline_partition():

@@ -41,6 +41,9 @@ class Cluster:
     async def crash(self):
         self.broker_epoch = await self.register(1)
         self.leader_epoch += 1
+        self.coordination = Coordination(
+            broker_id=1, broker_epoch=self.broker_epoch, cluster_version=self.broker_epoch
+        )
 
     async def resume(self, offset, leader_epoch=None):
         report = ReplicaReport(
@@ -56,7 +59,7 @@ class Cluster:
         value = GroupOffset(
             topic="t", partition=partition, offset=offset, leader_epoch=leader_epoch
         )
-        await self.metadata.commit_offsets(group_id, [value])
+        await self.metadata.commit_offsets(group_id, [value], self.coordination)
 
     async def committed(self, group_id):
         found = await self.metadata.fetch_offsets(group_id, None)
@@ -110,8 +113,7 @@ async def test_a_late_commit_of_lost_records_skips_no_new_ones(cluster):
 
 
 async def test_share_state_keeps_what_survives_and_loses_its_writer(cluster):
-    store, epoch = cluster.metadata.group_states, cluster.broker_epoch
-    coordination = Coordination(broker_id=1, broker_epoch=epoch, cluster_version=epoch)
+    store = cluster.metadata.group_states
     unset = ShareState(topic_id=cluster.topic_id, partition=0)
     retried, done = DeliveryRange(40, 44, 2, False), DeliveryRange(45, 59, 1, True)
     states = {
@@ -122,7 +124,7 @@ async def test_share_state_keeps_what_survives_and_loses_its_writer(cluster):
         "unset": unset,
     }
     for group_id, state in states.items():
-        await store.put(group_id, StoredGroup(1, "{}"), 0, coordination)
+        await store.put(group_id, StoredGroup(1, "{}"), 0, cluster.coordination)
         await store.claim_share(group_id, cluster.topic_id, 0, 0, 7)
         await store.write_share(group_id, state, 7, 1)
 
