@@ -103,6 +103,19 @@ async def test_a_log_resumes_at_a_recorded_start_past_its_end(tiered, newest_epo
     assert (log.log_start_offset, log.log_end_offset) == (30, 30)
 
 
+async def test_a_start_recorded_for_an_abandoned_lineage_empties_no_newer_log(tiered):
+    await (await tiered.create()).log.append(client_batch(2), leader_epoch=0)
+    await tiered.metadata.update_earliest_log_offset(partition_of("events"), 30, 0)
+    await tiered.stop()
+    await tiered.start()
+    await (await leading(tiered, 1)).log.append(client_batch(3), leader_epoch=1)
+
+    log = await checked(tiered, 2)
+
+    assert log.log_start_offset <= 2
+    assert log.log_end_offset == 5
+
+
 async def test_a_longer_log_of_an_older_epoch_gives_way_to_the_store(tiered):
     await (await tiered.create()).log.append(client_batch(2), leader_epoch=0)
     await save_disk(tiered, "common")

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Final
 
 import structlog
 from aquifer_core.clock import SystemClock
-from aquifer_core.cluster import REPLICATION_FEATURE, BrokerInfo
+from aquifer_core.cluster import LEADER_RECOVERY_FEATURE, REPLICATION_FEATURE, BrokerInfo
 from aquifer_core.errors import AquiferError, InvalidConfigurationError
 from aquifer_core.formats.segment_files import META_PROPERTIES_NAME
 from aquifer_core.ids import KafkaUuid
@@ -235,6 +235,7 @@ class BrokerNode:
             logs=services.logs,
             metadata=services.metadata,
         )
+        services.partitions.on_checked(reporter.loop.wake)
         await starting.enter_async_context(reporter.loop)
         if self.config.values["auto.leader.rebalance.enable"]:
             rebalance = SupervisedLoop(
@@ -481,6 +482,7 @@ class BrokerNode:
             features=(
                 REPLICATION_FEATURE,
                 TRANSACTIONS_FEATURE,
+                LEADER_RECOVERY_FEATURE,
                 *((METADATA_TOPIC_FEATURE,) if self._metadata_topic else ()),
             ),
             previous_broker_epoch=logs.previous_broker_epoch(),

@@ -13,6 +13,7 @@ from aquifer_core.ids import KafkaUuid, TopicIdPartition
 
 NO_LEADER: Final = -1
 REPLICATION_FEATURE: Final = "replication"
+LEADER_RECOVERY_FEATURE: Final = "leader-recovery"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -78,6 +79,8 @@ class PartitionInfo:
         offline_replicas: Replicas in a failed log directory.
         last_known_isr: Former ISR members that may still hold every committed record.
         log_ends: Reported by live replicas while there is no leader, by broker id.
+        leader_recovering: The log may have lost committed records, and takes no writes until its
+            leader has reported where it resumes (KIP-704's leader recovery state).
     """
 
     partition: int
@@ -91,6 +94,7 @@ class PartitionInfo:
     offline_replicas: tuple[int, ...] = ()
     last_known_isr: tuple[int, ...] = ()
     log_ends: Mapping[int, LogEnd] = field(default_factory=dict, hash=False)
+    leader_recovering: bool = False
 
     @property
     def adding_replicas(self) -> tuple[int, ...]:
@@ -269,6 +273,7 @@ class ReplicaReport:
         log_end: Given while the partition has no leader.
         committed_without_last_known_isr: As leader, it has committed records that were written
             after the members of `last_known_isr` left the ISR.
+        resume_offset: As recovering leader, the offset that its next record will get.
     """
 
     topic_id: KafkaUuid
@@ -278,6 +283,7 @@ class ReplicaReport:
     offline: bool = False
     log_end: LogEnd | None = None
     committed_without_last_known_isr: bool = False
+    resume_offset: int | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True, order=True)

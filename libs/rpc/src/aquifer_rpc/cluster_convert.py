@@ -92,6 +92,7 @@ def partition_to_pb(value: PartitionInfo) -> pb.Partition:
         offline_replicas=value.offline_replicas,
         last_known_isr=value.last_known_isr,
         log_ends={broker_id: pb.LogEnd(**asdict(end)) for broker_id, end in value.log_ends.items()},
+        leader_recovering=value.leader_recovering,
     )
 
 
@@ -109,6 +110,7 @@ def partition_from_pb(message: pb.Partition) -> PartitionInfo:
         offline_replicas=tuple(message.offline_replicas),
         last_known_isr=tuple(message.last_known_isr),
         log_ends={broker_id: _log_end(end) for broker_id, end in message.log_ends.items()},
+        leader_recovering=message.leader_recovering,
     )
 
 
@@ -142,6 +144,7 @@ def replica_report_to_pb(value: ReplicaReport) -> pb.ReplicaReport:
         offline=value.offline,
         log_end=None if value.log_end is None else pb.LogEnd(**asdict(value.log_end)),
         committed_without_last_known_isr=value.committed_without_last_known_isr,
+        resume_offset=value.resume_offset,
     )
 
 
@@ -155,6 +158,7 @@ def replica_report_from_pb(message: pb.ReplicaReport) -> ReplicaReport:
         offline=message.offline,
         log_end=_log_end(message.log_end) if message.HasField("log_end") else None,
         committed_without_last_known_isr=message.committed_without_last_known_isr,
+        resume_offset=message.resume_offset if message.HasField("resume_offset") else None,
     )
 
 

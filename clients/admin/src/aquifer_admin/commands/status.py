@@ -22,7 +22,11 @@ from aquifer_admin.command import command
 from aquifer_admin.connection import Peer, Role, Session, cause
 from aquifer_admin.documents import Document
 from aquifer_admin.managed import read_partitions
-from aquifer_admin.partition_health import is_under_replicated, unhealthy_partitions
+from aquifer_admin.partition_health import (
+    count_leaderless,
+    is_under_replicated,
+    unhealthy_partitions,
+)
 from aquifer_admin.recovery.cluster_restore import describe_recovery
 from aquifer_admin.recovery.database import database_findings
 from aquifer_admin.recovery.expiration import is_paused
@@ -271,7 +275,7 @@ def _cluster_totals(snapshot: cluster_pb2.ClusterSnapshot) -> Document:
         "topics": len(snapshot.topics),
         "expiration_paused_topics": sum(map(is_paused, snapshot.topics)),
         "partitions": len(partitions),
-        "leaderless_partitions": sum(each.leader < 0 for each in partitions),
+        "leaderless_partitions": count_leaderless(snapshot),
         "under_replicated_partitions": sum(map(is_under_replicated, partitions)),
         # Unknown until the managers respond, which is not the same as zero lag.
         **dict.fromkeys(_managed_totals([])),

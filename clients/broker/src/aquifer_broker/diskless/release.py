@@ -4,6 +4,7 @@ import asyncio
 from typing import Final
 
 from aquifer_core.errors import RemoteStorageUnavailableError
+from aquifer_core.log_start import recorded_log_start
 from aquifer_core.ports import RemoteLogMetadataManager
 from aquifer_core.wal import WalReport
 
@@ -34,6 +35,14 @@ async def refresh_release(log: PartitionLog, metadata: RemoteLogMetadataManager)
     try:
         async with asyncio.timeout(_TIMEOUT_S):
             start = await metadata.earliest_log_offset(log.topic_id_partition) or 0
+            if start > log.log_start_offset:
+                recorded = await recorded_log_start(metadata, log.topic_id_partition)
+                shared = (
+                    recorded.within(log.leader_epochs.entries, log.log_end_offset)
+                    if recorded
+                    else 0
+                )
+                start = max(shared, log.log_start_offset)
             log.diskless.recorded_start = start
             log.diskless.release(start)
             await log.increase_log_start_offset(

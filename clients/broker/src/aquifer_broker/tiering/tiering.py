@@ -47,6 +47,7 @@ from aquifer_broker.tiering.reads.remote_log import TieredRemoteLog
 from aquifer_broker.tiering.reads.stall_detection import StallDetector, WatchedFetchPath
 from aquifer_broker.tiering.restore.log_restoration import LogRestoration
 from aquifer_broker.tiering.restore.lost_logs import LostLogs
+from aquifer_broker.tiering.restore.released_tail import ReleasedTails
 
 logger = structlog.get_logger(__name__)
 
@@ -108,6 +109,7 @@ class TieringComponents:
         self.bootstrap: RemoteBootstrap | None = None
         self._running = AsyncExitStack()
         self._diskless_parts: tuple[RemoteLogMetadataManager, ManagerClient, BrokerLogs]
+        self._lost_logs: LostLogs
         self._server: GrpcServer | None = None
         self._announcer: Announcer | None = None
         self._remote_log: TieredRemoteLog | None = None
@@ -189,6 +191,10 @@ class TieringComponents:
         )
         if store is None:
             return
+        channel = await running.enter_async_context(
+            connect(self._config.metadata_endpoints, settings=client_settings(values))
+        )
+        self._lost_logs.released_tails = ReleasedTails(channel, store, services.view)
         metadata, manager, broker_logs = self._diskless_parts
         diskless = DisklessComponents(
             values,
@@ -253,7 +259,7 @@ class TieringComponents:
         await starting.enter_async_context(announcer.loop)
         self._listen(announcer)
         self.bootstrap = LogRestoration(metadata, storage).bootstrap_follower
-        await starting.enter_async_context(
+        self._lost_logs = await starting.enter_async_context(
             LostLogs(self._partitions, metadata, storage, completed=announcer.changed)
         )
 

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from functools import partial
 from typing import Final
 
@@ -12,6 +13,7 @@ from aquifer_core.errors import (
     RemoteStorageUnavailableError,
 )
 from aquifer_core.leader_epoch import LeaderEpochEntry
+from aquifer_core.log_start import recorded_log_start
 from aquifer_core.ports import RemoteLogMetadataManager, RemoteStorageManager
 from aquifer_core.segment import RemoteLogSegmentMetadata
 
@@ -23,6 +25,7 @@ from aquifer_broker.tiering.restore.remote_part import (
     fetch_producer_snapshot,
     find_remote_part,
 )
+from aquifer_broker.tiering.restore.segment_prefix import SegmentPrefix
 
 logger = structlog.get_logger(__name__)
 
@@ -52,7 +55,7 @@ class LogRestoration:
                 f"epoch {awaited.leader_epoch}",
                 reason=ErrorReason.NOT_READY,
             )
-        return remote
+        return await self._without_abandoned_start(remote, awaited.log)
 
     async def restore(self, awaited: AwaitedLog, admit: Callable[[], None]) -> None:
         """Continue the log after the last remote record, unless it already extends further. Idempotent.
@@ -103,13 +106,20 @@ class LogRestoration:
                 f"no remote segment of {tip} holds offset {offset} in leader epoch {epoch}",
                 reason=ErrorReason.NOT_READY,
             )
-        remote = RemotePart(finished=[segment], newest_epoch=epoch, recorded_start=log_start_offset)
-        await self._restart(log, remote, admit)
+        if segment.end_offset > offset:
+            await SegmentPrefix(self._metadata, self._storage).restart(
+                log, segment, last_offset=offset, log_start_offset=log_start_offset, admit=admit
+            )
+        else:
+            remote = RemotePart(
+                finished=[segment], newest_epoch=epoch, recorded_start=log_start_offset
+            )
+            await self._restart(log, remote, admit)
         logger.info(
             "follower_bootstrapped_from_remote",
             partition=str(tip),
             log_start_offset=log.log_start_offset,
-            local_log_start_offset=remote.end_offset,
+            local_log_start_offset=offset + 1,
         )
 
     async def complete_leader_epochs(self, log: PartitionLog) -> None:
@@ -134,6 +144,17 @@ class LogRestoration:
             partition=str(log.topic_id_partition),
             epochs={str(epoch): start for epoch, start in log.leader_epochs.as_map().items()},
         )
+
+    async def _without_abandoned_start(self, remote: RemotePart, log: PartitionLog) -> RemotePart:
+        """A log start above the log's end must not empty it if the log has records of a later leader than the one that recorded it."""
+        last_epoch = log.last_record_epoch
+        if last_epoch is None or (remote.recorded_start or 0) <= log.log_end_offset:
+            return remote
+        async with asyncio.timeout(_LOOKUP_TIMEOUT_S):
+            recorded = await recorded_log_start(self._metadata, log.topic_id_partition)
+        if recorded is None or recorded.leader_epoch is None or recorded.leader_epoch >= last_epoch:
+            return remote
+        return replace(remote, recorded_start=log.log_start_offset)
 
     async def _restart(
         self, log: PartitionLog, remote: RemotePart, admit: Callable[[], None]

@@ -209,6 +209,7 @@ class Partition(_message.Message):
     OFFLINE_REPLICAS_FIELD_NUMBER: _builtins.int
     LAST_KNOWN_ISR_FIELD_NUMBER: _builtins.int
     LOG_ENDS_FIELD_NUMBER: _builtins.int
+    LEADER_RECOVERING_FIELD_NUMBER: _builtins.int
     partition: _builtins.int
     """Partition number."""
     leader: _builtins.int
@@ -217,6 +218,8 @@ class Partition(_message.Message):
     """Increases with every change of the leader."""
     partition_epoch: _builtins.int
     """Increases with every change of the partition."""
+    leader_recovering: _builtins.bool
+    """The log may have lost committed records, and takes no writes until its leader has reported `resume_offset`."""
     @_builtins.property
     def replicas(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """Broker ids of the replicas, the preferred one first."""
@@ -259,10 +262,11 @@ class Partition(_message.Message):
         offline_replicas: _abc.Iterable[_builtins.int] | None = ...,
         last_known_isr: _abc.Iterable[_builtins.int] | None = ...,
         log_ends: _abc.Mapping[_builtins.int, Global___LogEnd] | None = ...,
+        leader_recovering: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["isr", b"isr", "last_known_isr", b"last_known_isr", "leader", b"leader", "leader_epoch", b"leader_epoch", "log_ends", b"log_ends", "offline_replicas", b"offline_replicas", "original_replicas", b"original_replicas", "partition", b"partition", "partition_epoch", b"partition_epoch", "replicas", b"replicas", "target_replicas", b"target_replicas"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["isr", b"isr", "last_known_isr", b"last_known_isr", "leader", b"leader", "leader_epoch", b"leader_epoch", "leader_recovering", b"leader_recovering", "log_ends", b"log_ends", "offline_replicas", b"offline_replicas", "original_replicas", b"original_replicas", "partition", b"partition", "partition_epoch", b"partition_epoch", "replicas", b"replicas", "target_replicas", b"target_replicas"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2167,6 +2171,7 @@ class ReplicaReport(_message.Message):
     OFFLINE_FIELD_NUMBER: _builtins.int
     LOG_END_FIELD_NUMBER: _builtins.int
     COMMITTED_WITHOUT_LAST_KNOWN_ISR_FIELD_NUMBER: _builtins.int
+    RESUME_OFFSET_FIELD_NUMBER: _builtins.int
     topic_id: _builtins.str
     """Topic id."""
     partition: _builtins.int
@@ -2179,6 +2184,8 @@ class ReplicaReport(_message.Message):
     """Its log directory has failed."""
     committed_without_last_known_isr: _builtins.bool
     """As leader, it has committed records that were written after the members of `last_known_isr` left the in-sync replicas."""
+    resume_offset: _builtins.int
+    """As recovering leader, the offset that its next record will get. Groups that are past it are moved back."""
     @_builtins.property
     def log_end(self) -> Global___LogEnd:
         """Given while the partition has no leader."""
@@ -2193,14 +2200,20 @@ class ReplicaReport(_message.Message):
         offline: _builtins.bool = ...,
         log_end: Global___LogEnd | None = ...,
         committed_without_last_known_isr: _builtins.bool = ...,
+        resume_offset: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_log_end", b"_log_end", "log_end", b"log_end"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_log_end", b"_log_end", "_resume_offset", b"_resume_offset", "log_end", b"log_end", "resume_offset", b"resume_offset"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_log_end", b"_log_end", "committed_without_last_known_isr", b"committed_without_last_known_isr", "leader_epoch", b"leader_epoch", "log_end", b"log_end", "offline", b"offline", "partition", b"partition", "partition_epoch", b"partition_epoch", "topic_id", b"topic_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_log_end", b"_log_end", "_resume_offset", b"_resume_offset", "committed_without_last_known_isr", b"committed_without_last_known_isr", "leader_epoch", b"leader_epoch", "log_end", b"log_end", "offline", b"offline", "partition", b"partition", "partition_epoch", b"partition_epoch", "resume_offset", b"resume_offset", "topic_id", b"topic_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__log_end: _TypeAlias = _typing.Literal["log_end"]  # noqa: Y015
     _WhichOneofArgType__log_end: _TypeAlias = _typing.Literal["_log_end", b"_log_end"]  # noqa: Y015
+    _WhichOneofReturnType__resume_offset: _TypeAlias = _typing.Literal["resume_offset"]  # noqa: Y015
+    _WhichOneofArgType__resume_offset: _TypeAlias = _typing.Literal["_resume_offset", b"_resume_offset"]  # noqa: Y015
+    @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__log_end) -> _WhichOneofReturnType__log_end | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__resume_offset) -> _WhichOneofReturnType__resume_offset | None: ...
 
 Global___ReplicaReport: _TypeAlias = ReplicaReport  # noqa: Y015
 

@@ -222,6 +222,9 @@ topic_partition = Table(
     Column("offline_replicas", ARRAY(Integer), nullable=False, server_default="{}"),
     Column("last_known_isr", ARRAY(Integer), nullable=False, server_default="{}"),
     Column("log_ends", JSONB, nullable=False, server_default="{}"),
+    Column("leader_recovering", Boolean, nullable=False, server_default="false"),
+    # The latest leader recoveries as [leader epoch, resume offset], newest first.
+    Column("resumed_at", JSONB, nullable=False, server_default="[]"),
     Index("topic_partition_by_leader", "leader"),
     Index("topic_partition_by_replica", "replicas", postgresql_using="gin"),
 )

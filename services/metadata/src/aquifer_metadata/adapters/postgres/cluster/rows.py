@@ -123,6 +123,7 @@ def partition_from_row(row: Row[Any]) -> PartitionInfo:
         offline_replicas=tuple(row.offline_replicas),
         last_known_isr=tuple(row.last_known_isr),
         log_ends={int(broker_id): LogEnd(**end) for broker_id, end in row.log_ends.items()},
+        leader_recovering=row.leader_recovering,
     )
 
 
@@ -141,6 +142,7 @@ def partition_values(topic_id: uuid.UUID, value: PartitionInfo) -> dict[str, Any
         "offline_replicas": list(value.offline_replicas),
         "last_known_isr": list(value.last_known_isr),
         "log_ends": {str(broker_id): asdict(end) for broker_id, end in value.log_ends.items()},
+        "leader_recovering": value.leader_recovering,
     }
 
 
@@ -241,7 +243,7 @@ async def update_partitions(
             {
                 column.name: bindparam(f"new_{column.name}")
                 for column in topic_partition.columns
-                if not column.primary_key
+                if not column.primary_key and column is not topic_partition.c.resumed_at
             }
         )
     )

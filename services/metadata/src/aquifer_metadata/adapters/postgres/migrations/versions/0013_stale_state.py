@@ -4,6 +4,7 @@ from collections.abc import Sequence
 
 import sqlalchemy as sa
 from alembic import op
+from sqlalchemy.dialects.postgresql import JSONB
 
 revision: str = "0013"
 down_revision: str | None = "0012"
@@ -18,7 +19,16 @@ def upgrade() -> None:
         sa.Column("number", sa.BigInteger, nullable=False),
         sa.Column("cluster_version", sa.BigInteger, nullable=False),
     )
+    op.add_column(
+        "topic_partition",
+        sa.Column("leader_recovering", sa.Boolean, nullable=False, server_default="false"),
+    )
+    op.add_column(
+        "topic_partition", sa.Column("resumed_at", JSONB, nullable=False, server_default="[]")
+    )
 
 
 def downgrade() -> None:
+    op.drop_column("topic_partition", "resumed_at")
+    op.drop_column("topic_partition", "leader_recovering")
     op.drop_table("database_position")

@@ -1,0 +1,83 @@
+"""A follower that starts inside a remote segment takes nothing from the records after its start."""
+
+from dataclasses import replace
+
+import builders
+import pytest
+from aquifer_broker.log.config import LogConfig
+from aquifer_broker.log.partition_log import PartitionLog
+from aquifer_broker.log.values import AppendOrigin
+from aquifer_broker.tiering.restore.log_restoration import LogRestoration
+from aquifer_core.fakes.remote_log_metadata import InMemoryRemoteLogMetadataManager
+from aquifer_core.fakes.remote_storage import InMemoryRemoteStorageManager
+from contract.remote_log_metadata.steps import brought_to
+from fixtures.broker_logs import LogWorkshop, client_batch, end_marker
+
+TIERED = LogConfig(remote_storage_enable=True)
+IDLE, BUSY, OPEN, DECIDED, GIVEN_UP = range(1, 6)
+
+
+def _batch(producer_id: int, sequence: int = 0) -> bytes:
+    transactional = producer_id in (OPEN, DECIDED)
+    return client_batch(
+        producer_id=producer_id, epoch=0, sequence=sequence, transactional=transactional
+    )
+
+
+async def _write_old_leader(log: PartitionLog) -> None:
+    """Segments of offsets 0 to 2 and 3 to 7. Offsets from 5 on are given up."""
+    for data in (_batch(IDLE), _batch(BUSY), _batch(OPEN)):
+        await log.append(data, leader_epoch=0)
+    await log.roll_active()
+    await log.append(_batch(BUSY, 1), leader_epoch=0)
+    await log.append(
+        end_marker(DECIDED, 0, commit=True), leader_epoch=0, origin=AppendOrigin.COORDINATOR
+    )
+    await log.append(_batch(BUSY, 2), leader_epoch=0)
+    await log.append(
+        end_marker(OPEN, 0, commit=True), leader_epoch=1, origin=AppendOrigin.COORDINATOR
+    )
+    await log.append(_batch(GIVEN_UP), leader_epoch=1)
+    await log.roll_active()
+
+
+@pytest.mark.parametrize(
+    ("log_start_offset", "producers"),
+    [
+        (0, {IDLE: (0, -1), BUSY: (1, -1), OPEN: (0, 2), DECIDED: (-1, -1)}),
+        (3, {BUSY: (1, -1), DECIDED: (-1, -1)}),
+    ],
+)
+async def test_epochs_and_producers_are_those_at_the_leaders_local_start(
+    workshop: LogWorkshop, log_start_offset: int, producers: dict[int, tuple[int, int]]
+) -> None:
+    metadata, storage = InMemoryRemoteLogMetadataManager(), InMemoryRemoteStorageManager()
+    old = await workshop.open(TIERED)
+    await _write_old_leader(old)
+    for rolled in old.rolled_segments(log_start_offset):
+        epochs = old.leader_epochs.entries_in_range(rolled.base_offset, rolled.end_offset + 1)
+        segment = builders.remote_segment(
+            old.topic_id_partition,
+            rolled.base_offset,
+            rolled.end_offset,
+            {each.epoch: each.start_offset for each in epochs},
+        )
+        segment = replace(segment, segment_size_bytes=rolled.size_bytes)
+        async with old.segment_data(rolled.base_offset) as data:
+            await storage.copy_log_segment_data(segment, data)
+        await brought_to(metadata, segment)
+    other_disk = LogWorkshop(workshop.root / "follower")
+    other_disk.root.mkdir()
+    try:
+        log = await other_disk.open(TIERED, replicated=True)
+        await LogRestoration(metadata, storage).bootstrap_follower(
+            log, offset=4, epoch=0, log_start_offset=log_start_offset, admit=lambda: None
+        )
+        assert (log.log_end_offset, log.highest_offset_in_remote_storage) == (5, 4)
+        assert log.leader_epochs.as_map() == {0: 0}
+        assert producers == {
+            each.producer_id: (each.last_sequence, each.current_txn_start_offset)
+            for each in log.active_producers()
+        }
+    finally:
+        await other_disk.close()
