@@ -123,7 +123,7 @@ async def running_server(settings: MetadataSettings) -> AsyncIterator[GrpcServer
         await stack.enter_async_context(
             SupervisedLoop(
                 "rollback detection",
-                detector.refresh,
+                detector.verify,
                 interval_s=1.0,
                 backoff_max_s=2.0,
                 run_deadline_s=options.statement_timeout_ms / 1000,

@@ -114,10 +114,7 @@ class RollbackDetector:
 
     async def cover_cluster(self) -> None:
         """As `cover_read`, and `position` then covers the cluster metadata, which also changes without a request."""
-        history = await self.refresh()
-        if history.outdated:
-            raise _refusal(OUTDATED)
-        if not history.covers_cluster:
+        if not (await self.verify()).covers_cluster:
             await self.cover_change()
 
     async def cover_change(self) -> None:
@@ -127,6 +124,13 @@ class RollbackDetector:
     async def refresh(self) -> History:
         """Compares now, and learns the positions of other replicas."""
         return await self._reads.answer(None)
+
+    async def verify(self) -> History:
+        """As `refresh`, but raises if the database is outdated."""
+        history = await self.refresh()
+        if history.outdated:
+            raise _refusal(OUTDATED)
+        return history
 
     async def problem(self) -> str:
         """Why requests are refused, or were in the last minute; empty if none."""
@@ -180,8 +184,7 @@ class RollbackDetector:
             self._writer = secrets.token_hex(8)
             raise
         if position is None:
-            if (await self.refresh()).outdated:
-                raise _refusal(OUTDATED)
+            await self.verify()
             raise RemoteStorageUnavailableError(
                 "the database was replaced during the request",
                 reason=ErrorReason.DATABASE_UNAVAILABLE,
