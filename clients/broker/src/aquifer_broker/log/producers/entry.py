@@ -4,7 +4,11 @@ from collections import deque
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
-from aquifer_core.formats.producer_snapshot import ProducerSnapshotEntry
+from aquifer_core.formats.producer_snapshot import (
+    ProducerSnapshotEntry,
+    StoredBatch,
+    StoredProducer,
+)
 
 _REMEMBERED_BATCHES: Final = 5
 _MAX_SEQUENCE: Final = 2**31 - 1
@@ -29,6 +33,7 @@ class ProducerEntry:
         last_offset: Of the last batch or marker; -1 for none.
         coordinator_epoch: Of the coordinator that wrote the last marker; -1 for none.
         txn_first_offset: First offset of the open transaction; None when there is none.
+        txn_committed: The open transaction's outcome, if it came with a snapshot from remote storage.
     """
 
     producer_id: int
@@ -37,6 +42,7 @@ class ProducerEntry:
     last_timestamp_ms: int = -1
     coordinator_epoch: int = -1
     txn_first_offset: int | None = None
+    txn_committed: bool | None = None
 
     @property
     def last_sequence(self) -> int:
@@ -65,42 +71,53 @@ class ProducerEntry:
                 return batch
         return None
 
-    def to_snapshot(self) -> ProducerSnapshotEntry:
-        """The entry as a snapshot stores it: only the last batch is kept."""
-        last = self.batches[-1] if self.batches else None
-        return ProducerSnapshotEntry(
+    def to_snapshot(self) -> StoredProducer:
+        """The entry as a snapshot stores it."""
+        batches = [
+            StoredBatch(
+                each.last_sequence,
+                each.last_offset,
+                each.last_offset - each.first_offset,
+                each.timestamp_ms,
+            )
+            for each in self.batches
+        ]
+        entry = ProducerSnapshotEntry(
             producer_id=self.producer_id,
             producer_epoch=self.epoch,
             last_sequence=self.last_sequence,
             last_offset=self.last_offset,
-            offset_delta=last.last_offset - last.first_offset if last else 0,
+            offset_delta=batches[-1].offset_delta if batches else 0,
             timestamp_ms=self.last_timestamp_ms,
             coordinator_epoch=self.coordinator_epoch,
             current_txn_first_offset=-1 if self.txn_first_offset is None else self.txn_first_offset,
         )
+        return StoredProducer(
+            entry=entry, earlier_batches=tuple(batches[:-1]), committed=self.txn_committed
+        )
 
     @classmethod
-    def from_snapshot(cls, stored: ProducerSnapshotEntry) -> "ProducerEntry":
+    def from_snapshot(cls, producer: StoredProducer) -> "ProducerEntry":
         """The entry that a snapshot describes."""
+        stored = producer.entry
         entry = cls(
             producer_id=stored.producer_id,
             epoch=stored.producer_epoch,
             last_timestamp_ms=stored.timestamp_ms,
             coordinator_epoch=stored.coordinator_epoch,
-            txn_first_offset=(
-                stored.current_txn_first_offset if stored.current_txn_first_offset >= 0 else None
-            ),
         )
+        if stored.current_txn_first_offset >= 0:
+            entry.txn_first_offset = stored.current_txn_first_offset
+            entry.txn_committed = producer.committed
         if stored.last_offset >= 0:
-            first_sequence = _sequence_before(stored.last_sequence, stored.offset_delta)
-            entry.batches.append(
+            last = StoredBatch(
+                stored.last_sequence, stored.last_offset, stored.offset_delta, stored.timestamp_ms
+            )
+            entry.batches.extend(
                 BatchMetadata(
-                    first_sequence,
-                    stored.last_sequence,
-                    stored.last_offset - stored.offset_delta,
-                    stored.last_offset,
-                    stored.timestamp_ms,
+                    _sequence_before(sequence, delta), sequence, offset - delta, offset, time_ms
                 )
+                for sequence, offset, delta, time_ms in (*producer.earlier_batches, last)
             )
         return entry
 

@@ -5,9 +5,9 @@ from typing import NamedTuple
 
 from aquifer_core.formats.control_records import ControlRecordType, EndTxnMarker
 from aquifer_core.formats.producer_snapshot import (
-    ProducerSnapshotEntry,
-    decode_snapshot,
-    encode_snapshot,
+    StoredProducer,
+    decode_producers,
+    encode_producers,
 )
 from aquifer_core.formats.record_batch import RecordBatch
 from aquifer_core.formats.transaction_index import AbortedTransaction
@@ -34,11 +34,9 @@ class CompletedTransaction(NamedTuple):
 class ProducerState:
     """State of all producers of a log for all records below `map_end_offset`."""
 
-    def __init__(
-        self, map_end_offset: int = 0, entries: Iterable[ProducerSnapshotEntry] = ()
-    ) -> None:
+    def __init__(self, map_end_offset: int = 0, entries: Iterable[StoredProducer] = ()) -> None:
         self._entries = {
-            stored.producer_id: ProducerEntry.from_snapshot(stored) for stored in entries
+            stored.entry.producer_id: ProducerEntry.from_snapshot(stored) for stored in entries
         }
         # first offset -> producer id, for transactions without a marker
         self._ongoing = {
@@ -57,11 +55,11 @@ class ProducerState:
         Raises:
             CorruptIndexError: The snapshot is corrupt.
         """
-        return cls(offset, decode_snapshot(data))
+        return cls(offset, decode_producers(data))
 
     def to_snapshot(self) -> bytes:
         """The snapshot file for `map_end_offset`."""
-        return encode_snapshot(entry.to_snapshot() for entry in self._entries.values())
+        return encode_producers(entry.to_snapshot() for entry in self._entries.values())
 
     def __len__(self) -> int:
         return len(self._entries)
@@ -146,6 +144,10 @@ class ProducerState:
             return None
         return min([*self._ongoing, *self._unreplicated])
 
+    def is_decided(self, first_offset: int) -> bool:
+        """Whether the transaction that began at an offset has a marker below the high watermark."""
+        return first_offset not in self._ongoing and first_offset not in self._unreplicated
+
     def aborted_transaction(self, completed: CompletedTransaction) -> AbortedTransaction:
         """The transaction index entry of an aborted transaction.
 
@@ -188,6 +190,7 @@ class ProducerState:
     ) -> CompletedTransaction | None:
         entry.coordinator_epoch = max(entry.coordinator_epoch, marker.coordinator_epoch)
         first_offset, entry.txn_first_offset = entry.txn_first_offset, None
+        entry.txn_committed = None
         if first_offset is None:
             return None
         self._ongoing.pop(first_offset, None)
@@ -232,7 +235,14 @@ def _check_sequence(entry: ProducerEntry, batch: RecordBatch) -> None:
 
 
 def _check_transaction(entry: ProducerEntry, batch: RecordBatch) -> None:
-    if entry.txn_first_offset is not None and not batch.is_transactional:
+    if entry.txn_first_offset is None:
+        return
+    if batch.is_transactional and batch.producer_epoch > entry.epoch:
+        raise InvalidTxnStateError(
+            f"producer {batch.producer_id} has an open transaction of epoch {entry.epoch} from offset"
+            f" {entry.txn_first_offset}, which epoch {batch.producer_epoch} cannot continue"
+        )
+    if not batch.is_transactional:
         raise InvalidTxnStateError(
             f"producer {batch.producer_id} has an open transaction from offset {entry.txn_first_offset} "
             "and sent a batch that is not transactional"

@@ -2,21 +2,27 @@
 
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
+from dataclasses import replace
 from itertools import pairwise
 from typing import Final
 
-from aquifer_core.errors import RemoteResourceNotFoundError
+import structlog
+from aquifer_core.errors import CorruptIndexError, RemoteResourceNotFoundError
 from aquifer_core.formats.leader_epoch_checkpoint import format_leader_epochs
+from aquifer_core.formats.producer_snapshot import decode_producers, encode_producers
 from aquifer_core.segment import LogSegmentData
 
 from aquifer_broker.log.dirs.guard import LogGuard
 from aquifer_broker.log.diskless.export import describe_from, materialised_data
 from aquifer_broker.log.diskless.log import DisklessLog
 from aquifer_broker.log.producers.snapshots import snapshot_path
+from aquifer_broker.log.reader import local_aborted_transactions
 from aquifer_broker.log.segments.log_file import LogFile
 from aquifer_broker.log.segments.open_files import needs_free_file
 from aquifer_broker.log.state import LogState
 from aquifer_broker.log.values import RolledSegment
+
+logger = structlog.get_logger(__name__)
 
 _PIECE_BYTES: Final = 1 << 20
 
@@ -110,8 +116,32 @@ async def export_segment(
 
 
 def _snapshot(state: LogState, offset: int) -> bytes | None:
-    """The snapshot before an offset; None when the log is older than snapshots."""
+    """The snapshot before an offset; None when the log is older than snapshots.
+
+    It carries the outcomes of the transactions that are open there, because their markers may be lost before they are copied.
+    """
     try:
-        return snapshot_path(state.directory, offset).read_bytes()
+        data = snapshot_path(state.directory, offset).read_bytes()
     except FileNotFoundError:
         return None
+    try:
+        producers = decode_producers(data)
+        starts = {each.entry.current_txn_first_offset for each in producers} - {-1}
+        decided = set(filter(state.producers.is_decided, starts))
+        if not decided:
+            return data
+        aborted = {each.first_offset for each in local_aborted_transactions(state, offset, offset)}
+    except CorruptIndexError as error:
+        logger.warning(
+            "transaction_outcomes_not_stored",
+            partition=str(state.topic_id_partition),
+            offset=offset,
+            error=str(error),
+        )
+        return data
+    return encode_producers(
+        replace(each, committed=start not in aborted)
+        if (start := each.entry.current_txn_first_offset) in decided
+        else each
+        for each in producers
+    )
