@@ -9,6 +9,7 @@ from aquifer_core.cluster import Coordination, GroupOffset
 from aquifer_core.ids import TopicIdPartition
 
 TRANSACTIONS_FEATURE: Final = "transactions"
+CHECKED_MARKERS_FEATURE: Final = "checked-markers"
 
 
 class TransactionPhase(StrEnum):
@@ -42,13 +43,15 @@ class Transaction:
 
     Attributes:
         producer: The identity that may use the id.
-        previous_producer: The same client's identity before the last epoch bump, accepted in retries.
+        previous_producer: The same client's identity before the last epoch bump, accepted in retries. It equals `producer` while a
+            transaction is prepared without a bump.
         marker_producer: The identity in the markers of a prepared transaction.
         cluster_version: A version of the cluster metadata that is no older than any of `partitions`.
         has_offsets: Whether the transaction may commit group offsets.
         timed_out: Whether the coordinator aborted it for exceeding `timeout_ms`.
         coordinator_epoch: Leaders reject markers with a lower epoch than they have seen.
         version: Changes with every write; 0 before the first.
+        last_ended: Where the id's last completed transaction is in each partition, in an encoding that only brokers read.
     """
 
     transactional_id: str
@@ -65,6 +68,7 @@ class Transaction:
     updated_ms: int = 0
     coordinator_epoch: int = 0
     version: int = 0
+    last_ended: bytes = b""
 
 
 class TransactionLog(Protocol):

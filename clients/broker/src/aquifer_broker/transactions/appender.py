@@ -6,7 +6,7 @@ from typing import Final
 
 from aquifer_core.formats.record_batch import RecordBatch
 from aquifer_core.ids import TopicIdPartition
-from aquifer_core.transactions import ProducerIdentity
+from aquifer_core.transactions import ProducerIdentity, TransactionLog
 from cachetools import LRUCache
 from kio.schema.errors import ErrorCode
 
@@ -14,7 +14,9 @@ from aquifer_broker.log.errors import OutOfOrderSequenceError
 from aquifer_broker.log.values import AppendInfo
 from aquifer_broker.replication.partition import Partition
 from aquifer_broker.transactions.coordinator_client import CoordinatorClient
-from aquifer_broker.transactions.errors import TransactionError
+from aquifer_broker.transactions.errors import TransactionError, coordinator_errors
+from aquifer_broker.transactions.last_ended import LastEnded
+from aquifer_broker.transactions.lost_markers import Fate, abort_command, fate_of, open_position
 from aquifer_broker.transactions.markers import MarkerWriter
 
 _ABORTABLE_FROM_VERSION: Final = 11
@@ -32,9 +34,14 @@ class VerifyingAppender:
     It reads only the batch header, so classic and diskless partitions share it.
     """
 
-    def __init__(self, coordinators: CoordinatorClient, markers: MarkerWriter) -> None:
+    def __init__(
+        self, coordinators: CoordinatorClient, markers: MarkerWriter, log: TransactionLog
+    ) -> None:
         self._coordinators = coordinators
         self._markers = markers
+        self._log = log
+        # Partition, leader epoch and first offset of transactions that began under another leader and proved to be current.
+        self._adopted: LRUCache[tuple[TopicIdPartition, int, int], bool] = LRUCache(_NEW_PRODUCERS)
         self._first_sequences: LRUCache[tuple[TopicIdPartition, ProducerIdentity], int] = LRUCache(
             _NEW_PRODUCERS
         )
@@ -52,7 +59,7 @@ class VerifyingAppender:
         """Appends a validated batch. The first one of a transaction waits for the coordinator.
 
         Raises:
-            TransactionError: The verification failed.
+            TransactionError: The verification failed, or an earlier transaction of the producer hangs in the partition.
             AquiferError: See `Partition.append`.
         """
         append = partial(
@@ -75,13 +82,13 @@ class VerifyingAppender:
 
         while True:
             with self._markers.guard(partition, producer.producer_id) as ended:
-                entry = partition.log.producer(producer.producer_id)
-                if entry is None or entry.txn_first_offset is None or entry.epoch != producer.epoch:
+                if not self._is_verified(partition, producer):
                     if code := await self._coordinators.verify(
                         transactional_id, producer, tip, add=add
                     ):
                         raise _produce_error(code, produce_version)
                     add = False
+                    await self._settle_open(partition, transactional_id, producer, produce_version)
                 try:
                     info = await append(before_write=partial(self._check, partition, batch, ended))
                 except _MarkerIntervenedError:
@@ -89,6 +96,45 @@ class VerifyingAppender:
                     continue
             self._first_sequences.pop((tip, producer), None)
             return info
+
+    def _is_verified(self, partition: Partition, producer: ProducerIdentity) -> bool:
+        """Whether the producer's transaction is open in the log. A marker can only get lost when the leader epoch changes."""
+        entry = partition.log.producer(producer.producer_id)
+        if entry is None or entry.txn_first_offset is None or entry.epoch != producer.epoch:
+            return False
+        return (
+            entry.txn_first_offset >= partition.epoch_start_offset
+            or (partition.topic_id_partition, partition.leader_epoch, entry.txn_first_offset)
+            in self._adopted
+        )
+
+    async def _settle_open(
+        self, partition: Partition, key: str, producer: ProducerIdentity, produce_version: int
+    ) -> None:
+        """Keeps a verified batch from joining an earlier transaction whose marker is lost."""
+        log, tip, leader_epoch = partition.log, partition.topic_id_partition, partition.leader_epoch
+        start = open_position(log, producer.producer_id)
+        if start is None or self._is_verified(partition, producer):
+            return
+        # The write that started the verified transaction also stored the completion of the one before.
+        try:
+            with coordinator_errors():
+                state = await self._log.get(key)
+        except TransactionError as error:
+            raise _produce_error(error.kafka_error_code, produce_version) from error
+        last = None if state is None else LastEnded(state.last_ended).get(tip)
+        if open_position(log, producer.producer_id) != start:
+            return
+        if await self._markers.restore(partition, producer.producer_id, last):
+            return
+        fate = fate_of(log, producer.producer_id, current_epoch=producer.epoch, last=last)
+        if fate is not Fate.CURRENT:
+            raise TransactionError(
+                ErrorCode.invalid_txn_state,
+                f"an earlier transaction of this producer hangs in {tip.topic}-{tip.partition}, because its marker"
+                f" was lost; end it with {abort_command(log, start.offset)}",
+            )
+        self._adopted[tip, leader_epoch, start.offset] = True
 
     def _check(self, partition: Partition, batch: RecordBatch, ended: asyncio.Event) -> None:
         if ended.is_set():

@@ -7,11 +7,13 @@ from typing import TYPE_CHECKING
 from aquifer_core.transactions import TRANSACTIONS_FEATURE
 from aquifer_rpc.process.supervised import SupervisedLoop
 
+from aquifer_broker.peers.messages import RequestKind
+from aquifer_broker.replication.partition import Partition
 from aquifer_broker.transactions import metrics
 from aquifer_broker.transactions.appender import VerifyingAppender
 from aquifer_broker.transactions.coordinator import TransactionCoordinator
 from aquifer_broker.transactions.coordinator_client import CoordinatorClient
-from aquifer_broker.transactions.hanging import HangingTransactions
+from aquifer_broker.transactions.hanging import HangingTransactions, is_held_back
 from aquifer_broker.transactions.markers import MarkerSender, MarkerWriter
 from aquifer_broker.transactions.offsets import TransactionalOffsets
 from aquifer_broker.transactions.requests import PeerPool
@@ -40,9 +42,10 @@ class Transactions:
         client = CoordinatorClient(
             node_id, services.groups, self.coordinator, PeerPool(services.peers, "verification")
         )
-        self.appender = VerifyingAppender(client, self.markers)
+        self.appender = VerifyingAppender(client, self.markers, log)
         self.offsets = TransactionalOffsets(log, services.groups, client)
-        self.hanging = HangingTransactions(services.partitions, log)
+        self.hanging = HangingTransactions(services.partitions, log, self.markers)
+        services.peer_requests.register(RequestKind.WRITE_MARKERS, self.markers.receive)
 
     @property
     def has_log(self) -> bool:
@@ -68,13 +71,18 @@ class Transactions:
             "transaction sweep", self._sweep, interval_s=interval_s, backoff_max_s=5
         )
         self._services.groups.on_moved(lambda _: sweep.wake())
+        hanging = SupervisedLoop("hanging transactions", self.hanging.check, interval_s=interval_s)
+
+        def check_new_leader(partition: Partition) -> None:
+            if is_held_back(partition):
+                hanging.wake()
+
+        self._services.partitions.on_role_changed(check_new_leader)
         try:
             with metrics.observing(self.hanging):
                 async with (
                     sweep,
-                    SupervisedLoop(
-                        "hanging transactions", self.hanging.check, interval_s=interval_s
-                    ),
+                    hanging,
                     SupervisedLoop("transactional id expiry", self._expire, interval_s=expiry_s),
                 ):
                     yield

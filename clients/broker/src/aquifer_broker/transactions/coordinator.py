@@ -21,6 +21,7 @@ from aquifer_broker.coordination.group_placement import Moved
 from aquifer_broker.coordination.producer_ids import ProducerIdAllocator
 from aquifer_broker.transactions import metrics, transitions
 from aquifer_broker.transactions.errors import TransactionError, coordinator_errors
+from aquifer_broker.transactions.last_ended import Ended
 from aquifer_broker.transactions.markers import MarkerSender
 
 logger = structlog.get_logger(__name__)
@@ -249,13 +250,15 @@ class TransactionCoordinator:
 
     async def _complete(self, state: Transaction) -> None:
         key, remaining = state.transactional_id, set(state.partitions)
+        ended: dict[TopicIdPartition, Ended] = {}
         for attempt in itertools.count(1):
-            failed = await self._markers.send(state, remaining)
+            failed, written = await self._markers.send(state, remaining)
+            ended |= written
             async with self._lock(key):
                 if self._cache.get(key) is not state:
                     return
                 if not failed:
-                    self._cache[key] = transitions.complete(state)
+                    self._cache[key] = transitions.complete(state, ended)
                     return
                 if {ErrorCode.network_exception, ErrorCode.transaction_coordinator_fenced} & set(
                     failed.values()

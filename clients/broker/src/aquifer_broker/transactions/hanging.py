@@ -1,12 +1,19 @@
 """Detects open transactions that no coordinator will end."""
 
+from collections.abc import AsyncIterator, Iterable, Mapping
 from typing import NamedTuple
 
 import structlog
+from aquifer_core.errors import AquiferError
 from aquifer_core.ids import TopicIdPartition
-from aquifer_core.transactions import TransactionLog
+from aquifer_core.transactions import Transaction, TransactionLog
 
 from aquifer_broker.cluster.hosted_partitions import HostedPartitions
+from aquifer_broker.replication.partition import Partition
+from aquifer_broker.transactions.last_ended import Ended, LastEnded
+from aquifer_broker.transactions.lost_markers import Fate, abort_command, fate_of
+from aquifer_broker.transactions.markers import MarkerWriter
+from aquifer_broker.transactions.transitions import batch_epoch
 
 logger = structlog.get_logger(__name__)
 
@@ -20,52 +27,111 @@ class OpenTransaction(NamedTuple):
 
 
 class HangingTransactions:
-    """Compares the led partitions with the transaction log.
+    """Compares the led partitions with the transaction log, and restores lost markers whose outcome is known.
 
-    It only reports: the lost decision may have been a commit that other partitions already show.
+    It only reports the others: the lost decision may have been a commit that other partitions already show.
     """
 
-    def __init__(self, partitions: HostedPartitions, log: TransactionLog) -> None:
+    def __init__(
+        self, partitions: HostedPartitions, log: TransactionLog, markers: MarkerWriter
+    ) -> None:
         self.found: set[OpenTransaction] = set()
         self._partitions = partitions
         self._log = log
+        self._markers = markers
         self._previously_open: set[OpenTransaction] = set()
 
     async def check(self) -> None:
         """Updates `found` and logs its new members."""
+        for each, partition in self._open().items():
+            await self._restore(partition, each, None)
         now_open = self._open()
-        suspects, self._previously_open = now_open & self._previously_open, now_open
-        if suspects:
-            coordinated = {
-                (partition, producer.producer_id)
-                async for page in self._log.scan(unfinished_only=True)
-                for state in page
-                for partition in state.partitions
-                for producer in (state.producer, state.marker_producer)
-            }
-            suspects = {
-                each
-                for each in suspects & self._open()
-                if (each.partition, each.producer_id) not in coordinated
-            }
-        for partition, producer_id, start_offset in suspects - self.found:
+        suspects = {
+            each: partition
+            for each, partition in now_open.items()
+            if each in self._previously_open or each.start_offset < partition.epoch_start_offset
+        }
+        self._previously_open = set(now_open)
+        abandoned = await self._abandoned(suspects)
+        if new := abandoned - self.found:
+            abandoned -= await self._restore_recorded({each: suspects[each] for each in new})
+        abandoned.intersection_update(self._open())
+        for each in abandoned - self.found:
             logger.error(
                 "hanging_transaction",
-                partition=str(partition),
-                producer_id=producer_id,
-                remedy=f"kafka-transactions.sh --bootstrap-server HOST:PORT abort --topic {partition.topic}"
-                f" --partition {partition.partition} --start-offset {start_offset}",
+                partition=str(each.partition),
+                producer_id=each.producer_id,
+                remedy=abort_command(suspects[each].log, each.start_offset),
             )
-        self.found = suspects
+        self.found = abandoned
 
-    def _open(self) -> set[OpenTransaction]:
+    async def _abandoned(
+        self, suspects: Mapping[OpenTransaction, Partition]
+    ) -> set[OpenTransaction]:
+        """Those that are not the unfinished transaction of any id."""
+        abandoned = set(suspects)
+        async for state, each in self._states(suspects, unfinished_only=True):
+            fate = fate_of(
+                suspects[each].log,
+                each.producer_id,
+                current_epoch=batch_epoch(state),
+                last=LastEnded(state.last_ended).get(each.partition),
+            )
+            if each.partition in state.partitions and fate is Fate.CURRENT:
+                abandoned.discard(each)
+        return abandoned
+
+    async def _restore_recorded(
+        self, abandoned: Mapping[OpenTransaction, Partition]
+    ) -> set[OpenTransaction]:
+        """Ends those whose outcome a coordinator has recorded, and returns them."""
+        known: set[OpenTransaction] = set()
+        async for state, each in self._states(abandoned, unfinished_only=False):
+            last = LastEnded(state.last_ended).get(each.partition)
+            if await self._restore(abandoned[each], each, last):
+                known.add(each)
+        return known
+
+    async def _restore(
+        self, partition: Partition, each: OpenTransaction, last: Ended | None
+    ) -> bool:
+        """Returns whether the outcome is known. The next check repeats a failed append."""
+        try:
+            return await self._markers.restore(partition, each.producer_id, last)
+        except AquiferError as error:
+            logger.warning(
+                "transaction_marker_not_restored", partition=str(each.partition), error=str(error)
+            )
+            return True
+
+    async def _states(
+        self, transactions: Iterable[OpenTransaction], *, unfinished_only: bool
+    ) -> AsyncIterator[tuple[Transaction, OpenTransaction]]:
+        """Pairs open transactions with the stored state of their producers."""
+        by_producer: dict[int, list[OpenTransaction]] = {}
+        for each in transactions:
+            by_producer.setdefault(each.producer_id, []).append(each)
+        if not by_producer:
+            return
+        async for page in self._log.scan(unfinished_only=unfinished_only):
+            for state in page:
+                identities = state.producer, state.marker_producer, state.previous_producer
+                for producer_id in {identity.producer_id for identity in identities}:
+                    for each in by_producer.get(producer_id, ()):
+                        yield state, each
+
+    def _open(self) -> dict[OpenTransaction, Partition]:
         return {
             OpenTransaction(
                 partition.topic_id_partition, each.producer_id, each.current_txn_start_offset
-            )
+            ): partition
             for partition in self._partitions.hosted()
-            if partition.is_leader
-            and partition.log.last_stable_offset < partition.log.high_watermark
+            if is_held_back(partition)
             for each in partition.log.active_producers()
             if each.current_txn_start_offset >= 0
         }
+
+
+def is_held_back(partition: Partition) -> bool:
+    """Whether this broker leads the partition and a transaction holds its last stable offset back."""
+    return partition.is_leader and partition.log.last_stable_offset < partition.log.high_watermark

@@ -2,10 +2,11 @@
 
 import asyncio
 from collections.abc import Collection, Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Final
 
+import structlog
 from aquifer_core.cluster import NO_LEADER
 from aquifer_core.errors import AquiferError, UnavailableError
 from aquifer_core.formats.control_records import (
@@ -13,24 +14,50 @@ from aquifer_core.formats.control_records import (
     EndTxnMarker,
     encode_end_txn_batch,
 )
-from aquifer_core.formats.record_batch import iter_batches
+from aquifer_core.formats.record_batch import RecordBatch
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.ports import Clock
-from aquifer_core.transactions import ProducerIdentity, Transaction, TransactionPhase
+from aquifer_core.transactions import (
+    CHECKED_MARKERS_FEATURE,
+    ProducerIdentity,
+    Transaction,
+    TransactionPhase,
+)
 from kio.schema.errors import ErrorCode
 
 from aquifer_broker.cluster.hosted_partitions import HostedPartitions
 from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.handlers.error_codes import error_code_of
+from aquifer_broker.log.errors import InvalidProducerEpochError
 from aquifer_broker.log.values import AppendOrigin
+from aquifer_broker.peers.messages import RequestKind
 from aquifer_broker.protocol.versions import ApiKey
 from aquifer_broker.replication.commits import PendingCommits
 from aquifer_broker.replication.partition import Partition
+from aquifer_broker.transactions.last_ended import Ended, LastEnded, Position
+from aquifer_broker.transactions.lost_markers import Fate, fate_of, open_position
+from aquifer_broker.transactions.marker_messages import (
+    MarkerRequest,
+    MarkerResult,
+    PartitionName,
+    decode_request,
+    decode_results,
+    encode_request,
+    encode_results,
+)
 from aquifer_broker.transactions.requests import PeerPool, by_topic
+from aquifer_broker.transactions.transitions import batch_epoch
+
+logger = structlog.get_logger(__name__)
 
 _REPLICATION_TIMEOUT_S: Final = 5.0
-# A partition with a later producer epoch will never accept the marker.
+# A partition with a later producer epoch, or with an earlier transaction that hangs, will never accept the marker.
 _FINAL: Final = (ErrorCode.none, ErrorCode.invalid_producer_epoch)
+_NO_RESPONSE: Final = MarkerResult(ErrorCode.network_exception)
+
+
+class _AlreadyEndedError(Exception):
+    """Another marker was appended first."""
 
 
 class MarkerWriter:
@@ -62,11 +89,126 @@ class MarkerWriter:
         commit: bool,
         coordinator_epoch: int,
     ) -> dict[tuple[str, int], ErrorCode]:
-        """Appends a marker to each partition and waits until it is replicated."""
-        if min(producer) < 0:
-            return dict.fromkeys(partitions, ErrorCode.invalid_request)
+        """Serves Kafka's WriteTxnMarkers, which does not say whether the end of the transaction bumped the epoch."""
+        request = MarkerRequest(
+            producer=producer,
+            commit=commit,
+            coordinator_epoch=coordinator_epoch,
+            batch_epoch=producer.epoch - 1,
+            partitions=dict.fromkeys(partitions),
+        )
+        return {name: result.code for name, result in (await self.end(request)).items()}
+
+    async def receive(self, sender: int, payload: memoryview) -> bytes:
+        """Handles WRITE_MARKERS."""
+        del sender
+        return encode_results(await self.end(decode_request(payload)))
+
+    async def end(self, request: MarkerRequest) -> dict[PartitionName, MarkerResult]:
+        """Appends a marker to each partition and waits until it is replicated.
+
+        A partition in which an earlier transaction hangs gets none, and reports INVALID_PRODUCER_EPOCH. It needs none either,
+        because it has refused this transaction's batches.
+        """
+        if min(request.producer) < 0:
+            return dict.fromkeys(request.partitions, MarkerResult(ErrorCode.invalid_request))
+        batch = self._batch(request.producer, request.commit, request.coordinator_epoch)
+        codes: dict[PartitionName, ErrorCode] = {}
+        ended: dict[PartitionName, Ended] = {}
+        commits = PendingCommits(_REPLICATION_TIMEOUT_S)
+        for name, last in request.partitions.items():
+            partition = self._partitions.leader(*name)
+            if isinstance(partition, ErrorCode):
+                codes[name] = partition
+                continue
+            epoch = partition.leader_epoch
+            try:
+                await self.restore(partition, request.producer.producer_id, last)
+                offset, ended[name] = await self._append(partition, epoch, batch, request, last)
+            except AquiferError as error:
+                codes[name] = error_code_of(error)
+            else:
+                commits.add(partition, offset, epoch, partial(codes.__setitem__, name))
+        await commits.wait()
+        return {
+            name: MarkerResult(code, None if code else ended[name]) for name, code in codes.items()
+        }
+
+    async def restore(self, partition: Partition, producer_id: int, last: Ended | None) -> bool:
+        """Appends the lost marker of the producer's open transaction if its outcome is known; returns whether it was.
+
+        Raises:
+            AquiferError: See `Partition.append`.
+        """
+        log = partition.log
+        entry, fate = log.producer(producer_id), fate_of(log, producer_id, last=last)
+        if entry is None or fate not in (Fate.COMMITTED, Fate.ABORTED):
+            return False
+        start, commit = open_position(log, producer_id), fate is Fate.COMMITTED
+
+        def before_write() -> None:
+            if open_position(log, producer_id) != start:
+                raise _AlreadyEndedError
+            self._trip_guards(partition, producer_id)
+
+        # These epochs fence nobody who may still write.
+        producer = ProducerIdentity(producer_id, entry.epoch)
+        start_offset = entry.txn_first_offset
+        with suppress(_AlreadyEndedError):
+            await partition.append(
+                self._batch(producer, commit, max(entry.coordinator_epoch, 0)),
+                leader_epoch=partition.leader_epoch,
+                require_min_isr=True,
+                origin=AppendOrigin.COORDINATOR,
+                before_write=before_write,
+            )
+            logger.warning(
+                "transaction_marker_restored",
+                partition=str(partition.topic_id_partition),
+                producer_id=producer_id,
+                start_offset=start_offset,
+                committed=commit,
+            )
+        return True
+
+    async def _append(
+        self,
+        partition: Partition,
+        leader_epoch: int,
+        batch: RecordBatch,
+        request: MarkerRequest,
+        last: Ended | None,
+    ) -> tuple[int, Ended]:
+        """Returns the marker's offset, and the transaction that it ended."""
+        log, producer_id = partition.log, batch.producer_id
+        start: Position | None = None
+
+        def before_write() -> None:
+            nonlocal start
+            start = open_position(log, producer_id)
+            fate = fate_of(log, producer_id, current_epoch=request.batch_epoch, last=last)
+            if fate is not Fate.CURRENT:
+                raise InvalidProducerEpochError(
+                    f"the open transaction of producer {producer_id} is older than the marker's"
+                )
+            self._trip_guards(partition, producer_id)
+
+        info = await partition.append(
+            batch,
+            leader_epoch=leader_epoch,
+            require_min_isr=True,
+            origin=AppendOrigin.COORDINATOR,
+            before_write=before_write,
+        )
+        if start is None:
+            return info.last_offset, Ended(Position(leader_epoch, info.last_offset), None)
+        return info.last_offset, Ended(start, request.commit)
+
+    def _batch(
+        self, producer: ProducerIdentity, commit: bool, coordinator_epoch: int
+    ) -> RecordBatch:
         kind = ControlRecordType.COMMIT if commit else ControlRecordType.ABORT
-        (batch,) = iter_batches(
+        return RecordBatch(
             encode_end_txn_batch(
                 EndTxnMarker(control_type=kind, coordinator_epoch=coordinator_epoch),
                 base_offset=0,
@@ -75,28 +217,6 @@ class MarkerWriter:
                 producer_epoch=producer.epoch,
             )
         )
-        results: dict[tuple[str, int], ErrorCode] = {}
-        commits = PendingCommits(_REPLICATION_TIMEOUT_S)
-        for key in partitions:
-            partition = self._partitions.leader(*key)
-            if isinstance(partition, ErrorCode):
-                results[key] = partition
-                continue
-            epoch = partition.leader_epoch
-            try:
-                info = await partition.append(
-                    batch,
-                    leader_epoch=epoch,
-                    require_min_isr=True,
-                    origin=AppendOrigin.COORDINATOR,
-                    before_write=partial(self._trip_guards, partition, producer.producer_id),
-                )
-            except AquiferError as error:
-                results[key] = error_code_of(error)
-            else:
-                commits.add(partition, info.last_offset, epoch, partial(results.__setitem__, key))
-        await commits.wait()
-        return results
 
     def _trip_guards(self, partition: Partition, producer_id: int) -> None:
         for ended in self._guards.get((partition, producer_id), ()):
@@ -116,8 +236,11 @@ class MarkerSender:
 
     async def send(
         self, state: Transaction, partitions: Collection[TopicIdPartition]
-    ) -> dict[TopicIdPartition, ErrorCode]:
-        """Makes one attempt and returns the partitions to retry. NETWORK_EXCEPTION means that there was no response."""
+    ) -> tuple[dict[TopicIdPartition, ErrorCode], dict[TopicIdPartition, Ended]]:
+        """Makes one attempt; returns the partitions to retry, and where the transaction is in the others.
+
+        NETWORK_EXCEPTION means that there was no response.
+        """
         by_leader: dict[int, list[TopicIdPartition]] = {}
         for each in partitions:
             topic = self._view.topic_by_id(each.topic_id)
@@ -126,45 +249,66 @@ class MarkerSender:
             if not is_deleted:
                 by_leader.setdefault(info.leader if info else NO_LEADER, []).append(each)
         failed = dict.fromkeys(by_leader.pop(NO_LEADER, ()), ErrorCode.leader_not_available)
+        last_ended = LastEnded(state.last_ended)
         responses = await asyncio.gather(
-            *(self._write(state, leader, led) for leader, led in by_leader.items())
+            *(self._write(state, last_ended, leader, led) for leader, led in by_leader.items())
         )
+        ended: dict[TopicIdPartition, Ended] = {}
         for led, results in zip(by_leader.values(), responses, strict=True):
             for each in led:
-                code = results.get((each.topic, each.partition), ErrorCode.network_exception)
-                if code not in _FINAL:
-                    failed[each] = code
-        return failed
+                result = results.get((each.topic, each.partition), _NO_RESPONSE)
+                if result.code not in _FINAL:
+                    failed[each] = result.code
+                elif result.ended is not None:
+                    ended[each] = result.ended
+        return failed, ended
 
     async def _write(
-        self, state: Transaction, leader: int, partitions: list[TopicIdPartition]
-    ) -> dict[tuple[str, int], ErrorCode]:
-        commit = state.phase is TransactionPhase.PREPARE_COMMIT
+        self,
+        state: Transaction,
+        last_ended: LastEnded,
+        leader: int,
+        partitions: list[TopicIdPartition],
+    ) -> dict[PartitionName, MarkerResult]:
+        request = MarkerRequest(
+            producer=state.marker_producer,
+            commit=state.phase is TransactionPhase.PREPARE_COMMIT,
+            coordinator_epoch=state.coordinator_epoch,
+            batch_epoch=batch_epoch(state),
+            partitions={(each.topic, each.partition): last_ended.get(each) for each in partitions},
+        )
         if leader == self._node_id:
-            return await self._local.write(
-                state.marker_producer,
-                [(each.topic, each.partition) for each in partitions],
-                commit=commit,
-                coordinator_epoch=state.coordinator_epoch,
+            return await self._local.end(request)
+        broker = self._view.brokers.get(leader)
+        try:
+            if broker is not None and CHECKED_MARKERS_FEATURE not in broker.features:
+                return await self._write_unchecked(request, leader, partitions)
+            payload = encode_request(request)
+            return decode_results(
+                await self._peers.call(leader, RequestKind.WRITE_MARKERS, payload)
             )
+        except UnavailableError:
+            return {}
+
+    async def _write_unchecked(
+        self, request: MarkerRequest, leader: int, partitions: list[TopicIdPartition]
+    ) -> dict[PartitionName, MarkerResult]:
+        """For a leader that is not upgraded yet."""
         marker = {
-            "producer_id": state.marker_producer.producer_id,
-            "producer_epoch": state.marker_producer.epoch,
-            "transaction_result": commit,
-            "coordinator_epoch": state.coordinator_epoch,
+            "producer_id": request.producer.producer_id,
+            "producer_epoch": request.producer.epoch,
+            "transaction_result": request.commit,
+            "coordinator_epoch": request.coordinator_epoch,
             "topics": [
                 {"name": name, "partition_indexes": indexes}
                 for name, indexes in by_topic(partitions)
             ],
         }
-        try:
-            response = await self._peers.request(
-                leader, ApiKey.WRITE_TXN_MARKERS, 1, {"markers": [marker]}
-            )
-        except UnavailableError:
-            return {}
+        response = await self._peers.request(
+            leader, ApiKey.WRITE_TXN_MARKERS, 1, {"markers": [marker]}
+        )
         return {
-            (topic.name, each.partition_index): each.error_code
+            (topic.name, each.partition_index): MarkerResult(each.error_code)
             for topic in response.markers[0].topics
             for each in topic.partitions
         }

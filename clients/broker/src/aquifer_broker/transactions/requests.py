@@ -1,12 +1,14 @@
 """Requests between transaction coordinators and partition leaders."""
 
 import asyncio
-from collections.abc import Iterable, Mapping
+from collections.abc import AsyncIterator, Iterable, Mapping
+from contextlib import asynccontextmanager
 from typing import Any, Final
 
 from aquifer_core.ids import TopicIdPartition
 
-from aquifer_broker.peers.client import PeerClient
+from aquifer_broker.peers.client import Peer, PeerClient
+from aquifer_broker.peers.messages import RequestKind
 from aquifer_broker.protocol.versions import ApiKey
 
 _MAX_CONNECTIONS: Final = 32
@@ -24,6 +26,16 @@ class PeerPool:
         self, broker_id: int, api_key: ApiKey, version: int, values: Mapping[str, Any]
     ) -> Any:
         """See `Peer.request`."""
+        async with self._peer(broker_id) as peer:
+            return await peer.request(api_key, version, values)
+
+    async def call(self, broker_id: int, kind: RequestKind, payload: bytes) -> memoryview:
+        """See `Peer.call`."""
+        async with self._peer(broker_id) as peer:
+            return await peer.call(kind, payload)
+
+    @asynccontextmanager
+    async def _peer(self, broker_id: int) -> AsyncIterator[Peer]:
         idle = self._idle.get(broker_id)
         if idle is None:
             idle = self._idle[broker_id] = asyncio.LifoQueue()
@@ -31,7 +43,7 @@ class PeerPool:
                 idle.put_nowait(f"{self._name} {number}")
         lane = await idle.get()
         try:
-            return await self._peers.peer(broker_id, lane).request(api_key, version, values)
+            yield self._peers.peer(broker_id, lane)
         finally:
             idle.put_nowait(lane)
 

@@ -4,7 +4,7 @@ Each returns the next state, which equals the current one for a retry, or raises
 id whenever `needs_producer_id` is true.
 """
 
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from dataclasses import replace
 from typing import Final
 
@@ -14,6 +14,7 @@ from aquifer_core.transactions import TransactionPhase as Phase
 from kio.schema.errors import ErrorCode
 
 from aquifer_broker.transactions.errors import TransactionError
+from aquifer_broker.transactions.last_ended import Ended, LastEnded
 
 # The highest int16 is reserved for the marker that fences this epoch.
 LAST_EPOCH: Final = 2**15 - 2
@@ -88,7 +89,12 @@ def end(
     """EndTxn. Protocol version 2 bumps the epoch, and may abort a transaction that never started."""
     prepared = Phase.PREPARE_COMMIT if commit else Phase.PREPARE_ABORT
     completed = Phase.COMPLETE_COMMIT if commit else Phase.COMPLETE_ABORT
-    if bump_epoch and current is not None and NO_PRODUCER != producer == current.previous_producer:
+    if (
+        bump_epoch
+        and current is not None
+        and producer == current.previous_producer
+        and producer not in (NO_PRODUCER, current.producer)
+    ):
         if current.phase is Phase.EMPTY or (commit and current.timed_out):
             raise TransactionError(ErrorCode.producer_fenced)
         if current.phase in (prepared, completed):
@@ -99,7 +105,9 @@ def end(
         if current.phase is Phase.ONGOING or not commit:
             return _prepare_with_bump(current, prepared, spare_id)
     elif current.phase is Phase.ONGOING:
-        return replace(current, phase=prepared, marker_producer=producer)
+        return replace(
+            current, phase=prepared, marker_producer=producer, previous_producer=producer
+        )
     elif current.phase is completed:
         return current
     raise TransactionError(ErrorCode.invalid_txn_state)
@@ -115,13 +123,24 @@ def time_out(current: Transaction, spare_id: int) -> Transaction:
     return replace(_prepare_with_bump(current, Phase.PREPARE_ABORT, spare_id), timed_out=True)
 
 
-def complete(current: Transaction) -> Transaction:
-    """Every partition of a prepared transaction has its marker."""
+def batch_epoch(current: Transaction) -> int:
+    """The producer epoch in the batches of an unfinished transaction."""
+    if current.phase is Phase.ONGOING:
+        return current.producer.epoch
+    is_bumped = current.marker_producer != current.previous_producer
+    return current.marker_producer.epoch - is_bumped
+
+
+def complete(current: Transaction, ended: Mapping[TopicIdPartition, Ended]) -> Transaction:
+    """Every partition of a prepared transaction has its marker; `ended` says where the transaction is in them."""
+    previous = current.previous_producer
     committed = current.phase is Phase.PREPARE_COMMIT
     return replace(
         current,
         phase=Phase.COMPLETE_COMMIT if committed else Phase.COMPLETE_ABORT,
+        previous_producer=NO_PRODUCER if previous == current.producer else previous,
         marker_producer=NO_PRODUCER,
+        last_ended=LastEnded(current.last_ended).encode_with(ended),
         partitions=frozenset(),
         has_offsets=False,
     )

@@ -66,6 +66,7 @@ class Transaction(_message.Message):
     UPDATED_MS_FIELD_NUMBER: _builtins.int
     COORDINATOR_EPOCH_FIELD_NUMBER: _builtins.int
     VERSION_FIELD_NUMBER: _builtins.int
+    LAST_ENDED_FIELD_NUMBER: _builtins.int
     transactional_id: _builtins.str
     """Transactional id."""
     phase: _builtins.str
@@ -86,6 +87,8 @@ class Transaction(_message.Message):
     """Fences markers."""
     version: _builtins.int
     """Changes with every write; 0 before the first."""
+    last_ended: _builtins.bytes
+    """Where the id's last completed transaction is in each partition. Only brokers read it; empty if unknown."""
     @_builtins.property
     def producer(self) -> Global___ProducerIdentity:
         """The identity that may use the id."""
@@ -119,10 +122,11 @@ class Transaction(_message.Message):
         updated_ms: _builtins.int = ...,
         coordinator_epoch: _builtins.int = ...,
         version: _builtins.int = ...,
+        last_ended: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["marker_producer", b"marker_producer", "previous_producer", b"previous_producer", "producer", b"producer"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_version", b"cluster_version", "coordinator_epoch", b"coordinator_epoch", "has_offsets", b"has_offsets", "marker_producer", b"marker_producer", "partitions", b"partitions", "phase", b"phase", "previous_producer", b"previous_producer", "producer", b"producer", "started_ms", b"started_ms", "timed_out", b"timed_out", "timeout_ms", b"timeout_ms", "transactional_id", b"transactional_id", "updated_ms", b"updated_ms", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_version", b"cluster_version", "coordinator_epoch", b"coordinator_epoch", "has_offsets", b"has_offsets", "last_ended", b"last_ended", "marker_producer", b"marker_producer", "partitions", b"partitions", "phase", b"phase", "previous_producer", b"previous_producer", "producer", b"producer", "started_ms", b"started_ms", "timed_out", b"timed_out", "timeout_ms", b"timeout_ms", "transactional_id", b"transactional_id", "updated_ms", b"updated_ms", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

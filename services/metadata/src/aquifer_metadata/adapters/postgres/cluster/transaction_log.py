@@ -125,6 +125,8 @@ class SqlTransactionLog:
             written = await self._database.write(work)
         else:
             row = _to_row(transaction) | {"version": expected + 1}
+            # The batch travels as JSON, so bytea needs its text form.
+            row["last_ended"] = "\\x" + transaction.last_ended.hex()
             written = expected + 1 if await self._updates.replace(row) else None
         if written is None:
             raise ConcurrentUpdateError(

@@ -1,0 +1,61 @@
+"""Tells whether a log's open transaction is the coordinator's current one, or an earlier one whose marker the log has lost."""
+
+from enum import Enum, auto
+
+from aquifer_broker.log.partition_log import PartitionLog
+from aquifer_broker.transactions.last_ended import Ended, Position
+
+
+class Fate(Enum):
+    """What is known about a producer's open transaction. All but CURRENT mean that its marker is missing."""
+
+    CURRENT = auto()
+    COMMITTED = auto()
+    ABORTED = auto()
+    UNKNOWN = auto()
+
+
+def open_position(log: PartitionLog, producer_id: int) -> Position | None:
+    """The first batch of the producer's open transaction, if there is one."""
+    entry = log.producer(producer_id)
+    if entry is None or entry.txn_first_offset is None:
+        return None
+    epoch = log.leader_epochs.epoch_for_offset(entry.txn_first_offset)
+    if epoch is None:
+        # Retention deleted the batch. The oldest epoch left is an upper bound, which never makes a current transaction look old.
+        earliest = log.leader_epochs.earliest
+        epoch = -1 if earliest is None else earliest.epoch
+    return Position(epoch, entry.txn_first_offset)
+
+
+def fate_of(
+    log: PartitionLog, producer_id: int, *, current_epoch: int = -1, last: Ended | None = None
+) -> Fate:
+    """Compares the producer's open transaction with what the coordinator knows. CURRENT if none is open.
+
+    Args:
+        log: The leader's log.
+        producer_id: The producer.
+        current_epoch: No batch of the coordinator's current transaction has a lower producer epoch.
+        last: The transaction that the coordinator completed last in this partition.
+    """
+    entry, start = log.producer(producer_id), open_position(log, producer_id)
+    if entry is None or start is None:
+        return Fate.CURRENT
+    committed = entry.txn_committed
+    if committed is None and last is not None and start == last.position:
+        committed = last.committed
+    if committed is not None:
+        return Fate.COMMITTED if committed else Fate.ABORTED
+    if entry.epoch < current_epoch or (last is not None and start <= last.position):
+        return Fate.UNKNOWN
+    return Fate.CURRENT
+
+
+def abort_command(log: PartitionLog, start_offset: int) -> str:
+    """The command that ends a hanging transaction."""
+    partition = log.topic_id_partition
+    return (
+        f"kafka-transactions.sh --bootstrap-server HOST:PORT abort --topic {partition.topic}"
+        f" --partition {partition.partition} --start-offset {start_offset}"
+    )
