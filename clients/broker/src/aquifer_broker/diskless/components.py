@@ -200,6 +200,7 @@ class DisklessComponents:
                 )
             await asyncio.sleep(0)
         self.cache.retain({each for log in self._diskless_logs() for each in log.diskless.segments})
+        self.cache.give_way()
         telemetry.CACHE_BYTES.set(self.cache.size_bytes)
         telemetry.BUFFER_BYTES.set(self.writer.buffer.used)
 

@@ -61,6 +61,7 @@ class Materialiser:
         self._fills: dict[DisklessSegment, asyncio.Task[None]] = {}
         self._failures: dict[tuple[DisklessSegment, int], str] = {}
         self._followed_offset = self._log.log_end_offset
+        self._log_bytes = self._log.size_bytes
         self._is_following = False
         partition.subscribe(self._on_moved)
 
@@ -89,8 +90,11 @@ class Materialiser:
         return data
 
     def _on_moved(self) -> None:
-        high_watermark = self._log.high_watermark
-        if not self._log.diskless.segments or not self._partition.is_leader:
+        log, cache = self._log, self._shared.cache
+        # Every hosted log has a materialiser, so the cache also hears of the appends to classic topics.
+        cache.on_log_grown(max(0, log.size_bytes - self._log_bytes))
+        self._log_bytes, high_watermark = log.size_bytes, log.high_watermark
+        if not (log.diskless.segments and self._partition.is_leader and cache.has_room):
             self._followed_offset = high_watermark
         elif not self._is_following and self._followed_offset < high_watermark:
             self._is_following = True
@@ -122,9 +126,7 @@ class Materialiser:
         try:
             data = await self._download(segment, segment.limited(gap, cache.max_file_bytes))
             cache.write(segment, segment.limited(gap, len(data)), data)
-        except (AquiferError, OSError) as error:
-            if isinstance(error, OSError):
-                logger.error("diskless_cache_failed", path=str(cache.directory), error=str(error))
+        except AquiferError as error:
             key = (segment, gap.start)
             self._failures[key] = str(error)
             asyncio.get_running_loop().call_later(_RETRY_S, self._failures.pop, key)
