@@ -11,7 +11,7 @@ from aquifer_core.errors import AquiferError, InvalidConfigurationError
 from aquifer_core.formats.segment_files import META_PROPERTIES_NAME
 from aquifer_core.ids import KafkaUuid
 from aquifer_core.metadata_topic import METADATA_TOPIC_FEATURE
-from aquifer_core.transactions import TRANSACTIONS_FEATURE
+from aquifer_core.transactions import CHECKED_MARKERS_FEATURE, TRANSACTIONS_FEATURE
 from aquifer_rpc.channel import connect
 from aquifer_rpc.client.witness import DatabaseWitness
 from aquifer_rpc.process.supervised import SupervisedLoop
@@ -483,6 +483,7 @@ class BrokerNode:
                 REPLICATION_FEATURE,
                 TRANSACTIONS_FEATURE,
                 LEADER_RECOVERY_FEATURE,
+                CHECKED_MARKERS_FEATURE,
                 *((METADATA_TOPIC_FEATURE,) if self._metadata_topic else ()),
             ),
             previous_broker_epoch=logs.previous_broker_epoch(),

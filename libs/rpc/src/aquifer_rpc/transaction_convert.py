@@ -18,6 +18,7 @@ _SCALARS: Final = (
     "updated_ms",
     "coordinator_epoch",
     "version",
+    "last_ended",
 )
 
 

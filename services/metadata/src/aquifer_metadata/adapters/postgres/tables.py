@@ -309,6 +309,7 @@ transaction_log = Table(
     Column("updated_ms", BigInteger, nullable=False),
     Column("coordinator_epoch", Integer, nullable=False),
     Column("version", BigInteger, nullable=False),
+    Column("last_ended", LargeBinary, nullable=False, server_default=""),
 )
 
 pending_group_offset = Table(

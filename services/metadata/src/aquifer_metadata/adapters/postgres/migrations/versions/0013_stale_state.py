@@ -26,9 +26,14 @@ def upgrade() -> None:
     op.add_column(
         "topic_partition", sa.Column("resumed_at", JSONB, nullable=False, server_default="[]")
     )
+    op.add_column(
+        "transaction_log",
+        sa.Column("last_ended", sa.LargeBinary, nullable=False, server_default=""),
+    )
 
 
 def downgrade() -> None:
+    op.drop_column("transaction_log", "last_ended")
     op.drop_column("topic_partition", "resumed_at")
     op.drop_column("topic_partition", "leader_recovering")
     op.drop_table("database_position")
