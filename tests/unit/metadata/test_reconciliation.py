@@ -5,6 +5,7 @@ import json
 
 import pytest
 from aquifer_core.cluster import NO_LEADER, PartitionInfo, TopicInfo
+from aquifer_core.config.topic import may_have_placeholders
 from aquifer_core.errors import CorruptDataError, InvalidRequestError
 from aquifer_core.ids import KafkaUuid
 from aquifer_core.recovery import LocalLog
@@ -18,6 +19,7 @@ from aquifer_metadata.domain.recovery.reconciliation import (
 )
 
 OLD, NEW = KafkaUuid(b"o" * 16), KafkaUuid(b"n" * 16)
+DAY_MS = 86_400_000
 MANIFEST = {
     "format": 1,
     "cluster_id": "c",
@@ -35,9 +37,16 @@ def known(replicas=(1,), epoch=0, configs=None):
     return TopicInfo(topic_id=OLD, name="t", partitions=(partition,), configs=configs or {})
 
 
-def on_disk(broker_id, topic_id=OLD, partition=0, epoch=0):
-    log = LocalLog(topic="t", topic_id=str(topic_id), partition=partition, leader_epoch=epoch)
+def on_disk(broker_id, topic_id=OLD, partition=0, epoch=0, **more):
+    log = LocalLog(
+        topic="t", topic_id=str(topic_id), partition=partition, leader_epoch=epoch, **more
+    )
     return LogReport(broker_id=broker_id, cluster_id="c", logs=[log])
+
+
+def stray(broker_id, topic_id=OLD, **more):
+    logs = on_disk(broker_id, topic_id, **more).logs
+    return LogReport(broker_id=broker_id, cluster_id="c", logs=[], strays=logs)
 
 
 def remote(topic_id=OLD, **fields):
@@ -45,8 +54,8 @@ def remote(topic_id=OLD, **fields):
     return RemotePartition(topic_id=topic_id, topic="t", **fields)
 
 
-def recover(restored=(), reports=(), segments=(), excluded=(), brokers=(1, 2, 3)):
-    return recovered_topics(select_topics(restored, reports, segments, excluded), brokers)
+def recover(restored=(), reports=(), segments=(), excluded=(), *, brokers=(1, 2, 3), unproven=()):
+    return recovered_topics(select_topics(restored, reports, segments, excluded, unproven), brokers)
 
 
 @pytest.mark.parametrize(
@@ -89,16 +98,85 @@ def test_leftover_segments_do_not_switch_tiering_back_on():
     ("evidence", "expected"),
     [
         ({"restored": [known()], "reports": [on_disk(1, NEW)], "segments": [remote()]}, [NEW]),
-        ({"restored": [known()], "reports": [on_disk(1), on_disk(2, NEW)]}, [OLD]),
+        (
+            {"restored": [known()], "reports": [on_disk(1, modified_ms=DAY_MS), on_disk(2, NEW)]},
+            [OLD],
+        ),
+        (
+            {
+                "restored": [known()],
+                "reports": [on_disk(1, modified_ms=60_000), on_disk(2, NEW)],
+                "segments": [remote()],
+            },
+            [NEW],
+        ),
+        ({"reports": [on_disk(1, modified_ms=1), on_disk(2, NEW, modified_ms=2)]}, [NEW]),
         ({"restored": [known()], "reports": [on_disk(1, "")]}, [OLD]),
         ({"segments": [remote(), remote(NEW, copied_ms=2)]}, [NEW]),
         ({"reports": [on_disk(1)], "segments": [remote()], "excluded": [OLD]}, []),
         ({"segments": [remote(has_leader=True)]}, []),
+        ({"segments": [remote()], "unproven": [OLD]}, []),
+        ({"reports": [on_disk(1)], "segments": [remote()], "unproven": [OLD]}, [OLD]),
+        (
+            {
+                "restored": [known()],
+                "segments": [remote(), remote(NEW, copied_ms=2)],
+                "unproven": [NEW],
+            },
+            [OLD],
+        ),
+        ({"reports": [stray(1)]}, [OLD]),
+        ({"reports": [stray(1)], "excluded": [OLD]}, []),
+        ({"restored": [known()], "reports": [stray(1, NEW, modified_ms=DAY_MS)]}, [OLD]),
+        ({"reports": [on_disk(1), stray(2, NEW, modified_ms=DAY_MS)]}, [OLD]),
     ],
-    ids=["recreated", "stale disk", "unreadable id", "newest copy", "deleted", "Apache Kafka"],
+    ids=[
+        "recreated",
+        "forgotten deletion",
+        "recreated while a broker with a fast clock was down",
+        "recreated twice",
+        "unreadable id",
+        "newest copy",
+        "deleted",
+        "Apache Kafka",
+        "unproven",
+        "proven by a log",
+        "neighbour with the same name",
+        "stray",
+        "deleted stray",
+        "stray of a restored name",
+        "stray of a name in use",
+    ],
 )
 def test_one_id_is_chosen_for_a_name(evidence, expected):
     assert [each.topic_id for each in recover(**evidence)] == expected
+
+
+@pytest.mark.parametrize(
+    ("others", "segments", "holders"),
+    [
+        ([], [], {2}),
+        ([on_disk(1, epoch=EPOCH_GAP, empty=True)], [], {2}),
+        ([on_disk(1)], [], {1}),
+        ([], [remote(leader_epoch=4)], set()),
+    ],
+    ids=["no log", "empty log", "log with records", "later leader"],
+)
+def test_a_stray_stands_in_only_for_a_partition_without_records(others, segments, holders):
+    (topic,) = select_topics([known()], [*others, stray(2, epoch=3)], segments, ())
+    assert set(topic.local.get(0, ())) == holders
+
+
+@pytest.mark.parametrize("restored", [[], [known()]])
+def test_a_log_with_placeholders_makes_its_topic_tiered(restored):
+    (topic,) = recover(restored, [on_disk(1, diskless=True)])
+    assert topic.configs["remote.storage.enable"] == "true"
+    assert may_have_placeholders(topic.configs)
+
+
+def test_a_topic_from_segments_alone_has_unlimited_retention():
+    (topic,) = recover(segments=[remote()])
+    assert topic.configs["retention.ms"] == topic.configs["retention.bytes"] == "-1"
 
 
 def test_a_manifest_may_have_unknown_fields_but_not_a_newer_format():

@@ -1,9 +1,11 @@
 """Rebuilds the metadata of remote segments from what the store holds."""
 
 import time
-from collections.abc import Iterator, Sequence
+from collections import defaultdict
+from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Set as AbstractSet
 from contextlib import aclosing
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from aquifer.common.v1 import partition_pb2, segment_pb2
 from aquifer.metadata.v1 import remote_log_metadata_service_pb2 as facts_pb2
@@ -11,6 +13,7 @@ from aquifer.metadata.v1.remote_log_metadata_service_pb2_grpc import RemoteLogMe
 from aquifer.storage.v1 import remote_storage_service_pb2 as storage_pb2
 from aquifer.storage.v1.remote_storage_service_pb2_grpc import RemoteStorageServiceStub
 from aquifer_core.errors import CorruptDataError, InvalidRequestError, PreconditionError
+from aquifer_core.store_binding import SegmentOwner
 from rich.progress import Progress
 
 from aquifer_admin.cluster import in_parallel, needs_postgresql, read_segments
@@ -32,10 +35,15 @@ _LISTING_S = 24 * 3600.0
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Holdings:
-    """Stored segments and unreadable manifests."""
+    """Stored segments and unreadable manifests.
+
+    Attributes:
+        owners: By topic id, the owners that its segments name.
+    """
 
     segments: Sequence[segment_pb2.StoredSegment]
     damage: str | None
+    owners: Mapping[str, AbstractSet[SegmentOwner]] = field(default_factory=dict)
 
 
 async def read_holdings(peer: Peer, topic: str | None, progress: Progress) -> Holdings:
@@ -44,6 +52,7 @@ async def read_holdings(peer: Peer, topic: str | None, progress: Progress) -> Ho
     request = storage_pb2.ListStoredSegmentsRequest(prefix=f"{topic}-" if topic else "")
     bar = progress.add_task("reading manifests", total=None)
     found: list[segment_pb2.StoredSegment] = []
+    owners: defaultdict[str, set[SegmentOwner]] = defaultdict(set)
     damage = None
     answers = peer.read(stub.ListStoredSegments, request, timeout_s=_LISTING_S)
     try:
@@ -52,11 +61,15 @@ async def read_holdings(peer: Peer, topic: str | None, progress: Progress) -> Ho
                 where = answer.segment.metadata.segment_id.topic_id_partition
                 if topic in (None, where.topic):
                     found.append(answer.segment)
+                    if answer.cluster_id:
+                        owners[where.topic_id].add(
+                            SegmentOwner(cluster_id=answer.cluster_id, external=answer.external)
+                        )
                     progress.advance(bar)
     except CorruptDataError as error:
         damage = error.message
     progress.update(bar, total=len(found))
-    return Holdings(segments=found, damage=damage)
+    return Holdings(segments=found, damage=damage, owners=dict(owners))
 
 
 async def plan(

@@ -24,6 +24,9 @@ class LocalLog:
         topic_id: Empty if `partition.metadata` is unreadable.
         leader_epoch: Highest epoch in the log's checkpoint, or -1.
         start_offset: First local offset.
+        modified_ms: Newest modification time of its segment files, or 0.
+        empty: It has never held a record.
+        diskless: It refers to WAL files.
     """
 
     topic: str
@@ -31,6 +34,9 @@ class LocalLog:
     partition: int
     leader_epoch: int = -1
     start_offset: int = 0
+    modified_ms: int = 0
+    empty: bool = False
+    diskless: bool = False
 
 
 class _Part(Protocol):

@@ -14,3 +14,26 @@ class StoreBinding:
 
     store_id: str
     location: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class OwnerState:
+    """The cluster that a database describes; see `DescribeOwnerResponse`."""
+
+    cluster_id: str
+    version: int
+    running: bool
+    has_topic: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SegmentOwner:
+    """Who copied a segment.
+
+    Attributes:
+        cluster_id: of the database that recorded the copy.
+        external: the topic did not belong to that cluster's broker nodes, but to Apache Kafka.
+    """
+
+    cluster_id: str
+    external: bool = False

@@ -42,6 +42,10 @@ from aquifer_storage.domain.maintenance.store_identity import StoreIdentity
 from aquifer_storage.domain.maintenance.upload_sweeper import UploadSweeper
 from aquifer_storage.domain.object_key import ObjectKeys
 from aquifer_storage.domain.options import StorageOptions, TopicOptions
+from aquifer_storage.domain.ownership.cluster_owner import ClusterOwner
+from aquifer_storage.domain.ownership.read_only_store import ReadOnlyObjectStore
+from aquifer_storage.domain.ownership.records import OwnerRecords
+from aquifer_storage.domain.ownership.takeover import Takeover
 from aquifer_storage.domain.ports import KeyRing
 from aquifer_storage.domain.remote_storage import RemoteStorage
 from aquifer_storage.domain.wal.files import WalFiles
@@ -69,7 +73,10 @@ async def serve(settings: StorageSettings) -> None:
 async def running_server(settings: StorageSettings) -> AsyncIterator[GrpcServer]:
     """Starts the whole service and yields its server."""
     async with AsyncExitStack() as stack:
-        objects = object_store(settings)
+        backend = object_store(settings)
+        objects = (
+            ReadOnlyObjectStore(backend, settings.key_prefix) if settings.read_only else backend
+        )
         ring = key_ring(settings)
         probes = {"object store": objects.check}
         if ring is not None:
@@ -77,10 +84,22 @@ async def running_server(settings: StorageSettings) -> AsyncIterator[GrpcServer]
             probes["key ring"] = ring.check
         limits = await work_limits(settings, stack)
         metadata = await metadata_view(settings, stack)
-        identity = None
+        records = OwnerRecords(objects, settings.key_prefix)
+        identity = owner = None
         if metadata is not None:
+            if not settings.read_only:
+                owner = ClusterOwner(
+                    records, metadata, SystemClock(), interval_s=settings.metadata.interval_s
+                )
             keys = ObjectKeys(settings.key_prefix)
-            identity = StoreIdentity(objects, keys, metadata, store_location(settings))
+            identity = StoreIdentity(
+                objects,
+                keys,
+                metadata,
+                store_location(settings),
+                owner=owner,
+                read_only=settings.read_only,
+            )
             probes["store identity"] = identity.probe
         storage = RemoteStorage(
             objects,
@@ -91,11 +110,13 @@ async def running_server(settings: StorageSettings) -> AsyncIterator[GrpcServer]
             held_chunks=disk_cache(settings),
             limits=limits,
             identity=identity,
-            speed=objects.speed if isinstance(objects, S3ObjectStore) else None,
-            claim_uploads=isinstance(objects, S3ObjectStore),
+            speed=backend.speed if isinstance(backend, S3ObjectStore) else None,
+            claim_uploads=isinstance(backend, S3ObjectStore),
         )
         stack.push_async_callback(storage.close)
         if metadata is not None and identity is not None:
+            if owner is not None:
+                stack.push_async_callback(owner.close)
             await refuse_wrong_store(identity)
             for loop in metadata_loops(settings, metadata, identity, storage):
                 await stack.enter_async_context(loop)
@@ -111,9 +132,10 @@ async def running_server(settings: StorageSettings) -> AsyncIterator[GrpcServer]
                 storage,
                 backend=settings.backend,
                 location=store_location(settings),
+                read_only=settings.read_only,
                 store_check=StoreCheck(
                     objects,
-                    objects,
+                    backend,
                     STORE_CHECKS,
                     clock=SystemClock(),
                     key_prefix=settings.key_prefix,
@@ -121,7 +143,11 @@ async def running_server(settings: StorageSettings) -> AsyncIterator[GrpcServer]
             ),
         )
         manifests = ClusterManifests(objects, settings.key_prefix, storage.require_identity)
-        server.add(add_ClusterManifestServiceServicer_to_server, ClusterManifestServicer(manifests))
+        takeover = Takeover(records, SystemClock(), owner=owner, read_only=settings.read_only)
+        server.add(
+            add_ClusterManifestServiceServicer_to_server,
+            ClusterManifestServicer(manifests, takeover),
+        )
         wal = WalFiles(
             objects,
             key_prefix=settings.key_prefix,
@@ -134,10 +160,11 @@ async def running_server(settings: StorageSettings) -> AsyncIterator[GrpcServer]
         stack.push_async_callback(wal.close)
         storage.key_sources.append(wal.key_references)
         server.add(add_WalStorageServiceServicer_to_server, WalStorageServicer(wal))
-        await stack.enter_async_context(upload_sweeping(settings, objects, identity))
-        await stack.enter_async_context(
-            leftover_sweeping(settings, objects, limits, identity, metadata)
-        )
+        if not settings.read_only:
+            await stack.enter_async_context(upload_sweeping(settings, backend, identity))
+            await stack.enter_async_context(
+                leftover_sweeping(settings, backend, limits, identity, metadata)
+            )
         yield await stack.enter_async_context(server)
 
 
@@ -179,7 +206,7 @@ def metadata_loops(
     identity: StoreIdentity,
     storage: RemoteStorage,
 ) -> list[SupervisedLoop]:
-    """The loops that recheck the store's identity and finish stalled deletions."""
+    """The loops that recheck the store's identity and the cluster's owner, and finish stalled deletions."""
     link = settings.metadata
     deletions = StalledDeletions(
         metadata, storage.delete_segment, SystemClock(), min_age_s=link.deletion_stalled_after_s
@@ -190,7 +217,21 @@ def metadata_loops(
         backoff_min_s=1.0,
         run_deadline_s=_SWEEP_DEADLINE_S,
     )
-    return [loop("store identity", identity.refresh), loop("stalled deletions", deletions.finish)]
+    loops = [loop("store identity", identity.refresh)]
+    if not settings.read_only:
+        loops.append(loop("stalled deletions", deletions.finish))
+    if (owner := identity.owner) is not None:
+
+        async def keep_record() -> None:
+            await identity.require_store()
+            await owner.refresh()
+
+        # A longer backoff could miss a recovery's challenge.
+        retry_s = min(1.0, link.interval_s)
+        loops.append(
+            loop("cluster owner", keep_record, backoff_min_s=retry_s, backoff_max_s=link.interval_s)
+        )
+    return loops
 
 
 def _guarded(

@@ -188,11 +188,11 @@ class MetadataLinkSettings(Group):
     """The metadata service that describes this store."""
 
     endpoints: str = ""
-    """Addresses as host:port, separated by commas. Unset: a wrong bucket or prefix is not refused, and stalled deletions are not finished."""
+    """Addresses as host:port, separated by commas. Unset: a wrong bucket or prefix is not refused, a second owner of the cluster is not noticed, and stalled deletions are not finished."""
     client: GrpcClientSettings = GrpcClientSettings(max_attempts=2)
     """gRPC client settings."""
     interval_s: PositiveFloat = 5.0
-    """Time between checks of the store's identity, and between searches for stalled deletions."""
+    """Time between checks of the store's identity and the cluster's owner record, and between searches for stalled deletions."""
     deletion_stalled_after_s: PositiveFloat = 10.0
     """Age at which this service finishes a segment deletion that Apache Kafka started."""
 
@@ -208,6 +208,8 @@ class StorageSettings(ServiceSettings):
     """Object store backend."""
     key_prefix: str = ""
     """Prefix of every object key."""
+    read_only: bool = False
+    """Refuses every write and deletion in the store, for rehearsing a recovery beside the running cluster."""
     metadata: MetadataLinkSettings = MetadataLinkSettings()
     """The metadata service that describes this store."""
     s3: S3Settings = Field(default_factory=S3Settings)  # keeps `model_fields_set` meaningful

@@ -1,18 +1,23 @@
 """Storage beside the real metadata service, without a manager: identity, stalled deletions and the sweep."""
 
+import json
 import shutil
 import socket
 
 import builders
 import pytest
 from aquifer_core.errors import (
+    ConcurrentUpdateError,
     ErrorReason,
     InvalidConfigurationError,
     PreconditionError,
     UnavailableError,
 )
 from aquifer_core.state import RemoteLogSegmentState
+from aquifer_core.store_binding import StoreBinding
+from aquifer_core.wal import WalFile, WalFileId
 from aquifer_manager.adapters.store_guard import StoreGuard
+from aquifer_manager.adapters.wal_catalog import GrpcWalCatalog
 from aquifer_rpc.channel import connect
 from aquifer_rpc.server.lifecycle import GrpcServer
 from aquifer_rpc.settings import GrpcServerSettings
@@ -20,6 +25,7 @@ from aquifer_storage.adapters.filesystem import FilesystemObjectStore
 from aquifer_storage.adapters.metadata_view import GrpcMetadataView
 from aquifer_storage.domain.maintenance.leftover_sweeper import LeftoverSweeper
 from aquifer_storage.domain.object_key import ObjectKeys
+from aquifer_storage.domain.wal.keys import WalKeys
 from contract.remote_storage_manager import copied, joined
 from fixtures.linked_storage import linked_services
 from fixtures.polling import eventually
@@ -78,6 +84,56 @@ async def test_a_whole_copy_works_and_a_stale_one_is_refused(services, tmp_path)
         assert not list((tmp_path / "new").rglob("*.log"))
         await services.tier(storage)
     await assert_refused(services, "incomplete copy")
+
+
+async def test_a_copy_without_the_newest_wal_file_is_refused(services, tmp_path, metadata_channel):
+    async with services.storage():
+        pass
+    shutil.copytree(tmp_path / "store", tmp_path / "new")
+    file = WalFileId(1, 1, 1, 1)
+    pinned = WalFile(id=file, size_bytes=1, partitions=(builders.topic_id_partition("a", 0),))
+    await GrpcWalCatalog(metadata_channel).add(pinned)
+    await assert_refused(services, f"incomplete copy .*{file}", folder="new")
+
+    (address,) = await GrpcMetadataView(metadata_channel).sample_wal_files()
+    path = tmp_path / "new" / WalKeys("").of(address)
+    path.parent.mkdir(parents=True)
+    path.touch()
+    async with services.storage(folder="new"):
+        pass
+
+
+async def test_replicas_get_one_id_for_a_new_store_until_the_binding_changes(metadata_channel):
+    view, location = GrpcMetadataView(metadata_channel), "s3://bucket/"
+    first = await view.new_store_id(location, None)
+    assert await view.new_store_id(location, None) == first
+    assert await view.new_store_id("s3://other/", None) != first
+    adopted = StoreBinding(store_id="", location=location)
+    await view.bind(adopted, None)
+    with pytest.raises(ConcurrentUpdateError):
+        await view.new_store_id(location, None)
+    assert await view.new_store_id(location, adopted) != first
+
+
+async def test_a_read_only_service_reads_and_changes_nothing(services):
+    async with services.storage() as storage:
+        segment = await services.tier(storage)
+    before = services.files()
+    async with services.storage(read_only=True) as storage:
+        assert await joined(storage.fetch_log_segment(segment, 0))
+        with pytest.raises(PreconditionError, match="read-only"):
+            await storage.delete_log_segment_data(segment)
+        with pytest.raises(PreconditionError, match="read-only"):
+            await services.tier(storage)
+    assert services.files() == before
+
+
+async def test_a_segment_of_apache_kafka_names_its_owner_as_external(services, metadata_channel):
+    async with services.storage() as storage:
+        await services.tier(storage)
+    (manifest,) = services.files(".manifest")
+    cluster_id = (await GrpcMetadataView(metadata_channel).owner()).cluster_id
+    assert json.loads(manifest.read_text())["owner"] == {"cluster_id": cluster_id, "external": True}
 
 
 async def test_an_empty_database_adopts_the_id_of_the_store(

@@ -15,16 +15,16 @@ from aquifer_admin.commands import metadata_topic
 from aquifer_admin.connection import Role, Session
 from aquifer_admin.documents import Document
 from aquifer_admin.metadata_topic.state import read_topic_in_use, set_state
-from aquifer_admin.rebuild_plan import Action, PartitionKey, PlannedSegment, find_gaps
+from aquifer_admin.rebuild_plan import Action, PartitionKey, PlannedSegment, by_partition, find_gaps
 from aquifer_admin.rebuilding import Holdings, apply, plan, read_holdings
 from aquifer_admin.recovery import expiration
 from aquifer_admin.recovery.cluster_restore import (
     ClusterRestore,
     describe_recovery,
-    find_manifests,
-    plan_restore,
+    plan_own_restore,
 )
 from aquifer_admin.recovery.database import complete_segment_rebuild
+from aquifer_admin.recovery.ownership import Ownership
 from aquifer_admin.render import (
     Column,
     Report,
@@ -65,7 +65,10 @@ _CLUSTER = (
     Column(key="topics", header="TOPICS"),
     Column(key="dropped_topics", header="DELETED SINCE THE BACKUP"),
     Column(key="group_offsets", header="GROUP OFFSETS"),
+    Column(key="read_only", header="READ-ONLY STORE"),
 )
+_OTHER = (*_PARTITION[:2], Column(key="ownership", header="OWNERSHIP"))
+_OTHER_CAPTION = "Not recovered, except an unproven topic whose log is on a broker."
 _EXPIRING = (
     Column(key="topic", header="TOPIC"),
     Column(key="partition", header="PARTITION", justify="right"),
@@ -115,7 +118,7 @@ async def rebuild(
 
     Stop brokers and managers first; while brokers are running, only segments are added. Expiration stays paused until
     `aquifer metadata confirm`. May be repeated. Exit code 1 if a manifest is corrupt or a segment is rejected; the rest is restored.
-    A cluster that used the metadata topic continues on PostgreSQL.
+    Refused while the cluster runs on another database; other clusters' topics are left alone. A cluster that used the metadata topic continues on PostgreSQL.
     """
     metadata, storage = session.peer(Role.METADATA), session.peer(Role.STORAGE)
     segments_only = segments_only or topic is not None
@@ -125,37 +128,41 @@ async def rebuild(
         )
     state = await describe_recovery(metadata)
     offline = state is not None and not state.live_brokers
-    manifests = restore = None
-    if state is not None and not segments_only:
-        current_id = "" if offline else state.cluster_id
-        manifests = await find_manifests(storage, current_id=current_id, wanted_id=cluster_id)
     with despite_outdated_database(), progress_by_count() as progress:
         replaced = await read_topic_in_use(metadata) if offline and not segments_only else None
         holdings = await read_holdings(storage, topic, progress)
-        planned = await plan(
-            metadata, holdings.segments, offline=offline, replaces_topic=bool(replaced)
-        )
-        if state is not None and manifests is not None:
-            copiers = {each[-1].metadata.broker_id for each in planned.values()}
-            restore = await plan_restore(
-                session, manifests, brokers=brokers or (), segment_brokers=sorted(copiers)
+        segments, restore = holdings.segments, None
+        if state is not None and not segments_only:
+            current_id = "" if offline else state.cluster_id
+            restore = await plan_own_restore(
+                session,
+                holdings,
+                current_id=current_id,
+                wanted_id=cluster_id,
+                brokers=brokers or (),
             )
+        ownership = restore.ownership if restore else {}
+        if state is not None and restore is not None:
+            segments = restore.without_foreign(segments)
             if not (offline or brokers or state.outdated or restore.result.source == "manifest"):
                 restore = None
+            elif write:
+                await restore.require_stopped(session)
         if write and replaced is not None:
             await set_state(metadata, replaced, state_of(replaced), TopicState.RETIRED)
-            planned = await plan(metadata, holdings.segments, offline=offline)
+            replaced = None
+        planned = await plan(metadata, segments, offline=offline, replaces_topic=bool(replaced))
         # Segments first: a broker that starts with some of them missing would raise its log start offset.
         refused = await apply(metadata, planned, progress) if write else {}
         if write and restore is not None:
-            await restore.run(metadata, dry_run=False)
+            await restore.take_over(session)
             if refused:
                 # The restore may have cancelled the partition deletion that rejected them.
-                again = await plan(metadata, holdings.segments, offline=offline)
+                again = await plan(metadata, segments, offline=offline)
                 refused = await apply(metadata, again, progress)
         if write and topic is None and restore is None:
             await complete_segment_rebuild(metadata)
-    return _report(holdings, planned, refused, restore, applied=write)
+    return _report(holdings, planned, refused, restore, ownership, applied=write)
 
 
 @command(app, "confirm")
@@ -200,6 +207,7 @@ def _report(
     planned: dict[PartitionKey, list[PlannedSegment]],
     refused: dict[str, str],
     restore: ClusterRestore | None,
+    ownership: dict[str, Ownership],
     *,
     applied: bool,
 ) -> Report:
@@ -208,6 +216,11 @@ def _report(
     refusals = [{"segment_id": segment_id, "error": text} for segment_id, text in refused.items()]
     failed = bool(refusals or holdings.damage or (restore and restore.corrupt))
     cluster = None if restore is None else _cluster_row(restore)
+    others = [
+        {"topic": name, "topic_id": topic_id, "ownership": str(ownership[topic_id])}
+        for name, topic_id in sorted({key[:2] for key in by_partition(holdings.segments)})
+        if ownership.get(topic_id, Ownership.OWN) is not Ownership.OWN
+    ]
     document: Document = {
         "ok": not failed,
         "applied": applied,
@@ -216,12 +229,14 @@ def _report(
         "damage": holdings.damage,
         "refused": refusals,
         "partitions": rows,
+        "other_topics": others,
         "cluster": cluster,
     }
     title = "Rebuilt" if applied else "To rebuild; nothing is written without --apply"
     body = stacked(
         table(title, _PARTITION, rows, caption=holdings.damage),
         *([table("Refused", _REFUSED, refusals)] if refusals else []),
+        *([table("Other topics", _OTHER, others, caption=_OTHER_CAPTION)] if others else []),
         *([details("Cluster", _CLUSTER, cluster)] if cluster else []),
         _next_step(restore, applied=applied),
     )
@@ -249,11 +264,14 @@ def _cluster_row(restore: ClusterRestore) -> Document:
         "topics": list(result.topics),
         "dropped_topics": list(result.dropped_topics),
         "group_offsets": result.group_offsets,
+        "read_only": restore.read_only,
     }
 
 
 def _past_retention(topic_id: str, segments: list[PlannedSegment], restore: ClusterRestore) -> int:
     """Counts segments older than `retention.ms`. An estimate: the brokers' defaults are not known yet."""
+    if restore.ownership.get(topic_id) is Ownership.UNPROVEN:
+        return 0
     retention_ms = restore.result.retention_ms.get(topic_id, _DEFAULT_RETENTION_MS)
     cutoff_ms = time.time() * 1000 - retention_ms
     return sum(

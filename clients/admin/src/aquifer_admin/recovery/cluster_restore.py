@@ -1,11 +1,14 @@
 """Chooses a cluster manifest and has the metadata service restore it."""
 
-from collections.abc import AsyncIterator, Sequence
-from contextlib import aclosing
+from collections.abc import AsyncIterator, Iterator, Sequence
+from contextlib import aclosing, contextmanager
 from dataclasses import dataclass, field
 
+from aquifer.common.v1 import segment_pb2
 from aquifer.metadata.v1 import cluster_recovery_service_pb2 as recovery_pb2
 from aquifer.metadata.v1.cluster_recovery_service_pb2_grpc import ClusterRecoveryServiceStub
+from aquifer.metadata.v1.remote_store_service_pb2 import DescribeOwnerRequest
+from aquifer.metadata.v1.remote_store_service_pb2_grpc import RemoteStoreServiceStub
 from aquifer.storage.v1 import cluster_manifest_service_pb2 as manifest_pb2
 from aquifer.storage.v1.cluster_manifest_service_pb2_grpc import ClusterManifestServiceStub
 from aquifer_core.errors import AquiferError, CorruptDataError, InvalidRequestError
@@ -14,7 +17,9 @@ from aquifer_rpc.client.calls import call_upload
 from aquifer_rpc.errors import is_unimplemented
 
 from aquifer_admin.connection import Peer, Role, Session
-from aquifer_admin.render import as_time
+from aquifer_admin.rebuild_plan import by_partition
+from aquifer_admin.rebuilding import Holdings
+from aquifer_admin.recovery.ownership import Ownership, choose_cluster, classify
 
 _MIN_TIMEOUT_S = 300.0
 
@@ -26,6 +31,8 @@ class ClusterRestore:
     Attributes:
         written_ms: When the manifest was written; None if there is no readable one.
         corrupt: Sequence numbers of newer manifests that could not be read.
+        ownership: Of each topic id that has segments in the store.
+        read_only: The storage service is, so this is a rehearsal.
     """
 
     options: recovery_pb2.RestoreClusterRequest
@@ -33,6 +40,54 @@ class ClusterRestore:
     data: bytes = b""
     written_ms: int | None = None
     corrupt: list[int] = field(default_factory=list)
+    ownership: dict[str, Ownership] = field(default_factory=dict)
+    read_only: bool = False
+
+    def without_foreign(
+        self, segments: Sequence[segment_pb2.StoredSegment]
+    ) -> list[segment_pb2.StoredSegment]:
+        """The segments that are not known to be another cluster's."""
+        return [
+            each
+            for each in segments
+            if self.ownership.get(each.metadata.segment_id.topic_id_partition.topic_id)
+            is not Ownership.FOREIGN
+        ]
+
+    async def require_stopped(self, session: Session) -> None:
+        """Returns once the cluster is known not to run on another database.
+
+        Raises:
+            PreconditionError: It does.
+        """
+        state = await describe_recovery(session.peer(Role.METADATA))
+        # With brokers on this database the restore itself is refused, and names them.
+        if not self.result.cluster_id or (state is not None and state.live_brokers):
+            return
+        storage = session.peer(Role.STORAGE)
+        method = ClusterManifestServiceStub(storage.channel).AwaitClusterStopped
+        request = manifest_pb2.AwaitClusterStoppedRequest(cluster_id=self.result.cluster_id)
+        with _unless_unsupported():
+            stopped = await storage.ask(method, request, timeout_s=_MIN_TIMEOUT_S)
+            self.options.owner_version = stopped.owner_version
+
+    async def take_over(self, session: Session) -> None:
+        """Restores the cluster and makes this database its owner.
+
+        Raises:
+            PreconditionError: The cluster is running.
+        """
+        await self.require_stopped(session)
+        await self.run(session.peer(Role.METADATA), dry_run=False)
+        if self.result.cluster_id and self.result.version:
+            storage = session.peer(Role.STORAGE)
+            request = manifest_pb2.ClaimClusterRequest(
+                cluster_id=self.result.cluster_id, version=self.result.version
+            )
+            with _unless_unsupported():
+                await storage.ask(
+                    ClusterManifestServiceStub(storage.channel).ClaimCluster, request, once=True
+                )
 
     async def run(self, peer: Peer, *, dry_run: bool) -> None:
         """Sends the restore and keeps its result."""
@@ -63,6 +118,13 @@ async def describe_recovery(peer: Peer) -> recovery_pb2.DescribeRecoveryResponse
         raise
 
 
+async def _is_running(peer: Peer) -> bool:
+    stub = RemoteStoreServiceStub(peer.channel)
+    with _unless_unsupported():
+        return (await peer.ask(stub.DescribeOwner, DescribeOwnerRequest())).running
+    return False
+
+
 async def find_manifests(
     peer: Peer, *, current_id: str, wanted_id: str | None
 ) -> list[manifest_pb2.StoredManifest] | None:
@@ -71,23 +133,73 @@ async def find_manifests(
     Raises:
         InvalidRequestError: The cluster is ambiguous, or `wanted_id` has no manifest.
     """
+    listing = await list_clusters(peer)
+    if listing is None:
+        return None
+    chosen = choose_cluster(listing, {}, current_id=current_id, wanted_id=wanted_id)
+    return [each for each in listing.manifests if each.cluster_id == chosen]
+
+
+async def list_clusters(peer: Peer) -> manifest_pb2.ListManifestsResponse | None:
+    """Lists the manifests and owner records of all clusters; None if the storage service predates manifests."""
     stub = ClusterManifestServiceStub(peer.channel)
     try:
-        stored = (await peer.ask(stub.ListManifests, manifest_pb2.ListManifestsRequest())).manifests
+        return await peer.ask(
+            stub.ListManifests, manifest_pb2.ListManifestsRequest(with_owners=True)
+        )
     except AquiferError as error:
         if _is_unsupported(error):
             return None
         raise
-    written = {each.cluster_id: each.modified_ms for each in reversed(stored)}
-    chosen = wanted_id or (current_id if current_id in written else None)
-    if chosen is None and len(written) <= 1:
-        return list(stored)
-    if chosen not in written:
-        choices = ", ".join(f"{name} (written {as_time(ms)})" for name, ms in written.items())
+
+
+async def plan_own_restore(
+    session: Session,
+    holdings: Holdings,
+    *,
+    current_id: str,
+    wanted_id: str | None,
+    brokers: Sequence[int],
+) -> ClusterRestore | None:
+    """Chooses the cluster, tells its topics from others, and dry-runs its restore.
+
+    Returns None if only segments can be restored: the database serves Apache Kafka, or the storage service predates manifests.
+    `current_id` is the database's cluster id while its brokers run, and otherwise empty.
+    """
+    listing = await list_clusters(session.peer(Role.STORAGE))
+    if listing is None:
+        return None
+    # Without a running broker node, a running database is one of Apache Kafka, which keeps its topics itself.
+    if not (current_id or wanted_id or brokers) and await _is_running(session.peer(Role.METADATA)):
+        return None
+    chosen = choose_cluster(listing, holdings.owners, current_id=current_id, wanted_id=wanted_id)
+    manifests = [each for each in listing.manifests if each.cluster_id == chosen]
+    restore = await plan_restore(
+        session, manifests, brokers=brokers, segment_brokers=(), default_cluster_id=chosen
+    )
+    if wanted_id not in (None, restore.result.cluster_id):
         raise InvalidRequestError(
-            f"--cluster-id must name a cluster with a manifest in the object store: {choices or 'there is none'}"
+            f"the database has topics of cluster {restore.result.cluster_id}; restore cluster {wanted_id} into an empty database"
         )
-    return [each for each in stored if each.cluster_id == chosen]
+    stored = by_partition(holdings.segments)
+    restore.read_only = listing.read_only
+    restore.ownership = classify(
+        {topic_id for _, topic_id, _ in stored},
+        listing,
+        holdings.owners,
+        cluster_id=restore.result.cluster_id,
+        restored_ids=set(restore.result.topic_ids),
+    )
+    others = {key for key, each in restore.ownership.items() if each is not Ownership.OWN}
+    copiers = {
+        max(segments, key=lambda each: each.metadata.start_offset).metadata.broker_id
+        for (_, topic_id, _), segments in stored.items()
+        if topic_id not in others
+    }
+    restore.options.unproven_topic_ids.extend(sorted(others))
+    restore.options.segment_brokers.extend(sorted(copiers))
+    await restore.run(session.peer(Role.METADATA), dry_run=True)
+    return restore
 
 
 async def plan_restore(
@@ -96,6 +208,7 @@ async def plan_restore(
     *,
     brokers: Sequence[int],
     segment_brokers: Sequence[int],
+    default_cluster_id: str = "",
 ) -> ClusterRestore:
     """Dry-runs a restore from the newest readable manifest, or without one."""
     metadata, storage = session.peer(Role.METADATA), session.peer(Role.STORAGE)
@@ -104,6 +217,7 @@ async def plan_restore(
             stored_sequence=manifests[0].sequence if manifests else 0,
             brokers=brokers,
             segment_brokers=segment_brokers,
+            default_cluster_id=default_cluster_id,
         )
     )
     get = ClusterManifestServiceStub(storage.channel).GetManifest
@@ -124,6 +238,16 @@ async def plan_restore(
     restore.options.sequence, restore.data = 0, b""
     await restore.run(metadata, dry_run=True)
     return restore
+
+
+@contextmanager
+def _unless_unsupported() -> Iterator[None]:
+    """A service that predates owner records neither writes nor obeys them."""
+    try:
+        yield
+    except AquiferError as error:
+        if not _is_unsupported(error):
+            raise
 
 
 def _is_unsupported(error: AquiferError) -> bool:

@@ -58,6 +58,8 @@ class ManifestWriter:
         listing = await call_unary(
             self._manifests.ListManifests, manifest_pb2.ListManifestsRequest()
         )
+        if listing.read_only:
+            return  # a rehearsal: the newer manifests are those of the running cluster
         stored = max(
             (each.sequence for each in listing.manifests if each.cluster_id == cluster_id),
             default=0,

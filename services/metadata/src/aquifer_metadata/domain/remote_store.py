@@ -3,9 +3,9 @@
 from collections.abc import AsyncIterator
 from typing import Protocol
 
-from aquifer_core.ids import TopicIdPartition
+from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.segment import RemoteLogSegmentMetadata
-from aquifer_core.store_binding import StoreBinding
+from aquifer_core.store_binding import OwnerState, StoreBinding
 
 
 class RemoteStore(Protocol):
@@ -17,6 +17,18 @@ class RemoteStore(Protocol):
 
     async def bind(self, binding: StoreBinding, expected: StoreBinding | None) -> None:
         """Replace the expected binding, or raise `ConcurrentUpdateError`."""
+        ...
+
+    async def new_store_id(self, location: str) -> tuple[StoreBinding | None, str]:
+        """The binding, and the id that every caller gets for a new store until that binding changes."""
+        ...
+
+    async def owner(self, topic_id: KafkaUuid | None) -> OwnerState:
+        """The cluster's identity, and whether it has this topic."""
+        ...
+
+    async def sample_wal_files(self) -> tuple[str, list[str]]:
+        """The cluster id and the names of the newest pinned WAL files."""
         ...
 
     async def sample_segments(self) -> list[RemoteLogSegmentMetadata]:

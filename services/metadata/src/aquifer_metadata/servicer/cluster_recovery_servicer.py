@@ -45,6 +45,11 @@ class ClusterRecoveryServicer(ClusterRecoveryServiceServicer):
             stored_sequence=first.stored_sequence,
             brokers=tuple(first.brokers),
             segment_brokers=tuple(first.segment_brokers),
+            default_cluster_id=first.default_cluster_id,
+            owner_version=first.owner_version,
+            unproven_topic_ids=[
+                uuid_from_pb(each, "unproven_topic_ids") for each in first.unproven_topic_ids
+            ],
         )
         return pb.RestoreClusterResponse(**asdict(await self._store.restore(data, options)))
 
@@ -52,15 +57,23 @@ class ClusterRecoveryServicer(ClusterRecoveryServiceServicer):
         self, request: pb.ReportLocalLogsRequest, context: object
     ) -> pb.ReportLocalLogsResponse:
         """Takes a starting broker's report."""
-        logs = [
-            LocalLog(
-                topic=each.topic,
-                topic_id=each.topic_id and str(uuid_from_pb(each.topic_id, "logs.topic_id")),
-                partition=each.partition,
-                leader_epoch=each.leader_epoch,
-                start_offset=each.start_offset,
-            )
-            for each in request.logs
-        ]
-        report = LogReport(broker_id=request.broker_id, cluster_id=request.cluster_id, logs=logs)
+        report = LogReport(
+            broker_id=request.broker_id,
+            cluster_id=request.cluster_id,
+            logs=list(map(_local_log, request.logs)),
+            strays=list(map(_local_log, request.strays)),
+        )
         return pb.ReportLocalLogsResponse(**asdict(await self._store.report(report)))
+
+
+def _local_log(log: pb.LocalLog) -> LocalLog:
+    return LocalLog(
+        topic=log.topic,
+        topic_id=log.topic_id and str(uuid_from_pb(log.topic_id, "logs.topic_id")),
+        partition=log.partition,
+        leader_epoch=log.leader_epoch,
+        start_offset=log.start_offset,
+        modified_ms=log.modified_ms,
+        empty=log.empty,
+        diskless=log.diskless,
+    )

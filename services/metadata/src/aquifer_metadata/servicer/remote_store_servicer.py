@@ -22,10 +22,20 @@ class RemoteStoreServicer(RemoteStoreServiceServicer):
         self, request: pb.GetStoreBindingRequest, context: Context
     ) -> pb.GetStoreBindingResponse:
         """See the .proto file."""
-        binding = await self._store.binding()
+        if request.new_location:
+            binding, new_id = await self._store.new_store_id(request.new_location)
+        else:
+            binding, new_id = await self._store.binding(), ""
         return pb.GetStoreBindingResponse(
-            binding=pb.StoreBinding(**asdict(binding)) if binding else None
+            binding=pb.StoreBinding(**asdict(binding)) if binding else None, new_store_id=new_id
         )
+
+    async def DescribeOwner(
+        self, request: pb.DescribeOwnerRequest, context: Context
+    ) -> pb.DescribeOwnerResponse:
+        """See the .proto file."""
+        topic_id = convert.uuid_from_pb(request.topic_id, "topic_id") if request.topic_id else None
+        return pb.DescribeOwnerResponse(**asdict(await self._store.owner(topic_id)))
 
     async def PutStoreBinding(
         self, request: pb.PutStoreBindingRequest, context: Context
@@ -40,7 +50,12 @@ class RemoteStoreServicer(RemoteStoreServiceServicer):
     ) -> pb.SampleSegmentsResponse:
         """See the .proto file."""
         segments = await self._store.sample_segments()
-        return pb.SampleSegmentsResponse(segments=map(convert.segment_metadata_to_pb, segments))
+        cluster_id, wal_files = await self._store.sample_wal_files()
+        return pb.SampleSegmentsResponse(
+            segments=map(convert.segment_metadata_to_pb, segments),
+            cluster_id=cluster_id,
+            wal_files=wal_files,
+        )
 
     async def ListStalledDeletions(
         self, request: pb.ListStalledDeletionsRequest, context: Context

@@ -10,18 +10,21 @@ from aquifer.metadata.v1 import remote_log_metadata_service_pb2 as log_pb
 from aquifer.metadata.v1 import remote_store_service_pb2 as pb
 from aquifer.metadata.v1.remote_log_metadata_service_pb2_grpc import RemoteLogMetadataServiceStub
 from aquifer.metadata.v1.remote_store_service_pb2_grpc import RemoteStoreServiceStub
-from aquifer_core.errors import AquiferError
-from aquifer_core.ids import RemoteLogSegmentId
+from aquifer_core.errors import AquiferError, ConcurrentUpdateError
+from aquifer_core.ids import KafkaUuid, RemoteLogSegmentId
 from aquifer_core.segment import RemoteLogSegmentMetadata, RemoteLogSegmentMetadataUpdate
-from aquifer_core.store_binding import StoreBinding
+from aquifer_core.store_binding import OwnerState, StoreBinding
+from aquifer_core.wal import WalFileId
 from aquifer_rpc import convert
 from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.calls import call_stream, call_unary
 from aquifer_rpc.errors import is_unimplemented
 
 from aquifer_storage.domain.maintenance.metadata_view import BindingUnsupportedError
+from aquifer_storage.domain.wal.keys import WalAddress
 
 _LISTING_DEADLINE_S: Final = 600.0
+_OWNER_DEADLINE_S: Final = 5.0
 _LIVE: Final = segment_pb2.REMOTE_LOG_SEGMENT_STATE_COPY_SEGMENT_FINISHED
 
 
@@ -40,9 +43,40 @@ class GrpcMetadataView:
             if is_unimplemented(error):
                 raise BindingUnsupportedError from error
             raise
-        if not response.HasField("binding"):
-            return None
-        return StoreBinding(store_id=response.binding.store_id, location=response.binding.location)
+        return _binding(response)
+
+    async def new_store_id(self, location: str, expected: StoreBinding | None) -> str:
+        """The id for a store that has none; a random one if an older service chooses none."""
+        request = pb.GetStoreBindingRequest(new_location=location)
+        response = await call_unary(self._store.GetStoreBinding, request)
+        if _binding(response) != expected:
+            raise ConcurrentUpdateError("the store binding was changed concurrently; try again")
+        return response.new_store_id or str(KafkaUuid.random())
+
+    async def owner(self, topic_id: KafkaUuid | None = None) -> OwnerState | None:
+        """The cluster's identity, and whether it has this topic; None from an older service."""
+        request = pb.DescribeOwnerRequest(topic_id="" if topic_id is None else str(topic_id))
+        try:
+            found = await call_unary(
+                self._store.DescribeOwner, request, deadline_s=_OWNER_DEADLINE_S
+            )
+        except AquiferError as error:
+            if is_unimplemented(error):
+                return None
+            raise
+        return OwnerState(
+            cluster_id=found.cluster_id,
+            version=found.version,
+            running=found.running,
+            has_topic=found.has_topic,
+        )
+
+    async def sample_wal_files(self) -> list[WalAddress]:
+        """The newest WAL files that a partition pins."""
+        response = await call_unary(self._store.SampleSegments, pb.SampleSegmentsRequest())
+        return [
+            WalAddress(response.cluster_id, WalFileId.parse(each)) for each in response.wal_files
+        ]
 
     async def bind(self, binding: StoreBinding, expected: StoreBinding | None) -> None:
         """Replace the expected binding."""
@@ -84,3 +118,9 @@ class GrpcMetadataView:
         request = log_pb.GetSegmentHistoryRequest(segment_id=convert.segment_id_to_pb(segment_id))
         events = (await call_unary(self._log.GetSegmentHistory, request)).events
         return bool(events) and events[-1].to_state == _LIVE
+
+
+def _binding(response: pb.GetStoreBindingResponse) -> StoreBinding | None:
+    if not response.HasField("binding"):
+        return None
+    return StoreBinding(store_id=response.binding.store_id, location=response.binding.location)

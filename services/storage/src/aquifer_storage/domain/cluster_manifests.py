@@ -8,6 +8,7 @@ from typing import Final
 from aquifer_core.errors import InvalidRequestError
 
 from aquifer_storage.domain.object_key import INTERNAL_FOLDER
+from aquifer_storage.domain.ownership.records import OwnerRecords
 from aquifer_storage.domain.ports import ObjectStore
 
 _KEPT: Final = 3
@@ -31,6 +32,7 @@ class ClusterManifests:
     ) -> None:
         self._require_identity = require_identity
         self._objects = objects
+        self.owners = OwnerRecords(objects, key_prefix)
         self._prefix = f"{key_prefix}{INTERNAL_FOLDER}clusters/"
 
     async def put(self, cluster_id: str, sequence: int, data: bytes) -> None:

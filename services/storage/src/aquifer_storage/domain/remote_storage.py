@@ -15,6 +15,7 @@ from aquifer_core.segment import (
     StoredSegment,
     VerifyProgress,
 )
+from aquifer_core.store_binding import SegmentOwner
 
 from aquifer_storage.domain.concurrency.cpu_threads import CpuThreads
 from aquifer_storage.domain.limits.limited_store import LimitedObjectStore
@@ -101,6 +102,7 @@ class RemoteStorage(RemoteStorageManager):
             writer_version=writer_version,
             speed=speed,
             claims=UploadClaims(copying, key_prefix) if claim_uploads else None,
+            owner=identity.owner if identity else None,
         )
         self._reader = SegmentReader(
             parts, opened, self._tables, self.chunks, threads=self._threads
@@ -278,6 +280,14 @@ class RemoteStorage(RemoteStorageManager):
         async with aclosing(self._manifests.list(prefix)) as found:
             async for stored in found:
                 yield stored.stored_segment()
+
+    async def list_owned_segments(
+        self, prefix: str = ""
+    ) -> AsyncIterator[tuple[StoredSegment, SegmentOwner | None]]:
+        """Like `list_stored_segments`, with the owner that each manifest names."""
+        async with aclosing(self._manifests.list(prefix)) as found:
+            async for stored in found:
+                yield stored.stored_segment(), stored.manifest.owner
 
     async def close(self) -> None:
         """Wait for cleanups, stop reads and close the store; idempotent."""

@@ -5,16 +5,19 @@ from dataclasses import asdict
 
 from aquifer.storage.v1 import cluster_manifest_service_pb2 as pb
 from aquifer.storage.v1.cluster_manifest_service_pb2_grpc import ClusterManifestServiceServicer
+from aquifer_core.clock import SystemClock
 from aquifer_core.errors import InvalidRequestError
 from aquifer_core.recovery import join_manifest, split_manifest
 
 from aquifer_storage.domain.cluster_manifests import ClusterManifests
+from aquifer_storage.domain.ownership.takeover import Takeover
 
 
 class ClusterManifestServicer(ClusterManifestServiceServicer):
     """Serves `ClusterManifestService`."""
 
-    def __init__(self, manifests: ClusterManifests) -> None:
+    def __init__(self, manifests: ClusterManifests, takeover: Takeover | None = None) -> None:
+        self._takeover = takeover or Takeover(manifests.owners, SystemClock())
         self._manifests = manifests
 
     async def PutManifest(
@@ -32,7 +35,13 @@ class ClusterManifestServicer(ClusterManifestServiceServicer):
     ) -> pb.ListManifestsResponse:
         """Lists manifests."""
         return pb.ListManifestsResponse(
-            manifests=[pb.StoredManifest(**asdict(each)) for each in await self._manifests.stored()]
+            manifests=[
+                pb.StoredManifest(**asdict(each)) for each in await self._manifests.stored()
+            ],
+            owned_cluster_ids=await self._manifests.owners.cluster_ids()
+            if request.with_owners
+            else (),
+            read_only=self._takeover.read_only,
         )
 
     async def GetManifest(
@@ -41,3 +50,17 @@ class ClusterManifestServicer(ClusterManifestServiceServicer):
         """Reads a manifest."""
         for part in split_manifest(await self._manifests.get(request.cluster_id, request.sequence)):
             yield pb.GetManifestResponse(data=part)
+
+    async def AwaitClusterStopped(
+        self, request: pb.AwaitClusterStoppedRequest, context: object
+    ) -> pb.AwaitClusterStoppedResponse:
+        """Waits for proof that a cluster is not running."""
+        version = await self._takeover.await_stopped(request.cluster_id)
+        return pb.AwaitClusterStoppedResponse(owner_version=version)
+
+    async def ClaimCluster(
+        self, request: pb.ClaimClusterRequest, context: object
+    ) -> pb.ClaimClusterResponse:
+        """Records a cluster's new owner."""
+        await self._takeover.claim(request.cluster_id, request.version)
+        return pb.ClaimClusterResponse()

@@ -15,6 +15,7 @@ from aquifer_rpc.large_messages import MAX_DATA_BYTES, encoded_pieces
 from aquifer_storage import __version__
 from aquifer_storage.domain.maintenance.store_check import StoreCheck
 from aquifer_storage.domain.options import MAX_SEGMENT_BYTES
+from aquifer_storage.domain.ownership.read_only_store import refuse_write
 from aquifer_storage.domain.remote_storage import RemoteStorage
 from aquifer_storage.servicer.check_results import check_result_to_pb
 from aquifer_storage.servicer.copy_stream import CopyStream
@@ -29,8 +30,15 @@ class RemoteStorageServicer(RemoteStorageServiceServicer):
     """Serves a RemoteStorage."""
 
     def __init__(
-        self, storage: RemoteStorage, *, backend: str, store_check: StoreCheck, location: str = ""
+        self,
+        storage: RemoteStorage,
+        *,
+        backend: str,
+        store_check: StoreCheck,
+        location: str = "",
+        read_only: bool = False,
     ) -> None:
+        self._read_only = read_only
         self._location = location
         self._storage = storage
         self._store_check = store_check
@@ -120,8 +128,12 @@ class RemoteStorageServicer(RemoteStorageServiceServicer):
         self, request: pb.ListStoredSegmentsRequest, context: Context
     ) -> AsyncIterator[pb.ListStoredSegmentsResponse]:
         """Lists the segments of the store."""
-        async for stored in self._storage.list_stored_segments(request.prefix):
-            yield pb.ListStoredSegmentsResponse(segment=convert.stored_segment_to_pb(stored))
+        async for stored, owner in self._storage.list_owned_segments(request.prefix):
+            yield pb.ListStoredSegmentsResponse(
+                segment=convert.stored_segment_to_pb(stored),
+                cluster_id=owner.cluster_id if owner else "",
+                external=owner is not None and owner.external,
+            )
 
     async def RewrapSegment(
         self, request: pb.RewrapSegmentRequest, context: Context
@@ -152,6 +164,8 @@ class RemoteStorageServicer(RemoteStorageServiceServicer):
         self, request: pb.CheckStoreRequest, context: Context
     ) -> AsyncIterator[pb.CheckStoreResponse]:
         """Checks the store."""
+        if self._read_only:
+            refuse_write()
         async with aclosing(self._store_check.run()) as results:
             async for result in results:
                 yield check_result_to_pb(result)
@@ -181,6 +195,7 @@ class RemoteStorageServicer(RemoteStorageServiceServicer):
             version=__version__,
             location=self._location,
             verifies_store=identity is not None,
-            store_mismatch=(identity.mismatch or "") if identity else "",
+            store_mismatch=(identity.refusal or "") if identity else "",
             active_key_id=await self._storage.active_key_id() or "",
+            read_only=self._read_only,
         )

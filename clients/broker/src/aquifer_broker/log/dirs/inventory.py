@@ -1,57 +1,114 @@
 """Read-only listing of log directories, taken before the broker opens them."""
 
+import os
+import re
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import TypeVar
+from typing import Final, TypeVar
 
-from aquifer_core.errors import CorruptIndexError
+from aquifer_core.errors import CorruptIndexError, CorruptRecordError
 from aquifer_core.formats import segment_files as files
 from aquifer_core.formats.leader_epoch_checkpoint import parse_leader_epochs
 from aquifer_core.formats.meta_properties import parse_meta_properties
 from aquifer_core.formats.offset_checkpoint import parse_offsets
 from aquifer_core.formats.partition_metadata import parse_partition_metadata
+from aquifer_core.formats.record_batch import iter_batches
 from aquifer_core.recovery import LocalLog
 
+from aquifer_broker.log.dirs.log_dir import MAX_NAME_BYTES, STRAY_SUFFIX
+from aquifer_broker.log.diskless.placeholder import is_placeholder
+
 T = TypeVar("T")
+
+_STRAY_NAME: Final = re.compile(rf"(.+)\.[0-9a-f]{{32}}{STRAY_SUFFIX}")
+_WINDOW_BYTES: Final = 4096
 
 
 @dataclass(slots=True)
 class Inventory:
-    """The logs by directory, and the cluster they belong to (empty for new directories)."""
+    """The logs by directory, and the cluster they belong to (empty for new directories).
+
+    Attributes:
+        strays: Logs that were set aside; the newest one of each topic id and partition.
+    """
 
     cluster_id: str = ""
     logs: dict[Path, LocalLog] = field(default_factory=dict)
+    strays: dict[Path, LocalLog] = field(default_factory=dict)
 
 
 def take_inventory(log_dirs: Sequence[Path]) -> Inventory:
     """Lists the logs. Unreadable files are skipped; `LogManager` reports them. Blocks."""
     found = Inventory()
+    strays: dict[Path, LocalLog] = {}
     for log_dir in log_dirs:
         meta = _read(log_dir / files.META_PROPERTIES_NAME, parse_meta_properties)
         if meta is not None and not found.cluster_id:
             found.cluster_id = meta.cluster_id or ""
         starts = _read(log_dir / files.LOG_START_OFFSET_CHECKPOINT_NAME, parse_offsets) or {}
         for path in _children(log_dir):
-            if (key := files.parse_partition_directory(path.name)) is None:
-                continue
-            base_offsets = [
-                files.parse_base_offset(each.name) or 0
-                for each in _children(path)
-                if each.suffix == files.LOG_SUFFIX
-            ]
-            if not base_offsets:
-                continue
-            topic_id = _read(path / files.PARTITION_METADATA_NAME, parse_partition_metadata)
-            epochs = _read(path / files.LEADER_EPOCH_CHECKPOINT_NAME, parse_leader_epochs) or ()
-            found.logs[path] = LocalLog(
-                topic=key[0],
-                topic_id="" if topic_id is None else str(topic_id),
-                partition=key[1],
-                leader_epoch=max((each.epoch for each in epochs), default=-1),
-                start_offset=max(min(base_offsets), starts.get(key, 0)),
-            )
+            if key := files.parse_partition_directory(path.name):
+                if log := _describe(path, key, starts.get(key, 0)):
+                    found.logs[path] = log
+            elif (key := _stray_partition(path.name)) and (log := _describe(path, key, 0)):
+                strays[path] = log
+    by_age = sorted(
+        strays,
+        key=lambda path: (
+            not strays[path].empty,
+            strays[path].leader_epoch,
+            strays[path].modified_ms,
+        ),
+    )
+    newest = {(strays[path].topic_id, strays[path].partition): path for path in by_age}
+    found.strays = {path: strays[path] for path in newest.values() if strays[path].topic_id}
     return found
+
+
+def _stray_partition(name: str) -> tuple[str, int] | None:
+    match = _STRAY_NAME.fullmatch(name)
+    # A name of the maximum length may have lost digits of its partition number.
+    return (
+        files.parse_partition_directory(match[1]) if match and len(name) < MAX_NAME_BYTES else None
+    )
+
+
+def _describe(path: Path, key: tuple[str, int], log_start_offset: int) -> LocalLog | None:
+    segments = sorted(each for each in _children(path) if each.suffix == files.LOG_SUFFIX)
+    if not segments:
+        return None
+    topic_id = _read(path / files.PARTITION_METADATA_NAME, parse_partition_metadata)
+    epochs = _read(path / files.LEADER_EPOCH_CHECKPOINT_NAME, parse_leader_epochs) or ()
+    start_offset = max(files.parse_base_offset(segments[0].name) or 0, log_start_offset)
+    modified_ms, empty = 0, False
+    with suppress(OSError):
+        last = segments[-1].stat()
+        modified_ms = last.st_mtime_ns // 1_000_000
+        empty = len(segments) == 1 and not (start_offset or last.st_size)
+    return LocalLog(
+        topic=key[0],
+        topic_id="" if topic_id is None else str(topic_id),
+        partition=key[1],
+        leader_epoch=max((each.epoch for each in epochs), default=-1),
+        start_offset=start_offset,
+        modified_ms=modified_ms,
+        empty=empty,
+        diskless=any(map(_has_placeholders, reversed(segments))),
+    )
+
+
+def _has_placeholders(segment: Path) -> bool:
+    """A segment's first data batch decides, because placeholders and inline records are never mixed."""
+    with suppress(OSError, CorruptRecordError), segment.open("rb", buffering=0) as file:
+        position = 0
+        while batches := list(iter_batches(os.pread(file.fileno(), _WINDOW_BYTES, position))):
+            for batch in batches:
+                if not batch.is_control:
+                    return is_placeholder(batch)
+                position += batch.size_bytes
+    return False
 
 
 def _read(path: Path, parse: Callable[[bytes], T]) -> T | None:

@@ -41,7 +41,7 @@ DELETE_SUFFIX: Final = "-delete"
 STRAY_SUFFIX: Final = "-stray"
 FUTURE_SUFFIX: Final = "-future"
 _LOCK_NAME: Final = ".lock"
-_MAX_NAME_BYTES: Final = 255
+MAX_NAME_BYTES: Final = 255
 
 
 class LogDir:
@@ -148,7 +148,7 @@ class LogDir:
 
     def put_aside(self, path: Path, suffix: str) -> Path:
         """Renames a partition's directory so that it is no longer loaded, as Kafka does. Blocks."""
-        new = path.with_name(_unique_name(path.name, suffix))
+        new = path.with_name(unique_name(path.name, suffix))
         path.rename(new)
         fsync_directory(self.path)
         return new
@@ -159,7 +159,7 @@ class LogDir:
         Raises:
             OSError: The disk failed.
         """
-        path = self.path / _unique_name(name, FUTURE_SUFFIX)
+        path = self.path / unique_name(name, FUTURE_SUFFIX)
         path.mkdir()
         return path
 
@@ -253,10 +253,10 @@ def _make(path: Path) -> None:
         fsync_directory(each.parent)
 
 
-def _unique_name(name: str, suffix: str) -> str:
+def unique_name(name: str, suffix: str) -> str:
     """A unique name for a directory that is set aside; truncated if too long, as in Kafka."""
     unique = f".{os.urandom(16).hex()}{suffix}"
-    return name[: _MAX_NAME_BYTES - len(unique)] + unique
+    return name[: MAX_NAME_BYTES - len(unique)] + unique
 
 
 def read_topic_id(directory: Path) -> KafkaUuid | None:

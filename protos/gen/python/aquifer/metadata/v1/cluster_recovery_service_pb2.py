@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n2aquifer/metadata/v1/cluster_recovery_service.proto\x12\x13\x61quifer.metadata.v1\"\x19\n\x17\x44\x65scribeRecoveryRequest\"\x9b\x01\n\x18\x44\x65scribeRecoveryResponse\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\x0f\n\x07version\x18\x02 \x01(\x03\x12\x19\n\x11manifest_sequence\x18\x03 \x01(\x03\x12\x10\n\x08outdated\x18\x04 \x01(\x08\x12\x17\n\x0f\x61waited_brokers\x18\x05 \x03(\x05\x12\x14\n\x0clive_brokers\x18\x06 \x03(\x05\"D\n\x15\x45xportManifestRequest\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\x17\n\x0fstored_sequence\x18\x02 \x01(\x03\"8\n\x16\x45xportManifestResponse\x12\x10\n\x08sequence\x18\x01 \x01(\x03\x12\x0c\n\x04\x64\x61ta\x18\x02 \x01(\x0c\"\x8b\x01\n\x15RestoreClusterRequest\x12\x0f\n\x07\x64ry_run\x18\x01 \x01(\x08\x12\x10\n\x08sequence\x18\x02 \x01(\x03\x12\x17\n\x0fstored_sequence\x18\x03 \x01(\x03\x12\x0f\n\x07\x62rokers\x18\x04 \x03(\x05\x12\x17\n\x0fsegment_brokers\x18\x05 \x03(\x05\x12\x0c\n\x04\x64\x61ta\x18\x06 \x01(\x0c\"\x94\x02\n\x16RestoreClusterResponse\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\x0e\n\x06source\x18\x02 \x01(\t\x12\x0f\n\x07\x62rokers\x18\x03 \x03(\x05\x12\x0e\n\x06topics\x18\x04 \x03(\t\x12\x16\n\x0e\x64ropped_topics\x18\x05 \x03(\t\x12\x15\n\rgroup_offsets\x18\x06 \x01(\x03\x12R\n\x0cretention_ms\x18\x07 \x03(\x0b\x32<.aquifer.metadata.v1.RestoreClusterResponse.RetentionMsEntry\x1a\x32\n\x10RetentionMsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x03:\x02\x38\x01\"j\n\x08LocalLog\x12\r\n\x05topic\x18\x01 \x01(\t\x12\x10\n\x08topic_id\x18\x02 \x01(\t\x12\x11\n\tpartition\x18\x03 \x01(\x05\x12\x14\n\x0cleader_epoch\x18\x04 \x01(\x05\x12\x14\n\x0cstart_offset\x18\x05 \x01(\x03\"l\n\x16ReportLocalLogsRequest\x12\x11\n\tbroker_id\x18\x01 \x01(\x05\x12\x12\n\ncluster_id\x18\x02 \x01(\t\x12+\n\x04logs\x18\x03 \x03(\x0b\x32\x1d.aquifer.metadata.v1.LocalLog\"E\n\x17ReportLocalLogsResponse\x12\x17\n\x0f\x61waited_brokers\x18\x01 \x03(\x05\x12\x11\n\trecovered\x18\x02 \x01(\x08\x32\xd1\x03\n\x16\x43lusterRecoveryService\x12o\n\x10\x44\x65scribeRecovery\x12,.aquifer.metadata.v1.DescribeRecoveryRequest\x1a-.aquifer.metadata.v1.DescribeRecoveryResponse\x12k\n\x0e\x45xportManifest\x12*.aquifer.metadata.v1.ExportManifestRequest\x1a+.aquifer.metadata.v1.ExportManifestResponse0\x01\x12k\n\x0eRestoreCluster\x12*.aquifer.metadata.v1.RestoreClusterRequest\x1a+.aquifer.metadata.v1.RestoreClusterResponse(\x01\x12l\n\x0fReportLocalLogs\x12+.aquifer.metadata.v1.ReportLocalLogsRequest\x1a,.aquifer.metadata.v1.ReportLocalLogsResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n2aquifer/metadata/v1/cluster_recovery_service.proto\x12\x13\x61quifer.metadata.v1\"\x19\n\x17\x44\x65scribeRecoveryRequest\"\x9b\x01\n\x18\x44\x65scribeRecoveryResponse\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\x0f\n\x07version\x18\x02 \x01(\x03\x12\x19\n\x11manifest_sequence\x18\x03 \x01(\x03\x12\x10\n\x08outdated\x18\x04 \x01(\x08\x12\x17\n\x0f\x61waited_brokers\x18\x05 \x03(\x05\x12\x14\n\x0clive_brokers\x18\x06 \x03(\x05\"D\n\x15\x45xportManifestRequest\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\x17\n\x0fstored_sequence\x18\x02 \x01(\x03\"8\n\x16\x45xportManifestResponse\x12\x10\n\x08sequence\x18\x01 \x01(\x03\x12\x0c\n\x04\x64\x61ta\x18\x02 \x01(\x0c\"\xda\x01\n\x15RestoreClusterRequest\x12\x0f\n\x07\x64ry_run\x18\x01 \x01(\x08\x12\x10\n\x08sequence\x18\x02 \x01(\x03\x12\x17\n\x0fstored_sequence\x18\x03 \x01(\x03\x12\x0f\n\x07\x62rokers\x18\x04 \x03(\x05\x12\x17\n\x0fsegment_brokers\x18\x05 \x03(\x05\x12\x0c\n\x04\x64\x61ta\x18\x06 \x01(\x0c\x12\x1a\n\x12\x64\x65\x66\x61ult_cluster_id\x18\x07 \x01(\t\x12\x15\n\rowner_version\x18\x08 \x01(\x03\x12\x1a\n\x12unproven_topic_ids\x18\t \x03(\t\"\xb8\x02\n\x16RestoreClusterResponse\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\x0e\n\x06source\x18\x02 \x01(\t\x12\x0f\n\x07\x62rokers\x18\x03 \x03(\x05\x12\x0e\n\x06topics\x18\x04 \x03(\t\x12\x16\n\x0e\x64ropped_topics\x18\x05 \x03(\t\x12\x15\n\rgroup_offsets\x18\x06 \x01(\x03\x12R\n\x0cretention_ms\x18\x07 \x03(\x0b\x32<.aquifer.metadata.v1.RestoreClusterResponse.RetentionMsEntry\x12\x11\n\ttopic_ids\x18\x08 \x03(\t\x12\x0f\n\x07version\x18\t \x01(\x03\x1a\x32\n\x10RetentionMsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x03:\x02\x38\x01\"\xa0\x01\n\x08LocalLog\x12\r\n\x05topic\x18\x01 \x01(\t\x12\x10\n\x08topic_id\x18\x02 \x01(\t\x12\x11\n\tpartition\x18\x03 \x01(\x05\x12\x14\n\x0cleader_epoch\x18\x04 \x01(\x05\x12\x14\n\x0cstart_offset\x18\x05 \x01(\x03\x12\x13\n\x0bmodified_ms\x18\x06 \x01(\x03\x12\r\n\x05\x65mpty\x18\x07 \x01(\x08\x12\x10\n\x08\x64iskless\x18\x08 \x01(\x08\"\x9b\x01\n\x16ReportLocalLogsRequest\x12\x11\n\tbroker_id\x18\x01 \x01(\x05\x12\x12\n\ncluster_id\x18\x02 \x01(\t\x12+\n\x04logs\x18\x03 \x03(\x0b\x32\x1d.aquifer.metadata.v1.LocalLog\x12-\n\x06strays\x18\x04 \x03(\x0b\x32\x1d.aquifer.metadata.v1.LocalLog\"|\n\x17ReportLocalLogsResponse\x12\x17\n\x0f\x61waited_brokers\x18\x01 \x03(\x05\x12\x11\n\trecovered\x18\x02 \x01(\x08\x12\x35\n\x0e\x61\x64opted_strays\x18\x03 \x03(\x0b\x32\x1d.aquifer.metadata.v1.LocalLog2\xd1\x03\n\x16\x43lusterRecoveryService\x12o\n\x10\x44\x65scribeRecovery\x12,.aquifer.metadata.v1.DescribeRecoveryRequest\x1a-.aquifer.metadata.v1.DescribeRecoveryResponse\x12k\n\x0e\x45xportManifest\x12*.aquifer.metadata.v1.ExportManifestRequest\x1a+.aquifer.metadata.v1.ExportManifestResponse0\x01\x12k\n\x0eRestoreCluster\x12*.aquifer.metadata.v1.RestoreClusterRequest\x1a+.aquifer.metadata.v1.RestoreClusterResponse(\x01\x12l\n\x0fReportLocalLogs\x12+.aquifer.metadata.v1.ReportLocalLogsRequest\x1a,.aquifer.metadata.v1.ReportLocalLogsResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -42,17 +42,17 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_EXPORTMANIFESTRESPONSE']._serialized_start=330
   _globals['_EXPORTMANIFESTRESPONSE']._serialized_end=386
   _globals['_RESTORECLUSTERREQUEST']._serialized_start=389
-  _globals['_RESTORECLUSTERREQUEST']._serialized_end=528
-  _globals['_RESTORECLUSTERRESPONSE']._serialized_start=531
-  _globals['_RESTORECLUSTERRESPONSE']._serialized_end=807
-  _globals['_RESTORECLUSTERRESPONSE_RETENTIONMSENTRY']._serialized_start=757
-  _globals['_RESTORECLUSTERRESPONSE_RETENTIONMSENTRY']._serialized_end=807
-  _globals['_LOCALLOG']._serialized_start=809
-  _globals['_LOCALLOG']._serialized_end=915
-  _globals['_REPORTLOCALLOGSREQUEST']._serialized_start=917
-  _globals['_REPORTLOCALLOGSREQUEST']._serialized_end=1025
-  _globals['_REPORTLOCALLOGSRESPONSE']._serialized_start=1027
-  _globals['_REPORTLOCALLOGSRESPONSE']._serialized_end=1096
-  _globals['_CLUSTERRECOVERYSERVICE']._serialized_start=1099
-  _globals['_CLUSTERRECOVERYSERVICE']._serialized_end=1564
+  _globals['_RESTORECLUSTERREQUEST']._serialized_end=607
+  _globals['_RESTORECLUSTERRESPONSE']._serialized_start=610
+  _globals['_RESTORECLUSTERRESPONSE']._serialized_end=922
+  _globals['_RESTORECLUSTERRESPONSE_RETENTIONMSENTRY']._serialized_start=872
+  _globals['_RESTORECLUSTERRESPONSE_RETENTIONMSENTRY']._serialized_end=922
+  _globals['_LOCALLOG']._serialized_start=925
+  _globals['_LOCALLOG']._serialized_end=1085
+  _globals['_REPORTLOCALLOGSREQUEST']._serialized_start=1088
+  _globals['_REPORTLOCALLOGSREQUEST']._serialized_end=1243
+  _globals['_REPORTLOCALLOGSRESPONSE']._serialized_start=1245
+  _globals['_REPORTLOCALLOGSRESPONSE']._serialized_end=1369
+  _globals['_CLUSTERRECOVERYSERVICE']._serialized_start=1372
+  _globals['_CLUSTERRECOVERYSERVICE']._serialized_end=1837
 # @@protoc_insertion_point(module_scope)

@@ -145,6 +145,9 @@ class RestoreClusterRequest(_message.Message):
     BROKERS_FIELD_NUMBER: _builtins.int
     SEGMENT_BROKERS_FIELD_NUMBER: _builtins.int
     DATA_FIELD_NUMBER: _builtins.int
+    DEFAULT_CLUSTER_ID_FIELD_NUMBER: _builtins.int
+    OWNER_VERSION_FIELD_NUMBER: _builtins.int
+    UNPROVEN_TOPIC_IDS_FIELD_NUMBER: _builtins.int
     dry_run: _builtins.bool
     """Change nothing, and ignore running brokers."""
     sequence: _builtins.int
@@ -153,6 +156,10 @@ class RestoreClusterRequest(_message.Message):
     """The cluster's highest sequence number in the object store, corrupt manifests included."""
     data: _builtins.bytes
     """The next bytes of the manifest."""
+    default_cluster_id: _builtins.str
+    """Cluster id to use if neither a manifest, the database nor a broker's disk supplies one."""
+    owner_version: _builtins.int
+    """Metadata version in the cluster's owner record, which the restore exceeds."""
     @_builtins.property
     def brokers(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """Brokers to wait for. Empty: all that are known."""
@@ -160,6 +167,10 @@ class RestoreClusterRequest(_message.Message):
     @_builtins.property
     def segment_brokers(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """Brokers that copied the newest segments. Used when no broker is known."""
+
+    @_builtins.property
+    def unproven_topic_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Stored topics that may belong to another cluster. One is recovered only if a broker has its log."""
 
     def __init__(
         self,
@@ -170,10 +181,13 @@ class RestoreClusterRequest(_message.Message):
         brokers: _abc.Iterable[_builtins.int] | None = ...,
         segment_brokers: _abc.Iterable[_builtins.int] | None = ...,
         data: _builtins.bytes = ...,
+        default_cluster_id: _builtins.str = ...,
+        owner_version: _builtins.int = ...,
+        unproven_topic_ids: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["brokers", b"brokers", "data", b"data", "dry_run", b"dry_run", "segment_brokers", b"segment_brokers", "sequence", b"sequence", "stored_sequence", b"stored_sequence"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["brokers", b"brokers", "data", b"data", "default_cluster_id", b"default_cluster_id", "dry_run", b"dry_run", "owner_version", b"owner_version", "segment_brokers", b"segment_brokers", "sequence", b"sequence", "stored_sequence", b"stored_sequence", "unproven_topic_ids", b"unproven_topic_ids"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -212,12 +226,16 @@ class RestoreClusterResponse(_message.Message):
     DROPPED_TOPICS_FIELD_NUMBER: _builtins.int
     GROUP_OFFSETS_FIELD_NUMBER: _builtins.int
     RETENTION_MS_FIELD_NUMBER: _builtins.int
+    TOPIC_IDS_FIELD_NUMBER: _builtins.int
+    VERSION_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.str
     """Cluster id; empty if it will be taken from the brokers' log directories."""
     source: _builtins.str
     """Source of topics and settings: `manifest`, `database` or `logs`."""
     group_offsets: _builtins.int
     """Number of committed offsets."""
+    version: _builtins.int
+    """Version of the cluster metadata after the restore; 0 if nothing was changed."""
     @_builtins.property
     def brokers(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """Brokers to wait for."""
@@ -234,6 +252,10 @@ class RestoreClusterResponse(_message.Message):
     def retention_ms(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
         """`retention.ms` by topic id, for the topics that set it."""
 
+    @_builtins.property
+    def topic_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Ids of the restored topics."""
+
     def __init__(
         self,
         *,
@@ -244,10 +266,12 @@ class RestoreClusterResponse(_message.Message):
         dropped_topics: _abc.Iterable[_builtins.str] | None = ...,
         group_offsets: _builtins.int = ...,
         retention_ms: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
+        topic_ids: _abc.Iterable[_builtins.str] | None = ...,
+        version: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["brokers", b"brokers", "cluster_id", b"cluster_id", "dropped_topics", b"dropped_topics", "group_offsets", b"group_offsets", "retention_ms", b"retention_ms", "source", b"source", "topics", b"topics"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["brokers", b"brokers", "cluster_id", b"cluster_id", "dropped_topics", b"dropped_topics", "group_offsets", b"group_offsets", "retention_ms", b"retention_ms", "source", b"source", "topic_ids", b"topic_ids", "topics", b"topics", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -264,6 +288,9 @@ class LocalLog(_message.Message):
     PARTITION_FIELD_NUMBER: _builtins.int
     LEADER_EPOCH_FIELD_NUMBER: _builtins.int
     START_OFFSET_FIELD_NUMBER: _builtins.int
+    MODIFIED_MS_FIELD_NUMBER: _builtins.int
+    EMPTY_FIELD_NUMBER: _builtins.int
+    DISKLESS_FIELD_NUMBER: _builtins.int
     topic: _builtins.str
     """Topic name."""
     topic_id: _builtins.str
@@ -274,6 +301,12 @@ class LocalLog(_message.Message):
     """Highest leader epoch in the log's checkpoint; -1 for none."""
     start_offset: _builtins.int
     """First local offset."""
+    modified_ms: _builtins.int
+    """Newest modification time of its segment files; 0 if unknown."""
+    empty: _builtins.bool
+    """The log has never held a record."""
+    diskless: _builtins.bool
+    """The log refers to WAL files."""
     def __init__(
         self,
         *,
@@ -282,10 +315,13 @@ class LocalLog(_message.Message):
         partition: _builtins.int = ...,
         leader_epoch: _builtins.int = ...,
         start_offset: _builtins.int = ...,
+        modified_ms: _builtins.int = ...,
+        empty: _builtins.bool = ...,
+        diskless: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["leader_epoch", b"leader_epoch", "partition", b"partition", "start_offset", b"start_offset", "topic", b"topic", "topic_id", b"topic_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["diskless", b"diskless", "empty", b"empty", "leader_epoch", b"leader_epoch", "modified_ms", b"modified_ms", "partition", b"partition", "start_offset", b"start_offset", "topic", b"topic", "topic_id", b"topic_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -300,6 +336,7 @@ class ReportLocalLogsRequest(_message.Message):
     BROKER_ID_FIELD_NUMBER: _builtins.int
     CLUSTER_ID_FIELD_NUMBER: _builtins.int
     LOGS_FIELD_NUMBER: _builtins.int
+    STRAYS_FIELD_NUMBER: _builtins.int
     broker_id: _builtins.int
     """Broker id."""
     cluster_id: _builtins.str
@@ -308,16 +345,21 @@ class ReportLocalLogsRequest(_message.Message):
     def logs(self) -> _containers.RepeatedCompositeFieldContainer[Global___LocalLog]:
         """Logs."""
 
+    @_builtins.property
+    def strays(self) -> _containers.RepeatedCompositeFieldContainer[Global___LocalLog]:
+        """Logs that were set aside as `*-stray`, at most one per topic id and partition."""
+
     def __init__(
         self,
         *,
         broker_id: _builtins.int = ...,
         cluster_id: _builtins.str = ...,
         logs: _abc.Iterable[Global___LocalLog] | None = ...,
+        strays: _abc.Iterable[Global___LocalLog] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["broker_id", b"broker_id", "cluster_id", b"cluster_id", "logs", b"logs"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["broker_id", b"broker_id", "cluster_id", b"cluster_id", "logs", b"logs", "strays", b"strays"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -331,21 +373,27 @@ class ReportLocalLogsResponse(_message.Message):
 
     AWAITED_BROKERS_FIELD_NUMBER: _builtins.int
     RECOVERED_FIELD_NUMBER: _builtins.int
+    ADOPTED_STRAYS_FIELD_NUMBER: _builtins.int
     recovered: _builtins.bool
     """This is the broker's first start after a restore: its logs must be compared with remote storage."""
     @_builtins.property
     def awaited_brokers(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """Brokers that have not reported yet. Repeat the request until this is empty."""
 
+    @_builtins.property
+    def adopted_strays(self) -> _containers.RepeatedCompositeFieldContainer[Global___LocalLog]:
+        """With `recovered`: partitions that continue from stray logs. The broker puts its own stray back and sets an empty log aside."""
+
     def __init__(
         self,
         *,
         awaited_brokers: _abc.Iterable[_builtins.int] | None = ...,
         recovered: _builtins.bool = ...,
+        adopted_strays: _abc.Iterable[Global___LocalLog] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["awaited_brokers", b"awaited_brokers", "recovered", b"recovered"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["adopted_strays", b"adopted_strays", "awaited_brokers", b"awaited_brokers", "recovered", b"recovered"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -52,12 +52,17 @@ class GetStoreBindingRequest(_message.Message):
 
     DESCRIPTOR: _descriptor.Descriptor
 
+    NEW_LOCATION_FIELD_NUMBER: _builtins.int
+    new_location: _builtins.str
+    """Location of a store that has no id and needs `new_store_id`; otherwise empty."""
     def __init__(
         self,
+        *,
+        new_location: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["new_location", b"new_location"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -70,6 +75,9 @@ class GetStoreBindingResponse(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     BINDING_FIELD_NUMBER: _builtins.int
+    NEW_STORE_ID_FIELD_NUMBER: _builtins.int
+    new_store_id: _builtins.str
+    """The id for the store at `new_location`. Every caller gets the same one until the binding changes."""
     @_builtins.property
     def binding(self) -> Global___StoreBinding:
         """Absent until a storage service has bound its store."""
@@ -78,10 +86,11 @@ class GetStoreBindingResponse(_message.Message):
         self,
         *,
         binding: Global___StoreBinding | None = ...,
+        new_store_id: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["binding", b"binding"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["binding", b"binding"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["binding", b"binding", "new_store_id", b"new_store_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -135,6 +144,62 @@ class PutStoreBindingResponse(_message.Message):
 Global___PutStoreBindingResponse: _TypeAlias = PutStoreBindingResponse  # noqa: Y015
 
 @_typing.final
+class DescribeOwnerRequest(_message.Message):
+    """Request for the cluster's identity."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TOPIC_ID_FIELD_NUMBER: _builtins.int
+    topic_id: _builtins.str
+    """Topic id to look up; may be empty."""
+    def __init__(
+        self,
+        *,
+        topic_id: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["topic_id", b"topic_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DescribeOwnerRequest: _TypeAlias = DescribeOwnerRequest  # noqa: Y015
+
+@_typing.final
+class DescribeOwnerResponse(_message.Message):
+    """The cluster that this database describes."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CLUSTER_ID_FIELD_NUMBER: _builtins.int
+    VERSION_FIELD_NUMBER: _builtins.int
+    RUNNING_FIELD_NUMBER: _builtins.int
+    HAS_TOPIC_FIELD_NUMBER: _builtins.int
+    cluster_id: _builtins.str
+    """Cluster id."""
+    version: _builtins.int
+    """Version of the cluster metadata."""
+    running: _builtins.bool
+    """A broker node holds a lease, or the database serves only Apache Kafka, whose brokers hold none."""
+    has_topic: _builtins.bool
+    """The requested topic is a topic of the broker nodes."""
+    def __init__(
+        self,
+        *,
+        cluster_id: _builtins.str = ...,
+        version: _builtins.int = ...,
+        running: _builtins.bool = ...,
+        has_topic: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "has_topic", b"has_topic", "running", b"running", "version", b"version"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DescribeOwnerResponse: _TypeAlias = DescribeOwnerResponse  # noqa: Y015
+
+@_typing.final
 class SampleSegmentsRequest(_message.Message):
     """Request for a sample."""
 
@@ -158,18 +223,28 @@ class SampleSegmentsResponse(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     SEGMENTS_FIELD_NUMBER: _builtins.int
+    CLUSTER_ID_FIELD_NUMBER: _builtins.int
+    WAL_FILES_FIELD_NUMBER: _builtins.int
+    cluster_id: _builtins.str
+    """Cluster id of the WAL files."""
     @_builtins.property
     def segments(self) -> _containers.RepeatedCompositeFieldContainer[_segment_pb2.RemoteLogSegmentMetadata]:
         """Newest first."""
+
+    @_builtins.property
+    def wal_files(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Names of WAL files that the store must have, newest first."""
 
     def __init__(
         self,
         *,
         segments: _abc.Iterable[_segment_pb2.RemoteLogSegmentMetadata] | None = ...,
+        cluster_id: _builtins.str = ...,
+        wal_files: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["segments", b"segments"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "segments", b"segments", "wal_files", b"wal_files"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -48,6 +48,11 @@ class RemoteStoreServiceStub:
                 request_serializer=aquifer_dot_metadata_dot_v1_dot_remote__store__service__pb2.PutStoreBindingRequest.SerializeToString,
                 response_deserializer=aquifer_dot_metadata_dot_v1_dot_remote__store__service__pb2.PutStoreBindingResponse.FromString,
                 _registered_method=True)
+        self.DescribeOwner = channel.unary_unary(
+                '/aquifer.metadata.v1.RemoteStoreService/DescribeOwner',
+                request_serializer=aquifer_dot_metadata_dot_v1_dot_remote__store__service__pb2.DescribeOwnerRequest.SerializeToString,
+                response_deserializer=aquifer_dot_metadata_dot_v1_dot_remote__store__service__pb2.DescribeOwnerResponse.FromString,
+                _registered_method=True)
         self.SampleSegments = channel.unary_unary(
                 '/aquifer.metadata.v1.RemoteStoreService/SampleSegments',
                 request_serializer=aquifer_dot_metadata_dot_v1_dot_remote__store__service__pb2.SampleSegmentsRequest.SerializeToString,
@@ -91,8 +96,17 @@ class RemoteStoreServiceServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def DescribeOwner(self, request, context):
+        """Returns the identity of the cluster and whether it is running.
+
+        Errors: none beyond the service's.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def SampleSegments(self, request, context):
-        """Returns the last finished segment of each of the 16 most recently written partitions.
+        """Returns the last finished segment of each of the 16 most recently written partitions, and the 16 newest pinned WAL files.
 
         Errors: none beyond the service's.
         """
@@ -130,6 +144,11 @@ def add_RemoteStoreServiceServicer_to_server(servicer, server):
                     servicer.PutStoreBinding,
                     request_deserializer=aquifer_dot_metadata_dot_v1_dot_remote__store__service__pb2.PutStoreBindingRequest.FromString,
                     response_serializer=aquifer_dot_metadata_dot_v1_dot_remote__store__service__pb2.PutStoreBindingResponse.SerializeToString,
+            ),
+            'DescribeOwner': grpc.unary_unary_rpc_method_handler(
+                    servicer.DescribeOwner,
+                    request_deserializer=aquifer_dot_metadata_dot_v1_dot_remote__store__service__pb2.DescribeOwnerRequest.FromString,
+                    response_serializer=aquifer_dot_metadata_dot_v1_dot_remote__store__service__pb2.DescribeOwnerResponse.SerializeToString,
             ),
             'SampleSegments': grpc.unary_unary_rpc_method_handler(
                     servicer.SampleSegments,
@@ -205,6 +224,33 @@ class RemoteStoreService:
             '/aquifer.metadata.v1.RemoteStoreService/PutStoreBinding',
             aquifer_dot_metadata_dot_v1_dot_remote__store__service__pb2.PutStoreBindingRequest.SerializeToString,
             aquifer_dot_metadata_dot_v1_dot_remote__store__service__pb2.PutStoreBindingResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def DescribeOwner(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/aquifer.metadata.v1.RemoteStoreService/DescribeOwner',
+            aquifer_dot_metadata_dot_v1_dot_remote__store__service__pb2.DescribeOwnerRequest.SerializeToString,
+            aquifer_dot_metadata_dot_v1_dot_remote__store__service__pb2.DescribeOwnerResponse.FromString,
             options,
             channel_credentials,
             insecure,

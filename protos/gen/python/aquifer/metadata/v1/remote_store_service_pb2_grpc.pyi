@@ -48,8 +48,13 @@ class RemoteStoreServiceStub:
     Errors:
     * `ABORTED` (CONCURRENT_UPDATE): the binding is neither the expected nor the new one.
     """
+    DescribeOwner: _grpc.UnaryUnaryMultiCallable[_remote_store_service_pb2.DescribeOwnerRequest, _remote_store_service_pb2.DescribeOwnerResponse]
+    """Returns the identity of the cluster and whether it is running.
+
+    Errors: none beyond the service's.
+    """
     SampleSegments: _grpc.UnaryUnaryMultiCallable[_remote_store_service_pb2.SampleSegmentsRequest, _remote_store_service_pb2.SampleSegmentsResponse]
-    """Returns the last finished segment of each of the 16 most recently written partitions.
+    """Returns the last finished segment of each of the 16 most recently written partitions, and the 16 newest pinned WAL files.
 
     Errors: none beyond the service's.
     """
@@ -84,8 +89,13 @@ class RemoteStoreServiceAsyncStub(RemoteStoreServiceStub):
     Errors:
     * `ABORTED` (CONCURRENT_UPDATE): the binding is neither the expected nor the new one.
     """
+    DescribeOwner: _aio.UnaryUnaryMultiCallable[_remote_store_service_pb2.DescribeOwnerRequest, _remote_store_service_pb2.DescribeOwnerResponse]  # type: ignore[assignment]
+    """Returns the identity of the cluster and whether it is running.
+
+    Errors: none beyond the service's.
+    """
     SampleSegments: _aio.UnaryUnaryMultiCallable[_remote_store_service_pb2.SampleSegmentsRequest, _remote_store_service_pb2.SampleSegmentsResponse]  # type: ignore[assignment]
-    """Returns the last finished segment of each of the 16 most recently written partitions.
+    """Returns the last finished segment of each of the 16 most recently written partitions, and the 16 newest pinned WAL files.
 
     Errors: none beyond the service's.
     """
@@ -131,12 +141,23 @@ class RemoteStoreServiceServicer(metaclass=_abc_1.ABCMeta):
         """
 
     @_abc_1.abstractmethod
+    def DescribeOwner(
+        self,
+        request: _remote_store_service_pb2.DescribeOwnerRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_remote_store_service_pb2.DescribeOwnerResponse, _abc.Awaitable[_remote_store_service_pb2.DescribeOwnerResponse]]:
+        """Returns the identity of the cluster and whether it is running.
+
+        Errors: none beyond the service's.
+        """
+
+    @_abc_1.abstractmethod
     def SampleSegments(
         self,
         request: _remote_store_service_pb2.SampleSegmentsRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_remote_store_service_pb2.SampleSegmentsResponse, _abc.Awaitable[_remote_store_service_pb2.SampleSegmentsResponse]]:
-        """Returns the last finished segment of each of the 16 most recently written partitions.
+        """Returns the last finished segment of each of the 16 most recently written partitions, and the 16 newest pinned WAL files.
 
         Errors: none beyond the service's.
         """

@@ -54,6 +54,16 @@ class ClusterManifestServiceStub:
                 request_serializer=aquifer_dot_storage_dot_v1_dot_cluster__manifest__service__pb2.GetManifestRequest.SerializeToString,
                 response_deserializer=aquifer_dot_storage_dot_v1_dot_cluster__manifest__service__pb2.GetManifestResponse.FromString,
                 _registered_method=True)
+        self.AwaitClusterStopped = channel.unary_unary(
+                '/aquifer.storage.v1.ClusterManifestService/AwaitClusterStopped',
+                request_serializer=aquifer_dot_storage_dot_v1_dot_cluster__manifest__service__pb2.AwaitClusterStoppedRequest.SerializeToString,
+                response_deserializer=aquifer_dot_storage_dot_v1_dot_cluster__manifest__service__pb2.AwaitClusterStoppedResponse.FromString,
+                _registered_method=True)
+        self.ClaimCluster = channel.unary_unary(
+                '/aquifer.storage.v1.ClusterManifestService/ClaimCluster',
+                request_serializer=aquifer_dot_storage_dot_v1_dot_cluster__manifest__service__pb2.ClaimClusterRequest.SerializeToString,
+                response_deserializer=aquifer_dot_storage_dot_v1_dot_cluster__manifest__service__pb2.ClaimClusterResponse.FromString,
+                _registered_method=True)
 
 
 class ClusterManifestServiceServicer:
@@ -92,6 +102,27 @@ class ClusterManifestServiceServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def AwaitClusterStopped(self, request, context):
+        """Returns once a cluster is known not to be running. Unless it stopped cleanly, this waits for three of its storage service's
+        check intervals. A read-only service returns at once. Idempotent.
+
+        Errors:
+        * `FAILED_PRECONDITION` (STORE_MISMATCH): the cluster is running.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ClaimCluster(self, request, context):
+        """Makes a restored database the cluster's owner, which fences every other database of that cluster. A read-only service does nothing.
+
+        Errors:
+        * `FAILED_PRECONDITION` (STORE_MISMATCH): the cluster was started or recovered since `AwaitClusterStopped`, or this call is a repetition.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_ClusterManifestServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -109,6 +140,16 @@ def add_ClusterManifestServiceServicer_to_server(servicer, server):
                     servicer.GetManifest,
                     request_deserializer=aquifer_dot_storage_dot_v1_dot_cluster__manifest__service__pb2.GetManifestRequest.FromString,
                     response_serializer=aquifer_dot_storage_dot_v1_dot_cluster__manifest__service__pb2.GetManifestResponse.SerializeToString,
+            ),
+            'AwaitClusterStopped': grpc.unary_unary_rpc_method_handler(
+                    servicer.AwaitClusterStopped,
+                    request_deserializer=aquifer_dot_storage_dot_v1_dot_cluster__manifest__service__pb2.AwaitClusterStoppedRequest.FromString,
+                    response_serializer=aquifer_dot_storage_dot_v1_dot_cluster__manifest__service__pb2.AwaitClusterStoppedResponse.SerializeToString,
+            ),
+            'ClaimCluster': grpc.unary_unary_rpc_method_handler(
+                    servicer.ClaimCluster,
+                    request_deserializer=aquifer_dot_storage_dot_v1_dot_cluster__manifest__service__pb2.ClaimClusterRequest.FromString,
+                    response_serializer=aquifer_dot_storage_dot_v1_dot_cluster__manifest__service__pb2.ClaimClusterResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -197,6 +238,60 @@ class ClusterManifestService:
             '/aquifer.storage.v1.ClusterManifestService/GetManifest',
             aquifer_dot_storage_dot_v1_dot_cluster__manifest__service__pb2.GetManifestRequest.SerializeToString,
             aquifer_dot_storage_dot_v1_dot_cluster__manifest__service__pb2.GetManifestResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def AwaitClusterStopped(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/aquifer.storage.v1.ClusterManifestService/AwaitClusterStopped',
+            aquifer_dot_storage_dot_v1_dot_cluster__manifest__service__pb2.AwaitClusterStoppedRequest.SerializeToString,
+            aquifer_dot_storage_dot_v1_dot_cluster__manifest__service__pb2.AwaitClusterStoppedResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ClaimCluster(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/aquifer.storage.v1.ClusterManifestService/ClaimCluster',
+            aquifer_dot_storage_dot_v1_dot_cluster__manifest__service__pb2.ClaimClusterRequest.SerializeToString,
+            aquifer_dot_storage_dot_v1_dot_cluster__manifest__service__pb2.ClaimClusterResponse.FromString,
             options,
             channel_credentials,
             insecure,

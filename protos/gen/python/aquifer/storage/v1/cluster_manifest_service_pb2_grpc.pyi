@@ -54,6 +54,19 @@ class ClusterManifestServiceStub:
     Errors:
     * `NOT_FOUND` (SEGMENT_NOT_FOUND): the manifest does not exist.
     """
+    AwaitClusterStopped: _grpc.UnaryUnaryMultiCallable[_cluster_manifest_service_pb2.AwaitClusterStoppedRequest, _cluster_manifest_service_pb2.AwaitClusterStoppedResponse]
+    """Returns once a cluster is known not to be running. Unless it stopped cleanly, this waits for three of its storage service's
+    check intervals. A read-only service returns at once. Idempotent.
+
+    Errors:
+    * `FAILED_PRECONDITION` (STORE_MISMATCH): the cluster is running.
+    """
+    ClaimCluster: _grpc.UnaryUnaryMultiCallable[_cluster_manifest_service_pb2.ClaimClusterRequest, _cluster_manifest_service_pb2.ClaimClusterResponse]
+    """Makes a restored database the cluster's owner, which fences every other database of that cluster. A read-only service does nothing.
+
+    Errors:
+    * `FAILED_PRECONDITION` (STORE_MISMATCH): the cluster was started or recovered since `AwaitClusterStopped`, or this call is a repetition.
+    """
 
 @_typing.type_check_only
 class ClusterManifestServiceAsyncStub(ClusterManifestServiceStub):
@@ -80,6 +93,19 @@ class ClusterManifestServiceAsyncStub(ClusterManifestServiceStub):
 
     Errors:
     * `NOT_FOUND` (SEGMENT_NOT_FOUND): the manifest does not exist.
+    """
+    AwaitClusterStopped: _aio.UnaryUnaryMultiCallable[_cluster_manifest_service_pb2.AwaitClusterStoppedRequest, _cluster_manifest_service_pb2.AwaitClusterStoppedResponse]  # type: ignore[assignment]
+    """Returns once a cluster is known not to be running. Unless it stopped cleanly, this waits for three of its storage service's
+    check intervals. A read-only service returns at once. Idempotent.
+
+    Errors:
+    * `FAILED_PRECONDITION` (STORE_MISMATCH): the cluster is running.
+    """
+    ClaimCluster: _aio.UnaryUnaryMultiCallable[_cluster_manifest_service_pb2.ClaimClusterRequest, _cluster_manifest_service_pb2.ClaimClusterResponse]  # type: ignore[assignment]
+    """Makes a restored database the cluster's owner, which fences every other database of that cluster. A read-only service does nothing.
+
+    Errors:
+    * `FAILED_PRECONDITION` (STORE_MISMATCH): the cluster was started or recovered since `AwaitClusterStopped`, or this call is a repetition.
     """
 
 class ClusterManifestServiceServicer(metaclass=_abc_1.ABCMeta):
@@ -122,6 +148,31 @@ class ClusterManifestServiceServicer(metaclass=_abc_1.ABCMeta):
 
         Errors:
         * `NOT_FOUND` (SEGMENT_NOT_FOUND): the manifest does not exist.
+        """
+
+    @_abc_1.abstractmethod
+    def AwaitClusterStopped(
+        self,
+        request: _cluster_manifest_service_pb2.AwaitClusterStoppedRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_manifest_service_pb2.AwaitClusterStoppedResponse, _abc.Awaitable[_cluster_manifest_service_pb2.AwaitClusterStoppedResponse]]:
+        """Returns once a cluster is known not to be running. Unless it stopped cleanly, this waits for three of its storage service's
+        check intervals. A read-only service returns at once. Idempotent.
+
+        Errors:
+        * `FAILED_PRECONDITION` (STORE_MISMATCH): the cluster is running.
+        """
+
+    @_abc_1.abstractmethod
+    def ClaimCluster(
+        self,
+        request: _cluster_manifest_service_pb2.ClaimClusterRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_manifest_service_pb2.ClaimClusterResponse, _abc.Awaitable[_cluster_manifest_service_pb2.ClaimClusterResponse]]:
+        """Makes a restored database the cluster's owner, which fences every other database of that cluster. A read-only service does nothing.
+
+        Errors:
+        * `FAILED_PRECONDITION` (STORE_MISMATCH): the cluster was started or recovered since `AwaitClusterStopped`, or this call is a repetition.
         """
 
 def add_ClusterManifestServiceServicer_to_server(servicer: ClusterManifestServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

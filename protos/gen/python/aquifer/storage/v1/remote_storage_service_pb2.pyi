@@ -691,6 +691,12 @@ class ListStoredSegmentsResponse(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     SEGMENT_FIELD_NUMBER: _builtins.int
+    CLUSTER_ID_FIELD_NUMBER: _builtins.int
+    EXTERNAL_FIELD_NUMBER: _builtins.int
+    cluster_id: _builtins.str
+    """Cluster id of the database that recorded the copy; empty if the manifest does not say."""
+    external: _builtins.bool
+    """The topic did not belong to that cluster's broker nodes, but to Apache Kafka."""
     @_builtins.property
     def segment(self) -> _segment_pb2.StoredSegment:
         """Contents of its manifest."""
@@ -699,10 +705,12 @@ class ListStoredSegmentsResponse(_message.Message):
         self,
         *,
         segment: _segment_pb2.StoredSegment | None = ...,
+        cluster_id: _builtins.str = ...,
+        external: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["segment", b"segment"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["segment", b"segment"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "external", b"external", "segment", b"segment"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -926,6 +934,7 @@ class GetCapabilitiesResponse(_message.Message):
     VERIFIES_STORE_FIELD_NUMBER: _builtins.int
     STORE_MISMATCH_FIELD_NUMBER: _builtins.int
     ACTIVE_KEY_ID_FIELD_NUMBER: _builtins.int
+    READ_ONLY_FIELD_NUMBER: _builtins.int
     max_message_data_bytes: _builtins.int
     """Largest `data` of a message."""
     max_segment_bytes: _builtins.int
@@ -948,6 +957,8 @@ class GetCapabilitiesResponse(_message.Message):
     """Why the store is not the one metadata describes; empty if no mismatch is known."""
     active_key_id: _builtins.str
     """Key that wraps new data keys; empty without encryption."""
+    read_only: _builtins.bool
+    """The service refuses every write to the store."""
     def __init__(
         self,
         *,
@@ -962,10 +973,11 @@ class GetCapabilitiesResponse(_message.Message):
         verifies_store: _builtins.bool = ...,
         store_mismatch: _builtins.str = ...,
         active_key_id: _builtins.str = ...,
+        read_only: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["active_key_id", b"active_key_id", "backend", b"backend", "chunk_size_bytes", b"chunk_size_bytes", "compression", b"compression", "encryption", b"encryption", "location", b"location", "max_message_data_bytes", b"max_message_data_bytes", "max_segment_bytes", b"max_segment_bytes", "store_mismatch", b"store_mismatch", "verifies_store", b"verifies_store", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["active_key_id", b"active_key_id", "backend", b"backend", "chunk_size_bytes", b"chunk_size_bytes", "compression", b"compression", "encryption", b"encryption", "location", b"location", "max_message_data_bytes", b"max_message_data_bytes", "max_segment_bytes", b"max_segment_bytes", "read_only", b"read_only", "store_mismatch", b"store_mismatch", "verifies_store", b"verifies_store", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

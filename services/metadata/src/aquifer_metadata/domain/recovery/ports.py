@@ -4,6 +4,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Literal, Protocol
 
+from aquifer_core.ids import KafkaUuid
 from aquifer_core.recovery import LocalLog
 
 
@@ -28,6 +29,9 @@ class RestoreOptions:
     stored_sequence: int
     brokers: Sequence[int]
     segment_brokers: Sequence[int]
+    default_cluster_id: str = ""
+    owner_version: int = 0
+    unproven_topic_ids: Sequence[KafkaUuid] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -41,6 +45,8 @@ class RestoreResult:
     dropped_topics: Sequence[str]
     group_offsets: int
     retention_ms: dict[str, int]
+    topic_ids: Sequence[str] = ()
+    version: int = 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -50,6 +56,7 @@ class LogReport:
     broker_id: int
     cluster_id: str
     logs: Sequence[LocalLog]
+    strays: Sequence[LocalLog] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -58,6 +65,7 @@ class ReportResult:
 
     awaited_brokers: Sequence[int] = ()
     recovered: bool = False
+    adopted_strays: Sequence[LocalLog] = ()
 
 
 class RecoveryStore(Protocol):

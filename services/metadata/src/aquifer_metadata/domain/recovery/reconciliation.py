@@ -7,6 +7,7 @@ from itertools import count
 from typing import Final
 
 from aquifer_core.cluster import NO_LEADER, PartitionInfo, TopicInfo
+from aquifer_core.config.topic import DISKLESS_ENABLE, implied_configs
 from aquifer_core.ids import KafkaUuid
 from aquifer_core.recovery import EXPIRATION_PAUSED, LocalLog
 
@@ -18,6 +19,8 @@ EPOCH_GAP: Final = 100_000
 """Added to the highest epoch found, to skip epochs that clients saw but no surviving copy records."""
 
 _TIERED: Final = "remote.storage.enable"
+_KEEP_FOREVER: Final = {"retention.ms": "-1", "retention.bytes": "-1"}
+_CLOCK_TOLERANCE_MS: Final = 3_600_000
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -39,13 +42,24 @@ class RemotePartition:
 
 @dataclass(slots=True, kw_only=True)
 class TopicEvidence:
-    """Everything found about one topic id. `local` maps partition and broker id to the log."""
+    """Everything found about one topic id.
+
+    Attributes:
+        local: The logs to continue from, by partition and broker id.
+        strays: Those of them that are set aside as `*-stray`.
+    """
 
     topic_id: KafkaUuid
     name: str
     restored: TopicInfo | None = None
     local: dict[int, dict[int, LocalLog]] = field(default_factory=dict)
     remote: dict[int, RemotePartition] = field(default_factory=dict)
+    strays: dict[int, dict[int, LocalLog]] = field(default_factory=dict)
+
+    @property
+    def logs(self) -> list[LocalLog]:
+        """The local logs of all partitions."""
+        return [log for holders in self.local.values() for log in holders.values()]
 
 
 def select_topics(
@@ -53,6 +67,7 @@ def select_topics(
     reports: Sequence[LogReport],
     remote: Iterable[RemotePartition],
     excluded: Collection[KafkaUuid],
+    unproven: Collection[KafkaUuid] = (),
 ) -> list[TopicEvidence]:
     """Chooses the topics of the recovered cluster, one id per name.
 
@@ -61,6 +76,7 @@ def select_topics(
         reports: One from each broker.
         remote: Partitions with remote segments.
         excluded: Ids of deleted topics and of other clusters' topics.
+        unproven: Ids whose remote segments may be another cluster's. Only a local log shows that they are not.
     """
     found = {
         each.topic_id: TopicEvidence(topic_id=each.topic_id, name=each.name, restored=each)
@@ -79,19 +95,52 @@ def select_topics(
                 holders[report.broker_id] = log
     for partition in remote:
         evidence(partition.topic_id, partition.topic).remote[partition.partition] = partition
+    in_use = {each.topic_id for each in found.values() if each.local}
+    for broker_id, log in _strays(reports):
+        _consider_stray(evidence(KafkaUuid.parse(log.topic_id), log.topic), broker_id, log)
 
     by_name: dict[str, list[TopicEvidence]] = defaultdict(list)
     for each in found.values():
-        foreign = not each.local and any(part.has_leader for part in each.remote.values())
+        each.local |= each.strays
+        foreign = not each.local and (
+            each.topic_id in unproven or any(part.has_leader for part in each.remote.values())
+        )
         if each.restored or not (foreign or each.topic_id in excluded):
             by_name[collision_name(each.name)].append(each)
-    return [max(by_name[name], key=_precedence) for name in sorted(by_name)]
+    return [
+        max(by_name[name], key=lambda each: _precedence(each, in_use)) for name in sorted(by_name)
+    ]
 
 
-def _precedence(topic: TopicEvidence) -> tuple[bool, int, bool]:
-    """Ranks the ids of a name. Deleting a topic removes its local logs at once, its remote segments later."""
+def _strays(reports: Sequence[LogReport]) -> list[tuple[int, LocalLog]]:
+    return [(each.broker_id, log) for each in reports for log in each.strays if log.topic_id]
+
+
+def _consider_stray(topic: TopicEvidence, broker_id: int, log: LocalLog) -> None:
+    """A stray stands in for a partition that has no records on any broker, unless a later leader has copied segments."""
+    remote = topic.remote.get(log.partition)
+    is_needed = all(each.empty for each in topic.local.get(log.partition, {}).values())
+    if is_needed and not log.empty and (remote is None or remote.leader_epoch <= log.leader_epoch):
+        topic.strays.setdefault(log.partition, {})[broker_id] = log
+
+
+def _precedence(topic: TopicEvidence, in_use: Collection[KafkaUuid]) -> tuple[int, int, int, bool]:
+    """Ranks the ids of a name. Deleting a topic removes its local logs at once, its remote segments later.
+
+    A broker that was down keeps the log of a deleted topic. An id that is neither restored nor known to be deleted was created
+    after the manifest, unless its deletion is so old that metadata has forgotten it. So it wins unless its logs are clearly older.
+
+    Args:
+        topic: One of the ids.
+        in_use: Ids that have a log that is not a stray.
+    """
+    is_restored = topic.restored is not None
+    written_ms = max((each.modified_ms for each in topic.logs), default=0)
     copied_ms = max((each.copied_ms for each in topic.remote.values()), default=0)
-    return bool(topic.local), copied_ms, topic.restored is not None
+    if topic.topic_id in in_use or (is_restored and topic.local):
+        return 2, written_ms + (0 if is_restored else _CLOCK_TOLERANCE_MS), copied_ms, is_restored
+    # A stray was set aside in favour of whatever else has its name.
+    return 0 if topic.local else 1, written_ms, copied_ms, is_restored
 
 
 def recovered_topics(topics: Sequence[TopicEvidence], brokers: Sequence[int]) -> list[TopicInfo]:
@@ -147,4 +196,10 @@ def _configs(topic: TopicEvidence) -> dict[str, str]:
     # Remote segments show that tiering was enabled, unless they remain from switching it off.
     if topic.remote and configs.get("remote.log.delete.on.disable", "").lower() != "true":
         configs[_TIERED] = "true"
+    if any(each.diskless for each in topic.logs):
+        configs[_TIERED] = "true"
+        configs |= implied_configs(configs, before={DISKLESS_ENABLE: "true"})
+    if not (topic.restored or topic.local):
+        # Segments are all that is left of it, and those of earlier releases do not even name their cluster.
+        configs |= _KEEP_FOREVER
     return configs | {EXPIRATION_PAUSED: "true"}

@@ -3,9 +3,11 @@
 from collections.abc import AsyncIterator
 from typing import Protocol
 
-from aquifer_core.ids import RemoteLogSegmentId
+from aquifer_core.ids import KafkaUuid, RemoteLogSegmentId
 from aquifer_core.segment import RemoteLogSegmentMetadata, RemoteLogSegmentMetadataUpdate
-from aquifer_core.store_binding import StoreBinding
+from aquifer_core.store_binding import OwnerState, StoreBinding
+
+from aquifer_storage.domain.wal.keys import WalAddress
 
 
 class BindingUnsupportedError(Exception):
@@ -21,6 +23,18 @@ class MetadataView(Protocol):
 
     async def bind(self, binding: StoreBinding, expected: StoreBinding | None) -> None:
         """Replace the expected binding, or raise `ConcurrentUpdateError`."""
+        ...
+
+    async def new_store_id(self, location: str, expected: StoreBinding | None) -> str:
+        """The id for a store that has none, or raise `ConcurrentUpdateError` if the binding has changed."""
+        ...
+
+    async def owner(self, topic_id: KafkaUuid | None = None) -> OwnerState | None:
+        """The cluster's identity, and whether it has this topic; None from an older service."""
+        ...
+
+    async def sample_wal_files(self) -> list[WalAddress]:
+        """The newest WAL files that a partition pins."""
         ...
 
     async def sample_segments(self) -> list[RemoteLogSegmentMetadata]:

@@ -1,7 +1,8 @@
 """Verifies that the configured store is the one metadata describes.
 
 In the wrong store every deletion "succeeds" while the real objects stay, and copies split a log over two places. So a marker object holds
-a random id, which metadata records. The id travels with a copy of the bucket.
+an id, which metadata records. The id travels with a copy of the bucket. Metadata chooses it, so replicas that start together write the same
+marker even to a store without conditional writes.
 """
 
 import asyncio
@@ -16,13 +17,15 @@ from aquifer_core.errors import (
     PreconditionError,
     RemoteResourceNotFoundError,
 )
-from aquifer_core.ids import KafkaUuid, RemoteLogSegmentId
+from aquifer_core.ids import RemoteLogSegmentId
 from aquifer_core.store_binding import StoreBinding
 
 from aquifer_storage.domain.maintenance.metadata_view import BindingUnsupportedError, MetadataView
 from aquifer_storage.domain.manifest.json_fields import JsonFields
 from aquifer_storage.domain.object_key import INTERNAL_FOLDER, ObjectKeys
+from aquifer_storage.domain.ownership.cluster_owner import ClusterOwner
 from aquifer_storage.domain.ports import ObjectStore
+from aquifer_storage.domain.wal.keys import WalKeys
 
 logger = structlog.get_logger(__name__)
 
@@ -34,11 +37,21 @@ class StoreIdentity:
 
     Attributes:
         mismatch: cause and remedy, if the last comparison found the wrong store.
+        owner: decides whether this database may still change the cluster's objects.
     """
 
     def __init__(
-        self, objects: ObjectStore, keys: ObjectKeys, metadata: MetadataView, location: str
+        self,
+        objects: ObjectStore,
+        keys: ObjectKeys,
+        metadata: MetadataView,
+        location: str,
+        *,
+        owner: ClusterOwner | None = None,
+        read_only: bool = False,
     ) -> None:
+        self.owner = owner
+        self._read_only = read_only
         self._objects = objects
         self._keys = keys
         self._metadata = metadata
@@ -48,13 +61,24 @@ class StoreIdentity:
         self._has_result = False
         self.mismatch: str | None = None
 
+    @property
+    def refusal(self) -> str | None:
+        """Cause and remedy, if the store may not be changed."""
+        return self.mismatch or (self.owner.fenced if self.owner else None)
+
     async def require(self) -> None:
-        """Return if the store may be changed. Makes no request once there is a result.
+        """Return if the store may be changed. Makes no request while there is a recent result.
 
         Raises:
-            PreconditionError: it is the wrong store (STORE_MISMATCH).
+            PreconditionError: it is the wrong store, or another database owns the cluster (STORE_MISMATCH).
             UnavailableError: there is no result yet, and metadata or the store is unavailable.
         """
+        await self.require_store()
+        if self.owner is not None:
+            await self.owner.require()
+
+    async def require_store(self) -> None:
+        """Like `require`, whoever owns the cluster."""
         if not self._has_result:
             await self.refresh()
         await self.probe()
@@ -89,10 +113,12 @@ class StoreIdentity:
             return self._explain(f"{error.message} (restore or delete that object)")
         if cause := await self._objection(bound, store_id):
             return self._explain(cause)
+        if store_id is None and self._read_only:
+            return None
         # Only a starting process records a move: one still running on the old copy must not undo it.
         if bound is None or not bound.store_id or not self._has_result or self.mismatch:
             binding = StoreBinding(
-                store_id=store_id or await self._create_id(), location=self._location
+                store_id=store_id or await self._create_id(bound), location=self._location
             )
             if binding != bound:
                 await self._metadata.bind(binding, bound)
@@ -112,7 +138,7 @@ class StoreIdentity:
             return f"metadata expects store {bound.store_id}, last seen at {bound.location}, but {self._marker} {state}"
         elif bound.location != self._location:
             _, missing = await self._sample()
-            if missing:
+            if missing := missing or await self._missing_wal_files():
                 return f"it is an incomplete copy of {bound.location} that lacks {missing[0]}"
         return None
 
@@ -125,6 +151,15 @@ class StoreIdentity:
             missing = [key for key in missing if await self._metadata.is_live(sampled[key])]
         return found, missing
 
+    async def _missing_wal_files(self) -> list[str]:
+        key_of = WalKeys(self._keys.prefix).of
+        sampled = map(key_of, await self._metadata.sample_wal_files())
+        missing = [key for key in sampled if await self._objects.size_bytes(key) is None]
+        if missing:  # they may have been released since
+            pinned = set(map(key_of, await self._metadata.sample_wal_files()))
+            missing = [key for key in missing if key in pinned]
+        return missing
+
     async def _sampled_keys(self) -> dict[str, RemoteLogSegmentId]:
         segments = await self._metadata.sample_segments()
         return {self._keys.of(each).manifest: each.segment_id for each in segments}
@@ -134,10 +169,11 @@ class StoreIdentity:
             "store_id"
         )
 
-    async def _create_id(self) -> str:
-        document = {"format_version": 1, "store_id": str(KafkaUuid.random())}
+    async def _create_id(self, bound: StoreBinding | None) -> str:
+        store_id = await self._metadata.new_store_id(self._location, bound)
+        document = {"format_version": 1, "store_id": store_id}
         await self._objects.create(self._marker, json.dumps(document).encode())
-        return await self._read_id()  # another replica may have won
+        return await self._read_id()  # another cluster may have won
 
     def _explain(self, cause: str) -> str:
         return (

@@ -10,6 +10,7 @@ from aquifer_core.errors import AquiferError, CorruptSegmentError, ErrorReason, 
 from aquifer_core.ids import KafkaUuid, RemoteLogSegmentId, TopicIdPartition
 from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_core.state import RemoteLogSegmentState
+from aquifer_core.store_binding import SegmentOwner
 
 from aquifer_storage.domain.manifest.json_fields import JsonFields
 from aquifer_storage.domain.manifest.model import BundlePart, Manifest, PartLocation, StoredLog
@@ -24,6 +25,7 @@ _WITH_BUNDLE: Final = 2
 _MAX_BUNDLE_BYTES: Final = (1 << 31) - 1
 _ABANDONED: Final = "abandoned"
 _BUNDLE: Final = "bundle"
+_OWNER: Final = "owner"
 _ENCRYPTION: Final = "encryption"
 """The last field before there were checksums."""
 _CHECKSUM: Final = "checksum"
@@ -55,6 +57,8 @@ def encode_manifest(manifest: Manifest) -> bytes:
         },
         _ENCRYPTION: _encryption_document(manifest.encryption),
     }
+    if (owner := manifest.owner) is not None:
+        document[_OWNER] = {"cluster_id": owner.cluster_id, "external": owner.external}
     if bundle is not None:
         document[_BUNDLE] = base64.b64encode(bundle).decode()
     return _checksummed(document)
@@ -110,6 +114,7 @@ def decode_manifest(data: bytes, key: str) -> Manifest | None:
             bundle=_decode_bundle(fields, parts) if version == _WITH_BUNDLE else None,
             writer_version=fields.text("writer_version"),
             encryption=_decode_encryption(fields),
+            owner=_decode_owner(fields.fields(_OWNER)) if fields.has(_OWNER) else None,
         )
     except CorruptSegmentError:
         raise
@@ -162,6 +167,10 @@ def _decode_metadata(fields: JsonFields) -> RemoteLogSegmentMetadata:
         custom_metadata=fields.hex_or_none("custom_metadata"),
         txn_index_empty=fields.boolean("txn_index_empty"),
     )
+
+
+def _decode_owner(fields: JsonFields) -> SegmentOwner:
+    return SegmentOwner(cluster_id=fields.text("cluster_id"), external=fields.boolean("external"))
 
 
 def _decode_log(fields: JsonFields) -> StoredLog:

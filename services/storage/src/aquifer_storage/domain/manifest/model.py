@@ -9,6 +9,7 @@ from typing import Final
 from aquifer_core.errors import CorruptDataError
 from aquifer_core.formats.remote_log_index import RemoteLogIndex
 from aquifer_core.segment import RemoteLogSegmentMetadata, StoredSegment
+from aquifer_core.store_binding import SegmentOwner
 
 from aquifer_storage.domain.manifest.custom_metadata import RemoteLogIndexLocation, encode_chunks
 from aquifer_storage.domain.object_key import SegmentKeys
@@ -68,6 +69,7 @@ class Manifest:
         encryption: the encryption envelope; None if unencrypted.
         writer_version: version of the writer.
         bundle: the stored index bundle if it is inline; None if it is a separate object.
+        owner: who copied the segment; None if the writer did not know.
     """
 
     metadata: RemoteLogSegmentMetadata
@@ -76,6 +78,7 @@ class Manifest:
     writer_version: str
     encryption: Envelope | None = None
     bundle: bytes | None = None
+    owner: SegmentOwner | None = None
 
     @property
     def bundle_bytes(self) -> int:

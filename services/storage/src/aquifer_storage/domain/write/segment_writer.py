@@ -31,6 +31,7 @@ from aquifer_storage.domain.manifest.model import BundlePart, Manifest, StoredLo
 from aquifer_storage.domain.manifest.store import ManifestStore, StoredManifest
 from aquifer_storage.domain.object_key import ObjectKeys, SegmentKeys
 from aquifer_storage.domain.options import MAX_SEGMENT_BYTES, StorageOptions
+from aquifer_storage.domain.ownership.cluster_owner import ClusterOwner
 from aquifer_storage.domain.ports import ObjectStore
 from aquifer_storage.domain.store_speed import StoreSpeed
 from aquifer_storage.domain.transform.chunk_transform import SegmentTransform
@@ -70,7 +71,9 @@ class SegmentWriter:
         writer_version: str,
         claims: UploadClaims | None,
         speed: StoreSpeed,
+        owner: ClusterOwner | None = None,
     ) -> None:
+        self._owner = owner
         self._speed = speed
         self._claims = claims
         self._deleter = SegmentDeleter(objects, claims)
@@ -243,6 +246,7 @@ class SegmentWriter:
         is_small = len(bundle.data) <= self._options.manifest_bundle_max_bytes
         if not is_small:
             await self._write_bundle(self._keys.of(metadata).indexes, bundle.data)
+        topic_id = metadata.topic_id_partition.topic_id
         copied = await self._manifests.create(
             Manifest(
                 metadata=metadata,
@@ -257,6 +261,7 @@ class SegmentWriter:
                 bundle=bundle.data if is_small else None,
                 writer_version=self._writer_version,
                 encryption=await self._transforms.envelope_of(transform),
+                owner=await self._owner.of_topic(topic_id) if self._owner else None,
             )
         )
         logger.info(

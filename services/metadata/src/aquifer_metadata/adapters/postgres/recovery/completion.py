@@ -1,12 +1,13 @@
 """Second transaction of a recovery: assigns partitions once every broker has reported its logs."""
 
 from collections.abc import Sequence
+from dataclasses import asdict
 from typing import Final
 
 from aquifer_core.cluster import TopicInfo
 from aquifer_core.recovery import LocalLog
 from aquifer_core.state import RemoteLogSegmentState
-from sqlalchemy import select, text
+from sqlalchemy import select, text, update
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.cluster.change_log import ClusterTransaction
@@ -76,6 +77,7 @@ async def complete(changes: ClusterTransaction, state: RecoveryState) -> None:
             broker_id=row.broker_id,
             cluster_id=changes.cluster_id,
             logs=[LocalLog(**each) for each in row.logs],
+            strays=[LocalLog(**each) for each in row.strays],
         )
         for row in await connection.execute(select(recovery_report))
     ]
@@ -85,7 +87,9 @@ async def complete(changes: ClusterTransaction, state: RecoveryState) -> None:
     ]
     restored = await load_topics(connection)
     excluded = set(map(from_uuid, state.excluded_topic_ids))
-    evidence = select_topics(restored, reports, remote, excluded)
+    unproven = set(map(from_uuid, state.unproven_topic_ids))
+    evidence = select_topics(restored, reports, remote, excluded, unproven)
+    await _keep_adopted_strays(connection, evidence, reports)
     topics = recovered_topics(evidence, sorted(each.broker_id for each in reports))
     await replace_topics(connection, topics)
     changes.topic_ids.update(to_uuid(each.topic_id) for each in topics)
@@ -95,6 +99,27 @@ async def complete(changes: ClusterTransaction, state: RecoveryState) -> None:
         await connection.execute(_DELETE_OFFSETS, {"names": [each.name for each in replaced]})
     await _align_offsets(connection, evidence, topics)
     await changes.finish()
+
+
+async def adopted_strays(connection: AsyncConnection) -> list[LocalLog]:
+    """The stray logs from which the completed recovery continues."""
+    rows = await connection.scalars(select(recovery_report.c.strays))
+    return [LocalLog(**each) for strays in rows for each in strays]
+
+
+async def _keep_adopted_strays(
+    connection: AsyncConnection, evidence: Sequence[TopicEvidence], reports: Sequence[LogReport]
+) -> None:
+    for report in reports:
+        if report.strays:
+            adopted = [
+                asdict(holders[report.broker_id])
+                for topic in evidence
+                for holders in topic.strays.values()
+                if report.broker_id in holders
+            ]
+            own_row = recovery_report.c.broker_id == report.broker_id
+            await connection.execute(update(recovery_report).where(own_row).values(strays=adopted))
 
 
 async def _align_offsets(

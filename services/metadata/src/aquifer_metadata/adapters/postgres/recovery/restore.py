@@ -1,6 +1,7 @@
 """First transaction of a recovery: restores the manifest and raises every counter."""
 
 from collections.abc import Sequence
+from dataclasses import replace
 from typing import Final
 
 from aquifer_core.cluster import NO_LEADER, PartitionInfo, TopicInfo
@@ -69,10 +70,11 @@ async def restore(
     dropped = [each for each in current.topics if each.topic_id not in kept]
     known_brokers = newest.brokers or (stored.brokers if stored else options.segment_brokers)
     result = RestoreResult(
-        cluster_id="" if unknown else newest.cluster_id,
+        cluster_id=options.default_cluster_id if unknown else newest.cluster_id,
         source="logs" if unknown else "database" if newest is current else "manifest",
         brokers=sorted(set(options.brokers or known_brokers)),
         topics=[each.name for each in newest.topics],
+        topic_ids=[str(from_uuid(each.topic_id)) for each in newest.topics],
         dropped_topics=[each.name for each in dropped],
         group_offsets=len(newest.group_offsets),
         retention_ms={
@@ -95,8 +97,9 @@ async def restore(
     await connection.execute(
         _RAISE_COUNTERS,
         {
-            "cluster_id": newest.cluster_id,
-            "version": max(current.version, newest.version) + 2 * RESTORE_VERSION_GAP,
+            "cluster_id": result.cluster_id or newest.cluster_id,
+            "version": max(current.version, newest.version, options.owner_version)
+            + 2 * RESTORE_VERSION_GAP,
             "next_producer_id": newest.next_producer_id + _PRODUCER_ID_GAP,
         },
     )
@@ -114,9 +117,10 @@ async def restore(
             awaited_brokers=result.brokers,
             cluster_id_unknown=unknown,
             excluded_topic_ids=[*newest.excluded_topic_ids, *(each.topic_id for each in dropped)],
+            unproven_topic_ids=list(map(to_uuid, options.unproven_topic_ids)),
         ),
     )
-    return result
+    return replace(result, version=await change_log.current_version(connection))
 
 
 async def replace_topics(connection: AsyncConnection, topics: Sequence[TopicInfo]) -> None:

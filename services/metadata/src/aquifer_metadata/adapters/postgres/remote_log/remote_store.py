@@ -1,18 +1,20 @@
 """The store binding, and queries across all partitions."""
 
+import hashlib
 import uuid
 from collections.abc import AsyncIterator
 from typing import Final
 
-from aquifer_core.errors import ConcurrentUpdateError, InvalidRequestError
+from aquifer_core.errors import ConcurrentUpdateError, InvalidRequestError, UnavailableError
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.ports import Clock
 from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_core.state import RemoteLogSegmentState
-from aquifer_core.store_binding import StoreBinding
+from aquifer_core.store_binding import OwnerState, StoreBinding
 from sqlalchemy import TextClause, text
 from sqlalchemy.ext.asyncio import AsyncConnection
 
+from aquifer_metadata.adapters.postgres.cluster.rows import to_uuid
 from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.remote_log.rows import (
     SEGMENT_COLUMNS,
@@ -27,6 +29,26 @@ INSERT INTO remote_store AS r (id, store_id, location) VALUES (1, :store_id, :lo
 ON CONFLICT (id) DO UPDATE SET store_id = excluded.store_id, location = excluded.location
 WHERE (r.store_id, r.location) IN ((:expected_id, :expected_location), (excluded.store_id, excluded.location))
 RETURNING id
+""")
+
+# `xmin` changes with every write of the row, so a store that is adopted at an earlier location gets a new id.
+_ID_SEED: Final = text("""
+SELECT c.cluster_id, r.xmin::text AS revision, r.store_id, r.location FROM cluster c LEFT JOIN remote_store r ON true
+""")
+
+_OWNER: Final = text("""
+SELECT cluster_id, version, EXISTS (SELECT FROM topic WHERE topic_id = :topic_id) AS has_topic,
+  CASE WHEN EXISTS (SELECT FROM broker) OR EXISTS (SELECT FROM topic)
+    THEN EXISTS (SELECT FROM broker WHERE alive AND lease_expires_at > now())
+    ELSE EXISTS (SELECT FROM remote_log_partition WHERE highest_leader_epoch >= 0 AND delete_state IS NULL) END AS running
+FROM cluster
+""")
+
+_WAL_SAMPLE: Final = text("""
+SELECT cluster_id, ARRAY(
+  SELECT name FROM wal_file f WHERE EXISTS (SELECT FROM wal_pin p WHERE p.name = f.name)
+  ORDER BY epoch DESC, created_ms DESC LIMIT 16) AS names
+FROM cluster
 """)
 
 _SAMPLE: Final = text(f"""
@@ -62,11 +84,23 @@ class SqlRemoteStore:
     async def binding(self) -> StoreBinding | None:
         """The store that metadata describes."""
         rows = await self._read(_BINDING)
-        return (
-            StoreBinding(store_id=rows[0]["store_id"], location=rows[0]["location"])
-            if rows
-            else None
-        )
+        return _binding(rows[0]) if rows else None
+
+    async def new_store_id(self, location: str) -> tuple[StoreBinding | None, str]:
+        """The binding, and the id that every caller gets for a new store until that binding changes."""
+        row = await self._read_cluster(_ID_SEED)
+        digest = hashlib.sha256(f"{row['cluster_id']} {row['revision']} {location}".encode())
+        return _binding(row) if row["revision"] else None, str(KafkaUuid(digest.digest()[:16]))
+
+    async def owner(self, topic_id: KafkaUuid | None) -> OwnerState:
+        """The cluster's identity, and whether it has this topic."""
+        row = await self._read_cluster(_OWNER, topic_id=to_uuid(topic_id or KafkaUuid.ZERO))
+        return OwnerState(**row)
+
+    async def sample_wal_files(self) -> tuple[str, list[str]]:
+        """The cluster id and the names of the newest pinned WAL files."""
+        row = await self._read_cluster(_WAL_SAMPLE)
+        return row["cluster_id"], row["names"]
 
     async def bind(self, binding: StoreBinding, expected: StoreBinding | None) -> None:
         """Replace the expected binding, or raise `ConcurrentUpdateError`."""
@@ -101,11 +135,20 @@ class SqlRemoteStore:
         rows = await self._read(_PARTITIONS, topic=topic)
         return [(_partition(row), row["has_segments"]) for row in rows]
 
+    async def _read_cluster(self, statement: TextClause, **values: object) -> Columns:
+        if rows := await self._read(statement, **values):
+            return rows[0]
+        raise UnavailableError("the cluster has not been initialized yet", retry_after_ms=500)
+
     async def _read(self, statement: TextClause, **values: object) -> list[Columns]:
         async def work(connection: AsyncConnection) -> list[Columns]:
             return list((await connection.execute(statement, values)).mappings())
 
         return await self._database.read(work)
+
+
+def _binding(row: Columns) -> StoreBinding:
+    return StoreBinding(store_id=row["store_id"], location=row["location"])
 
 
 def _partition(row: Columns) -> TopicIdPartition:

@@ -1,0 +1,101 @@
+"""Decides which cluster a rebuild restores, and which stored topics are its own. Clusters may share a bucket and key prefix."""
+
+from collections.abc import Collection, Mapping
+from collections.abc import Set as AbstractSet
+from enum import StrEnum
+
+from aquifer.storage.v1.cluster_manifest_service_pb2 import ListManifestsResponse
+from aquifer_core.errors import InvalidRequestError
+from aquifer_core.store_binding import SegmentOwner
+
+from aquifer_admin.render import as_time
+
+Owners = Mapping[str, AbstractSet[SegmentOwner]]
+
+
+class Ownership(StrEnum):
+    """Whose a stored topic is."""
+
+    OWN = "own"
+    """Recovered, unless it is known to be deleted."""
+    UNPROVEN = "unproven"
+    """Its segments are recorded, but it becomes a topic only if a broker has its log."""
+    FOREIGN = "foreign"
+    """Another cluster's broker nodes copied it. It is left alone."""
+
+
+def choose_cluster(
+    listing: ListManifestsResponse, owners: Owners, *, current_id: str, wanted_id: str | None
+) -> str:
+    """The id of the cluster to restore; empty if the store names none.
+
+    Without a choice, a cluster of broker nodes goes before Apache Kafka, and that before a cluster that has stored nothing.
+
+    Raises:
+        InvalidRequestError: The cluster is ambiguous, or the store does not know `wanted_id`.
+    """
+    written = {each.cluster_id: each.modified_ms for each in reversed(listing.manifests)}
+    named = {owner for each in owners.values() for owner in each}
+    nodes = {*written, *(each.cluster_id for each in named if not each.external)}
+    candidates = nodes or {each.cluster_id for each in named} or set(listing.owned_cluster_ids)
+    known = _cluster_ids(listing, owners)
+    if wanted_id is None and current_id in candidates:
+        return current_id
+    if wanted_id is None and len(candidates) <= 1:
+        return min(candidates, default="")
+    if wanted_id is not None and wanted_id in known:
+        return wanted_id
+    choices = ", ".join(
+        f"{name} (written {as_time(written[name])})" if name in written else f"{name} (no manifest)"
+        for name in sorted(known)
+    )
+    raise InvalidRequestError(
+        f"--cluster-id must name a cluster in the object store: {choices or 'there is none'}"
+    )
+
+
+def classify(
+    topic_ids: Collection[str],
+    listing: ListManifestsResponse,
+    owners: Owners,
+    *,
+    cluster_id: str,
+    restored_ids: Collection[str],
+) -> dict[str, Ownership]:
+    """The ownership of each stored topic.
+
+    Args:
+        topic_ids: Topics that have segments in the store.
+        listing: The store's manifests and owner records.
+        owners: The owners that each topic's segments name.
+        cluster_id: The cluster being restored.
+        restored_ids: Its topics according to its manifest or database.
+    """
+    own, kafka = (SegmentOwner(cluster_id=cluster_id, external=each) for each in (False, True))
+    has_nodes = (
+        bool(restored_ids)
+        or any(each.cluster_id == cluster_id for each in listing.manifests)
+        or any(own in each for each in owners.values())
+    )
+    has_list = bool(restored_ids or listing.manifests)
+    # The first release wrote neither manifests nor owners.
+    is_alone = not has_list and _cluster_ids(listing, owners) <= {cluster_id}
+
+    def ownership(topic_id: str) -> Ownership:
+        named = owners.get(topic_id, frozenset())
+        if topic_id in restored_ids or own in named:
+            return Ownership.OWN
+        if any(not each.external for each in named):
+            return Ownership.FOREIGN
+        is_own = (kafka in named and not has_nodes) if named else is_alone
+        return Ownership.OWN if is_own else Ownership.UNPROVEN
+
+    return {each: ownership(each) for each in topic_ids}
+
+
+def _cluster_ids(listing: ListManifestsResponse, owners: Owners) -> set[str]:
+    return {
+        *listing.owned_cluster_ids,
+        *(each.cluster_id for each in listing.manifests),
+        *(owner.cluster_id for each in owners.values() for owner in each),
+    }

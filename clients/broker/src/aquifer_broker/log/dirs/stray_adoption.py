@@ -1,0 +1,62 @@
+"""Puts back the stray logs from which a recovery continues, before the broker opens its log dirs."""
+
+from collections.abc import Mapping
+from pathlib import Path
+
+import structlog
+from aquifer_core.formats.segment_files import CLEAN_SHUTDOWN_NAME, partition_directory
+
+from aquifer_broker.log.atomic_file import fsync_directory
+from aquifer_broker.log.dirs.checkpoints import DirCheckpoints
+from aquifer_broker.log.dirs.inventory import Inventory
+from aquifer_broker.log.dirs.log_dir import STRAY_SUFFIX, unique_name
+
+logger = structlog.get_logger(__name__)
+
+
+def adopt_strays(inventory: Inventory, topic_ids: Mapping[tuple[str, int], str]) -> None:
+    """Renames this broker's strays of the adopted partitions into place, and updates `inventory.logs`. Deletes nothing. Blocks.
+
+    Logs in their way are set aside, also on a broker without a stray: an empty log may have a higher epoch and win the election.
+    It can be repeated after a crash.
+
+    Args:
+        inventory: The broker's logs.
+        topic_ids: The topic id of each adopted partition.
+
+    Raises:
+        OSError: The disk failed.
+    """
+    for path, log in list(inventory.logs.items()):
+        topic_id = topic_ids.get((log.topic, log.partition))
+        if topic_id is not None and (log.empty or log.topic_id != topic_id):
+            _set_aside(path)
+            del inventory.logs[path]
+    in_place = {(log.topic, log.partition) for log in inventory.logs.values()}
+    for path, log in inventory.strays.items():
+        key = (log.topic, log.partition)
+        if topic_ids.get(key) == log.topic_id and not log.empty and key not in in_place:
+            inventory.logs[_put_back(path, key)] = log
+
+
+def _set_aside(path: Path) -> None:
+    logger.warning("stray_log_put_aside", path=str(path))
+    path.rename(path.with_name(unique_name(path.name, STRAY_SUFFIX)))
+    fsync_directory(path.parent)
+
+
+def _put_back(stray: Path, key: tuple[str, int]) -> Path:
+    log_dir = stray.parent
+    path = log_dir / partition_directory(*key)
+    if path.exists():  # it has no segment, so the inventory lacks it
+        _set_aside(path)
+    # The checkpoints describe the log that had this name since, and the stray may date from a crash.
+    checkpoints = DirCheckpoints(log_dir)
+    checkpoints.read()
+    checkpoints.forget(key)
+    checkpoints.save()
+    (log_dir / CLEAN_SHUTDOWN_NAME).unlink(missing_ok=True)
+    stray.rename(path)
+    fsync_directory(log_dir)
+    logger.warning("stray_log_adopted", path=str(path), stray=stray.name)
+    return path

@@ -1,0 +1,1 @@
+"""Who may change a cluster's objects."""

@@ -1,0 +1,166 @@
+"""The running cluster's side of its owner record: it answers challenges, and stops writing once another database owns the cluster.
+
+An idle cluster only reads the record. It is written when the cluster starts or stops, and when a recovery asks.
+"""
+
+import asyncio
+from contextlib import suppress
+from dataclasses import replace
+from typing import Final
+
+import structlog
+from aquifer_core.errors import AquiferError, CorruptSegmentError, ErrorReason, PreconditionError
+from aquifer_core.ids import KafkaUuid
+from aquifer_core.ports import Clock
+from aquifer_core.recovery import RESTORE_VERSION_GAP
+from aquifer_core.store_binding import OwnerState, SegmentOwner
+
+from aquifer_storage.domain.maintenance.metadata_view import MetadataView
+from aquifer_storage.domain.ownership.records import OwnerRecord, OwnerRecords, StoredRecord
+
+logger = structlog.get_logger(__name__)
+
+TRUSTED_INTERVALS: Final = 2
+"""For how many check intervals a reading of the record permits writes."""
+
+_CLOSE_STEP_S: Final = 1.0
+_VACANT: Final = "vacant"
+"""The holder of a running cluster whose storage process has shut down."""
+
+
+class ClusterOwner:
+    """Keeps the owner record of the cluster that metadata describes.
+
+    Attributes:
+        fenced: cause and remedy, if this database does not own its cluster.
+    """
+
+    def __init__(
+        self, records: OwnerRecords, metadata: MetadataView, clock: Clock, *, interval_s: float
+    ) -> None:
+        self._records = records
+        self._metadata = metadata
+        self._clock = clock
+        self._interval_s = interval_s
+        self._id = str(KafkaUuid.random())
+        self._lock = asyncio.Lock()
+        self._has_result = False
+        self._state: OwnerState | None = None
+        self._held: str | None = None
+        self._trusted_until_s = 0.0
+        self._topics: dict[KafkaUuid, SegmentOwner] = {}
+        self.fenced: str | None = None
+
+    async def require(self) -> None:
+        """Returns if this database owns its cluster.
+
+        Raises:
+            PreconditionError: it does not (STORE_MISMATCH).
+            UnavailableError: the store is unavailable, or metadata has never answered.
+        """
+        if not self._has_result:
+            await self.refresh()
+        elif self._state is not None and self._clock.monotonic_s() > self._trusted_until_s:
+            # A process that was frozen or cut off may have missed a recovery.
+            await self._read(self._state)
+        if self.fenced is not None:
+            raise PreconditionError(self.fenced, reason=ErrorReason.STORE_MISMATCH)
+
+    async def refresh(self) -> None:
+        """Compares the record with metadata, and records whether the cluster is running."""
+        async with self._lock:
+            state = await self._metadata.owner()
+            if state != self._state:
+                self._topics.clear()
+            self._state = state
+            if self._held and not (state and state.running and state.cluster_id == self._held):
+                await self._release(self._held)
+            found = None if state is None else await self._read(state)
+            self._has_result = True
+            if state is not None and state.running and self.fenced is None:
+                await self._hold(state, found)
+
+    async def of_topic(self, topic_id: KafkaUuid) -> SegmentOwner | None:
+        """The owner to record in a topic's segments; None if metadata cannot say."""
+        if known := self._topics.get(topic_id):
+            return known
+        try:
+            state = await self._metadata.owner(topic_id)
+        except AquiferError as error:
+            logger.warning("segment_owner_unknown", topic_id=str(topic_id), error=error.message)
+            return None
+        if state is None:
+            return None
+        owner = SegmentOwner(cluster_id=state.cluster_id, external=not state.has_topic)
+        self._topics[topic_id] = owner
+        return owner
+
+    async def close(self) -> None:
+        """Records a stop, unless the cluster is known to run on. Best effort: without it, a recovery only waits longer."""
+        if self._held is None:
+            return
+        successor = ""
+        with suppress(AquiferError, TimeoutError):
+            async with asyncio.timeout(_CLOSE_STEP_S):
+                state = await self._metadata.owner()
+            if state is not None and state.running and state.cluster_id == self._held:
+                successor = _VACANT
+        with suppress(AquiferError, TimeoutError):
+            async with asyncio.timeout(_CLOSE_STEP_S):
+                await self._release(self._held, successor)
+
+    async def _read(self, state: OwnerState) -> StoredRecord | None:
+        started_s = self._clock.monotonic_s()
+        found: StoredRecord | None = None
+        try:
+            found = await self._records.read(state.cluster_id)
+            fenced = None if found is None else _objection(state, found.record)
+        except CorruptSegmentError as error:
+            fenced = error.message
+        if state is self._state:
+            if fenced and not self.fenced:
+                logger.error("cluster_not_owned", error=fenced)
+            self.fenced = fenced
+            self._trusted_until_s = started_s + TRUSTED_INTERVALS * self._interval_s
+        return found
+
+    async def _hold(self, state: OwnerState, found: StoredRecord | None) -> None:
+        if found is not None and found.record.challenged:
+            # The brokers may have stopped, and the challenge been made, since `state` was read.
+            again = await self._metadata.owner()
+            if again is None or not again.running or again.cluster_id != state.cluster_id:
+                return
+            logger.warning("recovery_refused", cause="this cluster is running")
+        elif found is not None and found.record.holder not in ("", _VACANT):
+            return
+        record = OwnerRecord(
+            version=state.version if found is None else found.record.version,
+            holder=self._id,
+            interval_ms=round(self._interval_s * 1000),
+        )
+        self._held = state.cluster_id
+        await self._records.write(state.cluster_id, record, found)
+
+    async def _release(self, cluster_id: str, successor: str = "") -> None:
+        """Only the holder records a stop: a copy of the database has no brokers either, while the original runs."""
+        with suppress(CorruptSegmentError):
+            found = await self._records.read(cluster_id)
+            if found is not None and found.record.holder == self._id:
+                stopped = replace(found.record, holder=successor)
+                if not await self._records.write(cluster_id, stopped, found):
+                    return
+        self._held = None
+
+
+def _objection(state: OwnerState, record: OwnerRecord) -> str | None:
+    if record.version - state.version >= RESTORE_VERSION_GAP:
+        return (
+            f"cluster {state.cluster_id} was recovered into another database, so nothing is written or deleted from here."
+            " Shut this installation down. To return to it, stop the other one and run `aquifer metadata rebuild --apply` here"
+        )
+    if state.version - record.version >= RESTORE_VERSION_GAP:
+        return (
+            f"this database was rebuilt without taking over cluster {state.cluster_id}, so nothing is written or deleted."
+            " Unless this is a rehearsal, stop the brokers and repeat `aquifer metadata rebuild --apply`"
+        )
+    return None
