@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from dataclasses import replace
 from functools import partial
 from typing import Final
 
@@ -172,7 +173,9 @@ def object_store(settings: StorageSettings) -> S3ObjectStore | FilesystemObjectS
     """The configured object store."""
     if settings.backend is Backend.FILESYSTEM:
         return FilesystemObjectStore(settings.filesystem.root)
-    return S3ObjectStore(s3_options(settings.s3, settings.key_prefix))
+    options = s3_options(settings.s3, settings.key_prefix)
+    # Even a read of a long key would write the marker.
+    return S3ObjectStore(replace(options, marks_split_keys=not settings.read_only))
 
 
 def store_location(settings: StorageSettings) -> str:

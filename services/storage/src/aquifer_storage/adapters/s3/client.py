@@ -53,6 +53,7 @@ class S3Options:
         sse: server-side encryption: `none`, `s3` or `kms`.
         sse_kms_key_id: key for `kms`; None: the store's default.
         key_prefix: the part of the bucket to which a policy may restrict the credentials.
+        marks_split_keys: record in the bucket that its long keys are split.
     """
 
     endpoint: str
@@ -78,6 +79,7 @@ class S3Options:
     sse: str = "none"
     sse_kms_key_id: str | None = None
     key_prefix: str = ""
+    marks_split_keys: bool = True
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -115,6 +117,7 @@ class S3Client(CheckedWrites):
         self.sse_headers = _sse_headers(options)
         self._credentials = provider
         self._key_prefix = options.key_prefix
+        self._marks_split_keys = options.marks_split_keys
         self._may_head_bucket = True
         self._splits_keys: bool | None = None
         if options.virtual_host_style:
@@ -146,7 +149,8 @@ class S3Client(CheckedWrites):
         except S3Error as error:
             if error.code not in ("XMinioInvalidObjectName", "KeyTooLongError"):
                 raise
-            self.put(marker, b"1")
+            if self._marks_split_keys:
+                self.put(marker, b"1")
             return True
         return False
 
