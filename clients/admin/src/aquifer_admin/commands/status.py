@@ -191,6 +191,7 @@ async def _capabilities(session: Session, peer: Peer) -> Document:
         "error": mismatch or None,
         "capabilities": {
             "backend": response.backend,
+            **({"read_only": True} if response.read_only else {}),
             "compression": response.compression,
             "encryption": response.encryption,
             "chunk_size_bytes": response.chunk_size_bytes,

@@ -20,6 +20,7 @@ from aquifer_rpc.errors import is_unimplemented
 
 from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.log.dirs.inventory import take_inventory
+from aquifer_broker.log.dirs.stray_adoption import adopt_strays
 from aquifer_broker.log.disk_work import on_disk
 from aquifer_broker.log.recovery.remote_check import require_check
 
@@ -42,6 +43,7 @@ async def report_local_logs(channel: Channel, broker_id: int, log_dirs: Sequence
         broker_id=broker_id,
         cluster_id=inventory.cluster_id,
         logs=[pb.LocalLog(**asdict(each)) for each in inventory.logs.values()],
+        strays=[pb.LocalLog(**asdict(each)) for each in inventory.strays.values()],
     )
     stub = ClusterRecoveryServiceStub(channel)
     for attempt in count():
@@ -60,6 +62,8 @@ async def report_local_logs(channel: Channel, broker_id: int, log_dirs: Sequence
             log("recovery_waiting_for_brokers", broker_ids=list(response.awaited_brokers))
         await asyncio.sleep(_RETRY_S)
     if response.recovered:
+        adopted = {(each.topic, each.partition): each.topic_id for each in response.adopted_strays}
+        await on_disk(adopt_strays, inventory, adopted)
         # The best surviving replica may have been out of sync, and end before the remote segments do.
         for directory in inventory.logs:
             await on_disk(require_check, directory)

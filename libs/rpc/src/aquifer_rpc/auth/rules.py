@@ -78,6 +78,8 @@ _SERVICES: Final = {
         "ListManifests": Rule(_MANAGER | _OPERATOR | _VIEWER),
         # Returns the ACLs.
         "GetManifest": Rule(_OPERATOR, audited=True),
+        "AwaitClusterStopped": Rule(_OPERATOR, audited=True),
+        "ClaimCluster": Rule(_OPERATOR, audited=True),
     },
     "aquifer.metadata.v1.RemoteLogMetadataService": {
         "AddRemoteLogSegmentMetadata": Rule(_BROKER | _MANAGER | _OPERATOR, audited=True),
@@ -107,6 +109,7 @@ _SERVICES: Final = {
     "aquifer.metadata.v1.RemoteStoreService": {
         "GetStoreBinding": Rule(_ANY),
         "PutStoreBinding": Rule(_MANAGER | _OPERATOR, audited=True),
+        "DescribeOwner": Rule(_ANY),
         "SampleSegments": Rule(_ANY),
         "ListStalledDeletions": Rule(_ANY),
         "ListRemotePartitions": Rule(_ANY),

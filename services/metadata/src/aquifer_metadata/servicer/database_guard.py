@@ -27,7 +27,7 @@ _PART_OF_RECOVERY: Final = frozenset(
         *("DescribeDatabase", "DescribeRecovery", "RestoreCluster", "CompleteSegmentRebuild"),
         *("ReportLocalLogs", "UnregisterBroker"),
         # The storage service must start for the rebuild.
-        *("GetStoreBinding", "PutStoreBinding", "SampleSegments"),
+        *("GetStoreBinding", "PutStoreBinding", "SampleSegments", "DescribeOwner"),
     }
 )
 

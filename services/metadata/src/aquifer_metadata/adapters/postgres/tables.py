@@ -349,6 +349,7 @@ cluster_recovery = Table(
     Column("awaited_brokers", ARRAY(Integer), nullable=False),
     Column("cluster_id_unknown", Boolean, nullable=False),
     Column("excluded_topic_ids", ARRAY(Uuid), nullable=False),
+    Column("unproven_topic_ids", ARRAY(Uuid), nullable=False, server_default="{}"),
 )
 
 database_position = Table(
@@ -364,6 +365,7 @@ recovery_report = Table(
     metadata,
     Column("broker_id", Integer, primary_key=True, autoincrement=False),
     Column("logs", JSONB, nullable=False),
+    Column("strays", JSONB, nullable=False, server_default="[]"),
 )
 
 wal_file = Table(

@@ -22,6 +22,7 @@ class RecoveryState:
         awaited_brokers: Not empty while a recovery is in progress.
         cluster_id_unknown: The first broker with a surviving disk supplies the cluster id.
         excluded_topic_ids: See `ClusterManifest`.
+        unproven_topic_ids: See `RestoreClusterRequest`.
     """
 
     manifest_sequence: int = 0
@@ -29,6 +30,7 @@ class RecoveryState:
     awaited_brokers: Sequence[int] = ()
     cluster_id_unknown: bool = False
     excluded_topic_ids: Sequence[uuid.UUID] = ()
+    unproven_topic_ids: Sequence[uuid.UUID] = ()
 
 
 async def load_state(connection: AsyncConnection) -> RecoveryState:

@@ -20,7 +20,7 @@ from aquifer_metadata.adapters.postgres.cluster.rows import from_uuid
 from aquifer_metadata.adapters.postgres.engine.change_signal import CLUSTER, ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.recovery import manifest
-from aquifer_metadata.adapters.postgres.recovery.completion import complete
+from aquifer_metadata.adapters.postgres.recovery.completion import adopted_strays, complete
 from aquifer_metadata.adapters.postgres.recovery.positions import mark_outdated, record_rebuild
 from aquifer_metadata.adapters.postgres.recovery.restore import restore
 from aquifer_metadata.adapters.postgres.recovery.state import (
@@ -110,9 +110,8 @@ class SqlRecoveryStore:
         stored = await asyncio.to_thread(manifest.decode, data) if options.sequence else None
 
         async def work(connection: AsyncConnection) -> RestoreResult:
-            before = await change_log.begin(connection)
             result = await restore(connection, stored, options)
-            if await change_log.current_version(connection) != before.version:
+            if result.version:  # 0 if nothing was restored
                 await record_rebuild(connection)
             return result
 
@@ -139,9 +138,13 @@ class SqlRecoveryStore:
                 exists().where(recovery_report.c.broker_id == report.broker_id)
                 & ~exists().where(broker.c.broker_id == report.broker_id)
             )
+            recovered = bool(await connection.scalar(first_start))
             return ReportResult(
                 awaited_brokers=state.awaited_brokers,
-                recovered=bool(await connection.scalar(first_start)),
+                recovered=recovered,
+                adopted_strays=await adopted_strays(connection)
+                if recovered and not state.awaited_brokers
+                else (),
             )
 
         # Raised outside the transaction, which must commit the mark.
@@ -158,13 +161,16 @@ class SqlRecoveryStore:
             changes.cluster_id, state.cluster_id_unknown = report.cluster_id, False
             await connection.execute(update(cluster).values(cluster_id=report.cluster_id))
         _check_cluster_id(changes, report)
-        for log in report.logs:
+        for log in (*report.logs, *report.strays):
             if not 0 <= log.partition < self._max_partitions:
                 raise InvalidConfigurationError(
                     f"directory {log.topic}-{log.partition} exceeds the limit of {self._max_partitions}"
                     " partitions per topic; move it out of log.dirs"
                 )
-        values = {"logs": [asdict(each) for each in report.logs]}
+        values = {
+            "logs": [asdict(each) for each in report.logs],
+            "strays": [asdict(each) for each in report.strays],
+        }
         await connection.execute(
             insert(recovery_report)
             .values(broker_id=report.broker_id, **values)

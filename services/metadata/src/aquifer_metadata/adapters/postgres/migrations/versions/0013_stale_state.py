@@ -4,7 +4,7 @@ from collections.abc import Sequence
 
 import sqlalchemy as sa
 from alembic import op
-from sqlalchemy.dialects.postgresql import JSONB
+from sqlalchemy.dialects.postgresql import ARRAY, JSONB
 
 revision: str = "0013"
 down_revision: str | None = "0012"
@@ -30,9 +30,18 @@ def upgrade() -> None:
         "transaction_log",
         sa.Column("last_ended", sa.LargeBinary, nullable=False, server_default=""),
     )
+    op.add_column(
+        "cluster_recovery",
+        sa.Column("unproven_topic_ids", ARRAY(sa.Uuid), nullable=False, server_default="{}"),
+    )
+    op.add_column(
+        "recovery_report", sa.Column("strays", JSONB, nullable=False, server_default="[]")
+    )
 
 
 def downgrade() -> None:
+    op.drop_column("recovery_report", "strays")
+    op.drop_column("cluster_recovery", "unproven_topic_ids")
     op.drop_column("transaction_log", "last_ended")
     op.drop_column("topic_partition", "resumed_at")
     op.drop_column("topic_partition", "leader_recovering")
