@@ -14,6 +14,8 @@ from aquifer_core.ids import KafkaUuid, TopicIdPartition
 NO_LEADER: Final = -1
 REPLICATION_FEATURE: Final = "replication"
 LEADER_RECOVERY_FEATURE: Final = "leader-recovery"
+HELD_UNTIL: Final = "heldUntil"
+"""Error metadata of a refused claim on a broker id; it changes whenever the holder renews."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -33,6 +35,8 @@ class BrokerInfo:
         features: Capabilities that older releases lack, such as `REPLICATION_FEATURE`.
         previous_broker_epoch: In a registration, the epoch in which the broker stopped cleanly
             with the logs it has now; -1 if it may have lost records.
+        topic_defaults: In a registration, the properties in its file that are defaults of topic
+            configs; None if unknown.
     """
 
     broker_id: int
@@ -45,6 +49,7 @@ class BrokerInfo:
     log_dirs: tuple[str, ...] = ()
     features: tuple[str, ...] = ()
     previous_broker_epoch: int = -1
+    topic_defaults: Mapping[str, str] | None = field(default=None, compare=False)
 
     def endpoint(self, listener: str) -> Endpoint | None:
         """The endpoint of a listener name; None: the broker has no such listener."""

@@ -4,8 +4,9 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 
+from aquifer_broker.app import BrokerNode
 from aquifer_broker.cluster.metadata_link import BrokerLease
-from aquifer_core.cluster import BrokerInfo, Lease
+from aquifer_core.cluster import BrokerInfo, Lease, NewTopic
 from aquifer_core.errors import DeadlineExceededError
 from fixtures.cluster_metadata import InMemoryClusterMetadata
 from fixtures.polling import eventually
@@ -83,3 +84,15 @@ async def test_superseded_broker_is_notified() -> None:
         await metadata.register_broker(BrokerInfo(broker_id=1, incarnation="another"))
         await eventually(lambda: told.superseded)
         assert len(told.epochs) == 1
+
+
+async def test_a_replaced_process_stops_leading_before_its_next_heartbeat(
+    broker: BrokerNode, cluster_metadata: InMemoryClusterMetadata
+) -> None:
+    await cluster_metadata.create_topics([NewTopic(name="t", assignments={0: (1,)})])
+    partitions = broker.services.partitions
+    await eventually(lambda: partitions.get("t", 0).is_leader)
+    await cluster_metadata.register_broker(BrokerInfo(broker_id=1, incarnation="another"))
+    await eventually(lambda: broker.view.broker_epoch < 0)
+    assert broker.view.topic("t").partition(0).leader == 1
+    assert not partitions.get("t", 0).is_leader

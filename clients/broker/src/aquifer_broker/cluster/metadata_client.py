@@ -22,6 +22,7 @@ from aquifer_core.cluster import (
     ReplicaReport,
     TopicResult,
 )
+from aquifer_core.errors import AquiferError
 from aquifer_core.ids import KafkaUuid
 from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.calls import FOREVER, call_stream, call_unary
@@ -40,6 +41,7 @@ from aquifer_rpc.cluster_convert import (
     update_from_pb,
 )
 from aquifer_rpc.cluster_parts import whole_changes
+from aquifer_rpc.errors import is_unimplemented
 
 from aquifer_broker.cluster.access_client import GrpcAccessStore
 from aquifer_broker.cluster.group_state_client import GrpcGroupStateStore
@@ -72,13 +74,29 @@ class GrpcClusterMetadata:
         self.group_states = GrpcGroupStateStore(channel)
         self.transactions = GrpcTransactionLog(channel)
 
+    async def claim_broker_id(self, broker_id: int, incarnation: str, lock_id: str) -> int | None:
+        """Reserves the id; the claim's length in ms, or None if the service has no claims."""
+        request = pb.ClaimBrokerIdRequest(
+            broker_id=broker_id, incarnation=incarnation, lock_id=lock_id
+        )
+        try:
+            answer = await call_unary(
+                self._stub.ClaimBrokerId, request, deadline_s=_LEASE_DEADLINE_S
+            )
+        except AquiferError as error:
+            if is_unimplemented(error):
+                return None
+            raise
+        return answer.lease_ms
+
     async def register_broker(self, broker: BrokerInfo) -> Lease:
         """Registers this incarnation; idempotent."""
-        answer = await call_unary(
-            self._stub.RegisterBroker,
-            pb.RegisterBrokerRequest(broker=broker_to_pb(broker)),
-            deadline_s=_LEASE_DEADLINE_S,
+        defaults = broker.topic_defaults
+        request = pb.RegisterBrokerRequest(
+            broker=broker_to_pb(broker),
+            topic_defaults=None if defaults is None else pb.BrokerConfigs(configs=defaults),
         )
+        answer = await call_unary(self._stub.RegisterBroker, request, deadline_s=_LEASE_DEADLINE_S)
         return Lease(
             cluster_id=answer.cluster_id,
             broker_epoch=answer.broker_epoch,

@@ -7,8 +7,7 @@ from dataclasses import replace
 from typing import Any, Final, Self, cast
 
 import structlog
-from aquifer_core.backoff import Backoff
-from aquifer_core.cluster import BrokerInfo, Lease
+from aquifer_core.cluster import HELD_UNTIL, BrokerInfo, Lease
 from aquifer_core.errors import (
     AquiferError,
     ErrorReason,
@@ -17,6 +16,7 @@ from aquifer_core.errors import (
 )
 from aquifer_rpc.process.supervised import SupervisedLoop
 
+from aquifer_broker.cluster.id_claim import RENEWALS_PER_LEASE, acquire_id
 from aquifer_broker.cluster.ports import ClusterMetadata
 from aquifer_broker.cluster.recovery import is_from_replaced_database
 from aquifer_broker.cluster.view import ClusterView
@@ -25,7 +25,6 @@ logger = structlog.get_logger(__name__)
 
 _ROUND_S: Final = 60.0
 _SILENCE_S: Final = 15.0
-_LEASE_SHARE: Final = 3
 _UNREGISTER_S: Final = 2.0
 
 
@@ -104,20 +103,16 @@ class BrokerLease:
         return self._broker.broker_epoch
 
     async def __aenter__(self) -> Self:
-        """Registers, retrying until the metadata service responds."""
-        backoff, failures = Backoff.between(0.1, 2.0), 0
-        while self._lease is None:
-            try:
-                self._lease = await self._register()
-            except AquiferError as error:
-                failures += 1
-                pause_s = backoff.delay_s(failures)
-                logger.warning("not_registered", error=str(error), retry_in_s=pause_s)
-                await asyncio.sleep(pause_s)
+        """Registers, retrying until the metadata service responds.
+
+        Raises:
+            InvalidConfigurationError: A running process has this broker's id.
+        """
+        self._lease = await acquire_id(self._register)
         loop = SupervisedLoop(
             "broker lease",
             self._renew,
-            interval_s=self._lease.lease_ms / 1000 / _LEASE_SHARE,
+            interval_s=self._lease.lease_ms / 1000 / RENEWALS_PER_LEASE,
             backoff_max_s=1.0,
         )
         await self._running.enter_async_context(loop)
@@ -155,7 +150,8 @@ class BrokerLease:
             # The elections of a slow registration may have used up much of the new lease.
             await self._is_renewed(self._lease)
         except PreconditionError as error:
-            if error.reason is ErrorReason.STALE_BROKER_EPOCH:
+            # A process that has only claimed the id may yet end without registering.
+            if error.reason is ErrorReason.STALE_BROKER_EPOCH and HELD_UNTIL not in error.metadata:
                 logger.critical("broker_superseded", error=str(error))
                 self._on_superseded()
             raise

@@ -108,6 +108,14 @@ class ClusterMetadata(OffsetStore, Protocol):
         """The state of consumer and share groups."""
         ...
 
+    async def claim_broker_id(self, broker_id: int, incarnation: str, lock_id: str) -> int | None:
+        """Reserves the id for a starting process and returns for how many ms; None if the service is too old. Idempotent.
+
+        Raises:
+            PreconditionError: A process with other locks has the id (STALE_BROKER_EPOCH).
+        """
+        ...
+
     async def register_broker(self, broker: BrokerInfo) -> Lease:
         """Registers this incarnation; idempotent.
 

@@ -34,6 +34,7 @@ class ClusterView:
     Attributes:
         broker_epoch: Of this process's registration. It is -1 until the view contains it, and
             until then the roles in the view are those of the previous process.
+        is_replaced: Whether another process has registered with this one's id since it did.
         wal_epoch: The epoch for new WAL files.
         wal_floor: Leaders refuse batches from WAL files up to this epoch. It never decreases.
     """
@@ -42,6 +43,7 @@ class ClusterView:
         """`incarnation` identifies this process among the registered brokers."""
         self._incarnation = incarnation
         self.broker_epoch = -1
+        self.is_replaced = False
         self.version = 0
         self.wal_epoch = 0
         self.wal_floor = -1
@@ -179,7 +181,9 @@ class ClusterView:
         self._brokers = brokers
         if self._incarnation is not None:
             own = (each for each in brokers.values() if each.incarnation == self._incarnation)
+            has_registered = self.is_replaced or self.broker_epoch >= 0
             self.broker_epoch = next((each.broker_epoch for each in own), -1)
+            self.is_replaced = has_registered and self.broker_epoch < 0
         return changed
 
     def _apply_broker_configs(self, update: ClusterUpdate) -> bool:

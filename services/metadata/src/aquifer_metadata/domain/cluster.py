@@ -1,5 +1,6 @@
 """Cluster values used only by the metadata service; shared ones are in `aquifer_core.cluster`."""
 
+from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import Enum
 
@@ -20,6 +21,24 @@ class RenewedLease:
 
     lease_ms: int
     version: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BrokerClaim:
+    """A starting process's request for a broker id. No two running processes share a `lock_id`."""
+
+    broker_id: int
+    incarnation: str
+    lock_id: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ClockReadings:
+    """The time by PostgreSQL and by this service, and the recently reported skews by process."""
+
+    database_time_ms: int
+    service_time_ms: int
+    skews_ms: Mapping[str, int]
 
 
 class ConfigResourceType(Enum):

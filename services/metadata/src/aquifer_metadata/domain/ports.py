@@ -25,17 +25,31 @@ from aquifer_core.cluster import (
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.segment import RemoteLogSegmentMetadata
 
-from aquifer_metadata.domain.cluster import ConfigResource, RenewedLease, TopicResults
+from aquifer_metadata.domain.cluster import (
+    BrokerClaim,
+    ClockReadings,
+    ConfigResource,
+    RenewedLease,
+    TopicResults,
+)
 
 
 class BrokerStore(Protocol):
     """Brokers and their leases."""
 
+    async def claim(self, claim: BrokerClaim) -> int:
+        """Reserves a broker id for a starting process and returns for how many ms; idempotent.
+
+        Raises:
+            PreconditionError: a process with other locks has a claim or a lease (STALE_BROKER_EPOCH).
+        """
+        ...
+
     async def register(self, broker: BrokerInfo) -> Lease:
         """Grants a broker incarnation a lease, and any leadership that it is eligible for; idempotent.
 
         Raises:
-            PreconditionError: a newer incarnation holds a live lease (STALE_BROKER_EPOCH).
+            PreconditionError: another process has the id (STALE_BROKER_EPOCH).
         """
         ...
 
@@ -75,6 +89,18 @@ class BrokerStore(Protocol):
 
         A lease that ends much later than a new one also expires: the clock was set back, and live brokers have renewed since.
         """
+        ...
+
+
+class ClockStore(Protocol):
+    """The cluster's clocks."""
+
+    async def describe(self) -> ClockReadings:
+        """Reads the time and the reports of the last half minute."""
+        ...
+
+    async def report(self, process: str, skew_ms: int) -> None:
+        """Records how far a process's clock is ahead; 0 withdraws its report. Idempotent."""
         ...
 
 

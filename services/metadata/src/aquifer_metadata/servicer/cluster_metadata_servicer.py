@@ -1,7 +1,7 @@
 """gRPC servicer of ClusterMetadataService."""
 
 from collections.abc import AsyncIterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, TypeAlias
 
 import grpc.aio
@@ -13,12 +13,14 @@ from aquifer_rpc import cluster_convert as convert
 from aquifer_rpc.convert import uuid_from_pb
 
 from aquifer_metadata.domain import ports
-from aquifer_metadata.domain.cluster import ConfigResource, ConfigResourceType
+from aquifer_metadata.domain.cluster import BrokerClaim, ConfigResource, ConfigResourceType
 from aquifer_metadata.domain.producer_ids import check_block_size
 from aquifer_metadata.servicer.cluster_change_parts import change_parts, change_to_pb
 
 # In quotes: the class is generic in its stub only.
 Context: TypeAlias = "grpc.aio.ServicerContext[Any, Any]"
+
+_MAX_NAME_LENGTH = 500
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -32,6 +34,7 @@ class ClusterStores:
     groups: ports.GroupStore
     transactions: ports.TransactionStore
     watch: ports.ClusterWatch
+    clocks: ports.ClockStore
 
 
 class ClusterMetadataServicer(ClusterMetadataServiceServicer):
@@ -40,11 +43,27 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
     def __init__(self, stores: ClusterStores) -> None:
         self._stores = stores
 
+    async def ClaimBrokerId(
+        self, request: pb.ClaimBrokerIdRequest, context: Context
+    ) -> pb.ClaimBrokerIdResponse:
+        """See the .proto file."""
+        _check_broker_id(request.broker_id)
+        uuid_from_pb(request.incarnation, "incarnation")
+        claim = BrokerClaim(
+            broker_id=request.broker_id,
+            incarnation=request.incarnation,
+            lock_id=_valid_name(request.lock_id, "lock_id"),
+        )
+        return pb.ClaimBrokerIdResponse(lease_ms=await self._stores.brokers.claim(claim))
+
     async def RegisterBroker(
         self, request: pb.RegisterBrokerRequest, context: Context
     ) -> pb.RegisterBrokerResponse:
         """See the .proto file."""
-        lease = await self._stores.brokers.register(_valid_broker(request.broker))
+        broker = _valid_broker(request.broker)
+        if request.HasField("topic_defaults"):
+            broker = replace(broker, topic_defaults=dict(request.topic_defaults.configs))
+        lease = await self._stores.brokers.register(broker)
         return pb.RegisterBrokerResponse(
             cluster_id=lease.cluster_id, broker_epoch=lease.broker_epoch, lease_ms=lease.lease_ms
         )
@@ -69,6 +88,28 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
         """Removes a decommissioned broker."""
         await self._stores.brokers.remove(request.broker_id)
         return pb.RemoveBrokerResponse()
+
+    async def DescribeClocks(
+        self, request: pb.DescribeClocksRequest, context: Context
+    ) -> pb.DescribeClocksResponse:
+        """See the .proto file."""
+        readings = await self._stores.clocks.describe()
+        return pb.DescribeClocksResponse(
+            database_time_ms=readings.database_time_ms,
+            service_time_ms=readings.service_time_ms,
+            skews=[
+                pb.ClockSkew(process=process, skew_ms=skew_ms)
+                for process, skew_ms in sorted(readings.skews_ms.items())
+            ],
+        )
+
+    async def ReportClock(
+        self, request: pb.ReportClockRequest, context: Context
+    ) -> pb.ReportClockResponse:
+        """See the .proto file."""
+        process = _valid_name(request.skew.process, "skew.process")
+        await self._stores.clocks.report(process, request.skew.skew_ms)
+        return pb.ReportClockResponse()
 
     async def CreateTopics(
         self, request: pb.CreateTopicsRequest, context: Context
@@ -262,9 +303,19 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
         return pb.PutTransactionStateResponse(version=version)
 
 
+def _check_broker_id(broker_id: int) -> None:
+    if broker_id < 0:
+        raise InvalidRequestError(f"broker id {broker_id} is negative")
+
+
+def _valid_name(text: str, field: str) -> str:
+    if not 0 < len(text) <= _MAX_NAME_LENGTH or not text.isprintable():
+        raise InvalidRequestError(f"{field} must have 1 to {_MAX_NAME_LENGTH} printable characters")
+    return text
+
+
 def _valid_broker(message: pb.Broker) -> BrokerInfo:
-    if message.broker_id < 0:
-        raise InvalidRequestError(f"broker id {message.broker_id} is negative")
+    _check_broker_id(message.broker_id)
     uuid_from_pb(message.incarnation, "broker.incarnation")
     return convert.broker_from_pb(message)
 

@@ -337,18 +337,24 @@ class RegisterBrokerRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     BROKER_FIELD_NUMBER: _builtins.int
+    TOPIC_DEFAULTS_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def broker(self) -> Global___Broker:
         """The broker; `broker_epoch` and `alive` are ignored."""
+
+    @_builtins.property
+    def topic_defaults(self) -> Global___BrokerConfigs:
+        """The properties in its file that are defaults of topic configs, such as `log.cleanup.policy`. Absent: unknown."""
 
     def __init__(
         self,
         *,
         broker: Global___Broker | None = ...,
+        topic_defaults: Global___BrokerConfigs | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["broker", b"broker"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["broker", b"broker", "topic_defaults", b"topic_defaults"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["broker", b"broker"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["broker", b"broker", "topic_defaults", b"topic_defaults"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2265,3 +2271,173 @@ class ReportReplicasResponse(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___ReportReplicasResponse: _TypeAlias = ReportReplicasResponse  # noqa: Y015
+
+@_typing.final
+class ClaimBrokerIdRequest(_message.Message):
+    """Reserves a broker id."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    BROKER_ID_FIELD_NUMBER: _builtins.int
+    INCARNATION_FIELD_NUMBER: _builtins.int
+    LOCK_ID_FIELD_NUMBER: _builtins.int
+    broker_id: _builtins.int
+    """Broker id."""
+    incarnation: _builtins.str
+    """Id of the process's incarnation, as in its registration."""
+    lock_id: _builtins.str
+    """Names the locks that the process holds on its log directories. Two running processes never have the same value, so a match
+    proves that the previous holder has ended.
+    """
+    def __init__(
+        self,
+        *,
+        broker_id: _builtins.int = ...,
+        incarnation: _builtins.str = ...,
+        lock_id: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["broker_id", b"broker_id", "incarnation", b"incarnation", "lock_id", b"lock_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ClaimBrokerIdRequest: _TypeAlias = ClaimBrokerIdRequest  # noqa: Y015
+
+@_typing.final
+class ClaimBrokerIdResponse(_message.Message):
+    """The id is reserved."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    LEASE_MS_FIELD_NUMBER: _builtins.int
+    lease_ms: _builtins.int
+    """Length of the claim; renew it at a third of this."""
+    def __init__(
+        self,
+        *,
+        lease_ms: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["lease_ms", b"lease_ms"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ClaimBrokerIdResponse: _TypeAlias = ClaimBrokerIdResponse  # noqa: Y015
+
+@_typing.final
+class ClockSkew(_message.Message):
+    """How far a process's clock is off."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PROCESS_FIELD_NUMBER: _builtins.int
+    SKEW_MS_FIELD_NUMBER: _builtins.int
+    process: _builtins.str
+    """The process, for display: `broker 3`."""
+    skew_ms: _builtins.int
+    """Its clock minus the earlier of the times in `DescribeClocksResponse`; 0 if it is within the tolerance."""
+    def __init__(
+        self,
+        *,
+        process: _builtins.str = ...,
+        skew_ms: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["process", b"process", "skew_ms", b"skew_ms"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ClockSkew: _TypeAlias = ClockSkew  # noqa: Y015
+
+@_typing.final
+class DescribeClocksRequest(_message.Message):
+    """Requests the time."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DescribeClocksRequest: _TypeAlias = DescribeClocksRequest  # noqa: Y015
+
+@_typing.final
+class DescribeClocksResponse(_message.Message):
+    """Clocks of the cluster."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    DATABASE_TIME_MS_FIELD_NUMBER: _builtins.int
+    SERVICE_TIME_MS_FIELD_NUMBER: _builtins.int
+    SKEWS_FIELD_NUMBER: _builtins.int
+    database_time_ms: _builtins.int
+    """PostgreSQL's clock."""
+    service_time_ms: _builtins.int
+    """This service's clock at the same moment."""
+    @_builtins.property
+    def skews(self) -> _containers.RepeatedCompositeFieldContainer[Global___ClockSkew]:
+        """Processes with a wrong clock, by name."""
+
+    def __init__(
+        self,
+        *,
+        database_time_ms: _builtins.int = ...,
+        service_time_ms: _builtins.int = ...,
+        skews: _abc.Iterable[Global___ClockSkew] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["database_time_ms", b"database_time_ms", "service_time_ms", b"service_time_ms", "skews", b"skews"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DescribeClocksResponse: _TypeAlias = DescribeClocksResponse  # noqa: Y015
+
+@_typing.final
+class ReportClockRequest(_message.Message):
+    """Reports the caller's clock."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SKEW_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def skew(self) -> Global___ClockSkew:
+        """The measurement."""
+
+    def __init__(
+        self,
+        *,
+        skew: Global___ClockSkew | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["skew", b"skew"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["skew", b"skew"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ReportClockRequest: _TypeAlias = ReportClockRequest  # noqa: Y015
+
+@_typing.final
+class ReportClockResponse(_message.Message):
+    """The report is recorded."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ReportClockResponse: _TypeAlias = ReportClockResponse  # noqa: Y015

@@ -42,6 +42,11 @@ class ClusterMetadataServiceStub:
         Args:
             channel: A grpc.Channel.
         """
+        self.ClaimBrokerId = channel.unary_unary(
+                '/aquifer.metadata.v1.ClusterMetadataService/ClaimBrokerId',
+                request_serializer=aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.ClaimBrokerIdRequest.SerializeToString,
+                response_deserializer=aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.ClaimBrokerIdResponse.FromString,
+                _registered_method=True)
         self.RegisterBroker = channel.unary_unary(
                 '/aquifer.metadata.v1.ClusterMetadataService/RegisterBroker',
                 request_serializer=aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.RegisterBrokerRequest.SerializeToString,
@@ -61,6 +66,16 @@ class ClusterMetadataServiceStub:
                 '/aquifer.metadata.v1.ClusterMetadataService/RemoveBroker',
                 request_serializer=aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.RemoveBrokerRequest.SerializeToString,
                 response_deserializer=aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.RemoveBrokerResponse.FromString,
+                _registered_method=True)
+        self.DescribeClocks = channel.unary_unary(
+                '/aquifer.metadata.v1.ClusterMetadataService/DescribeClocks',
+                request_serializer=aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.DescribeClocksRequest.SerializeToString,
+                response_deserializer=aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.DescribeClocksResponse.FromString,
+                _registered_method=True)
+        self.ReportClock = channel.unary_unary(
+                '/aquifer.metadata.v1.ClusterMetadataService/ReportClock',
+                request_serializer=aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.ReportClockRequest.SerializeToString,
+                response_deserializer=aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.ReportClockResponse.FromString,
                 _registered_method=True)
         self.CreateTopics = channel.unary_unary(
                 '/aquifer.metadata.v1.ClusterMetadataService/CreateTopics',
@@ -165,12 +180,25 @@ class ClusterMetadataServiceServicer:
     each, with its own error reason.
     """
 
+    def ClaimBrokerId(self, request, context):
+        """Reserves a broker id for a starting process, which does nothing with its logs until it has the id. The claim lasts one lease;
+        repeat the call until the process has registered. Idempotent.
+
+        Errors:
+        * `FAILED_PRECONDITION` (STALE_BROKER_EPOCH): a process with another `lock_id` holds a claim or a lease. `heldUntil` in the
+        error metadata changes whenever that process renews it.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def RegisterBroker(self, request, context):
         """Registers an incarnation of a broker and gives it a lease. Unless it proves a clean stop, a new incarnation leaves the in-sync
         replicas of every partition that has other replicas. Idempotent for one incarnation.
 
         Errors:
-        * `FAILED_PRECONDITION` (STALE_BROKER_EPOCH): another incarnation of this broker id holds a live lease and is not older.
+        * `FAILED_PRECONDITION` (STALE_BROKER_EPOCH): another incarnation holds a claim, or holds a live lease and is newer, claimed the id
+        or has other log directories. Not for the holder of the claim.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -200,6 +228,24 @@ class ClusterMetadataServiceServicer:
         """Deletes the registration and the dynamic settings of a decommissioned broker. Watchers receive a snapshot.
 
         Errors: NOT_FOUND (BROKER_NOT_FOUND); INVALID_ARGUMENT if the broker is alive or has replicas.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def DescribeClocks(self, request, context):
+        """Returns the time, and the processes that reported a wrong clock in the last half minute.
+
+        Errors: only the common ones.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ReportClock(self, request, context):
+        """Records that a process's clock is wrong, or right again. Idempotent.
+
+        Errors: only the common ones.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -392,6 +438,11 @@ class ClusterMetadataServiceServicer:
 
 def add_ClusterMetadataServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
+            'ClaimBrokerId': grpc.unary_unary_rpc_method_handler(
+                    servicer.ClaimBrokerId,
+                    request_deserializer=aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.ClaimBrokerIdRequest.FromString,
+                    response_serializer=aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.ClaimBrokerIdResponse.SerializeToString,
+            ),
             'RegisterBroker': grpc.unary_unary_rpc_method_handler(
                     servicer.RegisterBroker,
                     request_deserializer=aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.RegisterBrokerRequest.FromString,
@@ -411,6 +462,16 @@ def add_ClusterMetadataServiceServicer_to_server(servicer, server):
                     servicer.RemoveBroker,
                     request_deserializer=aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.RemoveBrokerRequest.FromString,
                     response_serializer=aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.RemoveBrokerResponse.SerializeToString,
+            ),
+            'DescribeClocks': grpc.unary_unary_rpc_method_handler(
+                    servicer.DescribeClocks,
+                    request_deserializer=aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.DescribeClocksRequest.FromString,
+                    response_serializer=aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.DescribeClocksResponse.SerializeToString,
+            ),
+            'ReportClock': grpc.unary_unary_rpc_method_handler(
+                    servicer.ReportClock,
+                    request_deserializer=aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.ReportClockRequest.FromString,
+                    response_serializer=aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.ReportClockResponse.SerializeToString,
             ),
             'CreateTopics': grpc.unary_unary_rpc_method_handler(
                     servicer.CreateTopics,
@@ -522,6 +583,33 @@ class ClusterMetadataService:
     """
 
     @staticmethod
+    def ClaimBrokerId(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/aquifer.metadata.v1.ClusterMetadataService/ClaimBrokerId',
+            aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.ClaimBrokerIdRequest.SerializeToString,
+            aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.ClaimBrokerIdResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
     def RegisterBroker(request,
             target,
             options=(),
@@ -619,6 +707,60 @@ class ClusterMetadataService:
             '/aquifer.metadata.v1.ClusterMetadataService/RemoveBroker',
             aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.RemoveBrokerRequest.SerializeToString,
             aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.RemoveBrokerResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def DescribeClocks(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/aquifer.metadata.v1.ClusterMetadataService/DescribeClocks',
+            aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.DescribeClocksRequest.SerializeToString,
+            aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.DescribeClocksResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ReportClock(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/aquifer.metadata.v1.ClusterMetadataService/ReportClock',
+            aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.ReportClockRequest.SerializeToString,
+            aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.ReportClockResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -41,12 +41,21 @@ class ClusterMetadataServiceStub:
     def __new__(cls, channel: _grpc.Channel) -> _Self: ...
     @_typing.overload
     def __new__(cls, channel: _aio.Channel) -> ClusterMetadataServiceAsyncStub: ...
+    ClaimBrokerId: _grpc.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.ClaimBrokerIdRequest, _cluster_metadata_service_pb2.ClaimBrokerIdResponse]
+    """Reserves a broker id for a starting process, which does nothing with its logs until it has the id. The claim lasts one lease;
+    repeat the call until the process has registered. Idempotent.
+
+    Errors:
+    * `FAILED_PRECONDITION` (STALE_BROKER_EPOCH): a process with another `lock_id` holds a claim or a lease. `heldUntil` in the
+      error metadata changes whenever that process renews it.
+    """
     RegisterBroker: _grpc.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.RegisterBrokerRequest, _cluster_metadata_service_pb2.RegisterBrokerResponse]
     """Registers an incarnation of a broker and gives it a lease. Unless it proves a clean stop, a new incarnation leaves the in-sync
     replicas of every partition that has other replicas. Idempotent for one incarnation.
 
     Errors:
-    * `FAILED_PRECONDITION` (STALE_BROKER_EPOCH): another incarnation of this broker id holds a live lease and is not older.
+    * `FAILED_PRECONDITION` (STALE_BROKER_EPOCH): another incarnation holds a claim, or holds a live lease and is newer, claimed the id
+      or has other log directories. Not for the holder of the claim.
     """
     Heartbeat: _grpc.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.HeartbeatRequest, _cluster_metadata_service_pb2.HeartbeatResponse]
     """Renews a broker's lease.
@@ -64,6 +73,16 @@ class ClusterMetadataServiceStub:
     """Deletes the registration and the dynamic settings of a decommissioned broker. Watchers receive a snapshot.
 
     Errors: NOT_FOUND (BROKER_NOT_FOUND); INVALID_ARGUMENT if the broker is alive or has replicas.
+    """
+    DescribeClocks: _grpc.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.DescribeClocksRequest, _cluster_metadata_service_pb2.DescribeClocksResponse]
+    """Returns the time, and the processes that reported a wrong clock in the last half minute.
+
+    Errors: only the common ones.
+    """
+    ReportClock: _grpc.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.ReportClockRequest, _cluster_metadata_service_pb2.ReportClockResponse]
+    """Records that a process's clock is wrong, or right again. Idempotent.
+
+    Errors: only the common ones.
     """
     CreateTopics: _grpc.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.CreateTopicsRequest, _cluster_metadata_service_pb2.CreateTopicsResponse]
     """Creates topics; partitions are spread over the live brokers. More replicas than `max_replication_factor` of the service are
@@ -191,12 +210,21 @@ class ClusterMetadataServiceAsyncStub(ClusterMetadataServiceStub):
     """
 
     def __init__(self, channel: _aio.Channel) -> None: ...
+    ClaimBrokerId: _aio.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.ClaimBrokerIdRequest, _cluster_metadata_service_pb2.ClaimBrokerIdResponse]  # type: ignore[assignment]
+    """Reserves a broker id for a starting process, which does nothing with its logs until it has the id. The claim lasts one lease;
+    repeat the call until the process has registered. Idempotent.
+
+    Errors:
+    * `FAILED_PRECONDITION` (STALE_BROKER_EPOCH): a process with another `lock_id` holds a claim or a lease. `heldUntil` in the
+      error metadata changes whenever that process renews it.
+    """
     RegisterBroker: _aio.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.RegisterBrokerRequest, _cluster_metadata_service_pb2.RegisterBrokerResponse]  # type: ignore[assignment]
     """Registers an incarnation of a broker and gives it a lease. Unless it proves a clean stop, a new incarnation leaves the in-sync
     replicas of every partition that has other replicas. Idempotent for one incarnation.
 
     Errors:
-    * `FAILED_PRECONDITION` (STALE_BROKER_EPOCH): another incarnation of this broker id holds a live lease and is not older.
+    * `FAILED_PRECONDITION` (STALE_BROKER_EPOCH): another incarnation holds a claim, or holds a live lease and is newer, claimed the id
+      or has other log directories. Not for the holder of the claim.
     """
     Heartbeat: _aio.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.HeartbeatRequest, _cluster_metadata_service_pb2.HeartbeatResponse]  # type: ignore[assignment]
     """Renews a broker's lease.
@@ -214,6 +242,16 @@ class ClusterMetadataServiceAsyncStub(ClusterMetadataServiceStub):
     """Deletes the registration and the dynamic settings of a decommissioned broker. Watchers receive a snapshot.
 
     Errors: NOT_FOUND (BROKER_NOT_FOUND); INVALID_ARGUMENT if the broker is alive or has replicas.
+    """
+    DescribeClocks: _aio.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.DescribeClocksRequest, _cluster_metadata_service_pb2.DescribeClocksResponse]  # type: ignore[assignment]
+    """Returns the time, and the processes that reported a wrong clock in the last half minute.
+
+    Errors: only the common ones.
+    """
+    ReportClock: _aio.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.ReportClockRequest, _cluster_metadata_service_pb2.ReportClockResponse]  # type: ignore[assignment]
+    """Records that a process's clock is wrong, or right again. Idempotent.
+
+    Errors: only the common ones.
     """
     CreateTopics: _aio.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.CreateTopicsRequest, _cluster_metadata_service_pb2.CreateTopicsResponse]  # type: ignore[assignment]
     """Creates topics; partitions are spread over the live brokers. More replicas than `max_replication_factor` of the service are
@@ -340,6 +378,20 @@ class ClusterMetadataServiceServicer(metaclass=_abc_1.ABCMeta):
     """
 
     @_abc_1.abstractmethod
+    def ClaimBrokerId(
+        self,
+        request: _cluster_metadata_service_pb2.ClaimBrokerIdRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_metadata_service_pb2.ClaimBrokerIdResponse, _abc.Awaitable[_cluster_metadata_service_pb2.ClaimBrokerIdResponse]]:
+        """Reserves a broker id for a starting process, which does nothing with its logs until it has the id. The claim lasts one lease;
+        repeat the call until the process has registered. Idempotent.
+
+        Errors:
+        * `FAILED_PRECONDITION` (STALE_BROKER_EPOCH): a process with another `lock_id` holds a claim or a lease. `heldUntil` in the
+          error metadata changes whenever that process renews it.
+        """
+
+    @_abc_1.abstractmethod
     def RegisterBroker(
         self,
         request: _cluster_metadata_service_pb2.RegisterBrokerRequest,
@@ -349,7 +401,8 @@ class ClusterMetadataServiceServicer(metaclass=_abc_1.ABCMeta):
         replicas of every partition that has other replicas. Idempotent for one incarnation.
 
         Errors:
-        * `FAILED_PRECONDITION` (STALE_BROKER_EPOCH): another incarnation of this broker id holds a live lease and is not older.
+        * `FAILED_PRECONDITION` (STALE_BROKER_EPOCH): another incarnation holds a claim, or holds a live lease and is newer, claimed the id
+          or has other log directories. Not for the holder of the claim.
         """
 
     @_abc_1.abstractmethod
@@ -385,6 +438,28 @@ class ClusterMetadataServiceServicer(metaclass=_abc_1.ABCMeta):
         """Deletes the registration and the dynamic settings of a decommissioned broker. Watchers receive a snapshot.
 
         Errors: NOT_FOUND (BROKER_NOT_FOUND); INVALID_ARGUMENT if the broker is alive or has replicas.
+        """
+
+    @_abc_1.abstractmethod
+    def DescribeClocks(
+        self,
+        request: _cluster_metadata_service_pb2.DescribeClocksRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_metadata_service_pb2.DescribeClocksResponse, _abc.Awaitable[_cluster_metadata_service_pb2.DescribeClocksResponse]]:
+        """Returns the time, and the processes that reported a wrong clock in the last half minute.
+
+        Errors: only the common ones.
+        """
+
+    @_abc_1.abstractmethod
+    def ReportClock(
+        self,
+        request: _cluster_metadata_service_pb2.ReportClockRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_metadata_service_pb2.ReportClockResponse, _abc.Awaitable[_cluster_metadata_service_pb2.ReportClockResponse]]:
+        """Records that a process's clock is wrong, or right again. Idempotent.
+
+        Errors: only the common ones.
         """
 
     @_abc_1.abstractmethod

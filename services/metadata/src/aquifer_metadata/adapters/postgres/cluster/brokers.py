@@ -16,6 +16,7 @@ from sqlalchemy import Row, delete, func, or_, select, text, update
 from sqlalchemy.dialects.postgresql import insert
 from sqlalchemy.ext.asyncio import AsyncConnection
 
+from aquifer_metadata.adapters.postgres.cluster import broker_claims
 from aquifer_metadata.adapters.postgres.cluster import change_log as cluster_log
 from aquifer_metadata.adapters.postgres.cluster.partitions import apply_transition
 from aquifer_metadata.adapters.postgres.cluster.rows import (
@@ -28,7 +29,7 @@ from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.recovery.state import check_not_recovering
 from aquifer_metadata.adapters.postgres.tables import broker, broker_config, topic_partition
 from aquifer_metadata.domain import leadership
-from aquifer_metadata.domain.cluster import RenewedLease
+from aquifer_metadata.domain.cluster import BrokerClaim, RenewedLease
 
 _CONTROLLER_LOCK = 4_919_405_002
 """Key of the advisory lock that lets one replica expire leases at a time."""
@@ -45,6 +46,23 @@ class SqlBrokerStore:
         self._database = database
         self._signal = signal
         self._lease_ms = lease_ms
+        self._longest_lease = timedelta(milliseconds=lease_ms) + _OTHERS_LEASES
+
+    async def claim(self, claim: BrokerClaim) -> int:
+        """See `BrokerStore.claim`."""
+
+        async def work(connection: AsyncConnection) -> None:
+            await cluster_log.begin(connection)
+            await broker_claims.take(
+                connection,
+                claim,
+                await self._find(connection, claim.broker_id),
+                length=timedelta(milliseconds=self._lease_ms),
+                longest=self._longest_lease,
+            )
+
+        await self._database.write(work)
+        return self._lease_ms
 
     async def register(self, broker_: BrokerInfo) -> Lease:
         """See `BrokerStore.register`."""
@@ -57,6 +75,7 @@ class SqlBrokerStore:
                 return await self._registered_again(changes, found, broker_)
             if found is not None:
                 _refuse_older(found, broker_)
+            await broker_claims.redeem(connection, broker_, found, longest=self._longest_lease)
             return await self._registered(changes, found, broker_)
 
         registration = await self._database.write(work)
@@ -124,6 +143,7 @@ class SqlBrokerStore:
             await connection.execute(
                 delete(broker_config).where(broker_config.c.name == str(broker_id))
             )
+            await broker_claims.forget(connection, broker_id)
             changes.broker_ids.add(broker_id)
             changes.broker_configs.add(str(broker_id))
             await changes.finish()
@@ -149,7 +169,7 @@ class SqlBrokerStore:
 
     async def expire_leases(self) -> Sequence[int]:
         """See `BrokerStore.expire_leases`."""
-        too_late = func.now() + timedelta(milliseconds=self._lease_ms) + _OTHERS_LEASES
+        too_late = func.now() + self._longest_lease
         overdue = select(broker.c.broker_id).where(
             broker.c.alive,
             or_(broker.c.lease_expires_at < func.now(), broker.c.lease_expires_at > too_late),
@@ -206,6 +226,7 @@ class SqlBrokerStore:
         values = {
             **broker_values(said),
             "replaced_incarnations": replaced[-_REMEMBERED_INCARNATIONS:],
+            "topic_defaults": said.topic_defaults,
             "broker_epoch": broker_epoch,
             "alive": True,
             "lease_expires_at": self._lease_end(),

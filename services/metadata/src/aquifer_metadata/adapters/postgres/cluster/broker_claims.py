@@ -1,0 +1,122 @@
+"""Decides which process may have a broker id. Callers hold the cluster's lock.
+
+A claim covers the time from the start of a process to its registration. Its row stays after that, so
+that a restart can show that it has the locks of the registered process.
+
+A lease counts until it was expired, not until its end: while the database is unavailable all leases
+run out, and their holders must get the chance to renew them.
+"""
+
+from datetime import datetime, timedelta
+from typing import Any
+
+from aquifer_core.cluster import HELD_UNTIL, BrokerInfo
+from aquifer_core.errors import ErrorReason, PreconditionError
+from sqlalchemy import Row, delete, func, select, update
+from sqlalchemy.dialects.postgresql import insert
+from sqlalchemy.ext.asyncio import AsyncConnection
+
+from aquifer_metadata.adapters.postgres.tables import broker_claim
+from aquifer_metadata.domain.cluster import BrokerClaim
+
+
+async def take(
+    connection: AsyncConnection,
+    claim: BrokerClaim,
+    registered: Row[Any] | None,
+    *,
+    length: timedelta,
+    longest: timedelta,
+) -> None:
+    """Grants or renews a claim.
+
+    Args:
+        connection: The transaction.
+        claim: The request.
+        registered: The id's row in the broker table.
+        length: Of the claim.
+        longest: A claim that ends later than this dates from before the clock was set back.
+
+    Raises:
+        PreconditionError: Another process has the id (STALE_BROKER_EPOCH).
+    """
+    if registered is not None and registered.incarnation == claim.incarnation:
+        return
+    held = await _find(connection, claim.broker_id, longest)
+    if held is None or held.lock_id != claim.lock_id:
+        if held is not None and held.is_live:
+            raise _starting(held)
+        if registered is not None and registered.alive:
+            raise _running(registered)
+    values = {
+        "incarnation": claim.incarnation,
+        "lock_id": claim.lock_id,
+        "expires_at": func.clock_timestamp() + length,
+    }
+    await connection.execute(
+        insert(broker_claim)
+        .values(broker_id=claim.broker_id, **values)
+        .on_conflict_do_update(index_elements=[broker_claim.c.broker_id], set_=values)
+    )
+
+
+async def redeem(
+    connection: AsyncConnection,
+    said: BrokerInfo,
+    registered: Row[Any] | None,
+    *,
+    longest: timedelta,
+) -> None:
+    """Checks a new registration and ends its claim, which the lease replaces.
+
+    Brokers of older releases register without a claim. Only their directory ids tell them apart.
+
+    Raises:
+        PreconditionError: Another process has the id (STALE_BROKER_EPOCH).
+    """
+    held = await _find(connection, said.broker_id, longest)
+    of_broker = broker_claim.c.broker_id == said.broker_id
+    if held is not None and held.incarnation == said.incarnation:
+        ended = func.to_timestamp(0)
+        await connection.execute(update(broker_claim).where(of_broker).values(expires_at=ended))
+        return
+    if held is not None and held.is_live:
+        raise _starting(held)
+    if registered is not None and registered.alive:
+        has_claimed = held is not None and held.incarnation == registered.incarnation
+        if has_claimed or (
+            said.log_dirs
+            and registered.log_dirs
+            and {*said.log_dirs}.isdisjoint(registered.log_dirs)
+        ):
+            raise _running(registered)
+    await forget(connection, said.broker_id)
+
+
+async def forget(connection: AsyncConnection, broker_id: int) -> None:
+    """Deletes the claim on an id, if any."""
+    await connection.execute(delete(broker_claim).where(broker_claim.c.broker_id == broker_id))
+
+
+async def _find(connection: AsyncConnection, broker_id: int, longest: timedelta) -> Row[Any] | None:
+    now = func.clock_timestamp()
+    is_live = broker_claim.c.expires_at.between(now, now + longest).label("is_live")
+    query = select(broker_claim, is_live).where(broker_claim.c.broker_id == broker_id)
+    return (await connection.execute(query)).one_or_none()
+
+
+def _starting(held: Row[Any]) -> PreconditionError:
+    return _in_use(held.broker_id, "a broker that is starting", held.expires_at)
+
+
+def _running(registered: Row[Any]) -> PreconditionError:
+    addresses = ", ".join(f"{each['host']}:{each['port']}" for each in registered.endpoints)
+    return _in_use(registered.broker_id, f"the broker at {addresses}", registered.lease_expires_at)
+
+
+def _in_use(broker_id: int, holder: str, until: datetime) -> PreconditionError:
+    return PreconditionError(
+        f"node.id={broker_id} is in use by {holder}",
+        reason=ErrorReason.STALE_BROKER_EPOCH,
+        metadata={"brokerId": str(broker_id), HELD_UNTIL: str(until.timestamp())},
+    )
