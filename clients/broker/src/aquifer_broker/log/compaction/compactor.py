@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from typing import Final
 
 import structlog
+from aquifer_core.checked_clock import expiry_time_ms
 from aquifer_core.config.definitions import INT_MAX, LONG_MAX
 from aquifer_core.errors import AquiferError, CorruptIndexError, CorruptRecordError
 from aquifer_core.formats.record_batch import RecordBatch, validate_crc
@@ -151,7 +152,7 @@ class LogCompactor:
 
     async def _due_segments(self) -> list[LogSegment]:
         """The segments to compact, from the first one; empty if no round is due."""
-        state, now_ms = self._state, self._resources().clock.now_ms()
+        state, now_ms = self._state, expiry_time_ms(self._resources().clock)
         with self._guard:
             if not self._lock.locked() and self._is_overdue(state.segments.active, now_ms):
                 roll_log(state, self._resources(), state.log_end_offset)
@@ -180,6 +181,8 @@ class LogCompactor:
     async def _run(self, segments: Sequence[LogSegment], settings: CleanerSettings) -> None:
         state, start, started_s = self._state, self._first_dirty_offset(), time.monotonic()
         self._round_end = state.end_of(segments[-1])
+        clock = self._resources().clock
+        now_ms = expiry_time_ms(clock)
         batches = BatchFilter(
             end_offset=self._round_end,
             aborted=(entry for each in state.segments for entry in each.transaction_index.entries),
@@ -187,8 +190,9 @@ class LogCompactor:
                 each.producer_id: (each.epoch, each.last_offset)
                 for each in state.producers.entries()
             },
-            now_ms=self._resources().clock.now_ms(),
-            delete_retention_ms=state.config.delete_retention_ms,
+            now_ms=now_ms,
+            # A new delete horizon is a timestamp, so it counts from the later of two differing clocks.
+            delete_retention_ms=state.config.delete_retention_ms + max(0, clock.now_ms() - now_ms),
         )
         dirty = [each for each in segments if state.end_of(each) > start]
         await on_disk(batches.index, self._read(dirty), start, settings.dedupe_buffer_size)

@@ -6,6 +6,8 @@ from functools import partial
 from itertools import chain, islice, pairwise, takewhile
 from typing import NamedTuple
 
+from aquifer_core.checked_clock import expiry_time_ms
+
 from aquifer_broker.log.append.roll import delete_segments, roll_log
 from aquifer_broker.log.resources import LogResources
 from aquifer_broker.log.retention.policy import (
@@ -37,7 +39,7 @@ def delete_expired_segments(
         OSError: The disk failed.
     """
     decision = decide_local_retention(
-        _summaries(state), _policy(state), reason, resources.clock.now_ms()
+        _summaries(state), _policy(state), reason, expiry_time_ms(resources.clock)
     )
     expired = islice(state.segments.oldest_first(), decision.segments)
     doomed = list(takewhile(partial(_may_delete, state), expired))

@@ -3,6 +3,7 @@
 from dataclasses import replace
 
 import structlog
+from aquifer_core.checked_clock import expiry_time_ms
 from aquifer_core.errors import AquiferError, RemoteResourceNotFoundError, StaleLeaderEpochError
 from aquifer_core.ports import (
     Clock,
@@ -177,7 +178,7 @@ class ExpirationTask:
     async def _plan(
         self, assignment: Assignment, log: LogDescription, policy: RetentionPolicy
     ) -> RetentionPlan:
-        tip, now_ms = assignment.topic_id_partition, self._clock.now_ms()
+        tip, now_ms = assignment.topic_id_partition, expiry_time_ms(self._clock)
         plan = await self._metadata.list_retention_candidates(tip, log.lineage(), policy, now_ms)
         if not policy.local_only_bytes or not _goes_by_size(plan):
             return plan

@@ -7,6 +7,7 @@ the retention query is skipped. Versions of many partitions are checked in one r
 
 from dataclasses import replace
 
+from aquifer_core.checked_clock import expiry_time_ms
 from aquifer_core.partition_summary import PartitionSummary
 from aquifer_core.ports import Clock, RetentionPlan, RetentionPolicy
 
@@ -42,7 +43,7 @@ class IdlePartitions:
             return False
         return (
             self._clock.monotonic_s() - quiet.confirmed_s <= self._confirmed_for_s
-            and (quiet.until_ms is None or self._clock.now_ms() < quiet.until_ms)
+            and (quiet.until_ms is None or expiry_time_ms(self._clock) < quiet.until_ms)
             and quiet.lineage == log.leader_epochs
             and quiet.log_start_offset == log.log_start_offset
             and quiet.log_end_offset <= log.log_end_offset

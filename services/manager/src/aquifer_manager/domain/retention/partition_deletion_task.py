@@ -7,6 +7,7 @@ several can run it concurrently.
 from typing import Final
 
 import structlog
+from aquifer_core.checked_clock import expiry_time_ms
 from aquifer_core.errors import (
     AquiferError,
     ErrorReason,
@@ -178,7 +179,8 @@ class PartitionDeletionTask:
             for event in history
             if event.to_state is _SegmentState.COPY_SEGMENT_STARTED
         ]
-        return self._clock.now_ms() - max(begun_ms, default=0) < self._copy_abandoned_after_ms
+        age_ms = expiry_time_ms(self._clock) - max(begun_ms, default=0)
+        return age_ms < self._copy_abandoned_after_ms
 
 
 def _log_failure(segment: RemoteLogSegmentMetadata, error: AquiferError) -> None:

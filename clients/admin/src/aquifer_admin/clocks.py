@@ -1,0 +1,48 @@
+"""Finds wrong clocks, for `aquifer status`."""
+
+from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
+from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadataServiceStub
+from aquifer_core.checked_clock import CLOCK_TOLERANCE_MS
+from aquifer_core.errors import AquiferError
+from aquifer_rpc.errors import is_unimplemented
+
+from aquifer_admin.cluster import in_parallel
+from aquifer_admin.connection import Peer, Role, Session
+from aquifer_admin.render import as_duration
+
+_REMEDY = "synchronize the clocks"
+
+
+async def clock_errors(session: Session, serving: set[str]) -> list[str]:
+    """One line for each process whose clock is off. `serving` has the addresses worth asking."""
+    replicas = [each for each in session.replicas(Role.METADATA) if each.address in serving]
+    lines = [line for lines in await in_parallel(map(_errors, replicas)) for line in lines]
+    return list(dict.fromkeys(lines))
+
+
+def describe_skews(clocks: pb.DescribeClocksResponse, address: str) -> list[str]:
+    """The wrong clocks in the response of the metadata replica at an address."""
+    lines = []
+    database_skew_ms = clocks.database_time_ms - clocks.service_time_ms
+    is_database_off = abs(database_skew_ms) > CLOCK_TOLERANCE_MS
+    if is_database_off:
+        lines.append(_line("PostgreSQL", database_skew_ms, f"metadata at {address}"))
+    reference = "the metadata service" if is_database_off and database_skew_ms > 0 else "PostgreSQL"
+    return lines + [_line(each.process, each.skew_ms, reference) for each in clocks.skews]
+
+
+async def _errors(metadata: Peer) -> list[str]:
+    stub = ClusterMetadataServiceStub(metadata.channel)
+    try:
+        clocks = await metadata.ask(stub.DescribeClocks, pb.DescribeClocksRequest())
+    except AquiferError as error:
+        is_older = isinstance(error.__cause__, AquiferError) and is_unimplemented(error.__cause__)
+        return [] if is_older else [f"clock: {error.message}"]
+    return describe_skews(clocks, metadata.address)
+
+
+def _line(process: str, skew_ms: int, reference: str) -> str:
+    direction = "ahead of" if skew_ms > 0 else "behind"
+    # Rounded, so that a skew of eight days less the network's delay does not read 7d23h.
+    amount = as_duration(round(abs(skew_ms), -3))
+    return f"clock: {process} is {amount} {direction} {reference}; {_REMEDY}"

@@ -1,0 +1,85 @@
+"""Compares a broker's or manager's clock with those of PostgreSQL and the metadata service."""
+
+import asyncio
+from contextlib import AsyncExitStack
+from typing import Final, Self
+
+import structlog
+from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
+from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadataServiceStub
+from aquifer_core.checked_clock import CheckedClock
+from aquifer_core.errors import AquiferError
+from aquifer_core.ports import Clock
+
+from aquifer_rpc.channel import Channel
+from aquifer_rpc.client.calls import call_unary
+from aquifer_rpc.errors import is_unimplemented
+from aquifer_rpc.process.supervised import SupervisedLoop
+
+logger = structlog.get_logger(__name__)
+
+_INTERVAL_S: Final = 2.0
+_DEADLINE_S: Final = 3.0
+
+
+class ClockCheck:
+    """Keeps `clock` compared while the context is open, and reports a skew for `aquifer status`."""
+
+    def __init__(self, metadata: Channel, own: Clock, *, process: str) -> None:
+        """`process` names this process to the operator."""
+        self.clock = CheckedClock(own)
+        self._stub = ClusterMetadataServiceStub(metadata)
+        self._process = process
+        self._compared = asyncio.Event()
+        self._is_skewed = False
+        # The previous process of this name may have left a report.
+        self._may_be_listed = True
+        self._running = AsyncExitStack()
+
+    async def __aenter__(self) -> Self:
+        await self._running.enter_async_context(
+            SupervisedLoop("clock check", self._check, interval_s=_INTERVAL_S, backoff_max_s=1.0)
+        )
+        return self
+
+    async def __aexit__(self, *exc: object) -> None:
+        await self._running.aclose()
+
+    async def compared(self) -> CheckedClock:
+        """Returns `clock` after its first comparison."""
+        await self._compared.wait()
+        return self.clock
+
+    async def _check(self) -> None:
+        try:
+            await self._compare()
+            self._compared.set()
+            await self._report(self.clock.skew_ms())
+        except AquiferError as error:
+            if not is_unimplemented(error):
+                raise
+            # A metadata service of an older release does not tell the time.
+            self.clock.do_without_reference()
+            self._compared.set()
+
+    async def _compare(self) -> None:
+        asked_s = self.clock.monotonic_s()
+        told = await call_unary(
+            self._stub.DescribeClocks, pb.DescribeClocksRequest(), deadline_s=_DEADLINE_S
+        )
+        # With the earlier one, either of them can be wrong without changing any timestamp.
+        self.clock.compare(min(told.database_time_ms, told.service_time_ms), asked_s=asked_s)
+
+    async def _report(self, skew_ms: int) -> None:
+        if skew_ms and not self._is_skewed:
+            logger.error("clock_skewed", skew_ms=skew_ms, remedy="see `aquifer status`")
+        elif self._is_skewed and not skew_ms:
+            logger.info("clock_corrected")
+        self._is_skewed = bool(skew_ms)
+        if self._is_skewed or self._may_be_listed:
+            self._may_be_listed = True
+            skew = pb.ClockSkew(process=self._process, skew_ms=skew_ms)
+            await call_unary(
+                self._stub.ReportClock, pb.ReportClockRequest(skew=skew), deadline_s=_DEADLINE_S
+            )
+            self._may_be_listed = self._is_skewed

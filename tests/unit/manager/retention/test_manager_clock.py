@@ -1,0 +1,18 @@
+"""Remote retention while the manager's clock or the reference is wrong."""
+
+import pytest
+from aquifer_manager.domain.partitions.topic_config import TopicConfig
+from fixtures.manager_tasks import TaskWorld
+from fixtures.wrong_clocks import DAY_MS, ONE_WRONG_CLOCK, ComparedClock
+
+
+@pytest.mark.parametrize("wrong", ONE_WRONG_CLOCK)
+async def test_remote_segments_last_their_retention(world: TaskWorld, wrong) -> None:
+    right = world.clock
+    world.clock = ComparedClock(right, **wrong)
+    world.restart()
+    world.roll(world.leading(config=TopicConfig(retention_ms=7 * DAY_MS)), 2)
+    assert len((await world.copy()).actions) == 2
+    assert not (await world.expire()).actions
+    await right.advance(16 * DAY_MS / 1000)
+    assert len((await world.expire()).actions) == 2
