@@ -91,3 +91,20 @@ def test_remote_retention_beyond_32_bits_is_capped():
         validate({"remote.log.retention.minutes": str(2**63 - 1)}).remote_log_retention_minutes
         == 2**31 - 1
     )
+
+
+@pytest.mark.parametrize("configs", [TIERED, {"diskless.enable": "true"}])
+@pytest.mark.parametrize(("default", "keeps"), [("compact", True), ("compact,delete", False)])
+def test_a_tiered_topic_under_a_compacting_default_expires_only_if_that_does(
+    configs, default, keeps
+):
+    config = effective_log_config(configs, parse_log_config({"cleanup.policy": default}))
+    assert config.copied_to_remote
+    assert config.aquifer_expiration_paused == keeps
+
+
+@pytest.mark.parametrize(
+    ("key", "keeps"), [("cleanup.policy", True), ("retention.ms", True), ("segment.ms", False)]
+)
+def test_an_unreadable_retention_setting_deletes_nothing(key, keeps):
+    assert effective_log_config({key: "other"}, LogConfig()).aquifer_expiration_paused == keeps

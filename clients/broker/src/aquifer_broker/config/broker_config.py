@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import Any, Final, Self
 
 from aquifer_core.config.definitions import parse_all, refusal
+from aquifer_core.config.topic import DEFAULT_PROPERTIES
 from aquifer_core.errors import InvalidConfigurationError, InvalidRequestError
 from aquifer_core.ids import KafkaUuid
 
@@ -145,6 +146,10 @@ class BrokerConfig:
             InvalidConfigurationError: one of them is invalid, alone or in combination.
         """
         return replace(self.parse({**self.properties, **dynamic}), properties=self.properties)
+
+    def static_topic_defaults(self) -> dict[str, str]:
+        """The properties of the file that are defaults of topic configs."""
+        return {key: value for key, value in self.properties.items() if key in DEFAULT_PROPERTIES}
 
     def storage_manager_configs(self, cluster_id: str) -> dict[str, str]:
         """Properties for the RemoteStorageManager's `configure`."""

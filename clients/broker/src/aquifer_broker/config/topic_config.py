@@ -2,6 +2,7 @@
 
 from collections.abc import Mapping
 from dataclasses import asdict, replace
+from typing import Final
 
 import structlog
 from aquifer_core.config.definitions import refusal
@@ -17,6 +18,16 @@ from aquifer_core.errors import InvalidConfigurationError
 from aquifer_broker.log.config import LogConfig, parse_log_config
 
 logger = structlog.get_logger(__name__)
+
+_DECIDE_EXPIRATION: Final = frozenset(
+    {
+        "cleanup.policy",
+        "remote.log.retention.bytes",
+        "remote.log.retention.minutes",
+        "retention.bytes",
+        "retention.ms",
+    }
+)
 
 
 def validate_topic_configs(
@@ -56,18 +67,26 @@ def effective_log_config(configs: Mapping[str, str], defaults: LogConfig) -> Log
 
     An invalid value falls back to its default. A topic that sets both compaction and tiering is
     not tiered. If only the broker's default asks for compaction, the topic stays tiered, because
-    its remote data would otherwise be lost. Each case logs a warning.
+    its remote data would otherwise be lost. Each case logs a warning. A fallback never deletes
+    what the topic may be meant to keep: it pauses expiration instead.
     """
-    config = defaults
+    config, must_keep = defaults, False
     for key, value in {**configs, **implied_configs(configs)}.items():
         try:
             config = parse_log_config({key: value}, config)
         except InvalidConfigurationError as error:
             logger.warning("topic_config_ignored", key=key, value=value, error=str(error))
+            must_keep |= key in _DECIDE_EXPIRATION
     if config.remote_storage_enable and config.compact and "cleanup.policy" not in configs:
-        logger.warning("tiered_topic_not_compacted", configs=dict(configs))
-        return replace(config, cleanup_policy=LogConfig().cleanup_policy)
-    if config.remote_storage_enable and config.compact:
+        logger.warning(
+            "tiered_topic_not_compacted",
+            configs=dict(configs),
+            remedy="set cleanup.policy=delete on the topic to apply retention",
+        )
+        must_keep |= not config.delete
+        # `delete` with expiration paused still removes the local copies of remote segments.
+        config = replace(config, cleanup_policy=LogConfig().cleanup_policy)
+    elif config.remote_storage_enable and config.compact:
         logger.warning("compacted_topic_not_tiered", configs=dict(configs))
         config = replace(config, remote_storage_enable=False)
-    return config
+    return replace(config, aquifer_expiration_paused=True) if must_keep else config

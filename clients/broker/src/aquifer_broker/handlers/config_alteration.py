@@ -114,8 +114,13 @@ class ConfigAlteration:
             elif change.operation is ConfigOperation.SET:
                 after[change.key] = change.value
             else:
-                after[change.key] = _changed_list(after, change)
+                after[change.key] = _changed_list(self._list_defaults() | after, change)
         return after
+
+    def _list_defaults(self) -> dict[str, str]:
+        """Starting from the built-in `delete` would apply retention to a topic compacted by default."""
+        policy = config_text(self._services.config.log_defaults.cleanup_policy) or ""
+        return {"cleanup.policy": policy, "log.cleanup.policy": policy}
 
 
 def _explicit(

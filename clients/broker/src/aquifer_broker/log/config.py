@@ -5,7 +5,7 @@ from dataclasses import dataclass, fields, replace
 from typing import Any, Final
 
 from aquifer_core.config.definitions import INT_MAX, LONG_MAX
-from aquifer_core.config.topic import TOPIC_DEFINITIONS
+from aquifer_core.config.topic import TOPIC_DEFINITIONS, parse_topic_defaults
 from aquifer_core.formats.record_batch import TimestampType
 
 
@@ -87,7 +87,6 @@ class LogConfig:
 
 
 _FIELDS: Final = {field.name.replace("_", "."): field.name for field in fields(LogConfig)}
-_UNIT_MS: Final = {"minutes": 60_000, "hours": 3_600_000}
 _CONVERSIONS: Final[Mapping[str, Callable[[Any], Any]]] = {
     "cleanup.policy": frozenset,
     "message.timestamp.type": lambda name: TimestampType(name == "LogAppendTime"),
@@ -113,16 +112,15 @@ def parse_server_defaults(properties: Mapping[str, str]) -> LogConfig:
     Raises:
         InvalidConfigurationError: A value is malformed or out of range.
     """
-    changes: dict[str, Any] = {}
-    for key, field in _FIELDS.items():
-        name = next((each for each in TOPIC_DEFINITIONS[key].synonyms if each in properties), None)
-        if name is not None:
-            changes[field] = _parse(key, properties[name], name)
-            if key.endswith(".ms") and changes[field] > 0:
-                changes[field] *= _UNIT_MS.get(name.rpartition(".")[2], 1)
-    return LogConfig(**changes)
+    defaults = parse_topic_defaults(properties)
+    return LogConfig(
+        **{_FIELDS[key]: _convert(key, value) for key, value in defaults.items() if key in _FIELDS}
+    )
 
 
-def _parse(key: str, text: str, name: str | None = None) -> Any:
-    value = TOPIC_DEFINITIONS[key].parse(text, name)
+def _parse(key: str, text: str) -> Any:
+    return _convert(key, TOPIC_DEFINITIONS[key].parse(text))
+
+
+def _convert(key: str, value: Any) -> Any:
     return _CONVERSIONS[key](value) if key in _CONVERSIONS else value

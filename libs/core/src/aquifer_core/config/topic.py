@@ -22,6 +22,7 @@ from aquifer_core.config.definitions import (
 from aquifer_core.errors import InvalidConfigurationError
 
 __all__ = [
+    "DEFAULT_PROPERTIES",
     "DISKLESS_ENABLE",
     "REMOTE_STORAGE_ENABLE",
     "TOPIC_DEFINITIONS",
@@ -30,6 +31,7 @@ __all__ = [
     "implied_configs",
     "is_true",
     "may_have_placeholders",
+    "parse_topic_defaults",
 ]
 
 DISKLESS_ENABLE: Final = "diskless.enable"
@@ -40,6 +42,7 @@ _B, _S, _I, _L = ConfigType.BOOLEAN, ConfigType.STRING, ConfigType.INT, ConfigTy
 _LIST = ConfigType.LIST
 _DISKLESS_USED: Final = "aquifer.diskless.used"
 _SAME_AS_TOTAL: Final = -2
+_UNIT_MS: Final = {"minutes": 60_000, "hours": 3_600_000}
 _FREE_FORM_PREFIX: Final = "aquifer."
 _NO_COPY_LAG: Final = "No effect: a segment is copied as soon as it is eligible."
 _THROTTLED: Final = "Replicas subject to the replication rate limit: `*` or partition:broker pairs."
@@ -315,6 +318,25 @@ _TABLE: Final = (
 )
 
 TOPIC_DEFINITIONS: Final[Mapping[str, Definition]] = {each.name: each for each in _TABLE}
+
+DEFAULT_PROPERTIES: Final = frozenset(name for each in _TABLE for name in each.synonyms)
+"""The broker properties that set defaults of topic configs."""
+
+
+def parse_topic_defaults(properties: Mapping[str, str]) -> dict[str, Any]:
+    """The defaults that broker properties such as `log.retention.hours` set, by topic config name.
+
+    Raises:
+        InvalidConfigurationError: A value is malformed or out of range.
+    """
+    defaults = {}
+    for key, definition in TOPIC_DEFINITIONS.items():
+        name = next((each for each in definition.synonyms if each in properties), None)
+        if name is not None:
+            defaults[key] = definition.parse(properties[name], name)
+            if key.endswith(".ms") and defaults[key] > 0:
+                defaults[key] *= _UNIT_MS.get(name.rpartition(".")[2], 1)
+    return defaults
 
 
 def is_true(configs: Mapping[str, str], key: str) -> bool:

@@ -16,6 +16,7 @@ from aquifer_metadata.adapters.postgres.cluster import change_log as cluster_log
 from aquifer_metadata.adapters.postgres.cluster import tiering_switch
 from aquifer_metadata.adapters.postgres.cluster.change_log import ClusterTransaction
 from aquifer_metadata.adapters.postgres.cluster.partitions import apply_transition
+from aquifer_metadata.adapters.postgres.cluster.rows import load_broker_defaults
 from aquifer_metadata.adapters.postgres.engine.change_signal import CLUSTER, ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.remote_log.deletions import mark_topic
@@ -27,7 +28,6 @@ from aquifer_metadata.domain.topic_config import (
     REMOTE_STORAGE_ENABLE,
     UNCLEAN_ELECTION,
     apply_changes,
-    check_topic_configs,
     is_true,
 )
 
@@ -61,11 +61,14 @@ class SqlConfigStore:
         async def work(connection: AsyncConnection) -> tuple[Mapping[str, str], int]:
             transaction = await cluster_log.begin(connection)
             before = await _read(connection, resource)
-            configs = apply_changes(before, changes)
-            if resource.type is ConfigResourceType.TOPIC:
+            if resource.type is ConfigResourceType.BROKER:
+                configs = apply_changes(before, changes)
+            else:
+                defaults = await load_broker_defaults(connection)
+                configs = apply_changes(before, defaults.made_explicit(changes, before))
                 configs |= implied_configs(configs, before)
                 check_protected_configs(before, configs)
-                check_topic_configs(configs, before=before)
+                defaults.check(configs, before)
                 await self._switch_tiering(
                     connection,
                     resource.name,

@@ -34,7 +34,8 @@ from sqlalchemy.dialects.postgresql import ARRAY, insert
 from sqlalchemy.ext.asyncio import AsyncConnection
 from sqlalchemy.sql.expression import bindparam
 
-from aquifer_metadata.adapters.postgres.tables import broker, topic, topic_partition
+from aquifer_metadata.adapters.postgres.tables import broker, broker_config, topic, topic_partition
+from aquifer_metadata.domain.broker_defaults import BrokerDefaults
 from aquifer_metadata.domain.topic_config import UNCLEAN_ELECTION, is_true
 
 PartitionKey = tuple[uuid.UUID, int]
@@ -152,6 +153,15 @@ async def load_brokers(
     """Brokers by id."""
     rows = await connection.execute(select(broker).where(*conditions).order_by(broker.c.broker_id))
     return tuple(broker_from_row(row) for row in rows)
+
+
+async def load_broker_defaults(connection: AsyncConnection) -> BrokerDefaults:
+    """The topic defaults of every registered broker."""
+    brokers = await connection.execute(select(broker.c.broker_id, broker.c.topic_defaults))
+    static = {row.broker_id: row.topic_defaults for row in brokers}
+    named = broker_config.c.name.in_(["", *map(str, static)])
+    dynamic = await connection.execute(select(broker_config).where(named))
+    return BrokerDefaults(static, {row.name: row.configs for row in dynamic})
 
 
 async def live_broker_epochs(connection: AsyncConnection) -> dict[int, int]:

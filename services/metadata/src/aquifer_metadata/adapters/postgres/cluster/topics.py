@@ -28,6 +28,7 @@ from aquifer_metadata.adapters.postgres.cluster.new_partitions import (
 )
 from aquifer_metadata.adapters.postgres.cluster.rows import (
     insert_partitions,
+    load_broker_defaults,
     load_topics,
     to_uuid,
 )
@@ -43,9 +44,10 @@ from aquifer_metadata.adapters.postgres.tables import (
     topic,
     topic_partition,
 )
+from aquifer_metadata.domain.broker_defaults import BrokerDefaults
 from aquifer_metadata.domain.cluster import TopicResults
 from aquifer_metadata.domain.metadata_topic import check_protected_configs, in_use_error
-from aquifer_metadata.domain.topic_config import REMOTE_STORAGE_ENABLE, check_topic_configs
+from aquifer_metadata.domain.topic_config import REMOTE_STORAGE_ENABLE
 from aquifer_metadata.domain.topic_names import check_topic_name, collision_name
 
 
@@ -72,7 +74,8 @@ class SqlTopicStore:
 
         async def work(connection: AsyncConnection) -> TopicResults:
             changes = await cluster_log.begin(connection)
-            results = [await self._created(changes, new, validate_only) for new in topics]
+            defaults = await load_broker_defaults(connection)
+            results = [await self._created(changes, new, defaults, validate_only) for new in topics]
             return TopicResults(results=tuple(results), version=await changes.finish())
 
         return await self._write(work)
@@ -106,15 +109,21 @@ class SqlTopicStore:
         return results
 
     async def _created(
-        self, changes: ClusterTransaction, new: NewTopic, validate_only: bool
+        self,
+        changes: ClusterTransaction,
+        new: NewTopic,
+        defaults: BrokerDefaults,
+        validate_only: bool,
     ) -> TopicResult:
         new = replace(new, configs={**new.configs, **implied_configs(new.configs)})
         try:
             check_topic_name(new.name)
-            check_topic_configs(new.configs)
+            defaults.check(new.configs)
             check_protected_configs({}, new.configs)
             if (recovered := await _find_recovered(changes.connection, new)) is not None:
-                return await self._configure_recovered(changes, recovered, new, validate_only)
+                return await self._configure_recovered(
+                    changes, recovered, new, defaults, validate_only
+                )
             await self._refuse_existing(changes.connection, new.name)
             partitions = await self._maker.of_new(changes.connection, new)
             if new.topic_id is not None:
@@ -133,12 +142,17 @@ class SqlTopicStore:
         return TopicResult(name=new.name, topic_id=made.topic_id, topic=made)
 
     async def _configure_recovered(
-        self, changes: ClusterTransaction, found: TopicInfo, new: NewTopic, validate_only: bool
+        self,
+        changes: ClusterTransaction,
+        found: TopicInfo,
+        new: NewTopic,
+        defaults: BrokerDefaults,
+        validate_only: bool,
     ) -> TopicResult:
         """Creating a topic under its id succeeds if a rebuild has just restored it, and adds the given settings and partitions."""
         configs = {**found.configs, **new.configs}
         configs |= implied_configs(configs, found.configs)
-        check_topic_configs(configs, before=found.configs)
+        defaults.check(configs, found.configs)
         check_protected_configs(found.configs, configs)
         if new.num_partitions > len(found.partitions):
             more = NewPartitions(name=new.name, total_count=new.num_partitions)

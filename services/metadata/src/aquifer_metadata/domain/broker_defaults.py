@@ -1,0 +1,104 @@
+"""Validates topic configs together with the defaults that each broker would apply."""
+
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from typing import Any
+
+from aquifer_core.cluster import ConfigChange, ConfigOperation
+from aquifer_core.config.topic import (
+    DEFAULT_PROPERTIES,
+    TOPIC_DEFINITIONS,
+    check_topic_configs,
+    parse_topic_defaults,
+)
+from aquifer_core.errors import InvalidConfigurationError
+
+_BUILT_IN = {key: each.default for key, each in TOPIC_DEFINITIONS.items()}
+_LIST_OPERATIONS = (ConfigOperation.APPEND, ConfigOperation.SUBTRACT)
+_POLICY = "cleanup.policy"
+
+
+class BrokerDefaults:
+    """The topic defaults of all registered brokers, stopped ones too, since they come back."""
+
+    def __init__(
+        self,
+        static: Mapping[int, Mapping[str, str] | None],
+        dynamic: Mapping[str, Mapping[str, str]],
+    ) -> None:
+        """Initialize.
+
+        Args:
+            static: Properties from each broker's file; None for a release that does not send them.
+            dynamic: Dynamic properties by decimal broker id; the empty key applies to all.
+        """
+        shared = dynamic.get("", {})
+        self._defaults = {
+            f"broker {broker_id}": _parsed(properties, shared, dynamic.get(str(broker_id), {}))
+            for broker_id, properties in sorted(static.items())
+        } or {"all brokers": _parsed(None, shared)}
+
+    def check(self, configs: Mapping[str, str], before: Mapping[str, str] | None = None) -> None:
+        """Runs `check_topic_configs` as each broker would.
+
+        A conflict that the topic already has, because a default changed, does not block other changes.
+
+        Raises:
+            InvalidConfigurationError: Names the broker if its defaults are the cause.
+        """
+        check_topic_configs(configs, before=before)
+        for owner, defaults in self._defaults.items():
+            conflict = _conflict(configs, defaults)
+            if conflict is None:
+                continue
+            known = None if before is None else _conflict(before, defaults)
+            if known is None or known.message != conflict.message:
+                raise InvalidConfigurationError(
+                    f"{conflict.message} (with the defaults of {owner})", metadata=conflict.metadata
+                )
+
+    def made_explicit(
+        self, changes: Sequence[ConfigChange], before: Mapping[str, str]
+    ) -> list[ConfigChange]:
+        """The changes, so that an APPEND or SUBTRACT on an unset `cleanup.policy` starts from its default.
+
+        Raises:
+            InvalidConfigurationError: The brokers have different defaults.
+        """
+        first = next((each for each in changes if each.key == _POLICY), None)
+        if _POLICY in before or first is None or first.operation not in _LIST_OPERATIONS:
+            return list(changes)
+        policies = {
+            ",".join(sorted(each[_POLICY])) for each in self._defaults.values() if _POLICY in each
+        }
+        if len(policies) > 1:
+            raise InvalidConfigurationError(
+                f"the brokers have different defaults for {_POLICY}"
+                f" ({' and '.join(sorted(policies))}); set the whole list instead",
+                metadata={"key": _POLICY},
+            )
+        start = [replace(first, operation=ConfigOperation.SET, value=each) for each in policies]
+        return [*start, *changes]
+
+
+def _parsed(static: Mapping[str, str] | None, *dynamic: Mapping[str, str]) -> dict[str, Any]:
+    """Without the broker's file, a default that is not set dynamically is unknown and left out."""
+    properties: dict[str, str] = {}
+    for source in (static or {}, *dynamic):
+        for name in source.keys() & DEFAULT_PROPERTIES:
+            # Brokers ignore an invalid dynamic value too.
+            with suppress(InvalidConfigurationError):
+                parse_topic_defaults({name: source[name]})
+                properties[name] = source[name]
+    return ({} if static is None else _BUILT_IN) | parse_topic_defaults(properties)
+
+
+def _conflict(
+    configs: Mapping[str, str], defaults: Mapping[str, Any]
+) -> InvalidConfigurationError | None:
+    try:
+        check_topic_configs(configs, defaults=defaults)
+    except InvalidConfigurationError as error:
+        return error
+    return None
