@@ -262,8 +262,8 @@ async def test_a_lost_lease_is_taken_again_with_a_higher_leader_epoch(
             assert await broker.stop() == 0
 
 
-async def test_a_broker_whose_id_another_one_takes_stops_serving(
-    tmp_path: Path, metadata_server: GrpcServer
+async def test_a_broker_that_lost_its_lease_and_then_its_id_stops_serving(
+    tmp_path: Path, metadata_server: GrpcServer, cluster_stub: ClusterMetadataServiceStub
 ) -> None:
     (tmp_path / "one").mkdir()
     (tmp_path / "two").mkdir()
@@ -274,8 +274,12 @@ async def test_a_broker_whose_id_another_one_takes_stops_serving(
     )
     async with running(one) as older:
         await older.address()
+        older.process.send_signal(signal.SIGSTOP)
         async with running(two) as newer:
+            await newer.line_with("waiting_for_node_id")
+            await fence(cluster_stub, 1)
             await newer.address()
+            older.process.send_signal(signal.SIGCONT)
             await older.line_with("another broker has registered with node.id=1")
             assert await older.ended() == 1
             assert newer.process.returncode is None
