@@ -11,12 +11,15 @@ from aquifer_core.errors import AquiferError, InvalidConfigurationError
 from aquifer_core.formats.segment_files import META_PROPERTIES_NAME
 from aquifer_core.ids import KafkaUuid
 from aquifer_core.metadata_topic import METADATA_TOPIC_FEATURE
+from aquifer_core.ports import Clock
 from aquifer_core.transactions import CHECKED_MARKERS_FEATURE, TRANSACTIONS_FEATURE
 from aquifer_rpc.channel import connect
 from aquifer_rpc.client.witness import DatabaseWitness
+from aquifer_rpc.clock_check import ClockCheck
 from aquifer_rpc.process.supervised import SupervisedLoop
 
 from aquifer_broker.cluster.hosted_partitions import HostedPartitions
+from aquifer_broker.cluster.id_claim import BrokerIdClaim
 from aquifer_broker.cluster.isr_updater import IsrUpdater
 from aquifer_broker.cluster.metadata_client import GrpcClusterMetadata
 from aquifer_broker.cluster.metadata_link import BrokerLease, ClusterWatch
@@ -72,9 +75,16 @@ class BrokerNode:
     metadata link.
     """
 
-    def __init__(self, config: BrokerConfig, *, metadata: ClusterMetadata | None = None) -> None:
-        """`metadata` None: the service at `aquifer.metadata.endpoints`."""
+    def __init__(
+        self,
+        config: BrokerConfig,
+        *,
+        metadata: ClusterMetadata | None = None,
+        clock: Clock | None = None,
+    ) -> None:
+        """`metadata` None: the service at `aquifer.metadata.endpoints`. `clock` None: the system's."""
         self.config = config
+        self._clock = clock or SystemClock()
         self._incarnation = str(KafkaUuid.random())
         self.view = ClusterView(self._incarnation)
         self.servers: dict[str, KafkaServer] = {}
@@ -138,6 +148,9 @@ class BrokerNode:
         # Retention runs while logs are being opened, so the dynamic settings must already apply.
         config = self._with_dynamic()
         logs = await starting.enter_async_context(self._log_manager(config))
+        claim = await starting.enter_async_context(
+            BrokerIdClaim(metadata, logs, broker_id=config.node_id, incarnation=self._incarnation)
+        )
         await self._security.start(starting, metadata.access, self.view)
         isr_updater = IsrUpdater(metadata)
         await starting.enter_async_context(isr_updater.loop)
@@ -176,6 +189,7 @@ class BrokerNode:
                 on_superseded=self._superseded,
             )
         )
+        await claim.release()
         await self._take_part_in_elections(starting, services)
         await starting.enter_async_context(services.producer_ids.loop)
         await self._await_registration(lease, partitions)
@@ -202,6 +216,9 @@ class BrokerNode:
             connect(self.config.metadata_endpoints, settings=settings, witness=witness)
         )
         await report_local_logs(channel, self.config.node_id, self.config.log_dirs)
+        check = ClockCheck(channel, self._clock, process=f"broker {self.config.node_id}")
+        await starting.enter_async_context(check)
+        self._clock = await check.compared()
         return GrpcClusterMetadata(channel, deadline_s=self.config.request_timeout_ms / 1000)
 
     def _log_manager(self, config: BrokerConfig) -> LogManager:
@@ -223,6 +240,7 @@ class BrokerNode:
                     io_max_bytes_per_second=values["log.cleaner.io.max.bytes.per.second"],
                 ),
             ),
+            clock=self._clock,
             lost_log_dirs=config.lost_log_dirs,
         )
 
@@ -359,7 +377,7 @@ class BrokerNode:
         group_configs = GroupConfigs(self.view, values)
         return BrokerServices(
             config=config,
-            clock=SystemClock(),
+            clock=self._clock,
             view=self.view,
             metadata=metadata,
             logs=logs,
@@ -368,7 +386,7 @@ class BrokerNode:
                 partitions=partitions,
                 store=metadata.group_states,
                 configs=group_configs,
-                clock=SystemClock(),
+                clock=self._clock,
                 max_sessions=values["group.share.max.share.sessions"],
             ),
             groups=UnifiedCoordinator(
@@ -377,7 +395,7 @@ class BrokerNode:
                 offsets=metadata,
                 states=metadata.group_states,
                 configs=group_configs,
-                clock=SystemClock(),
+                clock=self._clock,
                 settings=GroupSettings(
                     min_session_timeout_ms=values["group.min.session.timeout.ms"],
                     max_session_timeout_ms=values["group.max.session.timeout.ms"],
@@ -487,6 +505,7 @@ class BrokerNode:
                 *((METADATA_TOPIC_FEATURE,) if self._metadata_topic else ()),
             ),
             previous_broker_epoch=logs.previous_broker_epoch(),
+            topic_defaults=self.config.static_topic_defaults(),
             endpoints=await endpoints_told(
                 self.config, {name: server.port for name, server in self.servers.items()}
             ),

@@ -41,6 +41,7 @@ from aquifer_metadata.adapters.managers import current_trace_id
 from aquifer_metadata.adapters.postgres.cluster.access import SqlAccessStore
 from aquifer_metadata.adapters.postgres.cluster.brokers import SqlBrokerStore
 from aquifer_metadata.adapters.postgres.cluster.change_log import initialize_cluster
+from aquifer_metadata.adapters.postgres.cluster.clocks import SqlClockStore
 from aquifer_metadata.adapters.postgres.cluster.configs import SqlConfigStore
 from aquifer_metadata.adapters.postgres.cluster.group_states import SqlGroupStateStore
 from aquifer_metadata.adapters.postgres.cluster.groups import SqlGroupStore
@@ -222,6 +223,7 @@ def _cluster_stores(
         partitions=SqlPartitionStore(
             database, signal, max_replication_factor=cluster.max_replication_factor
         ),
+        clocks=SqlClockStore(database, SystemClock()),
         groups=SqlGroupStore(database),
         transactions=SqlTransactionStore(database),
         watch=SqlClusterWatch(

@@ -17,6 +17,7 @@ from aquifer_rpc.request_context import despite_outdated_database
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 from rich.console import RenderableType
 
+from aquifer_admin.clocks import clock_errors
 from aquifer_admin.cluster import in_parallel, read_snapshot
 from aquifer_admin.command import command
 from aquifer_admin.connection import Peer, Role, Session, cause
@@ -104,6 +105,7 @@ async def _check(session: Session) -> Report:
     # Without topics this may be an Apache Kafka cluster, whose brokers never report.
     if recovery is not None and recovery.awaited_brokers and snapshot.topics:
         errors.append(f"recovery: waiting for brokers {list(recovery.awaited_brokers)} to start")
+    errors += await clock_errors(session, {s["address"] for s in services if not _is_down(s)})
     try:
         totals.update(_managed_totals(await read_partitions(session, "")))
     except AquiferError as error:

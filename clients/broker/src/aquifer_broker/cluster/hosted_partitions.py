@@ -257,6 +257,8 @@ class HostedPartitions:
 
     def _may_act(self, info: PartitionInfo) -> bool:
         """Until the view has this process's registration, its roles are those of the previous process, whose log may be lost."""
+        if self._view.is_replaced:
+            return False
         is_registered = self._view.broker_epoch >= 0
         is_first = len(info.replicas) == 1 and self._node_id not in self._view.brokers
         return self._node_id in info.replicas and (is_registered or is_first)

@@ -6,6 +6,7 @@ from contextlib import AbstractAsyncContextManager
 from pathlib import Path
 
 import structlog
+from aquifer_core.checked_clock import expiry_time_ms
 from aquifer_core.errors import OffsetOutOfRangeError
 from aquifer_core.formats.checksum import Buffer
 from aquifer_core.formats.record_batch import RecordBatch
@@ -580,7 +581,9 @@ class PartitionLog:
 
     def remove_expired_producers(self, expiration_ms: int) -> int:
         """Remove producers that have been inactive too long; return the count."""
-        return self._state.producers.remove_expired(self._resources.clock.now_ms(), expiration_ms)
+        return self._state.producers.remove_expired(
+            expiry_time_ms(self._resources.clock), expiration_ms
+        )
 
     async def roll_active(self) -> int:
         """Closes the active segment unless it is empty; returns the active segment's base offset."""
@@ -592,7 +595,7 @@ class PartitionLog:
 
     def preview_retention(self) -> RetentionPreview:
         """What retention would delete permanently if expiration were not paused."""
-        return preview_retention(self._state, self._resources.clock.now_ms())
+        return preview_retention(self._state, expiry_time_ms(self._resources.clock))
 
     async def apply_local_retention(self) -> int:
         """One retention pass (Kafka's UnifiedLog); number of segments deleted."""

@@ -4,6 +4,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING
 
+from aquifer_core.checked_clock import expiry_time_ms
 from aquifer_core.transactions import TRANSACTIONS_FEATURE
 from aquifer_rpc.process.supervised import SupervisedLoop
 
@@ -97,4 +98,4 @@ class Transactions:
         if self.has_log:
             services = self._services
             idle_ms = services.config.values["transactional.id.expiration.ms"]
-            await services.metadata.transactions.expire(services.clock.now_ms() - idle_ms)
+            await services.metadata.transactions.expire(expiry_time_ms(services.clock) - idle_ms)

@@ -23,6 +23,7 @@ from aquifer_broker.transactions import metrics, transitions
 from aquifer_broker.transactions.errors import TransactionError, coordinator_errors
 from aquifer_broker.transactions.last_ended import Ended
 from aquifer_broker.transactions.markers import MarkerSender
+from aquifer_broker.transactions.timeouts import Timeouts
 
 logger = structlog.get_logger(__name__)
 
@@ -59,6 +60,7 @@ class TransactionCoordinator:
         self._producer_ids = producer_ids
         self._markers = markers
         self._clock = clock
+        self._timeouts = Timeouts(clock)
         self._cache: LRUCache[str, Transaction] = LRUCache(_CACHED_IDS)
         self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         self._completions: dict[str, asyncio.Task[None]] = {}
@@ -160,9 +162,11 @@ class TransactionCoordinator:
 
     async def sweep(self) -> None:
         """Aborts overdue transactions, takes prepared ones over, and stores completions."""
-        for stored in await self._scan(unfinished_only=True):
-            key, now_ms = stored.transactional_id, self._clock.now_ms()
-            if stored.phase not in PREPARED and not transitions.is_overdue(stored, now_ms):
+        unfinished = await self._scan(unfinished_only=True)
+        self._timeouts.track(unfinished)
+        for stored in unfinished:
+            key = stored.transactional_id
+            if stored.phase not in PREPARED and not self._timeouts.is_overdue(stored):
                 continue
             async with self._lock(key):
                 if self._placement.refusal(key):
@@ -172,7 +176,7 @@ class TransactionCoordinator:
                     current = await self._acquire(key)
                 if current is None:
                     continue
-                if transitions.is_overdue(current, now_ms):
+                if self._timeouts.is_overdue(current):
                     logger.info(
                         "transaction_timed_out", transactional_id=key, timeout_ms=current.timeout_ms
                     )

@@ -124,10 +124,13 @@ _SERVICES: Final = {
         "RemoveWalFiles": Rule(_MANAGER, audited=True),
     },
     "aquifer.metadata.v1.ClusterMetadataService": {
+        "ClaimBrokerId": Rule(_BROKER),
         "RegisterBroker": Rule(_BROKER, audited=True),
         "Heartbeat": Rule(_BROKER),
         "UnregisterBroker": Rule(_BROKER, audited=True),
         "RemoveBroker": Rule(_BROKER | _OPERATOR, audited=True),
+        "DescribeClocks": Rule(_ANY),
+        "ReportClock": Rule(_BROKER | _MANAGER),
         "CreateTopics": Rule(_BROKER | _OPERATOR, audited=True),
         "DeleteTopics": Rule(_BROKER | _OPERATOR, audited=True),
         "CreatePartitions": Rule(_BROKER | _OPERATOR, audited=True),

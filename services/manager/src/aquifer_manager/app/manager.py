@@ -1,5 +1,6 @@
 """Assembles and runs the manager."""
 
+import socket
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
 from functools import partial
@@ -22,6 +23,7 @@ from aquifer_core.plugins import create_plugin
 from aquifer_core.ports import Clock, RemoteLogMetadataManager, RemoteStorageManager
 from aquifer_rpc.channel import Channel, connect
 from aquifer_rpc.client.witness import DatabaseWitness
+from aquifer_rpc.clock_check import ClockCheck
 from aquifer_rpc.errors import is_unimplemented
 from aquifer_rpc.process.supervised import SupervisedLoop
 from aquifer_rpc.server.lifecycle import GrpcServer
@@ -139,6 +141,7 @@ class Manager:
         return self._remote_indexes.behind
 
     async def _start(self, stack: AsyncExitStack) -> None:
+        await self._check_clock(stack)
         settings, clock = self._settings, self._clock
         storage = self._storage or await _storage(settings, stack)
         witness = await stack.enter_async_context(DatabaseWitness([settings.data_dir]))
@@ -233,6 +236,18 @@ class Manager:
             )
             await self._start_wal(stack, wal)
         await stack.enter_async_context(self.server)
+
+    async def _check_clock(self, stack: AsyncExitStack) -> None:
+        """Nothing expires until the metadata service has told the time. Another plugin tells none."""
+        if self._metadata or not self._settings.metadata.is_grpc:
+            logger.info("clock_check_disabled", requires="the metadata service")
+            return
+        config = _service_config(self._settings.metadata)
+        channel = connect(config.endpoints, settings=config.client_settings())
+        stack.push_async_callback(channel.close)
+        name = f"manager on {socket.gethostname()} ({self._settings.grpc.listen})"
+        check = await stack.enter_async_context(ClockCheck(channel, self._clock, process=name))
+        self._clock = check.clock
 
     def _service_channels(self, stack: AsyncExitStack, witness: DatabaseWitness) -> list[Channel]:
         """Channels to metadata and storage; none if another plugin replaces either."""

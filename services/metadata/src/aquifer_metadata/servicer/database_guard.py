@@ -15,8 +15,9 @@ T = TypeVar("T")
 
 _NO_NEW_POSITION: Final = (
     *("Describe", "Fetch", "Find", "Get", "Is", "List", "Sample", "Summarize", "Sync"),
-    # An idle cluster repeats these. Their loss is harmless, and must not cost a rebuild.
-    *("Heartbeat", "ExpireTransactions", "ApplyWalReport", "ReportLocalLogs"),
+    # An idle or waiting process repeats these. Their loss is harmless, and must not cost a rebuild.
+    *("Heartbeat", "ClaimBrokerId", "ReportClock", "ReportLocalLogs"),
+    *("ExpireTransactions", "ApplyWalReport"),
     # These commit a position themselves, except in a dry run.
     *("RestoreCluster", "CompleteSegmentRebuild"),
 )

@@ -4,6 +4,7 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 import structlog
+from aquifer_core.checked_clock import expiry_time_ms
 from aquifer_core.errors import AquiferError, CorruptDataError, RemoteResourceNotFoundError
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.ports import Clock, RemoteLogMetadataManager, RemoteStorageManager
@@ -102,7 +103,7 @@ class ScrubTask:
 
     async def _unlisted(self, tip: TopicIdPartition) -> tuple[list[RemoteLogSegmentMetadata], bool]:
         """Stored segments past the grace period that metadata does not list, and whether the list is complete."""
-        oldest_ms = self._clock.now_ms() - self._grace_ms
+        oldest_ms = expiry_time_ms(self._clock) - self._grace_ms
         found: list[RemoteLogSegmentMetadata] = []
         async with closing(unlisted_segments(self._storage, self._metadata, tip)) as unlisted:
             async for segment in unlisted:

@@ -195,7 +195,25 @@ broker = Table(
     Column("alive", Boolean, nullable=False),
     Column("lease_expires_at", DateTime(timezone=True), nullable=False),
     Column("features", ARRAY(Text), nullable=False, server_default="{}"),
+    Column("topic_defaults", JSONB(none_as_null=True)),
     Index("broker_alive_by_lease", "lease_expires_at", postgresql_where=text("alive")),
+)
+
+broker_claim = Table(
+    "broker_claim",
+    metadata,
+    Column("broker_id", Integer, primary_key=True, autoincrement=False),
+    Column("incarnation", Text, nullable=False),
+    Column("lock_id", Text, nullable=False),
+    Column("expires_at", DateTime(timezone=True), nullable=False),
+)
+
+clock_skew = Table(
+    "clock_skew",
+    metadata,
+    Column("process", Text, primary_key=True),
+    Column("skew_ms", BigInteger, nullable=False),
+    Column("reported_at", DateTime(timezone=True), nullable=False),
 )
 
 topic = Table(

@@ -37,9 +37,26 @@ def upgrade() -> None:
     op.add_column(
         "recovery_report", sa.Column("strays", JSONB, nullable=False, server_default="[]")
     )
+    op.add_column("broker", sa.Column("topic_defaults", JSONB))
+    op.create_table(
+        "broker_claim",
+        sa.Column("broker_id", sa.Integer, primary_key=True, autoincrement=False),
+        sa.Column("incarnation", sa.Text, nullable=False),
+        sa.Column("lock_id", sa.Text, nullable=False),
+        sa.Column("expires_at", sa.DateTime(timezone=True), nullable=False),
+    )
+    op.create_table(
+        "clock_skew",
+        sa.Column("process", sa.Text, primary_key=True),
+        sa.Column("skew_ms", sa.BigInteger, nullable=False),
+        sa.Column("reported_at", sa.DateTime(timezone=True), nullable=False),
+    )
 
 
 def downgrade() -> None:
+    op.drop_table("clock_skew")
+    op.drop_table("broker_claim")
+    op.drop_column("broker", "topic_defaults")
     op.drop_column("recovery_report", "strays")
     op.drop_column("cluster_recovery", "unproven_topic_ids")
     op.drop_column("transaction_log", "last_ended")
