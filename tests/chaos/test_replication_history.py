@@ -1,7 +1,8 @@
-"""A short fault run; tests/soak has the long one. Its diskless topic covers DL-19, DL-30, DL-38 and DL-53."""
+"""Short fault runs; tests/soak has the long one. Their diskless topic covers DL-19, DL-30, DL-38 and DL-53."""
 
 import pytest
-from history import faults
+from fixtures.programs import require_program
+from history import failovers, faults, misconfigurations, stale_disks
 from history.faults import Injection
 from history.run import run_history
 from history.workloads import Workload, standard_workloads
@@ -25,3 +26,23 @@ async def test_only_the_topic_with_a_broken_election_rule_loses_records(tmp_path
     violations = await run_history(tmp_path, [*standard_workloads(), broken], rounds, lease_s=15)
     assert violations.pop("broken").keys() >= {(0, "lost"), (1, "lost"), (2, "lost")}
     assert violations == {}
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(900)
+async def test_stale_state_costs_no_more_than_the_stated_bound(tmp_path):
+    require_program("faketime")
+    rounds = [
+        [
+            Injection(misconfigurations.duplicate_node_id, 1, 2),
+            Injection(stale_disks.restore_one_disk, 2, 1),
+        ],
+        [Injection(stale_disks.lose_two_disks, 3)],
+        [Injection(failovers.fail_over_without_loss, 1)],
+        [Injection(stale_disks.elect_unclean, 1)],
+        [Injection(misconfigurations.skew_broker_clock, 2)],
+        [Injection(failovers.fail_over_to_lagging_standby, 1)],
+        [Injection(stale_disks.restore_all_disks, 1)],
+        [Injection(misconfigurations.skew_manager_clock, 1)],
+    ]
+    assert await run_history(tmp_path, standard_workloads(), rounds, lease_s=8) == {}

@@ -1,15 +1,22 @@
 """The whole suite as processes, with a proxy on each broker's replication and metadata link."""
 
+import asyncio
 import signal
-from contextlib import AsyncExitStack, asynccontextmanager
+import time
+from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
 from dataclasses import replace
 
+from aquifer.metadata.v1.cluster_metadata_service_pb2 import ElectLeadersRequest, TopicPartition
 from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadataServiceStub
-from aquifer_client import ClusterMetadataClient
+from aquifer_client import ClusterMetadataClient, GrpcRemoteLogMetadataManager
+from aquifer_core.ids import TopicIdPartition
+from aquifer_core.state import RemoteLogSegmentState
 from aquifer_rpc.channel import connect
+from aquifer_rpc.client.calls import call_unary
 from aquifer_standalone.life import ProcessFailedError
 from aquifer_standalone.ports import hold_ports
 from aquifer_standalone.stack import Stack
+from fixtures.admin_command import AdminCommand
 from fixtures.cluster_calls import fence
 from fixtures.polling import eventually
 from fixtures.suite import quick_settings
@@ -20,6 +27,7 @@ BROKER_IDS = (1, 2, 3)
 LEASE_S = 4
 """Of random runs, in which faults outlast leases."""
 RECOVERY_S = 120
+_NOTICE_S = 30
 
 
 class Cluster(Stack):
@@ -30,11 +38,55 @@ class Cluster(Stack):
         self.replication_links = {}
         self.metadata_links = {}
         self.metadata = None
+        self.segments = None
+        self.traffic = None
+        self.violations = {}
+        self.logs = settings.data_dir / "logs"
+        self._known_restarts = {}
         self._replication_ports = hold_ports(settings.brokers)
         super().__init__(settings)
+        self.standby_link = open_link(self._ports["postgres"][0].number)
+
+    def report(self, kind, examples):
+        """Records a violation that no client's history shows. The run goes on."""
+        print(f"VIOLATION cluster: {kind}: {examples}", flush=True)  # noqa: T201
+        self.violations.setdefault(kind, []).extend(examples)
+
+    def unexpected_exits(self):
+        """The processes that the supervisor had to restart since the last call."""
+        known = self._known_restarts
+        self._known_restarts = {each.name: each.restarts for each in self.supervisor.status()}
+        return [name for name, count in self._known_restarts.items() if count > known.get(name, 0)]
+
+    @contextmanager
+    def exits_expected(self, *names):
+        yield
+        self._known_restarts |= {name: self.supervisor.child(name).restarts for name in names}
+
+    async def aquifer(self, *arguments):
+        services = {name: self.address(name) for name in ("metadata", "manager", "storage")}
+        return await AdminCommand(**services).run(*arguments, "--json")
+
+    async def expect_status(self, code, violation, mention=""):
+        """Reports the violation unless `aquifer status` soon has this exit code and text."""
+        deadline = time.monotonic() + _NOTICE_S
+        while True:
+            last_attempt = time.monotonic() > deadline
+            outcome = await self.aquifer("status")
+            status = outcome.document if outcome.out else {"down": [], "errors": [outcome.err]}
+            problems = [*status["down"], *status["errors"]]
+            if outcome.code == code and mention in " ".join(problems):
+                return
+            if last_attempt:
+                self.report(violation, [f"status exits with {outcome.code}: {problems}"])
+                return
+            await asyncio.sleep(1)
 
     def broker(self, broker_id):
         return self.supervisor.child(f"broker-{broker_id}")
+
+    async def start_brokers(self, *broker_ids):
+        await asyncio.gather(*(self.broker(each).start() for each in broker_ids))
 
     async def kill(self, name):
         """Sends SIGKILL and keeps the supervisor from restarting the process."""
@@ -42,10 +94,52 @@ class Cluster(Stack):
         child.signal(signal.SIGKILL)
         await child.stop()
 
+    async def leave_behind(self, broker_id):
+        """Stops a broker so that the others go on without it."""
+        while True:
+            await self.broker(broker_id).stop()
+            await self.fence(broker_id)
+            topics = (await self.metadata.snapshot()).topics
+            if not any(broker_id in each.isr for topic in topics for each in topic.partitions):
+                return
+            # On a busy machine the others' leases can lapse, which leaves it the last in sync.
+            await self.broker(broker_id).start()
+            await self.until_in_sync()
+
     async def fence(self, *broker_ids):
         """Ends leases without waiting for their expiry."""
         async with connect(self.address("metadata")) as channel:
             await fence(ClusterMetadataServiceStub(channel), *broker_ids)
+
+    async def elect_unclean(self):
+        """Requests an unclean election for every partition without a leader."""
+        partitions = [
+            TopicPartition(topic=topic.name, partition=each.partition)
+            for topic in (await self.metadata.snapshot()).topics
+            for each in topic.partitions
+        ]
+        async with connect(self.address("metadata")) as channel:
+            request = ElectLeadersRequest(partitions=partitions, unclean=True, per_partition=True)
+            await call_unary(ClusterMetadataServiceStub(channel).ElectLeaders, request)
+
+    async def tiered_until(self):
+        """By topic and partition, the offset after the last segment that the newest leader to copy any has copied."""
+
+        async def end_of(topic, number):
+            partition = TopicIdPartition(
+                topic_id=topic.topic_id, topic=topic.name, partition=number
+            )
+            reaches = [
+                (max(each.segment_leader_epochs), each.end_offset + 1)
+                async for each in self.segments.list_remote_log_segments(partition)
+                if each.state is RemoteLogSegmentState.COPY_SEGMENT_FINISHED
+            ]
+            return max(reaches, default=(0, 0))[1]
+
+        return {
+            topic.name: [await end_of(topic, number) for number in range(len(topic.partitions))]
+            for topic in (await self.metadata.snapshot()).topics
+        }
 
     async def describe(self):
         """Processes, brokers and partitions, one a line."""
@@ -110,10 +204,12 @@ async def running_cluster(data_dir, broker_properties, lease_s=LEASE_S):
             "AQUIFER_METADATA_CLUSTER__LEASE_CHECK_INTERVAL_S": "0.2",
             "AQUIFER_METADATA_CLUSTER__WAL_EPOCH_MS": "2000",
         },
+        # A rebuild waits three of these intervals for a sign that the cluster is alive elsewhere.
+        storage={"AQUIFER_STORAGE_METADATA__INTERVAL_S": "1"},
         manager={
             "AQUIFER_MANAGER_TASK_INTERVAL_MS": "1000",
             "AQUIFER_MANAGER_WAL_INTERVAL_MS": "1000",
-            "AQUIFER_MANAGER_WAL_SCAN_INTERVAL_MS": "15000",
+            "AQUIFER_MANAGER_WAL_SCAN_INTERVAL_MS": "5000",
         },
         broker={
             "replica.lag.time.max.ms": str(lease_s * 1000),
@@ -134,8 +230,11 @@ async def running_cluster(data_dir, broker_properties, lease_s=LEASE_S):
         cluster.metadata = await running.enter_async_context(
             ClusterMetadataClient.connect(cluster.address("metadata"))
         )
+        cluster.segments = GrpcRemoteLogMetadataManager()
+        await cluster.segments.configure({"endpoints": cluster.address("metadata")})
+        running.push_async_callback(cluster.segments.close)
         try:
             yield cluster
         except Exception as error:
-            error.add_note(f"{await cluster.describe()}\nLogs are in {data_dir}/logs")
+            error.add_note(f"{await cluster.describe()}\nLogs are in {cluster.logs.resolve()}")
             raise

@@ -1,8 +1,10 @@
-"""Faults. Each is `async fault(cluster, broker_id, duration_s)` and undoes itself before it returns."""
+"""Crashes and network faults.
+
+Every fault is `async fault(cluster, broker_id, duration_s)` and undoes itself before it returns.
+"""
 
 import asyncio
 import os
-import random
 import shutil
 import signal
 from typing import Any, NamedTuple
@@ -53,7 +55,9 @@ async def kill_all_and_wipe_one(cluster, broker_id, _):
     others = [each for each in BROKER_IDS if each != broker_id]
     await asyncio.gather(*(cluster.kill(f"broker-{each}") for each in BROKER_IDS))
     shutil.rmtree(cluster.log_dir(broker_id))
-    await asyncio.gather(cluster.broker(broker_id).start(), cluster.fence(*others))
+    await cluster.fence(*others)
+    await cluster.fence(broker_id)
+    await cluster.broker(broker_id).start()
 
     def elections_are_over(snapshot):
         unclean = [
@@ -67,7 +71,7 @@ async def kill_all_and_wipe_one(cluster, broker_id, _):
         )
 
     await cluster.until(elections_are_over)
-    await asyncio.gather(*(cluster.broker(each).start() for each in others))
+    await cluster.start_brokers(*others)
 
 
 async def fence(cluster, broker_id, _):
@@ -123,35 +127,3 @@ async def stop_postgres(cluster, _, duration_s):
     await cluster.supervisor.child("postgres").stop()
     await asyncio.sleep(duration_s)
     await cluster.supervisor.child("postgres").start()
-
-
-DESTRUCTIVE = {wipe_disk, lose_page_cache, kill_all_and_wipe_one}
-"""With min.insync.replicas=2 one disk may be lost at a time, so these start from full ISRs."""
-
-_ONCE_PER_ROUND = {
-    wipe_disk: 4,
-    lose_page_cache: 2,
-    kill_all_and_wipe_one: 1,
-    kill_metadata: 1,
-    kill_manager: 1,
-    kill_storage: 1,
-    stop_postgres: 1,
-}
-_REPEATABLE = {kill: 4, restart: 1, pause: 4, cut_followers: 3, stall_metadata_link: 2, isolate: 4}
-
-
-def random_rounds(seed, count):
-    """Rounds of up to three overlapping faults on different brokers, `count` faults in all."""
-    rng = random.Random(seed)
-    while count:
-        injections = []
-        for broker_id in rng.sample(BROKER_IDS, min(count, rng.choice((1, 2, 2, 3, 3, 3)))):
-            weights = _REPEATABLE if injections else _REPEATABLE | _ONCE_PER_ROUND
-            [fault] = rng.choices(list(weights), weights.values())
-            injections.append(
-                Injection(fault, broker_id, rng.uniform(0.2, 2) * LEASE_S, rng.random())
-            )
-            if fault is kill_all_and_wipe_one:
-                break
-        count -= len(injections)
-        yield injections

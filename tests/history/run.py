@@ -4,57 +4,139 @@
 
 import asyncio
 import time
+from bisect import bisect_right
 from collections import ChainMap, Counter
 from contextlib import ExitStack
+from datetime import UTC, datetime
 
 from history.cluster import LEASE_S, running_cluster
-from history.faults import DESTRUCTIVE, kill_all_and_wipe_one
+from history.schedule import FROM_FULL_ISRS
+from history.traffic import Traffic
+
+_EXAMPLES = 5
 
 
 async def run_history(data_dir, workloads, rounds, lease_s=LEASE_S):
-    """Returns the violations by topic, with up to five examples each.
+    """Prints a summary, and returns the violations by topic (or "cluster") with a few examples each.
 
-    Fails if a partition does not accept records again after a round, or a process exits by itself.
+    The rounds end early if the cluster does not recover from one.
     """
     properties = ChainMap(*(workload.broker_properties for workload in workloads))
-    injected = Counter()
-    started = time.monotonic()
-
-    async def on_all(call):
-        return await asyncio.gather(*(asyncio.to_thread(call, each) for each in workloads))
-
+    journal = _Journal(workloads)
     async with running_cluster(data_dir, properties, lease_s) as cluster:
-        await on_all(lambda workload: workload.create(cluster.bootstrap))
+        traffic = cluster.traffic = Traffic(cluster, workloads)
+        await traffic.on_all(lambda workload: workload.create(cluster.bootstrap))
         with ExitStack() as clients:
             for workload in workloads:
                 clients.enter_context(workload.running(cluster.bootstrap))
-            for injections in rounds:
-                kills_all = any(each.fault is kill_all_and_wipe_one for each in injections)
-                for workload in workloads:
-                    workload.expect_full_restart(expected=kills_all)
-                await on_all(lambda workload: workload.until_progress())
-                if any(each.fault in DESTRUCTIVE for each in injections):
-                    await cluster.until_in_sync()
-                print(f"{time.monotonic() - started:4.0f} s:", *injections, flush=True)
-                async with asyncio.TaskGroup() as group:
-                    for injection in injections:
-                        group.create_task(injection.run(cluster))
-                injected.update(each.fault.__name__ for each in injections)
+            await traffic.until_progress()
+            try:
+                await _inject(cluster, rounds, journal)
+            except* AssertionError as stuck:
+                # The histories up to here often show the cause.
+                cluster.report("did not recover", list(map(str, stuck.exceptions)))
+                print(await cluster.describe(), flush=True)
+            await traffic.on_all(lambda workload: workload.finish())
+            found = await traffic.on_all(lambda workload: _checked(workload, cluster))
+        if exited := cluster.unexpected_exits():
+            cluster.report("exited by itself", exited)
+    report = {each.topic: violations for each, violations in zip(workloads, found, strict=True)}
+    report["cluster"] = cluster.violations
+    journal.summarise(report)
+    print(f"Process logs are in {cluster.logs.resolve()}")
+    return {
+        subject: {key: examples[:_EXAMPLES] for key, examples in violations.items()}
+        for subject, violations in report.items()
+        if violations
+    }
+
+
+async def _inject(cluster, rounds, journal):
+    for injections in rounds:
+        if any(each.fault in FROM_FULL_ISRS for each in injections):
             await cluster.until_in_sync()
-            await on_all(lambda workload: workload.until_progress())
-            await on_all(lambda workload: workload.finish())
-        found = await on_all(lambda workload: workload.check(cluster))
-        crashed = [each.name for each in cluster.supervisor.status() if each.restarts]
-    print(f"{injected.total()} faults in {time.monotonic() - started:.0f} s: {dict(injected)}")
-    report = {}
-    for workload, violations in zip(workloads, found, strict=True):
-        acknowledged = sum(len(each.acknowledged) for each in workload.histories)
-        consumed = sum(len(each.consumed) for each in workload.histories)
-        counts = {key: len(examples) for key, examples in violations.items()}
-        print(
-            f"{workload.topic}: {acknowledged} acknowledged, {consumed} tailed, violations: {counts or 0}"
+        journal.begin(injections)
+        async with asyncio.TaskGroup() as group:
+            for injection in injections:
+                group.create_task(injection.run(cluster))
+        await cluster.traffic.until_progress()
+        if exited := cluster.unexpected_exits():
+            cluster.report("exited by itself", exited)
+    await cluster.until_in_sync()
+    await cluster.traffic.until_progress()
+    journal.end()
+
+
+def _checked(workload, cluster):
+    try:
+        return workload.check(cluster)
+    except AssertionError as error:
+        return {(None, "unreadable"): [str(error)]}
+
+
+class _Journal:
+    """Prints rounds as they begin, and later relates offending records to them."""
+
+    def __init__(self, workloads):
+        self._workloads = {each.topic: each for each in workloads}
+        self._started = time.monotonic()
+        self._injected = Counter()
+        self._rounds = ["the time before the first round"]
+        self._sent = []
+
+    def begin(self, injections):
+        # The time of day is for finding the round in the process logs.
+        faults = " ".join(map(str, injections))
+        self._rounds.append(f"round {len(self._rounds)} at {datetime.now(UTC):%H:%M:%S}: {faults}")
+        self._sent.append(
+            {
+                topic: [history.sent for history in workload.histories]
+                for topic, workload in self._workloads.items()
+            }
         )
-        if violations:
-            report[workload.topic] = {key: examples[:5] for key, examples in violations.items()}
-    assert not crashed, f"{crashed} exited unexpectedly; logs are in {data_dir}"
-    return report
+        self._injected.update(each.fault.__name__ for each in injections)
+        print(f"{time.monotonic() - self._started:4.0f} s, {self._rounds[-1]}", flush=True)
+
+    def end(self):
+        print(f"{time.monotonic() - self._started:4.0f} s, checking", flush=True)
+
+    def summarise(self, report):
+        print(f"{self._injected.total()} faults in {time.monotonic() - self._started:.0f} s:")
+        for kind, count in self._injected.most_common():
+            print(f"{count:6} {kind}")
+        print(f"{'topic':22} acknowledged   tailed  to groups  at risk  given up  violations")
+        for topic, workload in self._workloads.items():
+            histories = workload.histories
+            print(
+                f"{topic:22} {sum(len(each.acknowledged) for each in histories):12}"
+                f" {sum(len(each.consumed) for each in histories):8}"
+                f" {sum(len(got) for each in histories for got in each.delivered.values()):10}"
+                f" {sum(len(values) for each in histories for values in each.at_risk):8}"
+                f" {workload.given_up:9} {sum(map(len, report[topic].values())):11}"
+            )
+        print(
+            f"Violations: {sum(len(found) for each in report.values() for found in each.values())}"
+        )
+        for kind, examples in report["cluster"].items():
+            print(f"VIOLATION cluster: {kind}: {examples[:_EXAMPLES]}")
+        for topic in self._workloads:
+            for (number, kind), examples in report[topic].items():
+                self._explain(topic, number, kind, examples)
+
+    def _explain(self, topic, number, kind, examples):
+        where = topic if number is None else f"{topic}-{number}"
+        print(f"VIOLATION {where}: {kind}, {len(examples)} times: {examples[:_EXAMPLES]}")
+        # Examples are (offset, value) records, the values of transactions, or something else.
+        if kind in ("aborted read", "torn transaction"):
+            values = examples
+        else:
+            values = [each[1] for each in examples if isinstance(each, tuple)]
+        starts = [sent[topic][number or 0] for sent in self._sent]
+        by_round = {}
+        for value in values:
+            by_round.setdefault(bisect_right(starts, value), []).append(value)
+        for index, sent in sorted(by_round.items())[-_EXAMPLES:]:
+            print(f"    values {min(sent)} to {max(sent)} were sent in {self._rounds[index]}")
+        at_risk = self._workloads[topic].histories[number or 0].at_risk
+        if values and at_risk:
+            print(f"    disasters could destroy the values in {at_risk}")

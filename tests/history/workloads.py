@@ -6,33 +6,38 @@ overrides `produce` and, if it promises more, `check`. Add either to `standard_w
 
 import threading
 import time
-from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import closing, contextmanager
+from concurrent.futures import Future
+from contextlib import closing, contextmanager, suppress
 from functools import partial
 
 from confluent_kafka import Consumer, KafkaError, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 from fixtures.polling import eventually_sync
 from fixtures.wire_transactions import id_coordinated_by
-from history.checker import History, transaction_violations, violations
+from history.checker import History, given_up, transaction_violations, undelivered, violations
+from history.clients import CLIENT, ClientThreads
 from history.cluster import BROKER_IDS, RECOVERY_S
+from history.groups import BROKER_PROPERTIES, Groups
+from history.hanging import abort_open_transactions, open_transactions
 
-_CLIENT = {
-    "reconnect.backoff.max.ms": 300,
-    "retry.backoff.max.ms": 300,
-    "topic.metadata.refresh.interval.ms": 1000,
-    "log_level": 0,
-}
 _MAX_IN_FLIGHT = 1000
+_GROUP_SILENCE_S = 30
+"""Longer than a rebalance or a record lock lasts."""
 
 
 def standard_workloads():
     return [
-        Workload("classic", identical_replicas=True),
+        Workload("classic", groups=True, identical_replicas=True),
         Workload(
-            "tiered", remote_storage_enable="true", segment_ms="4000", local_retention_bytes="1"
+            "tiered",
+            groups=True,
+            remote_storage_enable="true",
+            segment_ms="4000",
+            local_retention_bytes="1",
         ),
-        DisklessWorkload("diskless", diskless_enable="true", local_retention_bytes="1"),
+        DisklessWorkload(
+            "diskless", groups=True, diskless_enable="true", local_retention_bytes="1"
+        ),
         TransactionalWorkload("transactions", coordinator=3, identical_replicas=True),
         TransactionalWorkload("diskless-transactions", coordinator=1, diskless_enable="true"),
     ]
@@ -41,87 +46,121 @@ def standard_workloads():
 class Workload:
     """One topic, an idempotent acks=all producer and a tailing consumer."""
 
-    def __init__(self, topic, *, identical_replicas=False, broker_properties=None, **configs):
-        """`configs` has underscores for dots; `identical_replicas` also compares the log files."""
+    def __init__(
+        self, topic, *, groups=False, identical_replicas=False, broker_properties=None, **configs
+    ):
+        """`configs` has underscores for dots.
+
+        `groups` adds a consumer group and a share group; `identical_replicas` also compares the log files.
+        """
         self.topic = topic
-        self.broker_properties = broker_properties or {}
+        self.broker_properties = (BROKER_PROPERTIES if groups else {}) | (broker_properties or {})
         self.histories = [History() for _ in BROKER_IDS]
         self.errors = []
-        self.stopping = threading.Event()
-        self._configs = {"min_insync_replicas": "2", "retention_ms": "-1", **configs}
+        self.given_up = 0
+        self.tiered = bool(configs.keys() & {"remote_storage_enable", "diskless_enable"})
+        # Retention is finite so that a wrong clock has something to delete.
+        self._configs = {"min_insync_replicas": "2", "retention_ms": "604800000", **configs}
         self._identical_replicas = identical_replicas
-        self._max_in_flight = _MAX_IN_FLIGHT
+        self._groups = Groups(topic, self.histories) if groups else None
+        members = (self._groups.consume, self._groups.share) if groups else ()
+        self._writer = ClientThreads(self.errors, self.produce)
+        self._readers = ClientThreads(self.errors, self._tail, *members)
+        self._interrupted = False
 
     def create(self, bootstrap):
         # Explicit replicas work even while a lease has lapsed on a busy machine.
         replicas = [[*BROKER_IDS[first:], *BROKER_IDS[:first]] for first in range(len(BROKER_IDS))]
         configs = {key.replace("_", "."): value for key, value in self._configs.items()}
         topic = NewTopic(self.topic, len(replicas), replica_assignment=replicas, config=configs)
-        admin = AdminClient({**_CLIENT, "bootstrap.servers": bootstrap})
+        admin = AdminClient({**CLIENT, "bootstrap.servers": bootstrap})
         admin.create_topics([topic])[self.topic].result(RECOVERY_S)
+        if self._groups:
+            self._groups.configure(admin, RECOVERY_S)
 
     @contextmanager
     def running(self, bootstrap):
-        """Runs the clients in threads; call `finish` first to let the producer flush."""
-        with ThreadPoolExecutor() as threads:
-            self._clients = [
-                threads.submit(self._guarded, each, bootstrap)
-                for each in (self.produce, self._tail)
-            ]
-            try:
-                yield
-            finally:
-                self.stopping.set()
+        """Runs the clients in threads; call `finish` and `check` inside."""
+        self._writer.start(bootstrap)
+        self._readers.start(bootstrap)
+        try:
+            yield
+        finally:
+            self._writer.signal_stop()
+            self._readers.stop()
+            self._writer.stop()
 
-    def expect_full_restart(self, *, expected):
-        """Suspends pipelining if segments roll during the run; in effect after `until_progress`.
-
-        A restarted leader knows only each producer's last batch before the roll, and rejects
-        the retry of an earlier one (docs/limits.md).
-        """
-        rolls = self._configs.keys() & {"segment_ms", "diskless_enable"}
-        self._max_in_flight = 1 if expected and rolls else _MAX_IN_FLIGHT
-
-    def until_progress(self):
-        """Waits until every partition has acknowledged a record sent from now on."""
-        marks = [(history, history.sent) for history in self.histories]
+    def until_progress(self, marks=None):
+        """Waits until every partition has acknowledged its mark, by default a value sent from now on."""
+        marks = marks or [history.sent for history in self.histories]
 
         def progressed():
             stuck = [
                 number
-                for number, (history, mark) in enumerate(marks)
-                if not history.acknowledged or history.acknowledged[-1][1] < mark
+                for number, (history, mark) in enumerate(zip(self.histories, marks, strict=True))
+                if history.acknowledged_until() <= mark
             ]
             assert self.errors or not stuck, f"{self.topic}: partitions {stuck} are unavailable"
             return True
 
         eventually_sync(progressed, timeout_s=RECOVERY_S)
 
-    def finish(self):
-        self.stopping.set()
-        for client in self._clients:
-            client.result()
+    def stop_readers(self):
+        self._readers.stop()
 
-    def produce(self, bootstrap):
+    def give_up(self, on_disk_until, tiered_until):
+        """Records a disaster, given each partition's bounds. Brokers and readers must be stopped.
+
+        The producer is dropped, because a log that lost its end rejects its sequence numbers.
+        """
+        self._interrupted = True
+        self._writer.stop()
+        for history, *bounds in zip(self.histories, on_disk_until, tiered_until, strict=True):
+            history.at_risk.append(range(history.safe_until(*bounds), history.sent))
+            _rewind_tail(history, history.at_risk[-1].start)
+
+    def resume(self, bootstrap):
+        """After `give_up`: uses the lost offsets again before the groups return, which hides the loss from them."""
+        self._interrupted = False
+        marks = [history.sent + len(history.at_risk[-1]) for history in self.histories]
+        self._writer.start(bootstrap)
+        try:
+            self.until_progress(marks)
+        finally:
+            self._readers.start(bootstrap)
+
+    def expect_rebuild(self):
+        """Called before the database loses commits. Only transactions need to know."""
+
+    def resume_after_rebuild(self):
+        """Called once the rebuilt cluster is up."""
+
+    def finish(self):
+        self._writer.stop()
+
+    def produce(self, bootstrap, stopping):
         producer = self.producer(bootstrap)
-        while not self.stopping.wait(0.04):
-            if len(producer) < self._max_in_flight:
-                for number, history in enumerate(self.histories):
-                    value, history.sent = history.sent, history.sent + 1
-                    producer.produce(
-                        self.topic,
-                        b"%100d" % value,
-                        partition=number,
-                        on_delivery=partial(self._delivered, history),
-                    )
+
+        def send(number, history):
+            value, history.sent = history.sent, history.sent + 1
+            delivered = partial(self._delivered, history)
+            producer.produce(self.topic, b"%100d" % value, partition=number, on_delivery=delivered)
+
+        for number, history in enumerate(self.histories):
+            for _ in history.at_risk[-1] if history.at_risk else ():
+                send(number, history)
+        while not stopping.wait(0.2):
+            if len(producer) < _MAX_IN_FLIGHT:
+                for number, history in 4 * list(enumerate(self.histories)):
+                    send(number, history)
             producer.poll(0)
         # Whatever remains unacknowledged may or may not be in the log.
-        producer.flush(10)
+        producer.flush(0 if self._interrupted else 10)
 
     def producer(self, bootstrap, settings=None):
         return Producer(
             {
-                **_CLIENT,
+                **CLIENT,
                 "bootstrap.servers": bootstrap,
                 "enable.idempotence": True,
                 "message.timeout.ms": 0,
@@ -131,8 +170,12 @@ class Workload:
 
     def check(self, cluster):
         """Violations as {(partition, kind): examples}."""
+        final = self.read_all(cluster.bootstrap)
+        self._until_groups_have(final)
+        self.stop_readers()
+        self.given_up = sum(map(len, map(given_up, self.histories, final)))
         found = {(None, "client error"): self.errors} if self.errors else {}
-        for number, log in enumerate(self.read_all(cluster.bootstrap)):
+        for number, log in enumerate(final):
             for kind, examples in violations(self.histories[number], log).items():
                 found[number, kind] = examples
             if self._identical_replicas:
@@ -161,16 +204,26 @@ class Workload:
                         ends.pop(message.partition(), None)
         return logs
 
+    def _until_groups_have(self, logs):
+        """Gives up when deliveries cease."""
+
+        def deliveries():
+            return sum(len(got) for each in self.histories for got in each.delivered.values())
+
+        count, changed = deliveries(), time.monotonic()
+        deadline = changed + RECOVERY_S
+        while time.monotonic() < min(changed + _GROUP_SILENCE_S, deadline) and any(
+            undelivered(history, log, group)
+            for history, log in zip(self.histories, logs, strict=True)
+            for group in history.delivered
+        ):
+            time.sleep(0.5)
+            if deliveries() != count:
+                count, changed = deliveries(), time.monotonic()
+
     def _stored(self, cluster, broker_id, number):
         folder = cluster.log_dir(broker_id) / f"{self.topic}-{number}"
         return b"".join(path.read_bytes() for path in sorted(folder.glob("*.log")))
-
-    def _guarded(self, client, bootstrap):
-        try:
-            client(bootstrap)
-        except (KafkaException, SystemError) as error:
-            # confluent-kafka wraps a fatal error raised during a callback in a SystemError.
-            self.errors.append(repr(error.__cause__ or error))
 
     def _delivered(self, history, error, message):
         if error is not None:
@@ -178,15 +231,16 @@ class Workload:
         else:
             history.acknowledged.append((message.offset(), int(message.value())))
 
-    def _tail(self, bootstrap):
-        with closing(self._consumer(bootstrap)) as consumer:
-            while not self.stopping.is_set():
+    def _tail(self, bootstrap, stopping):
+        offsets = [each.consumed[-1][0] + 1 if each.consumed else 0 for each in self.histories]
+        with closing(self._consumer(bootstrap, offsets)) as consumer:
+            while not stopping.is_set():
                 self._poll(consumer, [history.consumed for history in self.histories])
 
-    def _consumer(self, bootstrap):
+    def _consumer(self, bootstrap, offsets=None):
         consumer = Consumer(
             {
-                **_CLIENT,
+                **CLIENT,
                 "bootstrap.servers": bootstrap,
                 "group.id": self.topic,
                 "enable.auto.commit": False,
@@ -195,9 +249,8 @@ class Workload:
                 "check.crcs": True,
             }
         )
-        consumer.assign(
-            [TopicPartition(self.topic, number, 0) for number in range(len(self.histories))]
-        )
+        offsets = offsets or [0] * len(self.histories)
+        consumer.assign([TopicPartition(self.topic, *each) for each in enumerate(offsets)])
         return consumer
 
     def _poll(self, consumer, logs):
@@ -232,16 +285,48 @@ class TransactionalWorkload(Workload):
         super().__init__(topic, **options)
         self._transactional_id = id_coordinated_by(coordinator)
         self._aborted = set()
+        self._at_risk_from = None
+        self._recovered = threading.Event()
 
-    def produce(self, bootstrap):
+    def until_progress(self, marks=None):
+        """The open transaction counts, because each takes about a second."""
+        super().until_progress(marks or [max(0, each.sent - 1) for each in self.histories])
+
+    def give_up(self, on_disk_until, tiered_until):
+        """The producer runs on, so its current transaction meets the logs that lost their ends."""
+        bounds = zip(self.histories, on_disk_until, tiered_until, strict=True)
+        self._interrupt([history.safe_until(*each) for history, *each in bounds])
+        for history, first in zip(self.histories, self._at_risk_from, strict=True):
+            _rewind_tail(history, first)
+
+    def resume(self, bootstrap):
+        self._readers.start(bootstrap)
+        self.resume_after_rebuild()
+
+    def expect_rebuild(self):
+        """A rebuild discards decisions, so a commit whose markers are incomplete hangs and is aborted."""
+        self._interrupt([history.acknowledged_until() for history in self.histories])
+
+    def resume_after_rebuild(self):
+        self._recovered.set()
+        eventually_sync(lambda: self.errors or not self._at_risk_from, timeout_s=RECOVERY_S)
+
+    def produce(self, bootstrap, stopping):
         with closing(self._consumer(bootstrap)) as consumer:
             group = consumer.consumer_group_metadata()
         producer = self._initialized(bootstrap)
-        while not self.stopping.is_set():
+        while not stopping.is_set():
+            if self._at_risk_from:
+                if self._recovered.wait(0.1):
+                    del producer
+                    producer = self._restarted(bootstrap, group)
+                continue
             try:
                 self._transact(producer, group)
-            except KafkaException as error:
-                if error.args[0].fatal():
+            except (KafkaException, SystemError) as error:
+                if self._at_risk_from:
+                    continue
+                if isinstance(error, SystemError) or error.args[0].fatal():
                     raise
                 # A commit that failed may have either outcome, but only one.
                 producer = self._initialized(bootstrap)
@@ -254,9 +339,32 @@ class TransactionalWorkload(Workload):
                 lambda: consumer.committed([TopicPartition(self.topic, 0)], 10)
             )
         found = transaction_violations(
-            self.read_all(cluster.bootstrap), self._aborted, committed.offset
+            self.read_all(cluster.bootstrap), self._aborted, committed.offset, self.histories
         )
-        return super().check(cluster) | {(None, kind): each for kind, each in found.items()}
+        # The transaction that was open during a disaster may commit after earlier ones were lost.
+        common = {key: each for key, each in super().check(cluster).items() if key[1] != "hole"}
+        return common | {(None, kind): each for kind, each in found.items()}
+
+    def _interrupt(self, safe_until):
+        self._recovered.clear()
+        # A commit is acknowledged before its markers are written; only the next transaction proves them.
+        self._at_risk_from = [max(0, each - 1) for each in safe_until]
+
+    def _restarted(self, bootstrap, group):
+        """Restarts the application, and then aborts what hangs, as docs/transactions.md says."""
+        for history, first in zip(self.histories, self._at_risk_from, strict=True):
+            history.at_risk.append(range(first, history.sent))
+        where = bootstrap, self.topic, len(self.histories)
+        producer = self._initialized(bootstrap)
+        [hanging] = eventually_sync(lambda: [open_transactions(*where)], RECOVERY_S, 0.5)
+        if hanging:
+            # The operator is slower than the application, whose next transaction must not decide these.
+            with suppress(KafkaException, SystemError):
+                self._transact(producer, group, timeout_s=3)
+            producer = self._initialized(bootstrap)
+            eventually_sync(lambda: abort_open_transactions(*where), RECOVERY_S, 0.2)
+        self._at_risk_from = None
+        return producer
 
     def _initialized(self, bootstrap):
         producer = self.producer(
@@ -266,25 +374,35 @@ class TransactionalWorkload(Workload):
         producer.init_transactions(RECOVERY_S)
         return producer
 
-    def _transact(self, producer, group):
+    def _transact(self, producer, group, timeout_s=30):
         value = self.histories[0].sent
         self._aborted.add(value)
         producer.begin_transaction()
         for history in self.histories:
             history.sent = value + 1
+        offsets = {}
+
+        def delivered(_, message):
+            offsets[message.partition()] = message.offset()
+
         for number in range(len(self.histories)):
-            producer.produce(self.topic, b"%100d" % value, partition=number)
+            producer.produce(self.topic, b"%100d" % value, partition=number, on_delivery=delivered)
         _send_offset(producer, TopicPartition(self.topic, 0, value + 1), group)
         # Pacing here makes most faults hit an open transaction.
-        self.stopping.wait(0.2)
+        time.sleep(0.3)
         if value % 3 == 2:
-            producer.flush(30)
-            producer.abort_transaction(30)
+            producer.flush(timeout_s)
+            producer.abort_transaction(timeout_s)
             return
         self._aborted.remove(value)
-        producer.commit_transaction(30)
-        for history in self.histories:
-            history.acknowledged.append((None, value))
+        producer.commit_transaction(timeout_s)
+        for number, history in enumerate(self.histories):
+            history.acknowledged.append((offsets.get(number), value))
+
+
+def _rewind_tail(history, value):
+    """Makes the tailing consumer read again from this value on, as after it detected a truncation."""
+    history.consumed[:] = [each for each in history.consumed if each[1] < value]
 
 
 def _send_offset(producer, offset, group):
