@@ -141,12 +141,13 @@ class Manager:
         return self._remote_indexes.behind
 
     async def _start(self, stack: AsyncExitStack) -> None:
-        await self._check_clock(stack)
-        settings, clock = self._settings, self._clock
+        settings = self._settings
         storage = self._storage or await _storage(settings, stack)
         witness = await stack.enter_async_context(DatabaseWitness([settings.data_dir]))
         with witness.for_plugins():
             metadata = self._metadata or await _metadata(settings, stack)
+        await self._check_clock(stack)
+        clock = self._clock
         brokers = GrpcBrokerConnections(
             settings.broker_client,
             plaintext_ports=settings.broker_plaintext_ports,
