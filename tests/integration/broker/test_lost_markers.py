@@ -6,6 +6,7 @@ from dataclasses import replace
 import pytest
 from aquifer_broker.app import BrokerNode
 from aquifer_broker.protocol.versions import ApiKey
+from aquifer_broker.transactions.markers import MarkerWriter
 from aquifer_core.cluster import NewTopic
 from fixtures.broker_node import bootstrap
 from fixtures.cluster_calls import create
@@ -254,6 +255,39 @@ async def test_tiered_records_keep_their_outcome_when_the_disk_is_lost(tmp_path,
         # The restarted coordinator may repeat its last markers.
         await eventually(lambda: node.services.logs.get("t", 0).last_stable_offset >= 4)
         assert await read_committed(bootstrap(node), "t") == [b"commits"]
+
+
+async def test_a_cold_read_stops_at_a_transaction_whose_marker_is_not_restored_yet(
+    tmp_path, metadata_dsn, monkeypatch
+):
+    async with RecoverableCluster(tmp_path, metadata_dsn) as cluster:
+        await cluster.start(1)
+        await create(cluster.stub, "t", configs={"remote.storage.enable": "true"})
+        await cluster.produce("t", [b"before"])
+        producer = WireProducer(cluster.nodes[1].port("PLAINTEXT"), "x", 2)
+        assert not await producer.init()
+        await producer.send("t", b"aborted")
+        await cluster.produce("t", [b"after"])
+        log = cluster.nodes[1].services.logs.get("t", 0)
+        await log.roll_active()
+        await finish(producer, commit=False)
+        await create(cluster.stub, "u")
+        await eventually(lambda: cluster.nodes[1].view.topic("u"))
+        await producer.send("u", b"so that the coordinator repeats no marker in t")
+        await eventually(lambda: log.highest_offset_in_remote_storage == 2)
+        await cluster.stop(1)
+        cluster.lose_disks(1)
+
+        async def not_yet(*_):
+            return False
+
+        with monkeypatch.context() as delayed:
+            delayed.setattr(MarkerWriter, "restore", not_yet)
+            await cluster.start(1)
+            assert await read_committed(bootstrap(cluster.nodes[1]), "t") == [b"before"]
+        await hanging(cluster.nodes[1])
+        await eventually(lambda: cluster.nodes[1].services.logs.get("t", 0).last_stable_offset > 2)
+        assert await read_committed(bootstrap(cluster.nodes[1]), "t") == [b"before", b"after"]
 
 
 async def test_a_leader_that_is_not_upgraded_gets_kafkas_request(node_cluster, monkeypatch):

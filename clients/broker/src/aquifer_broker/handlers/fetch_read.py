@@ -210,6 +210,8 @@ class FetchPass:
             read.error = ErrorCode.offset_out_of_range
         elif self._services.remote is None:
             read.error = ErrorCode.kafka_storage_error
+        elif self._isolation is FetchIsolation.TXN_COMMITTED and offset >= log.last_stable_offset:
+            read.aborted = ()  # waits for the marker, as in the local log
         elif (granted_bytes := self._granted_bytes(self._wanted_bytes(read))) > 0 or (
             self._min_one_batch
         ):

@@ -174,8 +174,13 @@ async def _in_lineage(
 ) -> list[bytes | memoryview]:
     """The batches of a read without those that an unclean election gave up."""
     last_offset = request.last_offset_of(segment, fetch_offset)
-    if last_offset == segment.end_offset:
-        return pieces
+    return pieces if last_offset == segment.end_offset else await pieces_until(pieces, last_offset)
+
+
+async def pieces_until(
+    pieces: Sequence[bytes | memoryview], last_offset: int
+) -> list[bytes | memoryview]:
+    """The batches of a read that end at or below an offset."""
 
     async def stream() -> AsyncIterator[bytes | memoryview]:
         for piece in pieces:

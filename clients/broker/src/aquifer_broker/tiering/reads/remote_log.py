@@ -12,6 +12,7 @@ from aquifer_broker.log.values import FetchIsolation, TimestampAndOffset
 from aquifer_broker.protocol.writer import BufferChain
 from aquifer_broker.tiering.manager.announcer import Announcer
 from aquifer_broker.tiering.manager.client import ManagerClient
+from aquifer_broker.tiering.reads.fetch_paths import pieces_until
 from aquifer_broker.tiering.reads.purgatory import ReadRecords, RemoteReads
 from aquifer_broker.tiering.reads.remote_fetch import AbortedRange, RemoteFetch
 from aquifer_broker.tiering.reads.stall_detection import StallDetector
@@ -44,11 +45,16 @@ class TieredRemoteLog:
                 deleted.
         """
         committed = request.isolation is FetchIsolation.TXN_COMMITTED
+        stable_offset = request.log.last_stable_offset
         read = await self._read_settled(request)
         if read.plan.segment is None:
             return await _read_after_gap(request)
+        pieces = read.part.pieces
+        if committed and read.part.end_offset > stable_offset:
+            # Only decided records are copied, but a log that resumed from the store can have lost their markers.
+            pieces = await pieces_until(pieces, stable_offset - 1)
         return RemoteRead(
-            records=_chain(read.part.pieces),
+            records=_chain(pieces),
             aborted_transactions=_aborted(request, read) if committed else None,
         )
 
