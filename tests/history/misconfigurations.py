@@ -78,6 +78,8 @@ async def _clock_ahead(cluster, name):
         "LD_PRELOAD": library.output.decode().strip(),
         "FAKETIME": _SKEW,
         "FAKETIME_DONT_FAKE_MONOTONIC": "1",
+        # Otherwise timed waits return at once, and threads spin for the interpreter lock.
+        "FAKETIME_FORCE_MONOTONIC_FIX": "0",
         "FAKETIME_DISABLE_SHM": "1",
         "NO_FAKE_STAT": "1",
     }
