@@ -1,4 +1,4 @@
-"""Tests a pooled connection before it is used, when it has been idle.
+"""Tests a pooled connection before it is used, when it has been idle or the pool has changed.
 
 SQLAlchemy's own pre-ping would add a round trip to every lookup. A connection used a moment ago is taken on
 trust: if it is broken after all, the transaction is repeated on another one.
@@ -15,14 +15,25 @@ from sqlalchemy.pool import ConnectionPoolEntry
 
 _TRUSTED_S = 1.0
 _USED_AT = "aquifer_used_at_s"
+_CHANGES_SEEN = "aquifer_changes_seen"
 
 
 def ping_idle_connections(engine: Engine) -> None:
-    """Make the pool ping connections that have been idle for a second."""
+    """Make the pool ping connections that have been idle for a second, or unused since another one broke or was opened.
+
+    Connections usually break together, and a single-statement write cannot be repeated on another one.
+    """
+    changes = 0
+
+    def changed(*_: object) -> None:
+        nonlocal changes
+        changes += 1
 
     def checkout(connection: DBAPIConnection, entry: ConnectionPoolEntry, proxy: Any) -> None:
         used_at_s = entry.info.get(_USED_AT)
-        if used_at_s is None or time.monotonic() - used_at_s < _TRUSTED_S:
+        is_suspect = entry.info.get(_CHANGES_SEEN) != changes
+        entry.info[_CHANGES_SEEN] = changes
+        if used_at_s is None or not (is_suspect or time.monotonic() - used_at_s >= _TRUSTED_S):
             return
         try:
             engine.dialect.do_ping(connection)
@@ -32,5 +43,7 @@ def ping_idle_connections(engine: Engine) -> None:
     def checkin(connection: DBAPIConnection | None, entry: ConnectionPoolEntry) -> None:
         entry.info[_USED_AT] = time.monotonic()
 
+    event.listen(engine, "invalidate", changed)
+    event.listen(engine, "connect", changed)
     event.listen(engine, "checkout", checkout)
     event.listen(engine, "checkin", checkin)
