@@ -122,3 +122,20 @@ async def test_a_corrupt_record_stops_writes(live, tmp_path):
     await live.process.refresh()
     with pytest.raises(PreconditionError, match="delete that object"):
         await live.process.require()
+
+
+@pytest.mark.parametrize(
+    ("storage_claims", "has_stopped"), [(True, True), (True, False), (False, True)]
+)
+async def test_a_restore_without_a_claim_gets_only_a_stopped_cluster(
+    records, live, storage_claims, has_stopped
+):
+    if has_stopped:
+        live.state = replace(live.state, running=False)
+        await live.process.refresh()
+    restored = Site(records, running=False, version=RESTORED)
+    restored.state = replace(restored.state, storage_claims=storage_claims)
+    await restored.process.refresh()
+    await live.process.refresh()
+    is_taken_over = storage_claims and has_stopped
+    assert (restored.process.fenced is None) == (live.process.fenced is not None) == is_taken_over

@@ -24,6 +24,7 @@ class OwnerState:
     version: int
     running: bool
     has_topic: bool = False
+    storage_claims: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -78,6 +78,7 @@ class ClusterRestore:
             PreconditionError: The cluster is running.
         """
         await self.require_stopped(session)
+        self.options.caller_claims = True
         await self.run(session.peer(Role.METADATA), dry_run=False)
         if self.result.cluster_id and self.result.version:
             storage = session.peer(Role.STORAGE)

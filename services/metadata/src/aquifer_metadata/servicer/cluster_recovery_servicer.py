@@ -47,6 +47,7 @@ class ClusterRecoveryServicer(ClusterRecoveryServiceServicer):
             segment_brokers=tuple(first.segment_brokers),
             default_cluster_id=first.default_cluster_id,
             owner_version=first.owner_version,
+            caller_claims=first.caller_claims,
             unproven_topic_ids=[
                 uuid_from_pb(each, "unproven_topic_ids") for each in first.unproven_topic_ids
             ],

@@ -69,6 +69,7 @@ class GrpcMetadataView:
             version=found.version,
             running=found.running,
             has_topic=found.has_topic,
+            storage_claims=found.storage_claims,
         )
 
     async def sample_wal_files(self) -> list[WalAddress]:

@@ -148,6 +148,7 @@ class RestoreClusterRequest(_message.Message):
     DEFAULT_CLUSTER_ID_FIELD_NUMBER: _builtins.int
     OWNER_VERSION_FIELD_NUMBER: _builtins.int
     UNPROVEN_TOPIC_IDS_FIELD_NUMBER: _builtins.int
+    CALLER_CLAIMS_FIELD_NUMBER: _builtins.int
     dry_run: _builtins.bool
     """Change nothing, and ignore running brokers."""
     sequence: _builtins.int
@@ -160,6 +161,8 @@ class RestoreClusterRequest(_message.Message):
     """Cluster id to use if neither a manifest, the database nor a broker's disk supplies one."""
     owner_version: _builtins.int
     """Metadata version in the cluster's owner record, which the restore exceeds."""
+    caller_claims: _builtins.bool
+    """The caller decides about the owner record, with `ClaimCluster`. Otherwise storage claims it if the cluster has stopped."""
     @_builtins.property
     def brokers(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """Brokers to wait for. Empty: all that are known."""
@@ -184,10 +187,11 @@ class RestoreClusterRequest(_message.Message):
         default_cluster_id: _builtins.str = ...,
         owner_version: _builtins.int = ...,
         unproven_topic_ids: _abc.Iterable[_builtins.str] | None = ...,
+        caller_claims: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["brokers", b"brokers", "data", b"data", "default_cluster_id", b"default_cluster_id", "dry_run", b"dry_run", "owner_version", b"owner_version", "segment_brokers", b"segment_brokers", "sequence", b"sequence", "stored_sequence", b"stored_sequence", "unproven_topic_ids", b"unproven_topic_ids"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["brokers", b"brokers", "caller_claims", b"caller_claims", "data", b"data", "default_cluster_id", b"default_cluster_id", "dry_run", b"dry_run", "owner_version", b"owner_version", "segment_brokers", b"segment_brokers", "sequence", b"sequence", "stored_sequence", b"stored_sequence", "unproven_topic_ids", b"unproven_topic_ids"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

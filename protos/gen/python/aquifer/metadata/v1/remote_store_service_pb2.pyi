@@ -175,6 +175,7 @@ class DescribeOwnerResponse(_message.Message):
     VERSION_FIELD_NUMBER: _builtins.int
     RUNNING_FIELD_NUMBER: _builtins.int
     HAS_TOPIC_FIELD_NUMBER: _builtins.int
+    STORAGE_CLAIMS_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.str
     """Cluster id."""
     version: _builtins.int
@@ -183,6 +184,8 @@ class DescribeOwnerResponse(_message.Message):
     """A broker node holds a lease, or the database serves only Apache Kafka, whose brokers hold none."""
     has_topic: _builtins.bool
     """The requested topic is a topic of the broker nodes."""
+    storage_claims: _builtins.bool
+    """The last restore left it to storage to claim the owner record."""
     def __init__(
         self,
         *,
@@ -190,10 +193,11 @@ class DescribeOwnerResponse(_message.Message):
         version: _builtins.int = ...,
         running: _builtins.bool = ...,
         has_topic: _builtins.bool = ...,
+        storage_claims: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "has_topic", b"has_topic", "running", b"running", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "has_topic", b"has_topic", "running", b"running", "storage_claims", b"storage_claims", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

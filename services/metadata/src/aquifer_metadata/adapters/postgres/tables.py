@@ -368,6 +368,7 @@ cluster_recovery = Table(
     Column("cluster_id_unknown", Boolean, nullable=False),
     Column("excluded_topic_ids", ARRAY(Uuid), nullable=False),
     Column("unproven_topic_ids", ARRAY(Uuid), nullable=False, server_default="{}"),
+    Column("storage_claims", Boolean, nullable=False, server_default="false"),
 )
 
 database_position = Table(

@@ -31,6 +31,7 @@ class RestoreOptions:
     segment_brokers: Sequence[int]
     default_cluster_id: str = ""
     owner_version: int = 0
+    caller_claims: bool = False
     unproven_topic_ids: Sequence[KafkaUuid] = ()
 
 

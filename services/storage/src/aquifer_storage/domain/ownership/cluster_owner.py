@@ -114,6 +114,11 @@ class ClusterOwner:
         found: StoredRecord | None = None
         try:
             found = await self._records.read(state.cluster_id)
+            if found is not None and self._may_claim(state, found.record):
+                await self._records.write(
+                    state.cluster_id, OwnerRecord(version=state.version), found
+                )
+                found = await self._records.read(state.cluster_id)
             fenced = None if found is None else _objection(state, found.record)
         except CorruptSegmentError as error:
             fenced = error.message
@@ -123,6 +128,11 @@ class ClusterOwner:
             self.fenced = fenced
             self._trusted_until_s = started_s + TRUSTED_INTERVALS * self._interval_s
         return found
+
+    def _may_claim(self, state: OwnerState, record: OwnerRecord) -> bool:
+        """For callers of `RestoreCluster` that do not know the record. This process as holder was serving the replaced database."""
+        is_newer = state.version - record.version >= RESTORE_VERSION_GAP
+        return state.storage_claims and is_newer and record.holder in ("", self._id)
 
     async def _hold(self, state: OwnerState, found: StoredRecord | None) -> None:
         if found is not None and found.record.challenged:

@@ -118,6 +118,7 @@ async def restore(
             cluster_id_unknown=unknown,
             excluded_topic_ids=[*newest.excluded_topic_ids, *(each.topic_id for each in dropped)],
             unproven_topic_ids=list(map(to_uuid, options.unproven_topic_ids)),
+            storage_claims=not options.caller_claims,
         ),
     )
     return replace(result, version=await change_log.current_version(connection))

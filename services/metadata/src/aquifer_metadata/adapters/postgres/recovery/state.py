@@ -23,6 +23,7 @@ class RecoveryState:
         cluster_id_unknown: The first broker with a surviving disk supplies the cluster id.
         excluded_topic_ids: See `ClusterManifest`.
         unproven_topic_ids: See `RestoreClusterRequest`.
+        storage_claims: See `DescribeOwnerResponse`.
     """
 
     manifest_sequence: int = 0
@@ -31,6 +32,7 @@ class RecoveryState:
     cluster_id_unknown: bool = False
     excluded_topic_ids: Sequence[uuid.UUID] = ()
     unproven_topic_ids: Sequence[uuid.UUID] = ()
+    storage_claims: bool = False
 
 
 async def load_state(connection: AsyncConnection) -> RecoveryState:

@@ -38,6 +38,7 @@ SELECT c.cluster_id, r.xmin::text AS revision, r.store_id, r.location FROM clust
 
 _OWNER: Final = text("""
 SELECT cluster_id, version, EXISTS (SELECT FROM topic WHERE topic_id = :topic_id) AS has_topic,
+  EXISTS (SELECT FROM cluster_recovery WHERE storage_claims) AS storage_claims,
   CASE WHEN EXISTS (SELECT FROM broker) OR EXISTS (SELECT FROM topic)
     THEN EXISTS (SELECT FROM broker WHERE alive AND lease_expires_at > now())
     ELSE EXISTS (SELECT FROM remote_log_partition WHERE highest_leader_epoch >= 0 AND delete_state IS NULL) END AS running

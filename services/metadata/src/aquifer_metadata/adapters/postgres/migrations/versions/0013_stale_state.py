@@ -37,6 +37,10 @@ def upgrade() -> None:
     op.add_column(
         "recovery_report", sa.Column("strays", JSONB, nullable=False, server_default="[]")
     )
+    op.add_column(
+        "cluster_recovery",
+        sa.Column("storage_claims", sa.Boolean, nullable=False, server_default="false"),
+    )
     op.add_column("broker", sa.Column("topic_defaults", JSONB))
     op.create_table(
         "broker_claim",
@@ -57,6 +61,7 @@ def downgrade() -> None:
     op.drop_table("clock_skew")
     op.drop_table("broker_claim")
     op.drop_column("broker", "topic_defaults")
+    op.drop_column("cluster_recovery", "storage_claims")
     op.drop_column("recovery_report", "strays")
     op.drop_column("cluster_recovery", "unproven_topic_ids")
     op.drop_column("transaction_log", "last_ended")
