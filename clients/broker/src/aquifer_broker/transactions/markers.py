@@ -151,7 +151,7 @@ class MarkerWriter:
                 raise _AlreadyEndedError
             self._trip_guards(partition, producer_id)
 
-        # These epochs fence nobody who may still write.
+        # These epochs fence no writer.
         producer = ProducerIdentity(producer_id, entry.epoch)
         start_offset = entry.txn_first_offset
         with suppress(_AlreadyEndedError):

@@ -78,7 +78,7 @@ class StoreIdentity:
             await self.owner.require()
 
     async def require_store(self) -> None:
-        """Like `require`, whoever owns the cluster."""
+        """Like `require`, regardless of which database owns the cluster."""
         if not self._has_result:
             await self.refresh()
         await self.probe()
