@@ -56,7 +56,7 @@ async def elect_unclean(cluster, broker_id, _):
             f"{topic.name}-{number}"
             for topic in snapshot.topics
             for number, partition in enumerate(topic.partitions)
-            if partition.leader is None
+            if partition.leader is None and broker_id in partition.replicas
         ]:
             cluster.report("unclean election refused", leaderless)
         await cluster.start_brokers(*_others(broker_id))
