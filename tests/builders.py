@@ -5,9 +5,9 @@ from collections.abc import AsyncIterator, Iterator
 from dataclasses import dataclass, replace
 from typing import Any
 
-from aquifer_core.formats import offset_index, time_index
-from aquifer_core.formats.record_batch import iter_batches
-from aquifer_core.formats.records import Record, encode_batch
+from aquifer_core.formats.batches.record_batch import iter_batches
+from aquifer_core.formats.batches.records import Record, encode_batch
+from aquifer_core.formats.indexes import offset_index, time_index
 from aquifer_core.ids import KafkaUuid, RemoteLogSegmentId, TopicIdPartition
 from aquifer_core.segment import LogSegmentData, RemoteLogSegmentMetadata
 

@@ -7,7 +7,10 @@ from hypothesis import HealthCheck, settings
 
 _FIXTURES = Path(__file__).parent / "fixtures"
 
-pytest_plugins = [f"fixtures.{path.stem}" for path in sorted(_FIXTURES.glob("*.py"))]
+pytest_plugins = [
+    ".".join(path.relative_to(_FIXTURES.parent).with_suffix("").parts)
+    for path in sorted(_FIXTURES.rglob("*.py"))
+]
 
 # An example's duration depends on the machine's load.
 settings.register_profile(

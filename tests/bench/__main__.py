@@ -21,15 +21,15 @@ from pathlib import Path
 
 from aquifer_rpc.settings import LogLevel, LogSettings
 from aquifer_rpc.telemetry.log_setup import configure_logging
-from bench import far
 from bench.authorization import measure as measure_authorization
 from bench.compaction import measure as measure_compaction
 from bench.diskless import PARTS as DISKLESS_PARTS
 from bench.e2e import measure as measure_e2e
-from bench.kafka import measure as measure_kafka
-from bench.manager import PARTS as MANAGER_PARTS
-from bench.metadata import measure as measure_metadata
-from bench.metadata_topic import measure as measure_metadata_topic
+from bench.far import parts as far
+from bench.kafka.plugin import measure as measure_kafka
+from bench.manager.parts import PARTS as MANAGER_PARTS
+from bench.metadata.service import measure as measure_metadata
+from bench.metadata.topic import measure as measure_metadata_topic
 from bench.replication import measure as measure_replication
 from bench.share import measure as measure_share
 from bench.storage import measure as measure_storage

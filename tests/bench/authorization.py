@@ -15,8 +15,8 @@ from aquifer_broker.cluster.metadata_client import GrpcClusterMetadata
 from aquifer_broker.config.security_keys import AUTHORIZER
 from aquifer_broker.protocol.codec import decode_response, encode_request
 from aquifer_broker.protocol.versions import ApiKey
-from aquifer_core.access import AccessChange
-from aquifer_core.cluster import NewTopic
+from aquifer_core.cluster_metadata.access import AccessChange
+from aquifer_core.cluster_metadata.topology import NewTopic
 from aquifer_metadata.app import running_server
 from aquifer_metadata.settings import DatabaseSettings, MetadataSettings
 from aquifer_rpc.channel import connect
@@ -25,9 +25,9 @@ from aquifer_standalone.ports import hold_port
 from aquifer_standalone.postgres import EmbeddedPostgres
 from aquifer_standalone.supervisor import Supervisor
 from fixtures.api_requests import error_codes
-from fixtures.broker_logs import client_batch
-from fixtures.broker_process import running, wire, write_properties
-from fixtures.kafka_security import acl
+from fixtures.broker.logs import client_batch
+from fixtures.broker.process import running, wire, write_properties
+from fixtures.clients.kafka_security import acl
 from fixtures.polling import eventually
 
 _SCALE = float(os.environ.get("AQUIFER_BENCH_SCALE", "1"))

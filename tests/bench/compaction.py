@@ -13,8 +13,8 @@ from pathlib import Path
 import psutil
 from aquifer_broker.log.compaction.compactor import CleanerSettings
 from aquifer_broker.log.config import LogConfig
-from aquifer_core.formats.records import Record, encode_batch
-from fixtures.broker_logs import NOW_MS, LogWorkshop
+from aquifer_core.formats.batches.records import Record, encode_batch
+from fixtures.broker.logs import NOW_MS, LogWorkshop
 
 _CONFIG = LogConfig(cleanup_policy=frozenset({"compact"}), segment_bytes=8 << 20)
 _SETTINGS = CleanerSettings(dedupe_buffer_size=8 << 20)

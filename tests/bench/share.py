@@ -17,7 +17,7 @@ from aquifer_standalone.stack import Stack, StackSettings
 from aquifer_standalone.supervisor import Supervisor
 from bench import load
 from confluent_kafka import KafkaException, ShareConsumer
-from fixtures.group_requests import set_configs
+from fixtures.broker.group_requests import set_configs
 from fixtures.kafka_wire import KafkaWire
 from rich.console import Console
 

@@ -16,8 +16,8 @@ from pathlib import Path
 import builders
 import psutil
 from aquifer_client import GrpcRemoteStorageManager
-from aquifer_core.formats.record_batch import iter_batches, patch_header
-from aquifer_core.formats.records import Record, encode_batch
+from aquifer_core.formats.batches.record_batch import iter_batches, patch_header
+from aquifer_core.formats.batches.records import Record, encode_batch
 from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_rpc.process.allocator import keep_freed_memory
 from aquifer_standalone.ports import LOOPBACK, hold_ports
@@ -28,7 +28,7 @@ from aquifer_standalone.supervisor import Supervisor
 from aquifer_standalone.trace_collector import TraceCollector
 from bench import raw_store
 from bench.bare_stream import BareStream, bare_stream
-from fixtures.key_rings import new_key_ring
+from fixtures.storage.key_rings import new_key_ring
 
 GIB = 1024**3
 SEGMENT_BYTES = 256 * 1024 * 1024

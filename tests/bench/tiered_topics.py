@@ -14,8 +14,8 @@ from aquifer_rpc.client.calls import call_stream
 from aquifer_standalone.demo.tiers import ManagerTierWatch, PartitionTiers
 from aquifer_standalone.stack import Stack
 from bench import load
+from fixtures.manager.remote_index_reach import indexed_until
 from fixtures.polling import eventually
-from fixtures.remote_index_reach import indexed_until
 
 _DEADLINE_S = 300.0
 _CALL_S = 10.0

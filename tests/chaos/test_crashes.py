@@ -4,11 +4,11 @@ import asyncio
 from functools import partial
 
 import pytest
-from fixtures.kafka_traffic import assert_same, consume
+from fixtures.clients.kafka_traffic import assert_same, consume
+from fixtures.clients.steady_traffic import SteadyTraffic
 from fixtures.polling import eventually
-from fixtures.steady_traffic import SteadyTraffic
-from fixtures.suite import CHAOS_GROUP, RunningSuite
-from fixtures.tiered_topic import MakeTopic
+from fixtures.stack.suite import CHAOS_GROUP, RunningSuite
+from fixtures.stack.tiered_topic import MakeTopic
 
 # Late writes to the store are awaited at the end.
 pytestmark = [pytest.mark.xdist_group(CHAOS_GROUP), pytest.mark.timeout(420)]

@@ -10,11 +10,11 @@ from aquifer.manager.v1 import remote_log_manager_service_pb2 as pb
 from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_rpc import convert
 from aquifer_standalone.stack import BUCKET
-from fixtures.kafka_traffic import assert_same, consume, produce, records_of
+from fixtures.clients.kafka_traffic import assert_same, consume, produce, records_of
 from fixtures.polling import eventually
-from fixtures.scrub import stored_objects
-from fixtures.suite import CHAOS_GROUP, RunningSuite
-from fixtures.tiered_topic import MakeTopic, TieredTopic
+from fixtures.stack.scrub import stored_objects
+from fixtures.stack.suite import CHAOS_GROUP, RunningSuite
+from fixtures.stack.tiered_topic import MakeTopic, TieredTopic
 from kio.schema.errors import ErrorCode
 
 pytestmark = pytest.mark.xdist_group(CHAOS_GROUP)

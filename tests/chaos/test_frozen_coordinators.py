@@ -16,13 +16,13 @@ from aquifer_broker.protocol.versions import ApiKey
 from aquifer_metadata.app import running_server
 from aquifer_rpc.channel import connect
 from aquifer_rpc.client.calls import call_unary
-from fixtures.broker_process import BrokerProcess, running, wire, write_properties
-from fixtures.cluster_calls import fence, snapshot
+from fixtures.broker.process import BrokerProcess, running, wire, write_properties
+from fixtures.clients.wire_topic import WireTopic
 from fixtures.kafka_wire import KafkaWire
-from fixtures.metadata_service import metadata_settings
+from fixtures.metadata.cluster_calls import fence, snapshot
+from fixtures.metadata.metadata_service import metadata_settings
 from fixtures.polling import eventually
-from fixtures.suite import CHAOS_GROUP
-from fixtures.wire_topic import WireTopic
+from fixtures.stack.suite import CHAOS_GROUP
 
 pytestmark = [pytest.mark.xdist_group(CHAOS_GROUP), pytest.mark.timeout(300)]
 

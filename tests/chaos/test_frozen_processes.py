@@ -5,11 +5,11 @@ from functools import partial
 
 import psycopg
 import pytest
-from fixtures.kafka_traffic import assert_same, consume
+from fixtures.clients.kafka_traffic import assert_same, consume
+from fixtures.clients.steady_traffic import SteadyTraffic
 from fixtures.polling import eventually
-from fixtures.steady_traffic import SteadyTraffic
-from fixtures.suite import CHAOS_GROUP, RunningSuite
-from fixtures.tiered_topic import MakeTopic
+from fixtures.stack.suite import CHAOS_GROUP, RunningSuite
+from fixtures.stack.tiered_topic import MakeTopic
 
 pytestmark = pytest.mark.xdist_group(CHAOS_GROUP)
 

@@ -3,10 +3,10 @@
 import asyncio
 
 import pytest
-from fixtures.kafka_traffic import assert_same, consume, produce, records_of
+from fixtures.clients.kafka_traffic import assert_same, consume, produce, records_of
 from fixtures.polling import eventually
-from fixtures.suite import CHAOS_GROUP, RunningSuite
-from fixtures.tiered_topic import MakeTopic
+from fixtures.stack.suite import CHAOS_GROUP, RunningSuite
+from fixtures.stack.tiered_topic import MakeTopic
 from kio.schema.errors import ErrorCode
 
 pytestmark = pytest.mark.xdist_group(CHAOS_GROUP)

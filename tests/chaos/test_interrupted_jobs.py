@@ -4,9 +4,9 @@ import asyncio
 import shutil
 
 import pytest
-from fixtures.kafka_traffic import assert_same, consume, produce, records_of
-from fixtures.suite import CHAOS_GROUP, RunningSuite
-from fixtures.tiered_topic import MakeTopic
+from fixtures.clients.kafka_traffic import assert_same, consume, produce, records_of
+from fixtures.stack.suite import CHAOS_GROUP, RunningSuite
+from fixtures.stack.tiered_topic import MakeTopic
 
 pytestmark = pytest.mark.xdist_group(CHAOS_GROUP)
 

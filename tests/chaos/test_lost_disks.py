@@ -7,9 +7,9 @@ from typing import Final
 
 import pytest
 from aquifer.manager.v1 import remote_log_manager_service_pb2 as pb
-from fixtures.kafka_traffic import Record, assert_same, consume, produce, records_of
-from fixtures.suite import CHAOS_GROUP, RunningSuite
-from fixtures.tiered_topic import MakeTopic, TieredTopic
+from fixtures.clients.kafka_traffic import Record, assert_same, consume, produce, records_of
+from fixtures.stack.suite import CHAOS_GROUP, RunningSuite
+from fixtures.stack.tiered_topic import MakeTopic, TieredTopic
 from kio.schema.errors import ErrorCode
 
 pytestmark = pytest.mark.xdist_group(CHAOS_GROUP)

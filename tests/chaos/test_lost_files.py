@@ -5,9 +5,9 @@ from pathlib import Path
 from typing import Final
 
 import pytest
-from fixtures.kafka_traffic import assert_same, consume, produce, records_of
-from fixtures.suite import CHAOS_GROUP, RunningSuite
-from fixtures.tiered_topic import MakeTopic
+from fixtures.clients.kafka_traffic import assert_same, consume, produce, records_of
+from fixtures.stack.suite import CHAOS_GROUP, RunningSuite
+from fixtures.stack.tiered_topic import MakeTopic
 
 pytestmark = pytest.mark.xdist_group(CHAOS_GROUP)
 

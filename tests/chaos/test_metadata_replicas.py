@@ -12,7 +12,7 @@ from aquifer_core.ids import TopicIdPartition
 from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_core.state import RemoteLogSegmentState
 from contract.remote_log_metadata.steps import brought_to, listed
-from fixtures.metadata_process import Service, free_addresses, running
+from fixtures.metadata.process import Service, free_addresses, running
 from fixtures.polling import eventually
 
 STARTED = RemoteLogSegmentState.COPY_SEGMENT_STARTED

@@ -10,9 +10,17 @@ from typing import Final
 import pytest
 from confluent_kafka import Consumer, TopicPartition
 from confluent_kafka.admin import AdminClient
-from fixtures.kafka_traffic import Puller, Pusher, Record, assert_same, consume, produce, records_of
-from fixtures.suite import CHAOS_GROUP, RunningSuite
-from fixtures.tiered_topic import MakeTopic, TieredTopic
+from fixtures.clients.kafka_traffic import (
+    Puller,
+    Pusher,
+    Record,
+    assert_same,
+    consume,
+    produce,
+    records_of,
+)
+from fixtures.stack.suite import CHAOS_GROUP, RunningSuite
+from fixtures.stack.tiered_topic import MakeTopic, TieredTopic
 from kio.schema.errors import ErrorCode
 
 pytestmark = pytest.mark.xdist_group(CHAOS_GROUP)

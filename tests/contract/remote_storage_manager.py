@@ -17,10 +17,10 @@ from aquifer_core.errors import (
     PositionOutOfRangeError,
     RemoteResourceNotFoundError,
 )
-from aquifer_core.formats import transaction_index
-from aquifer_core.formats.record_batch import iter_batches
-from aquifer_core.formats.remote_log_index import RemoteLogIndex
-from aquifer_core.formats.transaction_index import AbortedTransaction
+from aquifer_core.formats.batches.record_batch import iter_batches
+from aquifer_core.formats.indexes import transaction_index
+from aquifer_core.formats.indexes.remote_log_index import RemoteLogIndex
+from aquifer_core.formats.indexes.transaction_index import AbortedTransaction
 from aquifer_core.ports import RemoteStorageManager
 from aquifer_core.segment import IndexType, RemoteLogSegmentMetadata
 

@@ -4,9 +4,9 @@ from dataclasses import replace
 
 import pytest
 from aquifer_broker.cluster.metadata_client import GrpcClusterMetadata
-from aquifer_core.cluster import BrokerInfo, Coordination, Endpoint, NewTopic
+from aquifer_core.cluster_metadata.groups import DeliveryRange, ShareState, StoredGroup
+from aquifer_core.cluster_metadata.topology import BrokerInfo, Coordination, Endpoint, NewTopic
 from aquifer_core.errors import ConcurrentUpdateError, PreconditionError
-from aquifer_core.groups import DeliveryRange, ShareState, StoredGroup
 from aquifer_core.ids import KafkaUuid
 from aquifer_rpc.channel import connect
 

@@ -5,8 +5,8 @@ from contextlib import asynccontextmanager
 from uuid import uuid4
 
 import pytest
-from aquifer_core.clock import SystemClock
 from aquifer_core.errors import RemoteStorageUnavailableError
+from aquifer_core.runtime.clock import SystemClock
 from aquifer_storage.adapters.managers import S3RemoteStorageManager
 from aquifer_storage.app import object_store
 from aquifer_storage.domain.maintenance.store_check import Outcome, StoreCheck
@@ -14,8 +14,8 @@ from aquifer_storage.domain.maintenance.store_checks import STORE_CHECKS
 from aquifer_storage.settings import StorageSettings
 from contract.object_store import ObjectStoreContract
 from contract.remote_storage_manager import RemoteStorageManagerContract
-from fixtures.members import ROOT
-from fixtures.minio_server import KMS_KEY
+from fixtures.deployment.members import ROOT
+from fixtures.storage.minio_server import KMS_KEY
 from minio import MinioAdmin
 from minio.credentials import StaticProvider
 from minio.versioningconfig import VersioningConfig

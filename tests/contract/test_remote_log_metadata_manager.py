@@ -7,9 +7,9 @@ from aquifer.metadata.v1.remote_log_metadata_service_pb2_grpc import (
     add_RemoteLogMetadataServiceServicer_to_server,
 )
 from aquifer_client import GrpcRemoteLogMetadataManager
-from aquifer_core.clock import SystemClock
 from aquifer_core.fakes.remote_log_metadata import InMemoryRemoteLogMetadataManager
 from aquifer_core.ports import RemoteLogMetadataManager
+from aquifer_core.runtime.clock import SystemClock
 from aquifer_metadata.adapters.managers import SqlRemoteLogMetadataManager
 from aquifer_metadata.adapters.postgres.engine.change_signal import ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database

@@ -23,8 +23,8 @@ from aquifer_storage.settings import (
     StorageSettings,
 )
 from contract.remote_storage_manager import RemoteStorageManagerContract
-from fixtures.key_rings import KeyRingFiles, new_key_ring, private_pem, rsa_key
-from fixtures.object_store import S3Endpoint
+from fixtures.storage.key_rings import KeyRingFiles, new_key_ring, private_pem, rsa_key
+from fixtures.storage.object_store import S3Endpoint
 from pydantic import SecretStr
 
 

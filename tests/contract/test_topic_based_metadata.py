@@ -27,7 +27,7 @@ from aquifer_core.errors import (
     StaleLeaderEpochError,
 )
 from aquifer_core.fakes.remote_log_metadata import InMemoryRemoteLogMetadataManager
-from aquifer_core.metadata_topic import DEFAULT_NAME, TopicState, state_of
+from aquifer_core.remote_log.metadata_topic import DEFAULT_NAME, TopicState, state_of
 from aquifer_metadata.adapters.managers import SqlRemoteLogMetadataManager
 from aquifer_rpc import convert
 from contract.remote_log_metadata.steps import (
@@ -40,8 +40,8 @@ from contract.remote_log_metadata.steps import (
     move_deletion,
 )
 from contract.remote_log_metadata_manager import RemoteLogMetadataManagerContract
-from fixtures.kafka_traffic import consume
-from fixtures.metadata_topic import TopicCluster
+from fixtures.clients.kafka_traffic import consume
+from fixtures.metadata.metadata_topic import TopicCluster
 from fixtures.polling import eventually
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")

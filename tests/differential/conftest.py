@@ -5,9 +5,9 @@ import re
 import pytest
 from aquifer_standalone.kafka.cluster import KafkaSettings
 from aquifer_standalone.stack import StackSettings
-from fixtures.differential import Probe, assert_same
+from fixtures.apache_kafka.differential import Probe, assert_same
 from fixtures.scheduling import group_fixture
-from fixtures.suite import running_suite
+from fixtures.stack.suite import running_suite
 
 
 @group_fixture

@@ -6,16 +6,16 @@ import ssl
 from dataclasses import replace
 
 import pytest
+from aquifer_broker.config.principals import subject_of
 from aquifer_broker.protocol.versions import SUPPORTED, ApiKey
-from aquifer_broker.security.principals import subject_of
-from aquifer_core.access import Operation
+from aquifer_core.cluster_metadata.access import Operation
 from aquifer_standalone.kafka.cluster import KafkaCluster, KafkaSettings
 from aquifer_standalone.ports import hold_ports
 from aquifer_standalone.supervisor import Supervisor
 from cryptography import x509
+from fixtures.apache_kafka.differential import SEED, Probe, new_topic
 from fixtures.api_requests import ANY_ACL, SECOND
-from fixtures.differential import SEED, Probe, new_topic
-from fixtures.kafka_security import (
+from fixtures.clients.kafka_security import (
     User,
     acl,
     denials,

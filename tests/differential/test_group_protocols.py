@@ -4,7 +4,7 @@ import itertools
 
 import pytest
 from aquifer_broker.protocol.versions import ApiKey
-from fixtures.group_requests import (
+from fixtures.broker.group_requests import (
     ACCEPT,
     REJECT,
     RELEASE,
@@ -14,10 +14,10 @@ from fixtures.group_requests import (
     set_start_offset,
     share_request,
 )
+from fixtures.clients.wire_transactions import WireProducer
 from fixtures.kafka_wire import KafkaWire
 from fixtures.polling import eventually
 from fixtures.raw_batches import raw_batch
-from fixtures.wire_transactions import WireProducer
 
 pytestmark = pytest.mark.xdist_group("differential")
 

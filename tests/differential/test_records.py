@@ -6,9 +6,9 @@ from functools import partial
 
 import pytest
 from aquifer_broker.protocol.versions import ApiKey
-from aquifer_core.formats.batch_layout import CompressionCodec as Codec
-from aquifer_core.formats.record_batch import iter_batches
-from aquifer_core.formats.record_decompression import open_batch
+from aquifer_core.formats.batches.batch_layout import CompressionCodec as Codec
+from aquifer_core.formats.batches.record_batch import iter_batches
+from aquifer_core.formats.batches.record_decompression import open_batch
 from fixtures.polling import eventually
 from fixtures.raw_batches import BASE_MS, random_records, raw_batch, records_at
 

@@ -2,7 +2,7 @@
 
 import pytest
 from aquifer_broker.protocol.versions import ApiKey
-from fixtures.differential import new_topic
+from fixtures.apache_kafka.differential import new_topic
 
 pytestmark = pytest.mark.xdist_group("differential")
 UNSUPPORTED = {"errors.deadletterqueue.group.enable", "max.decompressed.message.bytes"}

@@ -4,7 +4,7 @@ import copy
 
 import pytest
 from aquifer_broker.protocol.versions import ApiKey
-from fixtures.wire_transactions import WireProducer, read_committed
+from fixtures.clients.wire_transactions import WireProducer, read_committed
 
 pytestmark = pytest.mark.xdist_group("differential")
 _GENERATED = ("producer_id", "transaction_start_time", "last_timestamp", "coordinator_epoch")

@@ -9,8 +9,8 @@ from typing import Final
 import psutil
 import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
-from fixtures.suite import E2E_GROUP, RunningSuite
-from fixtures.tiered_topic import MakeTopic
+from fixtures.stack.suite import E2E_GROUP, RunningSuite
+from fixtures.stack.tiered_topic import MakeTopic
 
 pytestmark = [pytest.mark.xdist_group(E2E_GROUP), pytest.mark.slow, pytest.mark.timeout(240)]
 

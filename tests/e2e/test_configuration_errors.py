@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 from fixtures.polling import eventually
-from fixtures.suite import E2E_GROUP, RunningSuite
+from fixtures.stack.suite import E2E_GROUP, RunningSuite
 
 pytestmark = pytest.mark.xdist_group(E2E_GROUP)
 

@@ -5,7 +5,7 @@ import random
 
 import pytest
 from aiokafka import AIOKafkaProducer  # type: ignore[import-untyped]
-from fixtures.kafka_traffic import (
+from fixtures.clients.kafka_traffic import (
     Puller,
     Record,
     assert_same,
@@ -15,8 +15,8 @@ from fixtures.kafka_traffic import (
     produce,
     records_of,
 )
-from fixtures.suite import E2E_GROUP, RunningSuite
-from fixtures.tiered_topic import MakeTopic
+from fixtures.stack.suite import E2E_GROUP, RunningSuite
+from fixtures.stack.tiered_topic import MakeTopic
 from kafka import KafkaProducer  # type: ignore[import-untyped]
 
 pytestmark = pytest.mark.xdist_group(E2E_GROUP)

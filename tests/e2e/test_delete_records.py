@@ -5,10 +5,10 @@ import asyncio
 import pytest
 from confluent_kafka import KafkaError, KafkaException, TopicPartition
 from confluent_kafka.admin import AdminClient
-from fixtures.kafka_traffic import Puller, assert_same, consume, produce, records_of
+from fixtures.clients.kafka_traffic import Puller, assert_same, consume, produce, records_of
 from fixtures.polling import eventually
-from fixtures.suite import E2E_GROUP, RunningSuite
-from fixtures.tiered_topic import MakeTopic
+from fixtures.stack.suite import E2E_GROUP, RunningSuite
+from fixtures.stack.tiered_topic import MakeTopic
 
 pytestmark = pytest.mark.xdist_group(E2E_GROUP)
 

@@ -4,9 +4,9 @@ import re
 
 import pytest
 from aquifer_standalone.supervisor import Supervisor
-from fixtures.helm import DOMAIN, LocalKubelet, pods, render, secret_data
-from fixtures.main_job import aquifer_command, run_main_job, succeed
-from fixtures.port_map import PortMap
+from fixtures.deployment.helm import DOMAIN, LocalKubelet, pods, render, secret_data
+from fixtures.deployment.main_job import aquifer_command, run_main_job, succeed
+from fixtures.deployment.port_map import PortMap
 
 PORTS = {"storage": 7100, "metadata": 7200, "manager": 7300, "bootstrap": 9092}
 

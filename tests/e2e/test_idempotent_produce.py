@@ -7,12 +7,12 @@ from typing import Any
 
 import pytest
 from aquifer_broker.protocol.versions import ApiKey
-from aquifer_core.formats.records import Record as LogRecord
-from aquifer_core.formats.records import encode_batch
-from fixtures.kafka_traffic import assert_same, consume, produce, records_of
+from aquifer_core.formats.batches.records import Record as LogRecord
+from aquifer_core.formats.batches.records import encode_batch
+from fixtures.clients.kafka_traffic import assert_same, consume, produce, records_of
 from fixtures.kafka_wire import KafkaWire
-from fixtures.suite import E2E_GROUP, RunningSuite
-from fixtures.tiered_topic import MakeTopic, TieredTopic
+from fixtures.stack.suite import E2E_GROUP, RunningSuite
+from fixtures.stack.tiered_topic import MakeTopic, TieredTopic
 from kio.schema.errors import ErrorCode
 
 pytestmark = pytest.mark.xdist_group(E2E_GROUP)

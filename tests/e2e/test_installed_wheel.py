@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 from aquifer_core import __version__
-from fixtures.members import ROOT, members
+from fixtures.deployment.members import ROOT, members
 from packaging.requirements import Requirement
 
 pytestmark = [pytest.mark.xdist_group("wheel"), pytest.mark.timeout(600)]

@@ -4,14 +4,15 @@ import asyncio
 from pathlib import Path
 
 import pytest
-from aquifer_core.formats.leader_epoch_checkpoint import parse_leader_epochs
-from aquifer_core.formats.meta_properties import parse_meta_properties
-from aquifer_core.formats.offset_checkpoint import parse_offsets
-from aquifer_core.formats.offset_index import OffsetIndex
-from aquifer_core.formats.partition_metadata import parse_partition_metadata
-from aquifer_core.formats.producer_snapshot import decode_snapshot
-from aquifer_core.formats.record_batch import iter_batches, validate_crc
-from aquifer_core.formats.segment_files import (
+from aquifer_core.formats.batches.record_batch import iter_batches, validate_crc
+from aquifer_core.formats.indexes.offset_index import OffsetIndex
+from aquifer_core.formats.indexes.time_index import TimeIndex
+from aquifer_core.formats.log_dir.leader_epoch_checkpoint import parse_leader_epochs
+from aquifer_core.formats.log_dir.meta_properties import parse_meta_properties
+from aquifer_core.formats.log_dir.offset_checkpoint import parse_offsets
+from aquifer_core.formats.log_dir.partition_metadata import parse_partition_metadata
+from aquifer_core.formats.log_dir.producer_snapshot import decode_snapshot
+from aquifer_core.formats.log_dir.segment_files import (
     LEADER_EPOCH_CHECKPOINT_NAME,
     LOG_START_OFFSET_CHECKPOINT_NAME,
     META_PROPERTIES_NAME,
@@ -19,11 +20,10 @@ from aquifer_core.formats.segment_files import (
     RECOVERY_POINT_CHECKPOINT_NAME,
     parse_base_offset,
 )
-from aquifer_core.formats.time_index import TimeIndex
 from aquifer_core.segment import IndexType
-from fixtures.kafka_traffic import produce, records_of
-from fixtures.suite import E2E_GROUP, RunningSuite
-from fixtures.tiered_topic import MakeTopic
+from fixtures.clients.kafka_traffic import produce, records_of
+from fixtures.stack.suite import E2E_GROUP, RunningSuite
+from fixtures.stack.tiered_topic import MakeTopic
 
 pytestmark = pytest.mark.xdist_group(E2E_GROUP)
 

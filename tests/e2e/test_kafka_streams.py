@@ -12,11 +12,11 @@ import pytest
 from aquifer_standalone.kafka.installation import KafkaUnavailableError, maven
 from aquifer_standalone.stack import Stack, StackSettings
 from confluent_kafka import Consumer, TopicPartition
+from fixtures.clients.wire_transactions import id_coordinated_by
 from fixtures.supervised import skip_unless_ci
-from fixtures.wire_transactions import id_coordinated_by
 from history.workloads import Workload
 
-_SOURCES = Path(__file__).parents[1] / "fixtures" / "kafka_java"
+_SOURCES = Path(__file__).parents[1] / "fixtures" / "apache_kafka" / "kafka_java"
 _DEADLINE_S = 180
 
 

@@ -7,9 +7,9 @@ from typing import Final
 import pytest
 from confluent_kafka import Consumer, TopicPartition
 from confluent_kafka.admin import AdminClient
-from fixtures.kafka_traffic import Record, produce, records_of
-from fixtures.suite import E2E_GROUP, RunningSuite
-from fixtures.tiered_topic import MakeTopic, TieredTopic
+from fixtures.clients.kafka_traffic import Record, produce, records_of
+from fixtures.stack.suite import E2E_GROUP, RunningSuite
+from fixtures.stack.tiered_topic import MakeTopic, TieredTopic
 from kafka import KafkaAdminClient  # type: ignore[import-untyped]
 from kafka import TopicPartition as PyTopicPartition
 from kafka.admin import OffsetSpec  # type: ignore[import-untyped]

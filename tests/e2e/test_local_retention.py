@@ -4,10 +4,10 @@ import asyncio
 
 import pytest
 from aquifer.manager.v1 import remote_log_manager_service_pb2 as pb
-from fixtures.kafka_traffic import assert_same, consume, produce, records_of
+from fixtures.clients.kafka_traffic import assert_same, consume, produce, records_of
 from fixtures.polling import eventually
-from fixtures.suite import E2E_GROUP, RunningSuite
-from fixtures.tiered_topic import SMALL_SEGMENT_BYTES, MakeTopic, TieredTopic
+from fixtures.stack.suite import E2E_GROUP, RunningSuite
+from fixtures.stack.tiered_topic import SMALL_SEGMENT_BYTES, MakeTopic, TieredTopic
 
 pytestmark = pytest.mark.xdist_group(E2E_GROUP)
 

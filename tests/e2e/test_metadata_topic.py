@@ -7,16 +7,16 @@ import pytest
 from aquifer_broker.cluster.metadata_client import GrpcClusterMetadata
 from aquifer_client.topic_metadata.config import CACHE_FILE
 from aquifer_core.java_hash import metadata_partition
-from aquifer_core.metadata_topic import DEFAULT_NAME
+from aquifer_core.remote_log.metadata_topic import DEFAULT_NAME
 from aquifer_rpc.channel import connect
 from confluent_kafka.admin import AdminClient
-from fixtures.admin_command import AdminCommand
-from fixtures.kafka_traffic import assert_same, consume, produce, records_of
-from fixtures.metadata_topic import topic_manager
+from fixtures.clients.kafka_traffic import assert_same, consume, produce, records_of
+from fixtures.metadata.metadata_topic import topic_manager
 from fixtures.polling import eventually
-from fixtures.scrub import stored_objects
-from fixtures.suite import assert_nothing_unforeseen, quick_settings, running_suite
-from fixtures.tiered_topic import SETTLE_S, tiered_topics
+from fixtures.stack.admin_command import AdminCommand
+from fixtures.stack.scrub import stored_objects
+from fixtures.stack.suite import assert_nothing_unforeseen, quick_settings, running_suite
+from fixtures.stack.tiered_topic import SETTLE_S, tiered_topics
 
 PARTITIONS = 4
 

@@ -3,9 +3,9 @@
 import asyncio
 
 import pytest
-from fixtures.kafka_traffic import assert_same, consume, produce, records_of
-from fixtures.suite import E2E_GROUP, RunningSuite
-from fixtures.tiered_topic import MakeTopic
+from fixtures.clients.kafka_traffic import assert_same, consume, produce, records_of
+from fixtures.stack.suite import E2E_GROUP, RunningSuite
+from fixtures.stack.tiered_topic import MakeTopic
 
 pytestmark = pytest.mark.xdist_group(E2E_GROUP)
 

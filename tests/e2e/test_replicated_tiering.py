@@ -12,22 +12,22 @@ import uuid
 import psycopg
 import pytest
 from aquifer_broker.cluster.ports import ConfigResource
-from aquifer_core.cluster import ConfigChange, NewPartitions, NewTopic
-from aquifer_core.formats.record_batch import iter_batches
-from aquifer_core.formats.record_decompression import open_batch
+from aquifer_core.cluster_metadata.topology import ConfigChange, NewPartitions, NewTopic
+from aquifer_core.formats.batches.record_batch import iter_batches
+from aquifer_core.formats.batches.record_decompression import open_batch
 from aquifer_core.state import RemoteLogSegmentState
-from fixtures.broker_logs import client_batch
-from fixtures.kafka_clients import produce
-from fixtures.kafka_java_clients import JavaClients
-from fixtures.kafka_traffic import consume
+from fixtures.apache_kafka.java_clients import JavaClients
+from fixtures.apache_kafka.transactional_offsets import commit_as_former_members, copied
+from fixtures.broker.logs import client_batch
+from fixtures.broker.node_cluster import NodeCluster
+from fixtures.clients.kafka_clients import produce
+from fixtures.clients.kafka_traffic import consume
+from fixtures.clients.wire_topic import WireTopic
+from fixtures.clients.wire_transactions import WireProducer, read_committed
 from fixtures.kafka_wire import KafkaWire
-from fixtures.node_cluster import NodeCluster
 from fixtures.polling import eventually
-from fixtures.scrub import scrub_topic, stored_objects
-from fixtures.suite import quick_settings, running_suite
-from fixtures.transactional_offsets import commit_as_former_members, copied
-from fixtures.wire_topic import WireTopic
-from fixtures.wire_transactions import WireProducer, read_committed
+from fixtures.stack.scrub import scrub_topic, stored_objects
+from fixtures.stack.suite import quick_settings, running_suite
 from kio.schema.errors import ErrorCode
 
 pytestmark = pytest.mark.xdist_group("replicated tiering")

@@ -5,11 +5,11 @@ import time
 
 import pytest
 from confluent_kafka import KafkaError, KafkaException
-from fixtures.kafka_traffic import Puller, Record, assert_same, consume, produce, records_of
+from fixtures.clients.kafka_traffic import Puller, Record, assert_same, consume, produce, records_of
 from fixtures.polling import eventually
-from fixtures.scrub import stored_objects
-from fixtures.suite import E2E_GROUP, RunningSuite
-from fixtures.tiered_topic import SMALL_SEGMENT_BYTES, MakeTopic, TieredTopic, TierOffsets
+from fixtures.stack.scrub import stored_objects
+from fixtures.stack.suite import E2E_GROUP, RunningSuite
+from fixtures.stack.tiered_topic import SMALL_SEGMENT_BYTES, MakeTopic, TieredTopic, TierOffsets
 
 pytestmark = pytest.mark.xdist_group(E2E_GROUP)
 

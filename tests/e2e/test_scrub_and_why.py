@@ -8,10 +8,10 @@ from aquifer_core.ids import TopicIdPartition
 from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_rpc import convert
 from aquifer_standalone.stack import BUCKET
-from fixtures.kafka_traffic import assert_same, consume, produce, records_of
-from fixtures.scrub import stored_objects
-from fixtures.suite import E2E_GROUP, RunningSuite
-from fixtures.tiered_topic import MakeTopic
+from fixtures.clients.kafka_traffic import assert_same, consume, produce, records_of
+from fixtures.stack.scrub import stored_objects
+from fixtures.stack.suite import E2E_GROUP, RunningSuite
+from fixtures.stack.tiered_topic import MakeTopic
 
 pytestmark = pytest.mark.xdist_group(E2E_GROUP)
 

@@ -6,9 +6,9 @@ from pathlib import Path
 from aquifer_standalone.backends import Backends, Database, Store
 from aquifer_standalone.run import describe
 from aquifer_standalone.stack import BUCKET, Stack
-from fixtures.main_job import aquifer_command, run_main_job
+from fixtures.deployment.main_job import aquifer_command, run_main_job
 from fixtures.programs import require_program
-from fixtures.suite import quick_settings
+from fixtures.stack.suite import quick_settings
 
 
 async def test_minio(tmp_path, monkeypatch):

@@ -5,11 +5,11 @@ import asyncio
 import pytest
 from aquifer.manager.v1 import remote_log_manager_service_pb2 as pb
 from confluent_kafka import KafkaError, KafkaException
-from fixtures.kafka_traffic import assert_same, consume, produce, records_of
+from fixtures.clients.kafka_traffic import assert_same, consume, produce, records_of
 from fixtures.polling import eventually
-from fixtures.scrub import stored_objects
-from fixtures.suite import E2E_GROUP, RunningSuite
-from fixtures.tiered_topic import MakeTopic
+from fixtures.stack.scrub import stored_objects
+from fixtures.stack.suite import E2E_GROUP, RunningSuite
+from fixtures.stack.tiered_topic import MakeTopic
 
 pytestmark = pytest.mark.xdist_group(E2E_GROUP)
 

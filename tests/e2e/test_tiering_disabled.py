@@ -18,9 +18,9 @@ from aquifer_standalone.process import ChildProcess
 from aquifer_standalone.readiness import kafka_serving
 from aquifer_standalone.spec import ProcessSpec
 from confluent_kafka.admin import AdminClient, NewTopic  # type: ignore[attr-defined]
-from fixtures.kafka_traffic import assert_same, consume, produce, records_of
+from fixtures.clients.kafka_traffic import assert_same, consume, produce, records_of
 from fixtures.kafka_wire import KafkaWire
-from fixtures.suite import E2E_GROUP, RunningSuite
+from fixtures.stack.suite import E2E_GROUP, RunningSuite
 from kio.schema.errors import ErrorCode
 
 pytestmark = pytest.mark.xdist_group(E2E_GROUP)

@@ -5,10 +5,10 @@ from collections.abc import Iterator
 
 import pytest
 from aquifer_standalone.trace_collector import Span, Trace
-from fixtures.kafka_traffic import consume, produce, records_of
-from fixtures.remote_index_reach import index_folder
-from fixtures.suite import E2E_GROUP, RunningSuite
-from fixtures.tiered_topic import MakeTopic
+from fixtures.clients.kafka_traffic import consume, produce, records_of
+from fixtures.manager.remote_index_reach import index_folder
+from fixtures.stack.suite import E2E_GROUP, RunningSuite
+from fixtures.stack.tiered_topic import MakeTopic
 
 pytestmark = pytest.mark.xdist_group(E2E_GROUP)
 

@@ -16,10 +16,10 @@ from aquifer_rpc.client.calls import call_unary
 from aquifer_standalone.life import ProcessFailedError
 from aquifer_standalone.ports import hold_ports
 from aquifer_standalone.stack import Stack
-from fixtures.admin_command import AdminCommand
-from fixtures.cluster_calls import fence
+from fixtures.metadata.cluster_calls import fence
 from fixtures.polling import eventually
-from fixtures.suite import quick_settings
+from fixtures.stack.admin_command import AdminCommand
+from fixtures.stack.suite import quick_settings
 from fixtures.supervised import skip_unless_ci
 from history.links import proxy_process
 

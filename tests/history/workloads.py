@@ -12,8 +12,8 @@ from functools import partial
 
 from confluent_kafka import Consumer, KafkaError, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
+from fixtures.clients.wire_transactions import id_coordinated_by
 from fixtures.polling import eventually_sync
-from fixtures.wire_transactions import id_coordinated_by
 from history.checker import History, given_up, transaction_violations, undelivered, violations
 from history.clients import CLIENT, ClientThreads
 from history.cluster import BROKER_IDS, RECOVERY_S

@@ -12,11 +12,11 @@ from aquifer_standalone.readiness import grpc_serving
 from aquifer_standalone.spec import ProcessSpec
 from aquifer_standalone.supervisor import Supervisor
 from aquifer_standalone.trace_collector import TraceCollector
-from fixtures.compose import SERVICES, resolved
-from fixtures.container_engines import container_engine
-from fixtures.main_job import run_main_job, succeed
-from fixtures.members import ROOT
-from fixtures.port_map import PortMap
+from fixtures.deployment.compose import SERVICES, resolved
+from fixtures.deployment.container_engines import container_engine
+from fixtures.deployment.main_job import run_main_job, succeed
+from fixtures.deployment.members import ROOT
+from fixtures.deployment.port_map import PortMap
 from fixtures.programs import require_program
 
 BROKERS = ("broker-1", "broker-2", "broker-3")

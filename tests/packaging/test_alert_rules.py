@@ -5,7 +5,7 @@ import subprocess
 
 import pytest
 import yaml
-from fixtures.members import ROOT
+from fixtures.deployment.members import ROOT
 from fixtures.programs import require_program
 
 RULES = ROOT / "deploy/prometheus/alerts.yml"

@@ -14,8 +14,8 @@ from aquifer_manager.settings import ManagerSettings
 from aquifer_metadata.settings import MetadataSettings
 from aquifer_rpc.process.environment import load_settings
 from aquifer_storage.settings import StorageSettings
-from fixtures.compose import COMPOSE, COMPOSE_FILE, SERVICES, VARIABLE, resolved
-from fixtures.members import ROOT
+from fixtures.deployment.compose import COMPOSE, COMPOSE_FILE, SERVICES, VARIABLE, resolved
+from fixtures.deployment.members import ROOT
 
 _BROKERS = sorted(name for name in SERVICES if name.startswith("broker-"))
 _SETTINGS = {

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 import yaml
 from aquifer_rpc.telemetry.semconv import InstrumentKind, Metric
-from fixtures.members import ROOT
+from fixtures.deployment.members import ROOT
 
 _DASHBOARD: dict[str, Any] = json.loads(
     (ROOT / "deploy/grafana/dashboards/aquifer.json").read_text()

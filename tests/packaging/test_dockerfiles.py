@@ -5,7 +5,7 @@ import re
 from pathlib import Path
 
 import pytest
-from fixtures.members import ROOT, closure, members
+from fixtures.deployment.members import ROOT, closure, members
 
 # The Strimzi example extends a Kafka image; the rules here are for the Python images.
 _IMAGES = sorted({path.parent for path in ROOT.glob("*/*/Dockerfile")} - {ROOT / "deploy/strimzi"})

@@ -9,8 +9,8 @@ from aquifer_core import __version__
 from aquifer_rpc.process.environment import refuse_unknown_variables
 from aquifer_storage.settings import StorageSettings
 from cryptography import x509
-from fixtures.helm import DOMAIN, helm, of_kind, pods, render, secret_data
-from fixtures.members import ROOT
+from fixtures.deployment.helm import DOMAIN, helm, of_kind, pods, render, secret_data
+from fixtures.deployment.members import ROOT
 
 BROKERS = {"enabled": True}
 ENDPOINT = {"endpoint": "http://minio:9000"}

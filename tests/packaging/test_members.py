@@ -4,7 +4,7 @@ import sys
 import tomllib
 
 import pytest
-from fixtures.members import ROOT, distribution_of, imported_modules, members
+from fixtures.deployment.members import ROOT, distribution_of, imported_modules, members
 
 # Needed without being imported by name.
 _NOT_IMPORTED = {

@@ -5,14 +5,14 @@ import sys
 from importlib.metadata import PackageNotFoundError, requires
 
 import pytest
-from fixtures.members import ROOT, Member, members
+from fixtures.deployment.members import ROOT, Member, members
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
 # Hides what is installed besides; the modules to import come in as arguments after the allowed distributions.
 _SCRIPT = """
 import importlib, importlib.util, sys
-from fixtures.members import distribution_of
+from fixtures.deployment.members import distribution_of
 allowed, modules = set(sys.argv[1].split(",")), sys.argv[2].split(",")
 importlib.util.find_spec("encodings.idna")
 distribution_of("warm_up")

@@ -20,7 +20,7 @@ from aquifer_metadata.settings import MetadataSettings
 from aquifer_rpc.process.environment import refuse_unknown_variables
 from aquifer_rpc.telemetry import semconv
 from aquifer_storage.settings import StorageSettings
-from fixtures.members import ROOT, tracked_files
+from fixtures.deployment.members import ROOT, tracked_files
 
 _PAGES = [path for path in tracked_files() if path.suffix == ".md" and path.name != "CHANGELOG.md"]
 _SETTINGS = {

@@ -18,7 +18,7 @@ def documented_modules():
         module = importlib.import_module(name)
         yield module
         if name.startswith("aquifer_core."):
-            for child in pkgutil.iter_modules(getattr(module, "__path__", []), f"{name}."):
+            for child in pkgutil.walk_packages(getattr(module, "__path__", []), f"{name}."):
                 yield importlib.import_module(child.name)
 
 
@@ -78,7 +78,8 @@ def test_released_names_and_parameters_still_work():
 
 
 def test_pinned_modules_are_documented():
-    pinned = {line.partition(":")[0] for line in PINNED.read_text().splitlines()}
+    paths = {line.partition(":")[0] for line in PINNED.read_text().splitlines()}
+    pinned = {importlib.import_module(path).__name__ for path in paths}
     assert pinned <= {module.__name__ for module in documented_modules()}
 
 

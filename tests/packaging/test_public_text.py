@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from fixtures.members import ROOT, tracked_files
+from fixtures.deployment.members import ROOT, tracked_files
 
 # Patterns are put together here, so that this file does not hold what it looks for.
 _SLASH = "/"

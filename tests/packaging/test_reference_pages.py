@@ -9,7 +9,7 @@ from aquifer_broker.config.broker_keys import BROKER_DEFINITIONS
 from aquifer_core.config.topic import TOPIC_DEFINITIONS
 from aquifer_rpc.telemetry import semconv
 from aquifer_rpc.telemetry.semconv import Attribute, InstrumentKind, Metric, Span
-from fixtures.members import ROOT
+from fixtures.deployment.members import ROOT
 
 
 def _generator(name: str) -> Any:

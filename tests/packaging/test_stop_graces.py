@@ -13,7 +13,7 @@ from aquifer_standalone import background
 from aquifer_standalone.ports import release_all
 from aquifer_standalone.stack import Stack, StackSettings
 from aquifer_storage.settings import StorageSettings
-from fixtures.members import ROOT
+from fixtures.deployment.members import ROOT
 
 _SERVICES: dict[str, dict[str, Any]] = yaml.safe_load((ROOT / "docker-compose.yml").read_text())[
     "services"

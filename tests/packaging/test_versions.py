@@ -5,7 +5,7 @@ import tomllib
 
 import pytest
 from aquifer_core import __version__
-from fixtures.members import ROOT, members, tracked_files
+from fixtures.deployment.members import ROOT, members, tracked_files
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 from packaging.version import Version

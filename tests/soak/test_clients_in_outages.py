@@ -7,12 +7,12 @@ from contextlib import closing
 import pytest
 from aquifer_broker.protocol.versions import ApiKey
 from confluent_kafka import Producer, ShareConsumer
-from fixtures.group_requests import set_configs
-from fixtures.kafka_clients import consume, create_topic, in_thread, kafka, produce
-from fixtures.kafka_java_clients import JavaClients
+from fixtures.apache_kafka.java_clients import JavaClients
+from fixtures.broker.group_requests import set_configs
+from fixtures.clients.kafka_clients import consume, create_topic, in_thread, kafka, produce
 from fixtures.kafka_wire import KafkaWire
 from fixtures.polling import eventually, eventually_sync
-from fixtures.suite import quick_settings, running_suite
+from fixtures.stack.suite import quick_settings, running_suite
 
 OUTAGE_S = 40
 """Longer than the brokers' deadlines, and shorter than the clients' default timeouts."""

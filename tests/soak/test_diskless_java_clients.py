@@ -4,10 +4,10 @@ import subprocess
 from functools import partial
 
 from aquifer_broker.log.diskless.placeholder import coordinates_of
-from aquifer_core.formats.record_batch import iter_batches
-from fixtures.broker_node import bootstrap
-from fixtures.diskless_brokers import DisklessBrokers
-from fixtures.kafka_clients import in_thread
+from aquifer_core.formats.batches.record_batch import iter_batches
+from fixtures.broker.diskless_brokers import DisklessBrokers
+from fixtures.broker.node import bootstrap
+from fixtures.clients.kafka_clients import in_thread
 
 
 async def test_console_clients_stay_in_their_zones(kafka_installation, tmp_path):

@@ -1,7 +1,11 @@
 """Longer runs of the diskless simulation."""
 
 import pytest
-from fixtures.diskless_simulation import alternate_brokers, run_diskless_faults, simulate_diskless
+from fixtures.broker.diskless_simulation import (
+    alternate_brokers,
+    run_diskless_faults,
+    simulate_diskless,
+)
 
 pytestmark = pytest.mark.timeout(3600)
 

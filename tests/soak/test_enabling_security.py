@@ -6,13 +6,13 @@ from pathlib import Path
 
 import pytest
 from aquifer_broker.config.properties import load_properties
-from aquifer_core.formats.properties import format_properties
+from aquifer_core.formats.log_dir.properties import format_properties
 from aquifer_standalone.ports import hold_port, release_all
 from aquifer_standalone.readiness import grpc_serving
 from aquifer_standalone.security.credentials import Credentials
 from aquifer_standalone.stack import BUCKET, Stack
-from fixtures.main_job import aquifer_command, run_main_job
-from fixtures.suite import quick_settings
+from fixtures.deployment.main_job import aquifer_command, run_main_job
+from fixtures.stack.suite import quick_settings
 
 SERVICES = ("metadata", "storage", "manager")
 BROKERS = ("broker-1", "broker-2")

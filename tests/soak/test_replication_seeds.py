@@ -1,7 +1,7 @@
 """More seeds of the replication simulation."""
 
 import pytest
-from fixtures.replication_simulation import run_faults
+from fixtures.broker.replication_simulation import run_faults
 
 
 @pytest.mark.parametrize("seed", range(100, 300))

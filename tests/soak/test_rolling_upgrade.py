@@ -20,13 +20,13 @@ from aquifer_standalone.readiness import grpc_serving
 from aquifer_standalone.stack import Stack
 from aquifer_standalone.supervisor import Supervisor
 from confluent_kafka import Consumer, TopicPartition
-from fixtures.kafka_traffic import assert_same, consume
-from fixtures.main_job import aquifer_command, succeed
-from fixtures.members import ROOT
+from fixtures.clients.kafka_traffic import assert_same, consume
+from fixtures.clients.steady_traffic import SteadyTraffic
+from fixtures.deployment.main_job import aquifer_command, succeed
+from fixtures.deployment.members import ROOT
 from fixtures.polling import eventually
-from fixtures.steady_traffic import SteadyTraffic
-from fixtures.suite import RunningSuite, assert_nothing_unforeseen, quick_settings
-from fixtures.tiered_topic import TieredTopic
+from fixtures.stack.suite import RunningSuite, assert_nothing_unforeseen, quick_settings
+from fixtures.stack.tiered_topic import TieredTopic
 
 RELEASE = "c2cb63b"
 BROKERS = (1, 2, 3)

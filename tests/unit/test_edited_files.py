@@ -7,7 +7,7 @@ import pytest
 from aquifer_broker.config.properties import load_broker_config
 from aquifer_core.config.text import parse_edited_json
 from aquifer_core.errors import InvalidConfigurationError
-from aquifer_core.formats.offset_checkpoint import parse_offsets
+from aquifer_core.formats.log_dir.offset_checkpoint import parse_offsets
 from aquifer_rpc.process.environment import suspicious_secrets
 from aquifer_rpc.tls.files import TlsFiles
 from aquifer_storage.adapters.keys.file_key_ring import FileKeyRing

@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import builders
 import pytest
+from aquifer_core.capabilities.log_start import LogStarts, RecordedLogStart
 from aquifer_core.errors import (
     ErrorReason,
     InvalidRequestError,
@@ -12,9 +13,8 @@ from aquifer_core.errors import (
     StaleLeaderEpochError,
 )
 from aquifer_core.ids import RemoteLogSegmentId
-from aquifer_core.log_start import LogStarts, RecordedLogStart
 from aquifer_core.ports import RetentionReason
-from aquifer_core.segment_lifecycle import COPY_FAILED
+from aquifer_core.remote_log.segment_lifecycle import COPY_FAILED
 from aquifer_core.state import RemoteLogSegmentState
 from contract.remote_log_metadata.steps import (
     DELETED,

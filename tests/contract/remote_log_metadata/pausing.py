@@ -2,10 +2,10 @@
 
 import builders
 import pytest
+from aquifer_core.capabilities.segment_listings import SegmentListings, segments_from
+from aquifer_core.capabilities.task_pauses import PauseTarget, TaskPause, TaskPauses
 from aquifer_core.errors import InvalidRequestError
 from aquifer_core.segment import RemotePartitionDeleteMetadata
-from aquifer_core.segment_listings import SegmentListings, segments_from
-from aquifer_core.task_pauses import PauseTarget, TaskPause, TaskPauses
 from contract.remote_log_metadata.steps import (
     DELETED,
     DELETION_STARTED,

@@ -2,10 +2,10 @@
 
 import builders
 import pytest
+from aquifer_core.capabilities.segment_run import MAX_RUN_SEGMENTS, SegmentRun, SegmentRuns
 from aquifer_core.errors import RemoteResourceNotFoundError
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.segment import RemotePartitionDeleteMetadata
-from aquifer_core.segment_run import MAX_RUN_SEGMENTS, SegmentRun, SegmentRuns
 from contract.remote_log_metadata.steps import (
     DELETING,
     DELETION_STARTED,

@@ -2,13 +2,13 @@
 
 import builders
 import pytest
-from aquifer_core.errors import InvalidRequestError
-from aquifer_core.ids import TopicIdPartition
-from aquifer_core.partition_summary import (
+from aquifer_core.capabilities.partition_summary import (
     MAX_SUMMARIES,
     PartitionSummaries,
     PartitionSummary,
 )
+from aquifer_core.errors import InvalidRequestError
+from aquifer_core.ids import TopicIdPartition
 from aquifer_core.segment import RemotePartitionDeleteMetadata
 from contract.remote_log_metadata.steps import (
     DELETED,

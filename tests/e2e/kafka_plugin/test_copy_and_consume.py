@@ -6,10 +6,10 @@ from typing import Any
 
 import pytest
 from confluent_kafka import Producer
-from fixtures.kafka_cluster import KAFKA_GROUP, KafkaSuite, KafkaTopic, MakeKafkaTopic
-from fixtures.kafka_reads import remote_reads
-from fixtures.kafka_replicas import broker_configs, lead, reassign
-from fixtures.kafka_traffic import (
+from fixtures.apache_kafka.cluster import KAFKA_GROUP, KafkaSuite, KafkaTopic, MakeKafkaTopic
+from fixtures.apache_kafka.reads import remote_reads
+from fixtures.apache_kafka.replicas import broker_configs, lead, reassign
+from fixtures.clients.kafka_traffic import (
     Puller,
     Record,
     assert_same,

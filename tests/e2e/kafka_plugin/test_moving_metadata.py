@@ -9,8 +9,7 @@ from typing import Any, Final
 
 import pytest
 from aquifer_standalone.kafka.cluster import KafkaCluster, KafkaSettings
-from fixtures.admin_command import AdminCommand
-from fixtures.kafka_cluster import (
+from fixtures.apache_kafka.cluster import (
     KAFKA_GROUP,
     SETTLE_S,
     GuestCluster,
@@ -19,9 +18,10 @@ from fixtures.kafka_cluster import (
     kafka_stack_settings,
     tiered_configs,
 )
-from fixtures.kafka_traffic import Record, assert_same, consume, records_of
+from fixtures.clients.kafka_traffic import Record, assert_same, consume, records_of
 from fixtures.polling import eventually
-from fixtures.scrub import scrub_topic, stored_objects
+from fixtures.stack.admin_command import AdminCommand
+from fixtures.stack.scrub import scrub_topic, stored_objects
 from fixtures.supervised import running
 
 pytestmark = [pytest.mark.xdist_group(KAFKA_GROUP), pytest.mark.timeout(900)]

@@ -4,9 +4,9 @@ import asyncio
 
 import pytest
 from aquifer_standalone.trace_collector import Trace
-from fixtures.admin_command import AdminCommand
-from fixtures.kafka_cluster import KAFKA_GROUP, KafkaSuite, MakeKafkaTopic
-from fixtures.kafka_traffic import consume, records_of
+from fixtures.apache_kafka.cluster import KAFKA_GROUP, KafkaSuite, MakeKafkaTopic
+from fixtures.clients.kafka_traffic import consume, records_of
+from fixtures.stack.admin_command import AdminCommand
 
 pytestmark = [pytest.mark.xdist_group(KAFKA_GROUP), pytest.mark.timeout(900)]
 

@@ -7,8 +7,14 @@ from contextlib import contextmanager
 import pytest
 from aquifer_core.state import RemoteLogSegmentState
 from confluent_kafka import Message
-from fixtures.kafka_cluster import KAFKA_GROUP, SETTLE_S, KafkaSuite, KafkaTopic, MakeKafkaTopic
-from fixtures.kafka_traffic import Puller, assert_same, consume, records_of
+from fixtures.apache_kafka.cluster import (
+    KAFKA_GROUP,
+    SETTLE_S,
+    KafkaSuite,
+    KafkaTopic,
+    MakeKafkaTopic,
+)
+from fixtures.clients.kafka_traffic import Puller, assert_same, consume, records_of
 from fixtures.polling import eventually
 
 pytestmark = [pytest.mark.xdist_group(KAFKA_GROUP), pytest.mark.timeout(900)]

@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 from aquifer_standalone.kafka.cluster import KafkaCluster
 from aquifer_standalone.kafka.installation import FILES, install, maven
-from fixtures.kafka_cluster import (
+from fixtures.apache_kafka.cluster import (
     SETTLE_S,
     GuestCluster,
     KafkaTopic,
@@ -15,9 +15,9 @@ from fixtures.kafka_cluster import (
     running_kafka,
     tiered_configs,
 )
-from fixtures.kafka_traffic import assert_same, consume, records_of
+from fixtures.clients.kafka_traffic import assert_same, consume, records_of
 from fixtures.polling import eventually
-from fixtures.scrub import stored_objects
+from fixtures.stack.scrub import stored_objects
 from fixtures.supervised import running
 
 VERSION = "4.0.2"

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 from aquifer_standalone.kafka.cluster import KafkaCluster
 from aquifer_standalone.kafka.installation import NEWEST, VERSIONS, KafkaUnavailableError, install
-from fixtures.kafka_cluster import (
+from fixtures.apache_kafka.cluster import (
     KAFKA_GROUP,
     GuestCluster,
     KafkaSuite,
@@ -14,7 +14,7 @@ from fixtures.kafka_cluster import (
     kafka_stack_settings,
     kafka_topics_of,
 )
-from fixtures.kafka_traffic import assert_same, consume, records_of
+from fixtures.clients.kafka_traffic import assert_same, consume, records_of
 from fixtures.supervised import running, skip_unless_ci
 
 pytestmark = [pytest.mark.xdist_group(KAFKA_GROUP), pytest.mark.timeout(900)]

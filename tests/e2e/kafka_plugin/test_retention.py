@@ -5,12 +5,18 @@ import time
 
 import pytest
 from confluent_kafka import OFFSET_BEGINNING, KafkaError, KafkaException
-from fixtures.kafka_cluster import KAFKA_GROUP, SETTLE_S, KafkaSuite, KafkaTopic, MakeKafkaTopic
-from fixtures.kafka_reads import remote_reads
-from fixtures.kafka_replicas import lead, reassign
-from fixtures.kafka_traffic import Record, assert_same, consume, records_of
+from fixtures.apache_kafka.cluster import (
+    KAFKA_GROUP,
+    SETTLE_S,
+    KafkaSuite,
+    KafkaTopic,
+    MakeKafkaTopic,
+)
+from fixtures.apache_kafka.reads import remote_reads
+from fixtures.apache_kafka.replicas import lead, reassign
+from fixtures.clients.kafka_traffic import Record, assert_same, consume, records_of
 from fixtures.polling import eventually
-from fixtures.scrub import scrub_topic, stored_objects
+from fixtures.stack.scrub import scrub_topic, stored_objects
 
 pytestmark = [pytest.mark.xdist_group(KAFKA_GROUP), pytest.mark.timeout(900)]
 

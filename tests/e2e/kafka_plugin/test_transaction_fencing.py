@@ -7,10 +7,16 @@ from typing import Final
 
 import pytest
 from aquifer_broker.protocol.versions import ApiKey
-from fixtures.kafka_cluster import KAFKA_GROUP, SETTLE_S, KafkaSuite, KafkaTopic, MakeKafkaTopic
-from fixtures.kafka_java_clients import JavaClients, JavaProducer, group_alone
-from fixtures.kafka_java_process import JavaError
-from fixtures.kafka_transactions import (
+from fixtures.apache_kafka.cluster import (
+    KAFKA_GROUP,
+    SETTLE_S,
+    KafkaSuite,
+    KafkaTopic,
+    MakeKafkaTopic,
+)
+from fixtures.apache_kafka.java_clients import JavaClients, JavaProducer, group_alone
+from fixtures.apache_kafka.java_process import JavaError
+from fixtures.apache_kafka.transactions import (
     Seen,
     seen_from_remote,
     transaction_version,

@@ -6,10 +6,16 @@ from contextlib import asynccontextmanager
 from typing import Final
 
 import pytest
-from fixtures.kafka_cluster import KAFKA_GROUP, SETTLE_S, KafkaSuite, KafkaTopic, MakeKafkaTopic
-from fixtures.kafka_java_clients import JavaClients, JavaProducer, group_alone
-from fixtures.kafka_java_process import JavaError
-from fixtures.kafka_transactions import (
+from fixtures.apache_kafka.cluster import (
+    KAFKA_GROUP,
+    SETTLE_S,
+    KafkaSuite,
+    KafkaTopic,
+    MakeKafkaTopic,
+)
+from fixtures.apache_kafka.java_clients import JavaClients, JavaProducer, group_alone
+from fixtures.apache_kafka.java_process import JavaError
+from fixtures.apache_kafka.transactions import (
     Seen,
     epochs,
     remote_batches,

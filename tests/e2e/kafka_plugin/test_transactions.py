@@ -4,13 +4,13 @@ import asyncio
 import time
 
 import pytest
-from fixtures.kafka_cluster import KAFKA_GROUP, MakeKafkaTopic
-from fixtures.kafka_java_clients import JavaClients
-from fixtures.kafka_java_process import JavaError
-from fixtures.kafka_reads import remote_reads
-from fixtures.kafka_traffic import Record
-from fixtures.kafka_transactions import Seen, seen_from_remote, until_remote
-from fixtures.transactional_offsets import commit_as_former_members, copied
+from fixtures.apache_kafka.cluster import KAFKA_GROUP, MakeKafkaTopic
+from fixtures.apache_kafka.java_clients import JavaClients
+from fixtures.apache_kafka.java_process import JavaError
+from fixtures.apache_kafka.reads import remote_reads
+from fixtures.apache_kafka.transactional_offsets import commit_as_former_members, copied
+from fixtures.apache_kafka.transactions import Seen, seen_from_remote, until_remote
+from fixtures.clients.kafka_traffic import Record
 
 pytestmark = [pytest.mark.xdist_group(KAFKA_GROUP), pytest.mark.timeout(900)]
 

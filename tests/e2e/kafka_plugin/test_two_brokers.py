@@ -6,11 +6,11 @@ from collections.abc import Sequence
 import pytest
 from confluent_kafka import OFFSET_BEGINNING
 from confluent_kafka.admin import AdminClient, NewPartitions
-from fixtures.kafka_cluster import KAFKA_GROUP, KafkaSuite, KafkaTopic, MakeKafkaTopic
-from fixtures.kafka_reads import remote_reads
-from fixtures.kafka_replicas import lead, move_to, reassign
-from fixtures.kafka_traffic import Record, assert_same, consume, records_of
-from fixtures.tiered_topic import ADMIN_S
+from fixtures.apache_kafka.cluster import KAFKA_GROUP, KafkaSuite, KafkaTopic, MakeKafkaTopic
+from fixtures.apache_kafka.reads import remote_reads
+from fixtures.apache_kafka.replicas import lead, move_to, reassign
+from fixtures.clients.kafka_traffic import Record, assert_same, consume, records_of
+from fixtures.stack.tiered_topic import ADMIN_S
 
 pytestmark = [pytest.mark.xdist_group(KAFKA_GROUP), pytest.mark.timeout(900)]
 

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 from fixtures.scheduling import group_fixture
-from fixtures.suite import quick_settings, running_suite
+from fixtures.stack.suite import quick_settings, running_suite
 
 
 @group_fixture

@@ -3,14 +3,21 @@
 import uuid
 
 import pytest
+from aquifer_broker.handlers.authorization.rules.table import RULES
 from aquifer_broker.peers.messages import REQUEST_HEADER, RequestKind
 from aquifer_broker.protocol.versions import ApiKey
-from aquifer_broker.security.rules.table import RULES
-from aquifer_core.metadata_topic import DEFAULT_NAME
+from aquifer_core.remote_log.metadata_topic import DEFAULT_NAME
+from fixtures.apache_kafka.differential import new_topic
 from fixtures.api_requests import SECOND, error_codes, values_of
-from fixtures.broker_logs import client_batch
-from fixtures.differential import new_topic
-from fixtures.kafka_security import NEEDS, User, acl, denials, secure_properties, wrong_decisions
+from fixtures.broker.logs import client_batch
+from fixtures.clients.kafka_security import (
+    NEEDS,
+    User,
+    acl,
+    denials,
+    secure_properties,
+    wrong_decisions,
+)
 from fixtures.kafka_wire import KafkaWire
 from fixtures.polling import eventually
 from fixtures.raw_batches import raw_batch

@@ -10,8 +10,8 @@ from aquifer_broker.security.mechanisms import log_in
 from aquifer_manager.adapters.failure_topic import KafkaFailureTopic
 from confluent_kafka import Producer
 from fixtures.api_requests import ANY_ACL, error_codes
-from fixtures.broker_logs import client_batch
-from fixtures.kafka_security import (
+from fixtures.broker.logs import client_batch
+from fixtures.clients.kafka_security import (
     PLAIN_MODULE,
     User,
     acl,

@@ -11,9 +11,9 @@ from aquifer_broker.protocol.versions import ApiKey
 from aquifer_metadata.app import running_server
 from aquifer_standalone.kafka.tools import KafkaTools
 from contract.remote_log_metadata.steps import listed
-from fixtures.broker_logs import client_batch
-from fixtures.broker_node import bootstrap, broker_properties
-from fixtures.kafka_security import (
+from fixtures.broker.logs import client_batch
+from fixtures.broker.node import bootstrap, broker_properties
+from fixtures.clients.kafka_security import (
     SCRAM_MODULE,
     User,
     acl,
@@ -23,11 +23,11 @@ from fixtures.kafka_security import (
     secure_properties,
     upsertion,
 )
-from fixtures.metadata_service import metadata_settings
-from fixtures.metadata_topic import TopicCluster
+from fixtures.metadata.metadata_service import metadata_settings
+from fixtures.metadata.metadata_topic import TopicCluster
 from fixtures.network import TcpProxy
 from fixtures.polling import eventually
-from fixtures.recoverable_cluster import RecoverableCluster, documented
+from fixtures.stack.recoverable_cluster import RecoverableCluster, documented
 
 SCRAM = "SCRAM-SHA-256"
 

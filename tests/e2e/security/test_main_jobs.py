@@ -13,8 +13,8 @@ from aquifer_standalone.kafka.tools import KafkaTools
 from aquifer_standalone.programs import run_program
 from aquifer_standalone.security.instructions import client_instructions
 from aquifer_standalone.stack import BUCKET
-from fixtures.kafka_cluster import kafka_stack_settings
-from fixtures.main_job import aquifer_command, run_main_job, succeed
+from fixtures.apache_kafka.cluster import kafka_stack_settings
+from fixtures.deployment.main_job import aquifer_command, run_main_job, succeed
 from fixtures.polling import eventually
 from fixtures.supervised import running
 

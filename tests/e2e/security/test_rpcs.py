@@ -11,11 +11,11 @@ import grpc
 import pytest
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as cluster_pb
 from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadataServiceStub
-from aquifer_core.database_position import POSITION_HEADER, DatabasePosition
+from aquifer_core.cluster_metadata.database_position import POSITION_HEADER, DatabasePosition
 from aquifer_rpc.auth.identities import Role
 from aquifer_rpc.auth.rules import RULES
 from aquifer_rpc.channel import connect
-from fixtures.members import ROOT
+from fixtures.deployment.members import ROOT
 from fixtures.polling import eventually
 from grpc import StatusCode
 from grpc_health.v1 import health_pb2

@@ -7,8 +7,8 @@ from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
 from aquifer_admin.clocks import describe_skews
 from aquifer_broker.app import BrokerNode
 from aquifer_broker.config.broker_config import BrokerConfig
-from aquifer_core.checked_clock import expiry_time_ms
-from aquifer_core.clock import SystemClock
+from aquifer_core.runtime.checked_clock import expiry_time_ms
+from aquifer_core.runtime.clock import SystemClock
 from aquifer_manager.app import Manager
 from aquifer_manager.settings import ManagerSettings, RoleSettings
 from aquifer_metadata.adapters.postgres.cluster.clocks import SqlClockStore
@@ -16,9 +16,9 @@ from aquifer_rpc.channel import connect
 from aquifer_rpc.clock_check import ClockCheck
 from aquifer_rpc.server.lifecycle import GrpcServer
 from aquifer_rpc.settings import GrpcServerSettings
-from fixtures.broker_node import broker_properties
+from fixtures.broker.node import broker_properties
+from fixtures.faults.wrong_clocks import DAY_MS, ShiftedClock
 from fixtures.polling import eventually
-from fixtures.wrong_clocks import DAY_MS, ShiftedClock
 
 
 async def test_status_fails_while_a_clock_is_wrong(admin_suite, tmp_path):

@@ -18,9 +18,9 @@ from aquifer_rpc.settings import GrpcServerSettings
 from aquifer_storage.app import running_server as running_storage
 from aquifer_storage.settings import S3Settings, StorageSettings
 from contract.remote_storage_manager import joined
-from fixtures.admin_command import AdminCommand
-from fixtures.metadata_service import metadata_settings
-from fixtures.object_store import S3Endpoint
+from fixtures.metadata.metadata_service import metadata_settings
+from fixtures.stack.admin_command import AdminCommand
+from fixtures.storage.object_store import S3Endpoint
 from psycopg import sql
 from pydantic import SecretStr
 

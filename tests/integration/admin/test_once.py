@@ -12,7 +12,7 @@ from aquifer_core.errors import ErrorReason, UnavailableError
 from aquifer_core.ids import KafkaUuid
 from aquifer_rpc.server.lifecycle import GrpcServer
 from aquifer_rpc.settings import GrpcServerSettings
-from fixtures.admin_command import AdminCommand
+from fixtures.stack.admin_command import AdminCommand
 
 if TYPE_CHECKING:
     _Cluster = _Manager = object

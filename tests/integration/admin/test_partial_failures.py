@@ -26,7 +26,7 @@ from aquifer_core.errors import (
 from aquifer_core.ids import KafkaUuid
 from aquifer_rpc.server.lifecycle import GrpcServer
 from aquifer_rpc.settings import GrpcServerSettings
-from fixtures.admin_command import AdminCommand
+from fixtures.stack.admin_command import AdminCommand
 
 FINISHED = segment_pb2.REMOTE_LOG_SEGMENT_STATE_COPY_SEGMENT_FINISHED
 DELETING = segment_pb2.REMOTE_LOG_SEGMENT_STATE_DELETE_SEGMENT_STARTED

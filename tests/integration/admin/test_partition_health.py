@@ -2,12 +2,12 @@
 
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
 from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadataServiceStub
-from aquifer_core.cluster import LEADER_RECOVERY_FEATURE
+from aquifer_core.cluster_metadata.topology import LEADER_RECOVERY_FEATURE
 from aquifer_metadata.adapters.postgres.cluster.health import PartitionHealth
 from aquifer_metadata.adapters.postgres.engine.database import Database, DatabaseOptions
 from aquifer_rpc.channel import connect
 from aquifer_rpc.client.calls import call_unary
-from fixtures.cluster_calls import create, register
+from fixtures.metadata.cluster_calls import create, register
 from opentelemetry.sdk.metrics import MeterProvider
 from opentelemetry.sdk.metrics.export import InMemoryMetricReader
 

@@ -3,8 +3,8 @@
 from typing import Any
 
 from aquifer_admin.render import as_time
-from fixtures.admin_suite import AdminSuite
 from fixtures.polling import eventually
+from fixtures.stack.admin_suite import AdminSuite
 
 
 async def copied(suite: AdminSuite, topic: str, count: int) -> list[dict[str, Any]]:

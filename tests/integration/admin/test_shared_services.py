@@ -3,8 +3,8 @@
 import builders
 import pytest
 from contract.remote_storage_manager import copied
-from fixtures.key_rings import new_key_ring
-from fixtures.linked_storage import linked_services
+from fixtures.storage.key_rings import new_key_ring
+from fixtures.storage.linked_storage import linked_services
 
 
 @pytest.fixture

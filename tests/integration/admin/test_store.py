@@ -5,9 +5,9 @@ from aquifer_rpc.server.lifecycle import GrpcServer
 from aquifer_rpc.settings import GrpcServerSettings
 from aquifer_storage.app import running_server
 from aquifer_storage.settings import S3Settings, StorageSettings
-from fixtures.admin_command import AdminCommand
 from fixtures.faulty_s3 import Fault, FaultyS3
-from fixtures.object_store import S3Endpoint
+from fixtures.stack.admin_command import AdminCommand
+from fixtures.storage.object_store import S3Endpoint
 from pydantic import SecretStr
 
 

@@ -9,8 +9,8 @@ from aquifer_core.ids import KafkaUuid
 from aquifer_metadata.app import running_server
 from aquifer_rpc.client.calls import call_unary
 from aquifer_rpc.server.lifecycle import GrpcServer
-from fixtures.admin_command import AdminCommand
-from fixtures.metadata_service import metadata_settings
+from fixtures.metadata.metadata_service import metadata_settings
+from fixtures.stack.admin_command import AdminCommand
 
 
 @pytest.fixture

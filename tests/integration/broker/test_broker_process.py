@@ -11,21 +11,21 @@ from typing import Any
 import confluent_kafka
 import pytest
 from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadataServiceStub
-from aquifer_core.formats.record_batch import iter_batches
+from aquifer_core.formats.batches.record_batch import iter_batches
 from aquifer_metadata.app import running_server
 from aquifer_rpc.channel import connect
 from aquifer_rpc.server.lifecycle import GrpcServer
 from confluent_kafka.admin import AdminClient, NewPartitions, NewTopic
-from fixtures.broker_logs import client_batch
-from fixtures.broker_process import running, wire, write_properties
-from fixtures.cluster_calls import fence
-from fixtures.kafka_clients import consume, create_topic, in_thread, poll_messages, produce
-from fixtures.metadata_process import free_addresses
-from fixtures.metadata_process import running as running_metadata
-from fixtures.metadata_service import metadata_settings
+from fixtures.broker.logs import client_batch
+from fixtures.broker.process import running, wire, write_properties
+from fixtures.clients.kafka_clients import consume, create_topic, in_thread, poll_messages, produce
+from fixtures.clients.wire_topic import WireTopic
+from fixtures.metadata.cluster_calls import fence
+from fixtures.metadata.metadata_service import metadata_settings
+from fixtures.metadata.process import free_addresses
+from fixtures.metadata.process import running as running_metadata
 from fixtures.network import TcpProxy
 from fixtures.polling import eventually, eventually_sync
-from fixtures.wire_topic import WireTopic
 
 pytestmark = pytest.mark.timeout(300)
 

@@ -9,14 +9,14 @@ from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
 from aquifer_broker.app import BrokerNode
 from aquifer_broker.cluster.id_claim import lock_id
 from aquifer_broker.config.broker_config import BrokerConfig
-from aquifer_core.cluster import NewTopic
+from aquifer_core.cluster_metadata.topology import NewTopic
 from aquifer_core.errors import InvalidConfigurationError
 from aquifer_core.ids import KafkaUuid
 from aquifer_metadata.app import running_server
 from aquifer_rpc.client.calls import call_unary
-from fixtures.broker_node import broker_properties
-from fixtures.cluster_calls import fence, register
-from fixtures.metadata_service import metadata_settings
+from fixtures.broker.node import broker_properties
+from fixtures.metadata.cluster_calls import fence, register
+from fixtures.metadata.metadata_service import metadata_settings
 from fixtures.polling import eventually
 
 

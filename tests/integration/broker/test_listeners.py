@@ -16,12 +16,12 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
-from fixtures.broker_logs import client_batch
-from fixtures.broker_node import StartBroker
-from fixtures.kafka_clients import consume, in_thread, produce
+from fixtures.broker.logs import client_batch
+from fixtures.broker.node import StartBroker
+from fixtures.clients.kafka_clients import consume, in_thread, produce
+from fixtures.clients.wire_topic import WireTopic
 from fixtures.kafka_wire import KafkaWire
 from fixtures.polling import eventually
-from fixtures.wire_topic import WireTopic
 from structlog.testing import capture_logs
 
 VALUES = [bytes(100_000), b"small", *(str(number).encode() for number in range(500))]

@@ -10,8 +10,8 @@ import confluent_kafka
 import pytest
 from aquifer_broker.app import BrokerNode
 from confluent_kafka.admin import AdminClient, NewTopic
-from fixtures.broker_node import bootstrap
-from fixtures.kafka_clients import create_topic, in_thread, kafka, poll_messages
+from fixtures.broker.node import bootstrap
+from fixtures.clients.kafka_clients import create_topic, in_thread, kafka, poll_messages
 
 pytestmark = pytest.mark.filterwarnings("ignore:read_text is deprecated:DeprecationWarning")
 

@@ -17,11 +17,11 @@ from aquifer_rpc.settings import (
     TlsClientSettings,
     TlsServerSettings,
 )
-from fixtures.broker_node import bootstrap, broker_properties
-from fixtures.kafka_clients import consume, in_thread, produce
-from fixtures.metadata_service import metadata_settings
+from fixtures.broker.node import bootstrap, broker_properties
+from fixtures.broker.tiered_broker import TieredBroker, fill
+from fixtures.clients.kafka_clients import consume, in_thread, produce
+from fixtures.metadata.metadata_service import metadata_settings
 from fixtures.polling import eventually
-from fixtures.tiered_broker import TieredBroker, fill
 from fixtures.tls_authority import Authority, TlsAuthority, TlsFolder
 
 WAIT_S = 60

@@ -9,9 +9,9 @@ import pytest
 from aquifer_client import RemoteLogManagerClient, TaskType
 from aquifer_core.errors import OffsetOutOfRangeError, RemoteResourceNotFoundError
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
-from fixtures.manager_segments import Segment, batch, put
-from fixtures.manager_service import ManagerBench, manager_bench
-from fixtures.manager_world import SimulatedLog, partition
+from fixtures.manager.segments import Segment, batch, put
+from fixtures.manager.service import ManagerBench, manager_bench
+from fixtures.manager.world import SimulatedLog, partition
 from fixtures.polling import eventually
 
 TIP = partition()

@@ -7,9 +7,9 @@ import pytest
 from aquifer.metadata.v1 import remote_log_metadata_service_pb2 as pb
 from aquifer.metadata.v1 import remote_log_metadata_service_pb2_grpc as pb_grpc
 from aquifer_client import GrpcRemoteLogMetadataManager
+from aquifer_core.capabilities.partition_summary import SummariesUnsupportedError
 from aquifer_core.errors import RemoteStorageUnavailableError, UnavailableError
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
-from aquifer_core.partition_summary import SummariesUnsupportedError
 from aquifer_rpc.server.lifecycle import GrpcServer
 from aquifer_rpc.settings import GrpcServerSettings
 

@@ -13,8 +13,8 @@ from aquifer_core.segment import RemoteLogSegmentState
 from aquifer_rpc import convert
 from aquifer_rpc.channel import connect
 from aquifer_rpc.client.calls import call_stream
-from fixtures.admin_suite import AdminSuite
 from fixtures.polling import eventually
+from fixtures.stack.admin_suite import AdminSuite
 
 README = Path(__file__).parents[3] / "clients" / "python" / "README.md"
 EXAMPLES = re.findall(r"```python\n(.*?)```", README.read_text(), re.DOTALL)

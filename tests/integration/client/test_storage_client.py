@@ -7,12 +7,12 @@ import pytest
 from aquifer.storage.v1 import remote_storage_service_pb2 as pb
 from aquifer_client import GrpcRemoteStorageManager
 from aquifer_core.errors import CorruptSegmentError, RemoteStorageUnavailableError
-from aquifer_core.formats.checksum import crc32c
+from aquifer_core.formats.batches.checksum import crc32c
 from aquifer_core.ids import KafkaUuid, RemoteLogSegmentId, TopicIdPartition
 from aquifer_core.segment import LogSegmentData, RemoteLogSegmentMetadata
 from aquifer_rpc import convert
 from fixtures.polling import eventually
-from fixtures.scripted_storage import ScriptedStorage, collect, serving
+from fixtures.storage.scripted_storage import ScriptedStorage, collect, serving
 
 MIB = 1024 * 1024
 SEGMENT = RemoteLogSegmentMetadata(

@@ -8,10 +8,10 @@ from aquifer_core.fakes.remote_storage import InMemoryRemoteStorageManager
 from aquifer_core.segment import CopyResult, RemoteLogSegmentMetadata
 from aquifer_core.state import RemoteLogSegmentState
 from aquifer_rpc import convert
-from fixtures.gated_uploads import GatedUploads
-from fixtures.manager_segments import Segment, batch
-from fixtures.manager_service import ManagerBench, manager_bench
-from fixtures.manager_world import SimulatedLog, partition
+from fixtures.broker.gated_uploads import GatedUploads
+from fixtures.manager.segments import Segment, batch
+from fixtures.manager.service import ManagerBench, manager_bench
+from fixtures.manager.world import SimulatedLog, partition
 from fixtures.polling import eventually
 
 TIP = partition()

@@ -8,8 +8,8 @@ from aiokafka.admin import AIOKafkaAdminClient
 from aiokafka.errors import KafkaConnectionError
 from aquifer_broker.app import BrokerNode
 from aquifer_manager.adapters.failure_topic import KafkaFailureTopic
-from fixtures.broker_node import bootstrap
-from fixtures.replicated_brokers import ReplicatedBrokers
+from fixtures.broker.node import bootstrap
+from fixtures.broker.replicated_brokers import ReplicatedBrokers
 
 TOPIC = "__remote_segments_to_be_deleted"
 

@@ -19,9 +19,9 @@ from aquifer_rpc import convert
 from aquifer_rpc.channel import Channel, connect
 from aquifer_rpc.server.lifecycle import GrpcServer
 from aquifer_rpc.settings import GrpcClientSettings, GrpcServerSettings
-from fixtures.manager_service import INCARNATION, BrokerLogServicer
-from fixtures.manager_world import SimulatedBroker, SimulatedLog, partition
-from fixtures.metadata_process import free_addresses
+from fixtures.manager.service import INCARNATION, BrokerLogServicer
+from fixtures.manager.world import SimulatedBroker, SimulatedLog, partition
+from fixtures.metadata.process import free_addresses
 from fixtures.otlp import OtlpCollector
 from fixtures.polling import eventually
 

@@ -23,9 +23,9 @@ from aquifer_core.segment import (
 )
 from aquifer_core.state import RemoteLogSegmentState, RemotePartitionDeleteState
 from aquifer_rpc import convert
-from fixtures.manager_segments import Segment, batch, put
-from fixtures.manager_service import INCARNATION, ManagerBench, manager_bench
-from fixtures.manager_world import START_MS, Fault, Faults, SimulatedLog, faulty, partition
+from fixtures.manager.segments import Segment, batch, put
+from fixtures.manager.service import INCARNATION, ManagerBench, manager_bench
+from fixtures.manager.world import START_MS, Fault, Faults, SimulatedLog, faulty, partition
 from fixtures.polling import eventually
 
 TIP = partition()

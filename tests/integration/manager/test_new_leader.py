@@ -3,9 +3,9 @@
 from pathlib import Path
 
 from aquifer_core.segment import CopyResult, RemoteLogSegmentMetadata
-from fixtures.manager_segments import Segment, batch
-from fixtures.manager_service import manager_bench
-from fixtures.manager_world import SimulatedLog, partition
+from fixtures.manager.segments import Segment, batch
+from fixtures.manager.service import manager_bench
+from fixtures.manager.world import SimulatedLog, partition
 from fixtures.polling import eventually
 
 TIP = partition()

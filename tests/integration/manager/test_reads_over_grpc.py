@@ -16,11 +16,11 @@ from aquifer_core.errors import (
     RemoteStorageUnavailableError,
 )
 from aquifer_core.fakes.remote_storage import InMemoryRemoteStorageManager
-from aquifer_core.formats.transaction_index import AbortedTransaction
+from aquifer_core.formats.indexes.transaction_index import AbortedTransaction
 from aquifer_rpc import convert
-from fixtures.manager_segments import Segment, batch, put
-from fixtures.manager_service import ManagerBench, manager_bench
-from fixtures.manager_world import START_MS, partition
+from fixtures.manager.segments import Segment, batch, put
+from fixtures.manager.service import ManagerBench, manager_bench
+from fixtures.manager.world import START_MS, partition
 from fixtures.polling import eventually
 
 TIP = partition()

@@ -2,8 +2,8 @@
 
 from typing import Any
 
-from fixtures.admin_suite import AdminSuite
 from fixtures.polling import eventually
+from fixtures.stack.admin_suite import AdminSuite
 
 
 async def tiered(suite: AdminSuite, count: int) -> list[dict[str, Any]]:

@@ -10,7 +10,7 @@ from aquifer_manager.domain.scrub.task import ScrubTask
 from aquifer_storage.adapters.filesystem import FilesystemObjectStore
 from aquifer_storage.domain.options import StorageOptions
 from aquifer_storage.domain.remote_storage import RemoteStorage
-from fixtures.manager_tasks import TIP, TaskWorld
+from fixtures.manager.tasks import TIP, TaskWorld
 
 _KEY = TaskKey(TIP, TaskType.SCRUB)
 

@@ -24,7 +24,7 @@ from aquifer_manager.settings import ManagerSettings
 from aquifer_rpc.client.calls import call_unary
 from aquifer_rpc.server.lifecycle import GrpcServer
 from aquifer_rpc.settings import GrpcServerSettings
-from fixtures.manager_segments import Segment, batch, put
+from fixtures.manager.segments import Segment, batch, put
 from fixtures.polling import eventually
 
 TOPIC = "events"

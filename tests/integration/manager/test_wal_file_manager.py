@@ -13,9 +13,9 @@ import pytest
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
 from aquifer_broker.cluster.view import ClusterView
 from aquifer_client.wal import GrpcWalStore
+from aquifer_core.cluster_metadata.wal import WalFile, WalFileId, WalReport, WalSection
 from aquifer_core.errors import NotLeaderError, UnavailableError
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
-from aquifer_core.wal import WalFile, WalFileId, WalReport, WalSection
 from aquifer_manager.adapters.wal_catalog import GrpcWalCatalog
 from aquifer_manager.app.manager import Manager
 from aquifer_manager.domain.partitions.assignment import Broker
@@ -30,11 +30,11 @@ from aquifer_metadata.domain.recovery.ports import RestoreOptions
 from aquifer_rpc.channel import connect
 from aquifer_rpc.cluster_convert import update_from_pb
 from aquifer_rpc.wal_convert import report_from_pb, report_to_pb
-from fixtures.cluster_calls import create, partition_of, register, snapshot
-from fixtures.key_rings import new_key_ring
-from fixtures.linked_storage import linked_services
-from fixtures.metadata_service import metadata_settings
+from fixtures.metadata.cluster_calls import create, partition_of, register, snapshot
+from fixtures.metadata.metadata_service import metadata_settings
 from fixtures.polling import eventually
+from fixtures.storage.key_rings import new_key_ring
+from fixtures.storage.linked_storage import linked_services
 
 DISKLESS = {"diskless.enable": "true"}
 OLD, FUTURE = 100, 2**60

@@ -1,7 +1,7 @@
 """`aquifer why` against running services."""
 
-from fixtures.admin_suite import AdminSuite
 from fixtures.polling import eventually
+from fixtures.stack.admin_suite import AdminSuite
 
 
 async def test_why_names_reasons_for_a_partition_an_offset_and_a_segment(

@@ -3,9 +3,9 @@
 from contextlib import aclosing
 
 import pytest
-from aquifer_core.clock import SystemClock
-from aquifer_core.cluster import GroupOffset, TopicPartition
+from aquifer_core.cluster_metadata.topology import GroupOffset, TopicPartition
 from aquifer_core.errors import RemoteResourceNotFoundError
+from aquifer_core.runtime.clock import SystemClock
 from aquifer_metadata.adapters.postgres.cluster import change_log as cluster_log
 from aquifer_metadata.adapters.postgres.cluster.groups import SqlGroupStore
 from aquifer_metadata.adapters.postgres.cluster.partitions import SqlPartitionStore

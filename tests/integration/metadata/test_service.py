@@ -11,7 +11,7 @@ import pytest
 from aquifer_metadata.adapters.postgres.engine.database import Database, DatabaseOptions
 from aquifer_metadata.adapters.postgres.schema import check_schema
 from contract.remote_log_metadata.steps import brought_to, found, listed
-from fixtures.metadata_process import process, running
+from fixtures.metadata.process import process, running
 from fixtures.otlp import OtlpCollector, SpanNode
 from psycopg import sql
 

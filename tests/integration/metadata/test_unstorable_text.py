@@ -7,7 +7,7 @@ import pytest
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
 from aquifer_core.errors import InvalidRequestError
 from aquifer_rpc.client.calls import call_unary
-from fixtures.cluster_calls import Stub, create, register
+from fixtures.metadata.cluster_calls import Stub, create, register
 
 NUL = "a\0b"
 LONG = random.Random(1).randbytes(10_000).hex()

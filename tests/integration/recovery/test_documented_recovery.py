@@ -9,14 +9,14 @@ from aquifer.manager.v1 import remote_log_manager_service_pb2 as manager_pb2
 from aquifer.manager.v1.remote_log_manager_service_pb2_grpc import RemoteLogManagerServiceStub
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
 from aquifer_admin.connection import Role
+from aquifer_core.cluster_metadata.groups import DeliveryRange, ShareState
+from aquifer_core.cluster_metadata.recovery import EXPIRATION_PAUSED
 from aquifer_core.errors import InvalidConfigurationError
-from aquifer_core.groups import DeliveryRange, ShareState
-from aquifer_core.recovery import EXPIRATION_PAUSED
 from aquifer_rpc.client.calls import call_unary
 from aquifer_rpc.convert import tip_to_pb
-from fixtures.cluster_calls import create
+from fixtures.metadata.cluster_calls import create
 from fixtures.polling import eventually
-from fixtures.recoverable_cluster import RecoverableCluster, documented
+from fixtures.stack.recoverable_cluster import RecoverableCluster, documented
 
 DRY_RUN, REBUILD, STATUS = documented("Restore a lost or outdated database")
 PREVIEW, KEEP_ORDERS, CONFIRM = documented("Resume expiration")

@@ -1,11 +1,11 @@
 """Transactions that are open when the database is restored."""
 
 import pytest
-from fixtures.broker_node import bootstrap
-from fixtures.cluster_calls import create
+from fixtures.broker.node import bootstrap
+from fixtures.clients.wire_transactions import WireProducer, read_committed
+from fixtures.metadata.cluster_calls import create
 from fixtures.polling import eventually
-from fixtures.recoverable_cluster import RecoverableCluster
-from fixtures.wire_transactions import WireProducer, read_committed
+from fixtures.stack.recoverable_cluster import RecoverableCluster
 from kio.schema.errors import ErrorCode
 
 

@@ -17,7 +17,7 @@ from aquifer_admin.connection import Role
 from aquifer_broker.tiering.manager.client import ManagerClient
 from aquifer_client.topic_metadata.command_log import CommandLog
 from aquifer_client.topic_metadata.config import TopicManagerConfig
-from aquifer_core.cluster import NewPartitions
+from aquifer_core.cluster_metadata.topology import NewPartitions
 from aquifer_core.errors import (
     ErrorReason,
     InvalidConfigurationError,
@@ -25,7 +25,7 @@ from aquifer_core.errors import (
     RemoteStorageUnavailableError,
 )
 from aquifer_core.ids import KafkaUuid
-from aquifer_core.metadata_topic import DEFAULT_NAME, STATE_CONFIG, TOPIC_MANAGER
+from aquifer_core.remote_log.metadata_topic import DEFAULT_NAME, STATE_CONFIG, TOPIC_MANAGER
 from aquifer_rpc import convert
 from contract.remote_log_metadata.steps import (
     DELETED,
@@ -41,10 +41,10 @@ from contract.remote_log_metadata.steps import (
     move_deletion,
     update,
 )
+from fixtures.clients.wire_topic import WireTopic
 from fixtures.kafka_wire import KafkaWire
-from fixtures.metadata_topic import CLASS_NAME, GRPC_MANAGER, TopicCluster
+from fixtures.metadata.metadata_topic import CLASS_NAME, GRPC_MANAGER, TopicCluster
 from fixtures.polling import eventually
-from fixtures.wire_topic import WireTopic
 from kio.schema.errors import ErrorCode
 
 VALUES = [b"%0500d" % number for number in range(40)]

@@ -3,10 +3,10 @@
 import pytest
 from aquifer_core.config.topic import may_have_placeholders
 from aquifer_core.errors import PreconditionError
-from fixtures import metadata_service
-from fixtures.cluster_calls import create
+from fixtures.metadata import metadata_service
+from fixtures.metadata.cluster_calls import create
 from fixtures.polling import eventually
-from fixtures.recoverable_cluster import RecoverableCluster, documented
+from fixtures.stack.recoverable_cluster import RecoverableCluster, documented
 
 (REBUILD,) = documented("Rehearse a recovery")
 COLD = {

@@ -17,10 +17,10 @@ from aquifer_rpc.channel import connect
 from aquifer_rpc.client.position_file import POSITION_FILE
 from aquifer_rpc.client.witness import DatabaseWitness
 from aquifer_rpc.request_context import despite_outdated_database
-from fixtures.cluster_calls import create, register, snapshot
-from fixtures.metadata_service import metadata_settings
+from fixtures.metadata.cluster_calls import create, register, snapshot
+from fixtures.metadata.metadata_service import metadata_settings
 from fixtures.polling import eventually
-from fixtures.recoverable_cluster import RecoverableCluster, documented
+from fixtures.stack.recoverable_cluster import RecoverableCluster, documented
 
 _, REBUILD, STATUS = documented("Restore a lost or outdated database")
 SEGMENT = builders.remote_segment(builders.topic_id_partition(), 0, 99)

@@ -27,7 +27,7 @@ from aquifer_rpc.tls.credentials import client_credentials
 from aquifer_rpc.tls.files import client_files
 from aquifer_standalone.ports import hold_port, release_all
 from fixtures.polling import eventually
-from fixtures.scripted_storage import SERVICE, ScriptedStorage, collect, serving, talking
+from fixtures.storage.scripted_storage import SERVICE, ScriptedStorage, collect, serving, talking
 from fixtures.tls_authority import Authority, TlsFolder
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 

@@ -12,7 +12,7 @@ from aquifer_core.errors import DeadlineExceededError, ErrorReason, RemoteStorag
 from aquifer_rpc.channel import connect
 from aquifer_rpc.client.calls import FOREVER, call_stream, call_unary
 from aquifer_rpc.settings import GrpcServerSettings
-from fixtures.scripted_storage import ScriptedStorage, collect, serving, talking
+from fixtures.storage.scripted_storage import ScriptedStorage, collect, serving, talking
 
 
 async def _never(request: Any, context: Any) -> Any:

@@ -8,7 +8,7 @@ import structlog
 from aquifer.storage.v1 import remote_storage_service_pb2 as pb
 from aquifer.storage.v1 import remote_storage_service_pb2_grpc as pb_grpc
 from fixtures.polling import eventually
-from fixtures.scripted_storage import ScriptedStorage, serving
+from fixtures.storage.scripted_storage import ScriptedStorage, serving
 
 _CALLS = 60
 

@@ -21,7 +21,7 @@ from aquifer_rpc.channel import connect
 from aquifer_rpc.client.calls import call_stream, call_unary, call_upload
 from aquifer_rpc.settings import GrpcClientSettings, GrpcServerSettings
 from fixtures.polling import eventually
-from fixtures.scripted_storage import ScriptedStorage, collect, talking
+from fixtures.storage.scripted_storage import ScriptedStorage, collect, talking
 
 DAMAGED = CorruptSegmentError("chunk 3 is damaged", metadata={"chunk": "3", "position": "77"})
 

@@ -7,7 +7,7 @@ import pytest
 from aquifer_rpc.health_check import check, main
 from aquifer_rpc.settings import GrpcServerSettings, TlsServerSettings
 from aquifer_standalone.ports import hold_port
-from fixtures.scripted_storage import SERVICE, ScriptedStorage, serving
+from fixtures.storage.scripted_storage import SERVICE, ScriptedStorage, serving
 from fixtures.tls_authority import Authority, TlsFolder
 
 

@@ -6,7 +6,7 @@ from aquifer.storage.v1 import remote_storage_service_pb2 as pb
 from aquifer.storage.v1 import remote_storage_service_pb2_grpc as pb_grpc
 from aquifer_core.errors import PreconditionError
 from aquifer_rpc.request_context import REQUEST_ID
-from fixtures.scripted_storage import ScriptedStorage, serving
+from fixtures.storage.scripted_storage import ScriptedStorage, serving
 
 
 async def _id_of_answer(given: str | None, *, fail: bool = False) -> tuple[str, str]:

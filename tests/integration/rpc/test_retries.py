@@ -19,7 +19,7 @@ from aquifer_rpc.channel import connect
 from aquifer_rpc.client.calls import call_stream, call_unary
 from aquifer_rpc.settings import GrpcClientSettings, GrpcServerSettings
 from fixtures.polling import eventually
-from fixtures.scripted_storage import ScriptedStorage, collect, serving, talking
+from fixtures.storage.scripted_storage import ScriptedStorage, collect, serving, talking
 
 REQUEST = pb.DescribeSegmentRequest()
 

@@ -23,7 +23,7 @@ from aquifer_rpc.client.calls import FOREVER, call_stream, call_unary
 from aquifer_rpc.server.lifecycle import GrpcServer
 from aquifer_rpc.settings import GrpcServerSettings
 from fixtures.polling import eventually
-from fixtures.scripted_storage import SERVICE, ScriptedStorage, serving
+from fixtures.storage.scripted_storage import SERVICE, ScriptedStorage, serving
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha import reflection_pb2, reflection_pb2_grpc
 

@@ -13,7 +13,7 @@ from aquifer_rpc.settings import (
     TlsClientSettings,
     TlsServerSettings,
 )
-from fixtures.scripted_storage import ScriptedStorage, talking
+from fixtures.storage.scripted_storage import ScriptedStorage, talking
 from fixtures.tls_authority import Authority, TlsFolder
 
 Issue = Callable[[str], TlsFolder]

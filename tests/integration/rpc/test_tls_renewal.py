@@ -24,7 +24,7 @@ from aquifer_rpc.settings import (
 )
 from fixtures.otlp import OtlpCollector
 from fixtures.polling import eventually
-from fixtures.scripted_storage import ScriptedStorage, serving
+from fixtures.storage.scripted_storage import ScriptedStorage, serving
 from fixtures.tls_authority import Authority, TlsFolder
 
 LOOK_S = 0.05

@@ -17,7 +17,7 @@ from aquifer_core.errors import (
 from aquifer_rpc.channel import connect
 from aquifer_rpc.client.calls import call_upload
 from fixtures.polling import eventually
-from fixtures.scripted_storage import ScriptedStorage, serving, talking
+from fixtures.storage.scripted_storage import ScriptedStorage, serving, talking
 
 DEADLINE_S = 60.0
 SMALL_BYTES, LARGE_BYTES = 100, 1 << 20

@@ -15,8 +15,8 @@ from aquifer_standalone.readiness import (
     s3_writable,
     tcp_open,
 )
-from fixtures.object_store import S3Endpoint
 from fixtures.polling import eventually
+from fixtures.storage.object_store import S3Endpoint
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 from grpc_health.v1.health import aio as health
 

@@ -3,7 +3,7 @@
 import io
 
 import psycopg
-from fixtures.object_store import S3Endpoint
+from fixtures.storage.object_store import S3Endpoint
 
 
 def test_a_database_of_a_test_is_empty_and_takes_tables(database_dsn: str) -> None:

@@ -11,8 +11,8 @@ from aquifer_storage.adapters.s3.client import S3Options
 from aquifer_storage.adapters.s3.store import S3ObjectStore
 from aquifer_storage.domain.remote_storage import RemoteStorage
 from fixtures.faulty_s3 import FaultyS3
-from fixtures.hooked_object_store import COPY_OPTIONS, HookedObjectStore
-from fixtures.object_store import S3Endpoint
+from fixtures.storage.hooked_object_store import COPY_OPTIONS, HookedObjectStore
+from fixtures.storage.object_store import S3Endpoint
 
 
 @pytest.fixture

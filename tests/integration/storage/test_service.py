@@ -19,9 +19,9 @@ from aquifer_standalone.ports import hold_port
 from aquifer_storage.adapters.s3.client import S3Client, S3Options
 from aquifer_storage.domain.options import MIB
 from contract.remote_storage_manager import copied, joined
-from fixtures.object_store import S3Endpoint
 from fixtures.otlp import OtlpCollector
 from fixtures.polling import eventually
+from fixtures.storage.object_store import S3Endpoint
 
 
 @dataclass(slots=True)

@@ -12,7 +12,7 @@ from aquifer_storage.adapters.keys.file_key_ring import FileKeyRing
 from aquifer_storage.domain.options import StorageOptions
 from aquifer_storage.domain.remote_storage import RemoteStorage
 from contract.remote_storage_manager import copied
-from fixtures.key_rings import KeyRingFiles, new_key_ring
+from fixtures.storage.key_rings import KeyRingFiles, new_key_ring
 
 
 @pytest.fixture

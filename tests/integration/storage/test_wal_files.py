@@ -6,6 +6,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 from aquifer_client.wal import GrpcWalStore
+from aquifer_core.cluster_metadata.wal import WalFileId, WalSection
 from aquifer_core.errors import (
     CorruptDataError,
     InvalidRequestError,
@@ -14,11 +15,10 @@ from aquifer_core.errors import (
     RemoteResourceNotFoundError,
 )
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
-from aquifer_core.wal import WalFileId, WalSection
 from aquifer_rpc.channel import connect
 from aquifer_storage.app import running_server
 from aquifer_storage.settings import StorageSettings
-from fixtures.key_rings import new_key_ring
+from fixtures.storage.key_rings import new_key_ring
 
 FILE = WalFileId(7, 1, 2, 2**62)
 A, B = (TopicIdPartition(KafkaUuid.random(), "orders", number) for number in range(2))

@@ -11,16 +11,16 @@ import pytest
 from aquifer_broker.log.values import AppendOrigin, FetchIsolation
 from aquifer_broker.peers.messages import RequestKind
 from aquifer_core.errors import CorruptDataError, CorruptRecordError, UnavailableError
-from aquifer_core.formats.record_batch import RecordBatch
-from fixtures.broker_logs import NOW_MS, client_batch, end_marker
-from fixtures.diskless_simulation import (
+from aquifer_core.formats.batches.record_batch import RecordBatch
+from fixtures.broker.diskless_simulation import (
     STORE,
     alternate_brokers,
     now_s,
     numbered,
     simulate_diskless,
 )
-from fixtures.replication_simulation import METADATA
+from fixtures.broker.logs import NOW_MS, client_batch, end_marker
+from fixtures.broker.replication_simulation import METADATA
 from kio.schema.errors import ErrorCode
 
 

@@ -5,7 +5,7 @@ from pathlib import Path
 
 from aquifer_broker.log.config import LogConfig
 from aquifer_broker.log.values import FetchIsolation
-from fixtures.broker_logs import LogWorkshop, batches_of, client_batch, read_values
+from fixtures.broker.logs import LogWorkshop, batches_of, client_batch, read_values
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 

@@ -8,8 +8,8 @@ from pathlib import Path
 
 from aquifer_broker.log.config import LogConfig
 from aquifer_broker.log.partition_log import PartitionLog
-from fixtures.broker_logs import NOW_MS, LogWorkshop, client_batch, read_values
-from fixtures.power_cut import PowerCut
+from fixtures.broker.logs import NOW_MS, LogWorkshop, client_batch, read_values
+from fixtures.faults.power_cut import PowerCut
 from hypothesis import given, settings
 from hypothesis import strategies as st
 

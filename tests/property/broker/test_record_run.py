@@ -4,7 +4,7 @@ from itertools import pairwise
 
 import builders
 from aquifer_broker.tiering.reads.record_run import RecordRun
-from aquifer_core.formats.record_batch import iter_batches
+from aquifer_core.formats.batches.record_batch import iter_batches
 from hypothesis import given
 from hypothesis import strategies as st
 

@@ -4,9 +4,9 @@ import asyncio
 
 import pytest
 from aquifer_broker.replication.partition import Partition
-from fixtures.broker_logs import client_batch
+from fixtures.broker.logs import client_batch
+from fixtures.broker.replication_simulation import run_faults, simulate
 from fixtures.polling import eventually
-from fixtures.replication_simulation import run_faults, simulate
 
 
 @pytest.mark.parametrize("seed", range(8))

@@ -10,8 +10,8 @@ from aquifer_broker.log.config import LogConfig
 from aquifer_broker.log.manager import LogManager
 from aquifer_broker.log.partition_log import PartitionLog
 from aquifer_core.ids import TopicIdPartition
-from fixtures.broker_logs import TOPIC_ID, ManualClock, client_batch, read_values
-from fixtures.sudden_end import Ended, SuddenEnd
+from fixtures.broker.logs import TOPIC_ID, ManualClock, client_batch, read_values
+from fixtures.faults.sudden_end import Ended, SuddenEnd
 from hypothesis import given, settings
 from hypothesis import strategies as st
 

@@ -9,10 +9,14 @@ from aquifer_broker.diskless import release
 from aquifer_broker.log.append import appender
 from aquifer_broker.log.diskless.log import DisklessLog
 from aquifer_broker.peers.messages import RequestKind
-from aquifer_core import wal
-from fixtures.broker_logs import client_batch
-from fixtures.diskless_simulation import LostRecordsError, run_diskless_faults, simulate_diskless
-from fixtures.replication_simulation import METADATA
+from aquifer_core.cluster_metadata import wal
+from fixtures.broker.diskless_simulation import (
+    LostRecordsError,
+    run_diskless_faults,
+    simulate_diskless,
+)
+from fixtures.broker.logs import client_batch
+from fixtures.broker.replication_simulation import METADATA
 
 # Broker 1 can neither replicate nor change the ISR, and broker 2 cannot remove it.
 ISOLATED = {(1, 2), (1, 3), (1, METADATA), (2, METADATA)}

@@ -2,8 +2,8 @@
 
 import pytest
 from aquifer_core.errors import CorruptRecordError
-from aquifer_core.formats.control_records import decode_end_txn_batch
-from aquifer_core.formats.record_batch import (
+from aquifer_core.formats.batches.control_records import decode_end_txn_batch
+from aquifer_core.formats.batches.record_batch import (
     RecordBatch,
     TimestampType,
     complete_batches_size,
@@ -12,9 +12,9 @@ from aquifer_core.formats.record_batch import (
     patch_max_timestamp_and_type,
     validate_crc,
 )
-from aquifer_core.formats.records import Record, decode_records, encode_batch
-from aquifer_core.formats.snappy_framing import iter_snappy_blocks
-from aquifer_core.formats.varint import append_varint, read_varlong
+from aquifer_core.formats.batches.records import Record, decode_records, encode_batch
+from aquifer_core.formats.batches.snappy_framing import iter_snappy_blocks
+from aquifer_core.formats.batches.varint import append_varint, read_varlong
 from hypothesis import given
 from hypothesis import strategies as st
 

@@ -6,29 +6,32 @@ from itertools import accumulate
 
 import pytest
 from aquifer_core.errors import CorruptIndexError
-from aquifer_core.formats import offset_index, time_index, transaction_index
-from aquifer_core.formats.checksum import Buffer
-from aquifer_core.formats.leader_epoch_checkpoint import format_leader_epochs, parse_leader_epochs
-from aquifer_core.formats.meta_properties import (
+from aquifer_core.formats.batches.checksum import Buffer
+from aquifer_core.formats.indexes import offset_index, time_index, transaction_index
+from aquifer_core.formats.indexes.offset_index import OffsetIndex
+from aquifer_core.formats.indexes.remote_data_id import RemoteDataId
+from aquifer_core.formats.indexes.remote_log_index import RemoteLogIndex, RemoteLogIndexEntry
+from aquifer_core.formats.indexes.time_index import TimeIndex
+from aquifer_core.formats.indexes.transaction_index import AbortedTransaction, collect_aborted
+from aquifer_core.formats.log_dir.leader_epoch_checkpoint import (
+    format_leader_epochs,
+    parse_leader_epochs,
+)
+from aquifer_core.formats.log_dir.meta_properties import (
     MetaProperties,
     format_meta_properties,
     parse_meta_properties,
 )
-from aquifer_core.formats.offset_checkpoint import format_offsets, parse_offsets
-from aquifer_core.formats.offset_index import OffsetIndex
-from aquifer_core.formats.partition_metadata import parse_partition_metadata
-from aquifer_core.formats.producer_snapshot import (
+from aquifer_core.formats.log_dir.offset_checkpoint import format_offsets, parse_offsets
+from aquifer_core.formats.log_dir.partition_metadata import parse_partition_metadata
+from aquifer_core.formats.log_dir.producer_snapshot import (
     ProducerSnapshotEntry,
     decode_snapshot,
     encode_snapshot,
 )
-from aquifer_core.formats.remote_data_id import RemoteDataId
-from aquifer_core.formats.remote_log_index import RemoteLogIndex, RemoteLogIndexEntry
-from aquifer_core.formats.segment_files import parse_base_offset, parse_partition_directory
-from aquifer_core.formats.time_index import TimeIndex
-from aquifer_core.formats.transaction_index import AbortedTransaction, collect_aborted
+from aquifer_core.formats.log_dir.segment_files import parse_base_offset, parse_partition_directory
 from aquifer_core.ids import KafkaUuid
-from aquifer_core.leader_epoch import LeaderEpochEntry
+from aquifer_core.remote_log.leader_epoch import LeaderEpochEntry
 from hypothesis import given
 from hypothesis import strategies as st
 

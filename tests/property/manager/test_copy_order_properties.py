@@ -16,8 +16,8 @@ from aquifer_core.errors import (
 )
 from aquifer_core.segment import CopyResult, RemoteLogSegmentMetadata
 from aquifer_core.state import RemoteLogSegmentState
-from fixtures.manager_tasks import TIP, TaskWorld
-from fixtures.manager_world import settle
+from fixtures.manager.tasks import TIP, TaskWorld
+from fixtures.manager.world import settle
 from hypothesis import given, settings
 from hypothesis import strategies as st
 

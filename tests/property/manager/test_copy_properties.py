@@ -5,8 +5,8 @@ import contextlib
 from typing import Any
 
 from aquifer_core.errors import AquiferError, DeadlineExceededError, RemoteStorageUnavailableError
-from fixtures.manager_tasks import TIP, TaskWorld
-from fixtures.manager_world import Fault
+from fixtures.manager.tasks import TIP, TaskWorld
+from fixtures.manager.world import Fault
 from hypothesis import given, settings
 from hypothesis import strategies as st
 

@@ -11,16 +11,16 @@ from typing import Any, Final
 
 import pytest
 from aquifer_core.errors import AquiferError, RemoteStorageUnavailableError
-from aquifer_core.leader_epoch import LeaderEpochCache, LeaderEpochEntry
+from aquifer_core.remote_log.leader_epoch import LeaderEpochCache, LeaderEpochEntry
 from aquifer_core.segment import CopyResult, RemoteLogSegmentMetadata
 from aquifer_core.state import RemoteLogSegmentState
 from aquifer_manager.domain.partitions.topic_config import TopicConfig
 from aquifer_manager.domain.ports import NoTelemetry
 from aquifer_manager.domain.scheduling.tasks import TaskKey, TaskOutcome, TaskType
 from aquifer_manager.domain.scrub.task import ScrubTask
-from fixtures.manager_segments import Segment, batch
-from fixtures.manager_tasks import ABANDONED_AFTER_MS, TIP, TaskWorld
-from fixtures.manager_world import START_MS, settle
+from fixtures.manager.segments import Segment, batch
+from fixtures.manager.tasks import ABANDONED_AFTER_MS, TIP, TaskWorld
+from fixtures.manager.world import START_MS, settle
 
 _KEYS: Final = {kind: TaskKey(TIP, kind) for kind in TaskType}
 _STEPS: Final = 60

@@ -13,7 +13,7 @@ from aquifer_core.state import RemoteLogSegmentState
 from aquifer_manager.domain.partitions import segment_pages
 from aquifer_manager.domain.scrub.coverage import Coverage, Coverages
 from aquifer_manager.domain.scrub.listings import unlisted_segments
-from fixtures.manager_world import partition
+from fixtures.manager.world import partition
 from hypothesis import given, settings
 from hypothesis import strategies as st
 

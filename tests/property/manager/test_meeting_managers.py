@@ -11,12 +11,12 @@ from typing import Any, Final
 
 import pytest
 from aquifer_core.errors import AquiferError, RemoteStorageUnavailableError
-from aquifer_core.leader_epoch import LeaderEpochEntry
 from aquifer_core.ports import RemoteLogMetadataManager
+from aquifer_core.remote_log.leader_epoch import LeaderEpochEntry
 from aquifer_manager.domain.partitions.topic_config import TopicConfig
 from aquifer_manager.domain.scheduling.tasks import TaskKey, TaskOutcome, TaskType
-from fixtures.manager_tasks import ABANDONED_AFTER_MS, TIP, TaskWorld
-from fixtures.manager_world import START_MS, settle
+from fixtures.manager.tasks import ABANDONED_AFTER_MS, TIP, TaskWorld
+from fixtures.manager.world import START_MS, settle
 
 _COPY, _EXPIRATION = TaskKey(TIP, TaskType.COPY), TaskKey(TIP, TaskType.EXPIRATION)
 _STEPS: Final = 50

@@ -4,12 +4,12 @@ import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable
 
-from aquifer_core.backoff import Backoff
 from aquifer_core.errors import RemoteStorageUnavailableError
+from aquifer_core.runtime.backoff import Backoff
 from aquifer_manager.domain.scheduling.lane import LaneSettings
 from aquifer_manager.domain.scheduling.scheduler import Scheduler
 from aquifer_manager.domain.scheduling.tasks import TaskKey, TaskOutcome, TaskType
-from fixtures.manager_world import SteppedClock, partition, settle
+from fixtures.manager.world import SteppedClock, partition, settle
 from hypothesis import given, settings
 from hypothesis import strategies as st
 

@@ -10,15 +10,15 @@ from dataclasses import dataclass, field
 
 from aquifer_broker.cluster import ports
 from aquifer_broker.cluster.view import ClusterView
-from aquifer_broker.coordination.group_coordinator import GroupCoordinator
-from aquifer_broker.coordination.group_values import (
+from aquifer_broker.coordination.classic.coordinator import GroupCoordinator
+from aquifer_broker.coordination.classic.values import (
     GroupSettings,
     JoinRequest,
     MemberIdentity,
     SyncRequest,
 )
 from aquifer_broker.coordination.placement import coordinator_of
-from aquifer_core.cluster import BrokerInfo, ClusterUpdate
+from aquifer_core.cluster_metadata.topology import BrokerInfo, ClusterUpdate
 from aquifer_core.errors import ConcurrentUpdateError
 from aquifer_core.ids import KafkaUuid
 from aquifer_metadata.adapters.postgres.cluster.brokers import SqlBrokerStore

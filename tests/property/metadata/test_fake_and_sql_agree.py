@@ -8,10 +8,10 @@ from collections.abc import Awaitable, Callable
 from typing import Any
 
 import builders
-from aquifer_core.clock import SystemClock
 from aquifer_core.errors import AquiferError
 from aquifer_core.fakes.remote_log_metadata import InMemoryRemoteLogMetadataManager
 from aquifer_core.ports import RemoteLogMetadataManager, RetentionPolicy
+from aquifer_core.runtime.clock import SystemClock
 from aquifer_core.segment import (
     RemoteLogSegmentMetadata,
     RemoteLogSegmentMetadataUpdate,

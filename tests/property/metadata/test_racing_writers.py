@@ -4,9 +4,9 @@ import asyncio
 from dataclasses import dataclass, field
 
 import builders
-from aquifer_core.clock import SystemClock
 from aquifer_core.errors import StaleLeaderEpochError
 from aquifer_core.ids import RemoteLogSegmentId, TopicIdPartition
+from aquifer_core.runtime.clock import SystemClock
 from aquifer_core.segment import RemoteLogSegmentMetadataUpdate
 from aquifer_core.state import RemoteLogSegmentState
 from aquifer_metadata.adapters.postgres.engine.change_signal import ChangeSignal

@@ -3,7 +3,7 @@
 import pytest
 from aquifer.manager.v1 import remote_log_manager_service_pb2 as manager_pb
 from aquifer.storage.v1 import remote_storage_service_pb2 as pb
-from aquifer_core.formats.checksum import crc32c
+from aquifer_core.formats.batches.checksum import crc32c
 from aquifer_rpc.large_messages import (
     MAX_DATA_BYTES,
     WireChunk,

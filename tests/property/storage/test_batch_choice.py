@@ -1,7 +1,7 @@
 """Batch selection matches a sequential scan, regardless of earlier requests."""
 
 import builders
-from aquifer_core.formats.record_batch import iter_batches
+from aquifer_core.formats.batches.record_batch import iter_batches
 from aquifer_storage.domain.read.batch_range import BatchRange, ChunkBatches
 from hypothesis import given
 from hypothesis import strategies as st

@@ -5,9 +5,9 @@ from itertools import pairwise
 import builders
 import pytest
 from aquifer_core.errors import AquiferError, CorruptRecordError
-from aquifer_core.formats.record_batch import complete_batches_size, iter_batches
-from aquifer_core.formats.remote_data_id import RemoteDataId
-from aquifer_core.formats.remote_log_index import RemoteLogIndex, RemoteLogIndexEntry
+from aquifer_core.formats.batches.record_batch import complete_batches_size, iter_batches
+from aquifer_core.formats.indexes.remote_data_id import RemoteDataId
+from aquifer_core.formats.indexes.remote_log_index import RemoteLogIndex, RemoteLogIndexEntry
 from aquifer_storage.domain.write.chunker import Chunk, Chunker
 from hypothesis import given
 from hypothesis import strategies as st

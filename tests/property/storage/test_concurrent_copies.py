@@ -11,8 +11,8 @@ from aquifer_core.errors import AquiferError
 from aquifer_storage.domain.options import StorageOptions
 from aquifer_storage.domain.remote_storage import RemoteStorage
 from contract.remote_storage_manager import joined
-from fixtures.hooked_object_store import COPY_OPTIONS
-from fixtures.scheduled_store import ProcessStore, ScheduledStore
+from fixtures.storage.hooked_object_store import COPY_OPTIONS
+from fixtures.storage.scheduled_store import ProcessStore, ScheduledStore
 
 SMALL, LARGE = builders.segment(size_bytes=3_000), builders.segment(size_bytes=30_000)
 PROCESSES = 4

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import builders
 import pytest
-from aquifer_core.formats.remote_data_id import RemoteDataId
-from aquifer_core.formats.remote_log_index import RemoteLogIndex, RemoteLogIndexEntry
+from aquifer_core.formats.indexes.remote_data_id import RemoteDataId
+from aquifer_core.formats.indexes.remote_log_index import RemoteLogIndex, RemoteLogIndexEntry
 from aquifer_core.ids import KafkaUuid
 from aquifer_core.segment import MAX_CUSTOM_METADATA_BYTES, RemoteLogSegmentMetadata
 from aquifer_storage.adapters.filesystem import FilesystemObjectStore

@@ -14,8 +14,8 @@ from typing import Any
 import builders
 import pytest
 from aquifer_core.errors import AquiferError, CorruptSegmentError
-from aquifer_core.formats.remote_data_id import RemoteDataId
-from aquifer_core.formats.remote_log_index import RemoteLogIndex, RemoteLogIndexEntry
+from aquifer_core.formats.indexes.remote_data_id import RemoteDataId
+from aquifer_core.formats.indexes.remote_log_index import RemoteLogIndex, RemoteLogIndexEntry
 from aquifer_core.ids import KafkaUuid
 from aquifer_core.segment import IndexType, RemoteLogSegmentMetadata, VerifyFinding
 from aquifer_storage.adapters.filesystem import FilesystemObjectStore

@@ -20,8 +20,8 @@ from aquifer_storage.domain.options import StorageOptions
 from aquifer_storage.domain.remote_storage import RemoteStorage
 from aquifer_storage.domain.transform.envelope import WrappedKey
 from contract.remote_storage_manager import joined
-from fixtures.hooked_object_store import COPY_OPTIONS
-from fixtures.simulated_bucket import BucketAccess, SimulatedBucket
+from fixtures.storage.hooked_object_store import COPY_OPTIONS
+from fixtures.storage.simulated_bucket import BucketAccess, SimulatedBucket
 from fixtures.virtual_loop import run_virtually
 
 

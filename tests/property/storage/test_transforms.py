@@ -7,11 +7,11 @@ from typing import Final
 import builders
 import pytest
 from aquifer_core.errors import CorruptSegmentError
-from aquifer_core.formats.batch_layout import CompressionCodec
-from aquifer_core.formats.checksum import crc32c
-from aquifer_core.formats.records import Record, encode_batch
-from aquifer_core.formats.remote_data_id import RemoteDataId
-from aquifer_core.formats.remote_log_index import RemoteLogIndexEntry
+from aquifer_core.formats.batches.batch_layout import CompressionCodec
+from aquifer_core.formats.batches.checksum import crc32c
+from aquifer_core.formats.batches.records import Record, encode_batch
+from aquifer_core.formats.indexes.remote_data_id import RemoteDataId
+from aquifer_core.formats.indexes.remote_log_index import RemoteLogIndexEntry
 from aquifer_core.ids import KafkaUuid
 from aquifer_storage.domain.manifest.model import BundlePart
 from aquifer_storage.domain.ports import StoredChunk

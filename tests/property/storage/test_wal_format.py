@@ -5,7 +5,7 @@ import struct
 
 import pytest
 from aquifer_core.errors import CorruptDataError, PreconditionError
-from aquifer_core.formats.checksum import crc32c
+from aquifer_core.formats.batches.checksum import crc32c
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_storage.domain.transform.envelope import WrappedKey
 from aquifer_storage.domain.wal.format import WalObject, cipher_for, decode_footer, encode

@@ -3,8 +3,8 @@
 import pytest
 from aquifer.storage.v1.cluster_manifest_service_pb2 import ListManifestsResponse, StoredManifest
 from aquifer_admin.recovery.ownership import choose_cluster, classify
+from aquifer_core.cluster_metadata.store_binding import SegmentOwner
 from aquifer_core.errors import InvalidRequestError
-from aquifer_core.store_binding import SegmentOwner
 
 OURS, THEIRS = (SegmentOwner(cluster_id=each) for each in "ab")
 OUR_KAFKA, THEIR_KAFKA = (SegmentOwner(cluster_id=each, external=True) for each in "ab")

@@ -3,7 +3,7 @@
 import pytest
 from aquifer_client.kafka_security import security_arguments
 from aquifer_client.topic_metadata.config import TopicManagerConfig
-from aquifer_core.cluster import NewTopic
+from aquifer_core.cluster_metadata.topology import NewTopic
 from aquifer_core.errors import InvalidConfigurationError
 
 SASL = {"security.protocol": "sasl_plaintext", "sasl.mechanism": "PLAIN"}

@@ -10,10 +10,10 @@ from aquifer_core.errors import OffsetOutOfRangeError
 from aquifer_core.fakes.remote_storage import InMemoryRemoteStorageManager
 from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_manager.domain.copy.upload_slots import UploadSlots
-from fixtures.manager_fetches import CountingMetadata, Reads, aborted, committed
-from fixtures.manager_segments import batch
-from fixtures.manager_tasks import TaskWorld
-from fixtures.manager_world import SteppedClock, settle
+from fixtures.manager.fetches import CountingMetadata, Reads, aborted, committed
+from fixtures.manager.segments import batch
+from fixtures.manager.tasks import TaskWorld
+from fixtures.manager.world import SteppedClock, settle
 
 _MAX_BYTES = 1000
 _PLACES = 8

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 from aquifer_core.fakes.remote_log_metadata import InMemoryRemoteLogMetadataManager
-from aquifer_core.leader_epoch import LeaderEpochEntry
+from aquifer_core.remote_log.leader_epoch import LeaderEpochEntry
 from aquifer_core.segment import RemoteLogSegmentMetadata, RemoteLogSegmentMetadataUpdate
 from aquifer_core.state import RemoteLogSegmentState
 from aquifer_manager.domain.partitions.leader_log import (
@@ -14,9 +14,9 @@ from aquifer_manager.domain.partitions.leader_log import (
 from aquifer_manager.domain.partitions.topic_config import TopicConfig
 from aquifer_manager.domain.ports import LogQuery
 from aquifer_manager.domain.scheduling.tasks import ActionKind, TaskKey, TaskType
-from fixtures.manager_segments import Segment, batch, put
-from fixtures.manager_tasks import TIP, TaskWorld
-from fixtures.manager_world import START_MS, SimulatedLog
+from fixtures.manager.segments import Segment, batch, put
+from fixtures.manager.tasks import TIP, TaskWorld
+from fixtures.manager.world import START_MS, SimulatedLog
 from fixtures.polling import eventually
 
 EPOCHS = (LeaderEpochEntry(0, 0), LeaderEpochEntry(1, 150), LeaderEpochEntry(2, 300))

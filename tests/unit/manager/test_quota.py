@@ -3,7 +3,7 @@
 import pytest
 from aquifer_core.errors import ErrorReason, QuotaExceededError
 from aquifer_manager.domain.quota import ByteQuota
-from fixtures.manager_world import HastyClock
+from fixtures.manager.world import HastyClock
 
 
 def quota(clock: HastyClock, rate: int | None) -> ByteQuota:

@@ -13,8 +13,8 @@ from aquifer_core.errors import AquiferError
 from aquifer_core.segment import CopyResult, RemoteLogSegmentMetadata
 from aquifer_manager.domain.partitions.topic_config import TopicConfig
 from aquifer_manager.domain.scheduling.tasks import TaskKey, TaskOutcome, TaskType
-from fixtures.manager_tasks import ABANDONED_AFTER_MS, TIP, TaskWorld
-from fixtures.manager_world import START_MS, settle
+from fixtures.manager.tasks import ABANDONED_AFTER_MS, TIP, TaskWorld
+from fixtures.manager.world import START_MS, settle
 
 Run = Callable[[], Coroutine[Any, Any, TaskOutcome]]
 

@@ -6,7 +6,12 @@ from dataclasses import replace
 
 import pytest
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
-from aquifer_core.cluster import BrokerInfo, ClusterUpdate, PartitionInfo, TopicInfo
+from aquifer_core.cluster_metadata.topology import (
+    BrokerInfo,
+    ClusterUpdate,
+    PartitionInfo,
+    TopicInfo,
+)
 from aquifer_core.ids import KafkaUuid
 from aquifer_metadata.servicer.cluster_change_parts import change_parts, change_to_pb
 from aquifer_rpc.cluster_convert import topic_to_pb

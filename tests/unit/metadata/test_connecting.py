@@ -7,7 +7,7 @@ import asyncio
 
 from aquifer_metadata.adapters.postgres.engine.change_signal import ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database, DatabaseOptions
-from fixtures.silent_postgres import SilentPostgres
+from fixtures.metadata.silent_postgres import SilentPostgres
 
 WAIT_S = 60
 

@@ -4,7 +4,13 @@ from dataclasses import replace
 from itertools import permutations
 
 import pytest
-from aquifer_core.cluster import NO_LEADER, IsrChange, LogEnd, PartitionInfo, ReplicaReport
+from aquifer_core.cluster_metadata.topology import (
+    NO_LEADER,
+    IsrChange,
+    LogEnd,
+    PartitionInfo,
+    ReplicaReport,
+)
 from aquifer_core.errors import (
     ConcurrentUpdateError,
     InvalidRequestError,

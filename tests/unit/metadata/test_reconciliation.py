@@ -4,11 +4,11 @@ import gzip
 import json
 
 import pytest
-from aquifer_core.cluster import NO_LEADER, PartitionInfo, TopicInfo
+from aquifer_core.cluster_metadata.recovery import LocalLog
+from aquifer_core.cluster_metadata.topology import NO_LEADER, PartitionInfo, TopicInfo
 from aquifer_core.config.topic import may_have_placeholders
 from aquifer_core.errors import CorruptDataError, InvalidRequestError
 from aquifer_core.ids import KafkaUuid
-from aquifer_core.recovery import LocalLog
 from aquifer_metadata.adapters.postgres.recovery.manifest import decode, encode
 from aquifer_metadata.domain.recovery.ports import LogReport
 from aquifer_metadata.domain.recovery.reconciliation import (

@@ -1,7 +1,7 @@
 """Settings of topics: values, combinations, changes (Kafka's LogConfig, RemoteTopicCrudTest, SR-10, SR-11, SR-12)."""
 
 import pytest
-from aquifer_core.cluster import ConfigChange, ConfigOperation
+from aquifer_core.cluster_metadata.topology import ConfigChange, ConfigOperation
 from aquifer_core.errors import InvalidConfigurationError
 from aquifer_metadata.domain.topic_config import apply_changes, check_topic_configs
 

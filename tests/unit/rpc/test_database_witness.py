@@ -3,7 +3,7 @@
 import threading
 
 import pytest
-from aquifer_core.database_position import DatabasePosition, cluster_digest
+from aquifer_core.cluster_metadata.database_position import DatabasePosition, cluster_digest
 from aquifer_rpc.client import witness as module
 from aquifer_rpc.client.position_file import POSITION_FILE, read_position, write_position
 from aquifer_rpc.client.witness import DatabaseWitness

@@ -4,9 +4,9 @@ import asyncio
 from dataclasses import replace
 
 import pytest
+from aquifer_core.cluster_metadata.recovery import RESTORE_VERSION_GAP
+from aquifer_core.cluster_metadata.store_binding import OwnerState
 from aquifer_core.errors import PreconditionError, UnavailableError
-from aquifer_core.recovery import RESTORE_VERSION_GAP
-from aquifer_core.store_binding import OwnerState
 from aquifer_storage.adapters.filesystem import FilesystemObjectStore
 from aquifer_storage.domain.ownership.cluster_owner import ClusterOwner
 from aquifer_storage.domain.ownership.records import OwnerRecords

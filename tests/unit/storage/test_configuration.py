@@ -13,7 +13,7 @@ from aquifer_storage.adapters.managers import (
 from aquifer_storage.app import s3_options, storage_options
 from aquifer_storage.domain.options import MIB, StorageOptions
 from aquifer_storage.settings import PREFIX, StorageSettings
-from fixtures.key_rings import new_key_ring
+from fixtures.storage.key_rings import new_key_ring
 
 
 def test_the_default_settings_are_the_default_options() -> None:

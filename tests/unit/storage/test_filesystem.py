@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 from aquifer_core.errors import RemoteStorageUnavailableError
 from aquifer_storage.adapters.filesystem import FilesystemObjectStore
-from fixtures.power_cut import PowerCut
+from fixtures.faults.power_cut import PowerCut
 
 
 async def test_writes_and_deletions_survive_power_failure(

@@ -2,8 +2,8 @@
 
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
 from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadataServiceStub
-from aquifer_core.checked_clock import CLOCK_TOLERANCE_MS
 from aquifer_core.errors import AquiferError
+from aquifer_core.runtime.checked_clock import CLOCK_TOLERANCE_MS
 from aquifer_rpc.errors import is_unimplemented
 
 from aquifer_admin.cluster import in_parallel

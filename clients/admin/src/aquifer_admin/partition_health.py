@@ -1,7 +1,7 @@
 """Offline and under-replicated partitions, with the brokers each one is missing."""
 
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
-from aquifer_core.cluster import LEADER_RECOVERY_FEATURE
+from aquifer_core.cluster_metadata.topology import LEADER_RECOVERY_FEATURE
 
 from aquifer_admin.documents import Document
 

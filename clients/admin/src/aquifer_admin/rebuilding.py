@@ -12,8 +12,8 @@ from aquifer.metadata.v1 import remote_log_metadata_service_pb2 as facts_pb2
 from aquifer.metadata.v1.remote_log_metadata_service_pb2_grpc import RemoteLogMetadataServiceStub
 from aquifer.storage.v1 import remote_storage_service_pb2 as storage_pb2
 from aquifer.storage.v1.remote_storage_service_pb2_grpc import RemoteStorageServiceStub
+from aquifer_core.cluster_metadata.store_binding import SegmentOwner
 from aquifer_core.errors import CorruptDataError, InvalidRequestError, PreconditionError
-from aquifer_core.store_binding import SegmentOwner
 from rich.progress import Progress
 
 from aquifer_admin.cluster import in_parallel, needs_postgresql, read_segments

@@ -7,9 +7,9 @@ from aquifer.metadata.v1 import wal_metadata_service_pb2 as catalog_pb2
 from aquifer.metadata.v1.wal_metadata_service_pb2_grpc import WalMetadataServiceStub
 from aquifer.storage.v1 import wal_storage_service_pb2 as storage_pb2
 from aquifer.storage.v1.wal_storage_service_pb2_grpc import WalStorageServiceStub
+from aquifer_core.cluster_metadata.wal import WalFile, WalFileId
 from aquifer_core.errors import AquiferError, CorruptDataError, RemoteResourceNotFoundError
 from aquifer_core.ids import TopicIdPartition
-from aquifer_core.wal import WalFile, WalFileId
 from aquifer_rpc.convert import tip_from_pb
 from aquifer_rpc.errors import is_unimplemented
 from aquifer_rpc.wal_convert import file_from_pb

@@ -5,22 +5,24 @@ from contextlib import AsyncExitStack
 from typing import TYPE_CHECKING, Final
 
 import structlog
-from aquifer_core.clock import SystemClock
-from aquifer_core.cluster import LEADER_RECOVERY_FEATURE, REPLICATION_FEATURE, BrokerInfo
+from aquifer_core.cluster_metadata.topology import (
+    LEADER_RECOVERY_FEATURE,
+    REPLICATION_FEATURE,
+    BrokerInfo,
+)
+from aquifer_core.cluster_metadata.transactions import CHECKED_MARKERS_FEATURE, TRANSACTIONS_FEATURE
 from aquifer_core.errors import AquiferError, InvalidConfigurationError
-from aquifer_core.formats.segment_files import META_PROPERTIES_NAME
+from aquifer_core.formats.log_dir.segment_files import META_PROPERTIES_NAME
 from aquifer_core.ids import KafkaUuid
-from aquifer_core.metadata_topic import METADATA_TOPIC_FEATURE
 from aquifer_core.ports import Clock
-from aquifer_core.transactions import CHECKED_MARKERS_FEATURE, TRANSACTIONS_FEATURE
+from aquifer_core.remote_log.metadata_topic import METADATA_TOPIC_FEATURE
+from aquifer_core.runtime.clock import SystemClock
 from aquifer_rpc.channel import connect
 from aquifer_rpc.client.witness import DatabaseWitness
 from aquifer_rpc.clock_check import ClockCheck
 from aquifer_rpc.process.supervised import SupervisedLoop
 
-from aquifer_broker.cluster.hosted_partitions import HostedPartitions
 from aquifer_broker.cluster.id_claim import BrokerIdClaim
-from aquifer_broker.cluster.isr_updater import IsrUpdater
 from aquifer_broker.cluster.metadata_client import GrpcClusterMetadata
 from aquifer_broker.cluster.metadata_link import BrokerLease, ClusterWatch
 from aquifer_broker.cluster.ports import ClusterMetadata
@@ -31,14 +33,14 @@ from aquifer_broker.cluster.view import ClusterChange, ClusterView
 from aquifer_broker.config.broker_config import BrokerConfig
 from aquifer_broker.config.plugins import Plugins, check_plugins
 from aquifer_broker.config.suite_tls import client_settings
+from aquifer_broker.coordination.classic.values import GroupSettings
+from aquifer_broker.coordination.coordinator import UnifiedCoordinator
 from aquifer_broker.coordination.group_configs import GroupConfigs
-from aquifer_broker.coordination.group_values import GroupSettings
-from aquifer_broker.coordination.heartbeat.coordinator import UnifiedCoordinator
-from aquifer_broker.coordination.offset_cleanup import OffsetCleanup
+from aquifer_broker.coordination.offsets.cleanup import OffsetCleanup
 from aquifer_broker.coordination.producer_ids import ProducerIdAllocator
+from aquifer_broker.handlers.admin.topic_creation import TopicCreation
 from aquifer_broker.handlers.registry import build_handlers
 from aquifer_broker.handlers.services import BrokerServices
-from aquifer_broker.handlers.topic_creation import TopicCreation
 from aquifer_broker.listening import endpoints_told, inter_broker_listener, listen, peer_endpoint
 from aquifer_broker.log.compaction.compactor import CleanerSettings
 from aquifer_broker.log.maintenance import LogManagerSettings
@@ -51,6 +53,8 @@ from aquifer_broker.protocol.budget import ResponseBudget
 from aquifer_broker.protocol.client import Client, Deferred, Reply
 from aquifer_broker.protocol.dispatch import Dispatcher
 from aquifer_broker.protocol.server import KafkaServer
+from aquifer_broker.replication.hosted_partitions import HostedPartitions
+from aquifer_broker.replication.isr_updater import IsrUpdater
 from aquifer_broker.replication.manager import ReplicaManager
 from aquifer_broker.security.components import Security
 from aquifer_broker.share.manager import ShareManager

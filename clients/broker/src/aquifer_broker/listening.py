@@ -7,8 +7,8 @@ from contextlib import AsyncExitStack
 from dataclasses import replace
 from typing import Final
 
-from aquifer_core.cluster import BrokerInfo, Endpoint
-from aquifer_core.limits import WeightedSemaphore
+from aquifer_core.cluster_metadata.topology import BrokerInfo, Endpoint
+from aquifer_core.runtime.limits import WeightedSemaphore
 from aquifer_rpc.process.supervised import SupervisedLoop
 
 from aquifer_broker.config.broker_config import BrokerConfig

@@ -9,6 +9,10 @@ from typing import TYPE_CHECKING
 import structlog
 from aquifer.metadata.v1 import remote_log_metadata_service_pb2 as pb
 from aquifer.metadata.v1.remote_log_metadata_service_pb2_grpc import RemoteLogMetadataServiceStub
+from aquifer_core.capabilities.log_start import RecordedLogStart
+from aquifer_core.capabilities.partition_summary import PartitionSummary, SummariesUnsupportedError
+from aquifer_core.capabilities.segment_run import RunsUnsupportedError, SegmentRun
+from aquifer_core.capabilities.task_pauses import PauseTarget, TaskPause
 from aquifer_core.errors import (
     ErrorReason,
     InternalError,
@@ -17,8 +21,6 @@ from aquifer_core.errors import (
     UnavailableError,
 )
 from aquifer_core.ids import RemoteLogSegmentId, TopicIdPartition
-from aquifer_core.log_start import RecordedLogStart
-from aquifer_core.partition_summary import PartitionSummary, SummariesUnsupportedError
 from aquifer_core.ports import (
     PartitionChange,
     RemoteLogMetadataManager,
@@ -31,8 +33,6 @@ from aquifer_core.segment import (
     RemoteLogSegmentMetadataUpdate,
     RemotePartitionDeleteMetadata,
 )
-from aquifer_core.segment_run import RunsUnsupportedError, SegmentRun
-from aquifer_core.task_pauses import PauseTarget, TaskPause
 from aquifer_rpc import convert
 from aquifer_rpc.client.calls import FOREVER, call_stream, call_unary
 from aquifer_rpc.errors import is_unimplemented

@@ -7,8 +7,8 @@ from contextlib import aclosing, contextmanager
 from typing import TYPE_CHECKING
 
 from aquifer.metadata.v1 import remote_log_metadata_service_pb2 as pb
+from aquifer_core.capabilities.task_pauses import PausesUnsupportedError, PauseTarget, TaskPause
 from aquifer_core.errors import InternalError
-from aquifer_core.task_pauses import PausesUnsupportedError, PauseTarget, TaskPause
 from aquifer_rpc import convert
 from aquifer_rpc.client.calls import call_stream, call_unary
 from aquifer_rpc.errors import is_unimplemented

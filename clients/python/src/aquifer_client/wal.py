@@ -8,10 +8,10 @@ from typing import Final
 
 from aquifer.storage.v1 import wal_storage_service_pb2 as pb
 from aquifer.storage.v1.wal_storage_service_pb2_grpc import WalStorageServiceStub
+from aquifer_core.cluster_metadata.wal import WalFile, WalFileId, WalSection
 from aquifer_core.errors import AquiferError, CorruptDataError
-from aquifer_core.formats.checksum import Buffer
+from aquifer_core.formats.batches.checksum import Buffer
 from aquifer_core.ids import TopicIdPartition
-from aquifer_core.wal import WalFile, WalFileId, WalSection
 from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.calls import call_stream, call_unary, call_upload
 from aquifer_rpc.client.retry import RetryPolicy

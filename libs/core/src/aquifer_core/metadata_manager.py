@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import ClassVar
 
 from aquifer_core.ids import RemoteLogSegmentId, TopicIdPartition
-from aquifer_core.retention_values import RetentionPlan, RetentionPolicy
+from aquifer_core.remote_log.retention_values import RetentionPlan, RetentionPolicy
 from aquifer_core.segment import (
     RemoteLogSegmentMetadata,
     RemoteLogSegmentMetadataUpdate,

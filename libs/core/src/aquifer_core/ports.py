@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator, Mapping
 from typing import Protocol
 
 from aquifer_core.metadata_manager import PartitionChange, RemoteLogMetadataManager, SegmentEvent
-from aquifer_core.retention_values import (
+from aquifer_core.remote_log.retention_values import (
     RetentionCandidate,
     RetentionPlan,
     RetentionPolicy,

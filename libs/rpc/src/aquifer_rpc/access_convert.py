@@ -3,7 +3,7 @@
 from dataclasses import asdict, fields
 
 from aquifer.metadata.v1 import access_control_service_pb2 as pb
-from aquifer_core.access import Acl, ScramCredential
+from aquifer_core.cluster_metadata.access import Acl, ScramCredential
 
 
 def acl_to_pb(acl: Acl) -> pb.Acl:

@@ -7,9 +7,9 @@ from typing import Final, Self
 import structlog
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
 from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadataServiceStub
-from aquifer_core.checked_clock import CheckedClock
 from aquifer_core.errors import AquiferError
 from aquifer_core.ports import Clock
+from aquifer_core.runtime.checked_clock import CheckedClock
 
 from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.calls import call_unary

@@ -1,10 +1,10 @@
-"""Converts `aquifer_core.cluster` values to and from ClusterMetadataService messages."""
+"""Converts `aquifer_core.cluster_metadata.topology` values to and from ClusterMetadataService messages."""
 
 from collections.abc import Iterable, Mapping
 from dataclasses import asdict
 
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
-from aquifer_core.cluster import (
+from aquifer_core.cluster_metadata.topology import (
     BrokerInfo,
     ClusterUpdate,
     ConfigChange,

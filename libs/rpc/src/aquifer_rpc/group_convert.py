@@ -1,7 +1,7 @@
 """Converts share state to and from protobuf."""
 
 from aquifer.metadata.v1 import group_state_service_pb2 as pb
-from aquifer_core.groups import DeliveryRange, ShareState
+from aquifer_core.cluster_metadata.groups import DeliveryRange, ShareState
 from aquifer_core.ids import KafkaUuid
 
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import Final, NamedTuple, TypeVar, cast
 
-from aquifer_core.formats.checksum import Buffer, crc32c
+from aquifer_core.formats.batches.checksum import Buffer, crc32c
 from google.protobuf.message import DecodeError, Message
 
 MAX_DATA_BYTES: Final = 1 << 20

@@ -7,7 +7,7 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Final
 
-from aquifer_core.database_position import RECOVERY_HEADER
+from aquifer_core.cluster_metadata.database_position import RECOVERY_HEADER
 from opentelemetry import trace
 from opentelemetry.context import Context
 from opentelemetry.propagators.textmap import TextMapPropagator

@@ -3,8 +3,12 @@
 from typing import Final
 
 from aquifer.metadata.v1 import transaction_service_pb2 as pb
+from aquifer_core.cluster_metadata.transactions import (
+    ProducerIdentity,
+    Transaction,
+    TransactionPhase,
+)
 from aquifer_core.errors import InvalidRequestError
-from aquifer_core.transactions import ProducerIdentity, Transaction, TransactionPhase
 
 from aquifer_rpc.convert import tip_from_pb, tip_to_pb
 

@@ -1,4 +1,4 @@
-"""Converts the values of `aquifer_core.wal` to and from protobuf messages."""
+"""Converts the values of `aquifer_core.cluster_metadata.wal` to and from protobuf messages."""
 
 from collections.abc import AsyncGenerator, AsyncIterator
 from typing import Final
@@ -6,9 +6,9 @@ from typing import Final
 from aquifer.common.v1 import wal_pb2 as pb
 from aquifer.metadata.v1.wal_metadata_service_pb2 import ListWalPinsResponse
 from aquifer.storage.v1.wal_storage_service_pb2 import PutWalFileRequest
+from aquifer_core.cluster_metadata.wal import PinReason, WalFile, WalFileId, WalPins, WalReport
 from aquifer_core.errors import CorruptDataError
-from aquifer_core.formats.checksum import crc32c
-from aquifer_core.wal import PinReason, WalFile, WalFileId, WalPins, WalReport
+from aquifer_core.formats.batches.checksum import crc32c
 
 from aquifer_rpc.convert import tip_from_pb, tip_to_pb
 from aquifer_rpc.large_messages import WirePiece

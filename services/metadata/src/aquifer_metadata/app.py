@@ -32,7 +32,7 @@ from aquifer.metadata.v1.transaction_service_pb2_grpc import (
 from aquifer.metadata.v1.wal_metadata_service_pb2_grpc import (
     add_WalMetadataServiceServicer_to_server,
 )
-from aquifer_core.clock import SystemClock
+from aquifer_core.runtime.clock import SystemClock
 from aquifer_rpc.process.gc_tuning import collect_less_often
 from aquifer_rpc.process.supervised import SupervisedLoop
 from aquifer_rpc.server.lifecycle import GrpcServer

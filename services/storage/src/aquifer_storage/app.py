@@ -15,8 +15,8 @@ from aquifer.storage.v1.remote_storage_service_pb2_grpc import (
     add_RemoteStorageServiceServicer_to_server,
 )
 from aquifer.storage.v1.wal_storage_service_pb2_grpc import add_WalStorageServiceServicer_to_server
-from aquifer_core.clock import SystemClock
 from aquifer_core.errors import AquiferError, InvalidConfigurationError
+from aquifer_core.runtime.clock import SystemClock
 from aquifer_rpc.channel import connect
 from aquifer_rpc.process.supervised import SupervisedLoop
 from aquifer_rpc.server.lifecycle import GrpcServer

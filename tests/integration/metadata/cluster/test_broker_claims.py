@@ -6,8 +6,8 @@ from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
 from aquifer_core.errors import InvalidRequestError, PreconditionError
 from aquifer_core.ids import KafkaUuid
 from aquifer_rpc.client.calls import call_unary
-from fixtures.cluster_calls import fence, register
-from fixtures.metadata_service import set_lease_ends
+from fixtures.metadata.cluster_calls import fence, register
+from fixtures.metadata.metadata_service import set_lease_ends
 
 
 async def claim(stub, lock_id):

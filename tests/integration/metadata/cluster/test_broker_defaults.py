@@ -6,13 +6,13 @@ from aquifer_broker.app import BrokerNode
 from aquifer_broker.cluster.metadata_client import GrpcClusterMetadata
 from aquifer_broker.cluster.ports import ConfigResource
 from aquifer_broker.config.broker_config import BrokerConfig
-from aquifer_core.cluster import BrokerInfo, ConfigChange, ConfigOperation
+from aquifer_core.cluster_metadata.topology import BrokerInfo, ConfigChange, ConfigOperation
 from aquifer_core.errors import InvalidConfigurationError
 from aquifer_core.ids import KafkaUuid
 from aquifer_rpc.client.calls import call_unary
-from fixtures.broker_node import broker_properties
-from fixtures.cluster_calls import create
+from fixtures.broker.node import broker_properties
 from fixtures.kafka_wire import KafkaWire
+from fixtures.metadata.cluster_calls import create
 from fixtures.polling import eventually
 
 TIERED = {"remote.storage.enable": "true"}

@@ -9,8 +9,8 @@ from aquifer_core.errors import (
 from aquifer_core.ids import KafkaUuid
 from aquifer_metadata.app import running_server
 from aquifer_rpc.client.calls import call_unary
-from fixtures.cluster_calls import Stub, create, partition_of, register
-from fixtures.metadata_service import metadata_settings, set_lease_ends
+from fixtures.metadata.cluster_calls import Stub, create, partition_of, register
+from fixtures.metadata.metadata_service import metadata_settings, set_lease_ends
 from fixtures.polling import eventually
 
 

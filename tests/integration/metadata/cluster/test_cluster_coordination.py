@@ -7,7 +7,7 @@ from aquifer_core.errors import (
     InvalidRequestError,
 )
 from aquifer_rpc.client.calls import call_unary
-from fixtures.cluster_calls import Stub
+from fixtures.metadata.cluster_calls import Stub
 
 
 async def test_producer_ids_are_never_given_twice(cluster_stub: Stub) -> None:

@@ -15,8 +15,8 @@ from aquifer_core.errors import (
 from aquifer_metadata.app import running_server
 from aquifer_rpc.channel import connect
 from aquifer_rpc.client.calls import call_unary
-from fixtures.cluster_calls import Stub, create, partition_of, register, snapshot
-from fixtures.metadata_service import metadata_settings
+from fixtures.metadata.cluster_calls import Stub, create, partition_of, register, snapshot
+from fixtures.metadata.metadata_service import metadata_settings
 
 UNREPLICATED = "without support for replication"
 

@@ -8,7 +8,7 @@ from aquifer_core.errors import (
     InvalidConfigurationError,
 )
 from aquifer_rpc.client.calls import call_unary
-from fixtures.cluster_calls import Stub, create, partition_of, register
+from fixtures.metadata.cluster_calls import Stub, create, partition_of, register
 
 
 async def test_topics_are_spread_over_live_brokers(cluster_stub: Stub) -> None:

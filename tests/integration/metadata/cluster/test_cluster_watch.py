@@ -6,7 +6,7 @@ from contextlib import aclosing
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
 from aquifer_rpc.client.calls import call_stream, call_unary
 from aquifer_rpc.cluster_parts import whole_changes
-from fixtures.cluster_calls import Stub, create, register, snapshot
+from fixtures.metadata.cluster_calls import Stub, create, register, snapshot
 
 
 async def next_change(

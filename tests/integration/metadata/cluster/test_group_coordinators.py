@@ -7,7 +7,7 @@ import pytest
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
 from aquifer_core.errors import AquiferError, ConcurrentUpdateError, PreconditionError
 from aquifer_rpc.client.calls import call_unary
-from fixtures.cluster_calls import Stub, register, snapshot
+from fixtures.metadata.cluster_calls import Stub, register, snapshot
 from fixtures.polling import eventually
 
 WAITING = (

@@ -4,7 +4,8 @@ from dataclasses import replace
 
 import pytest
 from aquifer_broker.cluster.metadata_client import GrpcClusterMetadata
-from aquifer_core.cluster import (
+from aquifer_core.cluster_metadata.groups import DeliveryRange, ShareState, StoredGroup
+from aquifer_core.cluster_metadata.topology import (
     LEADER_RECOVERY_FEATURE,
     REPLICATION_FEATURE,
     BrokerInfo,
@@ -14,7 +15,6 @@ from aquifer_core.cluster import (
     ReplicaReport,
 )
 from aquifer_core.errors import ConcurrentUpdateError
-from aquifer_core.groups import DeliveryRange, ShareState, StoredGroup
 from aquifer_core.ids import KafkaUuid
 from sqlalchemy import text
 

@@ -16,8 +16,8 @@ from aquifer_rpc.channel import connect
 from aquifer_rpc.client.calls import call_unary
 from aquifer_rpc.server.lifecycle import GrpcServer
 from contract.remote_log_metadata.steps import brought_to, deletions, found, move_deletion
-from fixtures.cluster_calls import Stub, create, partition_of, register
-from fixtures.metadata_service import metadata_settings
+from fixtures.metadata.cluster_calls import Stub, create, partition_of, register
+from fixtures.metadata.metadata_service import metadata_settings
 
 TIERED = {"remote.storage.enable": "true"}
 MARKED, STARTED, FINISHED = RemotePartitionDeleteState

@@ -7,9 +7,9 @@ import builders
 import pytest
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
 from aquifer_client import GrpcRemoteLogMetadataManager
-from aquifer_core.clock import SystemClock
 from aquifer_core.errors import InvalidStateTransitionError, PreconditionError
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
+from aquifer_core.runtime.clock import SystemClock
 from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.remote_log.purging import RemoteLogPurging
 from aquifer_rpc.client.calls import call_unary
@@ -30,7 +30,7 @@ from contract.remote_log_metadata.steps import (
     move_deletion,
     update,
 )
-from fixtures.cluster_calls import Stub, create, register
+from fixtures.metadata.cluster_calls import Stub, create, register
 from sqlalchemy import text
 
 TIERED = {"remote.storage.enable": "true"}

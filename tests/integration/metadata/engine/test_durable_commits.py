@@ -15,8 +15,8 @@ from aquifer_rpc.channel import connect
 from aquifer_standalone.ports import hold_port
 from aquifer_standalone.postgres import EmbeddedPostgres
 from aquifer_standalone.supervisor import Supervisor
-from fixtures.cluster_calls import create, register
-from fixtures.metadata_service import metadata_settings
+from fixtures.metadata.cluster_calls import create, register
+from fixtures.metadata.metadata_service import metadata_settings
 from fixtures.polling import eventually
 from psycopg.conninfo import make_conninfo
 from sqlalchemy import text

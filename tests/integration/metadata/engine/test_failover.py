@@ -19,7 +19,7 @@ from aquifer_standalone.ports import hold_port
 from aquifer_standalone.postgres import EmbeddedPostgres
 from aquifer_standalone.programs import run_program
 from contract.remote_log_metadata.steps import brought_to, found
-from fixtures.metadata_service import metadata_settings
+from fixtures.metadata.metadata_service import metadata_settings
 from fixtures.network import TcpProxy
 from fixtures.polling import eventually
 from fixtures.supervised import running

@@ -11,7 +11,7 @@ from aquifer_metadata.adapters.postgres.engine.database import Database, Databas
 from aquifer_metadata.adapters.postgres.schema import check_schema, head_revision, migrate
 from aquifer_metadata.adapters.postgres.tables import metadata
 from aquifer_metadata.app import running_server
-from fixtures.metadata_service import metadata_settings
+from fixtures.metadata.metadata_service import metadata_settings
 from sqlalchemy import Connection, text
 
 

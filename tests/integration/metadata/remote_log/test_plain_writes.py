@@ -6,13 +6,13 @@ from typing import Any
 
 import builders
 import pytest
-from aquifer_core.clock import SystemClock
 from aquifer_core.errors import (
     InvalidStateTransitionError,
     RemoteStorageUnavailableError,
     StaleLeaderEpochError,
 )
 from aquifer_core.ids import TopicIdPartition
+from aquifer_core.runtime.clock import SystemClock
 from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_metadata.adapters.postgres.engine.change_signal import ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database, DatabaseOptions

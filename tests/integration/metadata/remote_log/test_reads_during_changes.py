@@ -6,7 +6,7 @@ from typing import Any
 
 import builders
 import pytest
-from aquifer_core.clock import SystemClock
+from aquifer_core.runtime.clock import SystemClock
 from aquifer_metadata.adapters.postgres.engine.change_signal import ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database, DatabaseOptions
 from aquifer_metadata.adapters.postgres.remote_log.manager import (

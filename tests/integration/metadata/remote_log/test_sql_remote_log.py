@@ -7,9 +7,9 @@ from contextlib import aclosing
 import builders
 import psycopg
 import pytest
-from aquifer_core.clock import SystemClock
 from aquifer_core.errors import ErrorReason, RemoteStorageUnavailableError
 from aquifer_core.ids import TopicIdPartition
+from aquifer_core.runtime.clock import SystemClock
 from aquifer_core.segment import RemoteLogSegmentMetadata, RemotePartitionDeleteMetadata
 from aquifer_core.state import RemoteLogSegmentState, RemotePartitionDeleteState
 from aquifer_metadata.adapters.postgres.engine.change_signal import ChangeSignal

@@ -2,9 +2,9 @@
 
 import builders
 import pytest
-from aquifer_core.clock import SystemClock
 from aquifer_core.ids import RemoteLogSegmentId
 from aquifer_core.ports import RetentionPolicy
+from aquifer_core.runtime.clock import SystemClock
 from aquifer_metadata.adapters.postgres.engine.change_signal import ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.remote_log.manager import (

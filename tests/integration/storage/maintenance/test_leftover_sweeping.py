@@ -21,9 +21,9 @@ from aquifer_storage.domain.ports import ObjectInfo, ObjectStore
 from aquifer_storage.domain.remote_storage import RemoteStorage
 from aquifer_storage.domain.write.copy_deadline import copy_deadline
 from aquifer_storage.settings import CopySettings, StorageSettings
-from fixtures.hooked_object_store import HookedObjectStore
-from fixtures.object_store import S3Endpoint
 from fixtures.polling import eventually
+from fixtures.storage.hooked_object_store import HookedObjectStore
+from fixtures.storage.object_store import S3Endpoint
 from pydantic import ValidationError
 
 HOUR_S = 3600.0

@@ -5,8 +5,8 @@ from dataclasses import replace
 
 import builders
 import pytest
-from aquifer_core.clock import SystemClock
 from aquifer_core.errors import RemoteStorageUnavailableError
+from aquifer_core.runtime.clock import SystemClock
 from aquifer_storage.domain.maintenance.leftover_sweeper import LeftoverSweeper
 from aquifer_storage.domain.maintenance.store_check import Outcome, StoreCheck
 from aquifer_storage.domain.maintenance.store_checks import STORE_CHECKS
@@ -16,7 +16,7 @@ from aquifer_storage.domain.options import StorageOptions
 from aquifer_storage.domain.remote_storage import RemoteStorage
 from aquifer_storage.domain.write.upload_claims import UploadClaims
 from contract.remote_storage_manager import copied, joined
-from fixtures.hooked_object_store import COPY_OPTIONS, HookedObjectStore
+from fixtures.storage.hooked_object_store import COPY_OPTIONS, HookedObjectStore
 from structlog.testing import capture_logs
 
 KEYS = ObjectKeys()

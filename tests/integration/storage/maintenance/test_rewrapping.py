@@ -15,8 +15,8 @@ from aquifer_storage.domain.options import StorageOptions
 from aquifer_storage.domain.remote_storage import RemoteStorage
 from contract.remote_storage_manager import copied, joined
 from fixtures.faulty_s3 import Fault, FaultyS3
-from fixtures.key_rings import KeyRingFiles, new_key_ring
-from fixtures.object_store import S3Endpoint
+from fixtures.storage.key_rings import KeyRingFiles, new_key_ring
+from fixtures.storage.object_store import S3Endpoint
 
 SEGMENT = builders.segment()
 WITHOUT_CONDITIONS = Fault(status=501, code="NotImplemented", refused_header="If-Match")

@@ -5,15 +5,15 @@ from contextlib import aclosing
 from pathlib import Path
 
 import pytest
-from aquifer_core.clock import SystemClock
-from aquifer_core.formats.checksum import Buffer
+from aquifer_core.formats.batches.checksum import Buffer
+from aquifer_core.runtime.clock import SystemClock
 from aquifer_storage.adapters.filesystem import FilesystemObjectStore
 from aquifer_storage.adapters.s3.store import S3ObjectStore
 from aquifer_storage.domain.maintenance.store_check import FOLDER, CheckResult, Outcome, StoreCheck
 from aquifer_storage.domain.maintenance.store_checks import STORE_CHECKS
 from aquifer_storage.domain.ports import ObjectInfo, ObjectUpload, Written
 from fixtures.faulty_s3 import Fault, FaultyS3
-from fixtures.hooked_object_store import HookedObjectStore, HookedUpload
+from fixtures.storage.hooked_object_store import HookedObjectStore, HookedUpload
 
 NAMES = ["reachable", *(check.name for check in STORE_CHECKS), "clean-up"]
 HOUR_MS = 3_600_000

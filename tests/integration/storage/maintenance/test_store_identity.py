@@ -6,6 +6,8 @@ import socket
 
 import builders
 import pytest
+from aquifer_core.cluster_metadata.store_binding import StoreBinding
+from aquifer_core.cluster_metadata.wal import WalFile, WalFileId
 from aquifer_core.errors import (
     ConcurrentUpdateError,
     ErrorReason,
@@ -14,8 +16,6 @@ from aquifer_core.errors import (
     UnavailableError,
 )
 from aquifer_core.state import RemoteLogSegmentState
-from aquifer_core.store_binding import StoreBinding
-from aquifer_core.wal import WalFile, WalFileId
 from aquifer_manager.adapters.store_guard import StoreGuard
 from aquifer_manager.adapters.wal_catalog import GrpcWalCatalog
 from aquifer_rpc.channel import connect
@@ -27,8 +27,8 @@ from aquifer_storage.domain.maintenance.leftover_sweeper import LeftoverSweeper
 from aquifer_storage.domain.object_key import ObjectKeys
 from aquifer_storage.domain.wal.keys import WalKeys
 from contract.remote_storage_manager import copied, joined
-from fixtures.linked_storage import linked_services
 from fixtures.polling import eventually
+from fixtures.storage.linked_storage import linked_services
 from psycopg import AsyncConnection
 
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import builders
 import pytest
-from aquifer_core.clock import SystemClock
+from aquifer_core.runtime.clock import SystemClock
 from aquifer_storage.adapters.filesystem import FilesystemObjectStore
 from aquifer_storage.adapters.s3.client import S3Options
 from aquifer_storage.adapters.s3.store import S3ObjectStore
@@ -17,8 +17,8 @@ from aquifer_storage.domain.object_key import ObjectKeys
 from aquifer_storage.domain.options import MIB
 from aquifer_storage.domain.write.upload_claims import UploadClaims
 from aquifer_storage.settings import CopySettings, S3Settings, StorageSettings
-from fixtures.object_store import S3Endpoint
 from fixtures.polling import eventually
+from fixtures.storage.object_store import S3Endpoint
 from pydantic import SecretStr
 
 HOUR_S = 3600.0

@@ -13,15 +13,15 @@ from aquifer_core.errors import (
     RemoteResourceNotFoundError,
     RemoteStorageUnavailableError,
 )
-from aquifer_core.formats.record_batch import iter_batches
+from aquifer_core.formats.batches.record_batch import iter_batches
 from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_storage.adapters.disk_cache.cache import DiskCache
 from aquifer_storage.adapters.filesystem import FilesystemObjectStore
 from aquifer_storage.domain.options import StorageOptions
 from aquifer_storage.domain.remote_storage import RemoteStorage
 from contract.remote_storage_manager import copied, joined
-from fixtures.hooked_object_store import HookedObjectStore
 from fixtures.polling import eventually
+from fixtures.storage.hooked_object_store import HookedObjectStore
 
 CHUNK_BYTES = 4_000
 OPTIONS = StorageOptions(

@@ -8,8 +8,8 @@ from datetime import UTC, datetime
 from urllib.parse import parse_qs, urlsplit
 
 import pytest
-from aquifer_core.clock import SystemClock
 from aquifer_core.errors import InvalidConfigurationError, RemoteStorageUnavailableError
+from aquifer_core.runtime.clock import SystemClock
 from aquifer_rpc.settings import load_settings
 from aquifer_storage.adapters.s3.aws_credentials import aws_provider
 from aquifer_storage.adapters.s3.errors import RefusedByStoreError, UploadGoneError

@@ -16,8 +16,8 @@ from aquifer_storage.adapters.s3.errors import RefusedByStoreError
 from aquifer_storage.adapters.s3.file_credentials import FileCredentials
 from aquifer_storage.adapters.s3.store import S3ObjectStore
 from fixtures.faulty_s3 import Fault, FaultyS3, Identity
-from fixtures.object_store import S3Endpoint
 from fixtures.polling import eventually
+from fixtures.storage.object_store import S3Endpoint
 from fixtures.tls_authority import Authority, TlsAuthority, TlsFolder
 
 OLD, NEW = Identity("OLDKEY", "old-secret"), Identity("NEWKEY", "new-secret")

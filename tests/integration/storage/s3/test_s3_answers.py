@@ -15,7 +15,7 @@ from aquifer_storage.domain.options import MIB, StorageOptions
 from aquifer_storage.domain.remote_storage import RemoteStorage
 from contract.remote_storage_manager import copied, joined
 from fixtures.faulty_s3 import Fault, FaultyS3
-from fixtures.key_rings import new_key_ring
+from fixtures.storage.key_rings import new_key_ring
 
 OPTIONS = StorageOptions(
     chunk_size_bytes=64 * 1024,

@@ -11,8 +11,8 @@ from aquifer_storage.adapters.s3.store import S3ObjectStore
 from aquifer_storage.domain.limits.limited_store import LimitedObjectStore
 from aquifer_storage.domain.limits.work_limits import Work, WorkLimit, WorkLimits
 from fixtures.faulty_s3 import FaultyS3
-from fixtures.object_store import S3Endpoint
 from fixtures.polling import eventually
+from fixtures.storage.object_store import S3Endpoint
 
 KIB = 1024
 PIECES = [64 * KIB] * 8

@@ -17,8 +17,8 @@ from aquifer_storage.domain.options import MIB, StorageOptions
 from aquifer_storage.domain.remote_storage import RemoteStorage
 from contract.remote_storage_manager import copied, joined
 from fixtures.network import TcpProxy
-from fixtures.object_store import S3Endpoint
 from fixtures.polling import eventually
+from fixtures.storage.object_store import S3Endpoint
 
 OPTIONS = StorageOptions(
     part_size_bytes=5 * MIB, single_put_max_bytes=0, upload_budget_bytes=20 * MIB

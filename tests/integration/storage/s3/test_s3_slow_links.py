@@ -9,7 +9,7 @@ from aquifer_storage.adapters.s3.client import S3Options
 from aquifer_storage.adapters.s3.store import S3ObjectStore
 from aquifer_storage.domain.options import MIB
 from fixtures.network import TcpProxy
-from fixtures.object_store import S3Endpoint
+from fixtures.storage.object_store import S3Endpoint
 
 PART = bytes(range(256)) * (48 * MIB // 256)
 

@@ -9,13 +9,13 @@ import pytest
 from aquifer_broker.handlers.remote_log import RemoteReadRequest
 from aquifer_broker.log.values import FetchIsolation
 from aquifer_broker.replication.partition import Partition
-from aquifer_core.formats.record_batch import iter_batches
+from aquifer_core.formats.batches.record_batch import iter_batches
 from aquifer_storage.adapters.filesystem import FilesystemObjectStore
 from aquifer_storage.domain.options import StorageOptions
 from aquifer_storage.domain.remote_storage import RemoteStorage
-from fixtures.hooked_object_store import HookedObjectStore
+from fixtures.broker.tiered_broker import TieredBroker, fill
 from fixtures.polling import eventually
-from fixtures.tiered_broker import TieredBroker, fill
+from fixtures.storage.hooked_object_store import HookedObjectStore
 
 LATENCY_S = 2.0
 WAIT_S = 0.5

@@ -34,8 +34,8 @@ from aquifer_storage.settings import (
     StorageSettings,
 )
 from contract.remote_storage_manager import copied, joined
-from fixtures.hooked_object_store import HookedObjectStore, HookedUpload
-from fixtures.key_rings import KeyRingFiles, new_key_ring
+from fixtures.storage.hooked_object_store import HookedObjectStore, HookedUpload
+from fixtures.storage.key_rings import KeyRingFiles, new_key_ring
 
 OPTIONS = StorageOptions(
     chunk_size_bytes=4_000,

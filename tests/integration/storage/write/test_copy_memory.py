@@ -9,8 +9,8 @@ import pytest
 from aquifer_storage.adapters.keys.file_key_ring import FileKeyRing
 from aquifer_storage.domain.options import MIB, StorageOptions
 from aquifer_storage.domain.remote_storage import RemoteStorage
-from fixtures.hooked_object_store import HookedObjectStore
-from fixtures.key_rings import new_key_ring
+from fixtures.storage.hooked_object_store import HookedObjectStore
+from fixtures.storage.key_rings import new_key_ring
 
 OPTIONS = StorageOptions(
     chunk_size_bytes=4_000, part_size_bytes=MIB, single_put_max_bytes=MIB, parallel_parts=1

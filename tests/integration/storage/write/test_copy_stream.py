@@ -25,8 +25,8 @@ from aquifer_storage.app import running_server
 from aquifer_storage.domain.remote_storage import RemoteStorage
 from aquifer_storage.servicer import RemoteStorageServicer
 from aquifer_storage.settings import Backend, FilesystemSettings, StorageSettings
-from fixtures.hooked_object_store import COPY_OPTIONS, HookedObjectStore
 from fixtures.polling import eventually
+from fixtures.storage.hooked_object_store import COPY_OPTIONS, HookedObjectStore
 
 Message = pb.CopyLogSegmentDataRequest
 SEGMENT = builders.segment(size_bytes=2_500_000)

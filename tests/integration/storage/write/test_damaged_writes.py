@@ -4,9 +4,9 @@ from collections.abc import Callable
 
 import builders
 import pytest
-from aquifer_core.clock import SystemClock
 from aquifer_core.errors import RemoteStorageUnavailableError
-from aquifer_core.formats.record_batch import complete_batches_size
+from aquifer_core.formats.batches.record_batch import complete_batches_size
+from aquifer_core.runtime.clock import SystemClock
 from aquifer_storage.adapters.s3.store import S3ObjectStore
 from aquifer_storage.domain.maintenance.store_check import Outcome, StoreCheck
 from aquifer_storage.domain.maintenance.store_checks import STORE_CHECKS

@@ -16,8 +16,8 @@ from aquifer_storage.adapters.filesystem import FilesystemObjectStore
 from aquifer_storage.domain.manifest.codec import encode_abandoned
 from aquifer_storage.domain.remote_storage import RemoteStorage
 from contract.remote_storage_manager import copied, joined
-from fixtures.hooked_object_store import COPY_OPTIONS as OPTIONS
-from fixtures.hooked_object_store import HookedObjectStore
+from fixtures.storage.hooked_object_store import COPY_OPTIONS as OPTIONS
+from fixtures.storage.hooked_object_store import HookedObjectStore
 
 SMALL, LARGE = 15_000, 90_000
 """The indexes of a small one lie in its manifest."""

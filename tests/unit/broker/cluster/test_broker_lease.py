@@ -6,9 +6,9 @@ from dataclasses import dataclass, field
 
 from aquifer_broker.app import BrokerNode
 from aquifer_broker.cluster.metadata_link import BrokerLease
-from aquifer_core.cluster import BrokerInfo, Lease, NewTopic
+from aquifer_core.cluster_metadata.topology import BrokerInfo, Lease, NewTopic
 from aquifer_core.errors import DeadlineExceededError
-from fixtures.cluster_metadata import InMemoryClusterMetadata
+from fixtures.broker.cluster_metadata import InMemoryClusterMetadata
 from fixtures.polling import eventually
 
 BROKER = BrokerInfo(broker_id=1, incarnation="i")

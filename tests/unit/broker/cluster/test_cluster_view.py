@@ -3,7 +3,12 @@
 import asyncio
 
 from aquifer_broker.cluster.view import ClusterChange, ClusterView
-from aquifer_core.cluster import BrokerInfo, ClusterUpdate, PartitionInfo, TopicInfo
+from aquifer_core.cluster_metadata.topology import (
+    BrokerInfo,
+    ClusterUpdate,
+    PartitionInfo,
+    TopicInfo,
+)
 from aquifer_core.ids import KafkaUuid
 
 

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 from aquifer_broker.config.properties import load_properties, parse_override
 from aquifer_core.errors import InvalidConfigurationError
-from aquifer_core.formats.properties import iter_properties
+from aquifer_core.formats.log_dir.properties import iter_properties
 
 
 @pytest.mark.parametrize(

@@ -5,15 +5,20 @@ import itertools
 
 import pytest
 from aquifer_broker.cluster.view import ClusterView
-from aquifer_broker.coordination.group_coordinator import GroupCoordinator
+from aquifer_broker.coordination.classic.coordinator import GroupCoordinator
+from aquifer_broker.coordination.classic.values import GroupSettings, JoinRequest, MemberIdentity
 from aquifer_broker.coordination.group_placement import GroupRefusedError
-from aquifer_broker.coordination.group_values import GroupSettings, JoinRequest, MemberIdentity
-from aquifer_broker.coordination.offset_cleanup import OffsetCleanup
+from aquifer_broker.coordination.offsets.cleanup import OffsetCleanup
 from aquifer_broker.coordination.placement import coordinator_of
-from aquifer_core.cluster import BrokerInfo, ClusterUpdate, Coordination, GroupOffset
+from aquifer_core.cluster_metadata.topology import (
+    BrokerInfo,
+    ClusterUpdate,
+    Coordination,
+    GroupOffset,
+)
 from aquifer_core.errors import ConcurrentUpdateError, UnavailableError
-from fixtures.broker_logs import ManualClock
-from fixtures.cluster_metadata import InMemoryClusterMetadata
+from fixtures.broker.cluster_metadata import InMemoryClusterMetadata
+from fixtures.broker.logs import ManualClock
 from kio.schema.errors import ErrorCode
 
 HERE, OTHER = 1, 2

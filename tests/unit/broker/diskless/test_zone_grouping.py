@@ -7,7 +7,7 @@ from statistics import mean
 import pytest
 from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.diskless.zones import zone_leader
-from aquifer_core.cluster import BrokerInfo, ClusterUpdate, Endpoint
+from aquifer_core.cluster_metadata.topology import BrokerInfo, ClusterUpdate, Endpoint
 from aquifer_metadata.domain.leadership import created
 from aquifer_metadata.domain.placement import spread
 

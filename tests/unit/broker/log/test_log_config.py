@@ -5,7 +5,7 @@ from aquifer_broker.log.config import (
     parse_server_defaults,
 )
 from aquifer_core.errors import InvalidConfigurationError
-from aquifer_core.formats.record_batch import TimestampType
+from aquifer_core.formats.batches.record_batch import TimestampType
 
 
 def test_topic_keys_override_defaults_and_other_keys_are_left_alone() -> None:

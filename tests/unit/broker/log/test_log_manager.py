@@ -8,12 +8,12 @@ from aquifer_broker.log.errors import LogStorageError
 from aquifer_broker.log.maintenance import LogManagerSettings
 from aquifer_broker.log.manager import LogManager
 from aquifer_core.errors import InvalidConfigurationError, NotLeaderError
-from aquifer_core.formats.meta_properties import parse_meta_properties
-from aquifer_core.formats.offset_checkpoint import parse_offsets
+from aquifer_core.formats.log_dir.meta_properties import parse_meta_properties
+from aquifer_core.formats.log_dir.offset_checkpoint import parse_offsets
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
-from fixtures.broker_logs import TOPIC_ID, client_batch, read_values
+from fixtures.broker.logs import TOPIC_ID, client_batch, read_values
+from fixtures.faults.power_cut import PowerCut
 from fixtures.polling import eventually
-from fixtures.power_cut import PowerCut
 
 _OTHER_ID = KafkaUuid(bytes(range(1, 17)))
 

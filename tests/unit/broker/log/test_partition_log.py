@@ -18,9 +18,9 @@ from aquifer_core.errors import (
     OffsetOutOfRangeError,
     StaleLeaderEpochError,
 )
-from aquifer_core.formats.record_batch import TimestampType, iter_batches
-from aquifer_core.formats.records import Record, encode_batch
-from fixtures.broker_logs import (
+from aquifer_core.formats.batches.record_batch import TimestampType, iter_batches
+from aquifer_core.formats.batches.records import Record, encode_batch
+from fixtures.broker.logs import (
     NOW_MS,
     LogWorkshop,
     batches_of,

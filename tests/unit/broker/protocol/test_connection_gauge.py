@@ -8,7 +8,7 @@ from typing import Any
 
 from aquifer_broker.protocol.client import Client, Reply
 from aquifer_broker.protocol.server import KafkaServer
-from aquifer_core.limits import WeightedSemaphore
+from aquifer_core.runtime.limits import WeightedSemaphore
 from fixtures.polling import eventually
 from opentelemetry import metrics
 from opentelemetry.sdk.metrics import MeterProvider

@@ -5,7 +5,7 @@ import tracemalloc
 
 from aquifer_broker.protocol.budget import ResponseBudget
 from aquifer_broker.protocol.connection import ConnectionState
-from aquifer_core.limits import WeightedSemaphore
+from aquifer_core.runtime.limits import WeightedSemaphore
 
 
 class Connection:

@@ -6,7 +6,7 @@ from contextlib import suppress
 
 import pytest
 from aquifer_broker.protocol.server import KafkaServer
-from aquifer_core.limits import WeightedSemaphore
+from aquifer_core.runtime.limits import WeightedSemaphore
 
 
 @pytest.mark.parametrize("iterations", range(6))

@@ -6,7 +6,7 @@ from contextlib import AsyncExitStack, suppress
 
 from aquifer_broker.protocol.client import Client, Reply
 from aquifer_broker.protocol.server import KafkaServer
-from aquifer_core.limits import WeightedSemaphore
+from aquifer_core.runtime.limits import WeightedSemaphore
 from fixtures.polling import eventually
 
 ANSWER = b"\0\0\0\2ok"

@@ -9,7 +9,7 @@ from aquifer_broker.log.manager import LogManager
 from aquifer_broker.log.synced_epoch import read_log_end
 from aquifer_broker.replication.follower import FollowerLog
 from aquifer_broker.replication.partition import Partition, PartitionContext
-from aquifer_core.cluster import PartitionInfo, PartitionResult
+from aquifer_core.cluster_metadata.topology import PartitionInfo, PartitionResult
 from aquifer_core.errors import (
     ConcurrentUpdateError,
     NotLeaderError,
@@ -17,9 +17,9 @@ from aquifer_core.errors import (
     StaleLeaderEpochError,
 )
 from aquifer_core.ids import TopicIdPartition
-from fixtures.broker_logs import TOPIC_ID, client_batch
-from fixtures.held_disk import HeldCall
-from fixtures.power_cut import PowerCut
+from fixtures.broker.logs import TOPIC_ID, client_batch
+from fixtures.faults.held_disk import HeldCall
+from fixtures.faults.power_cut import PowerCut
 from kio.schema.errors import ErrorCode
 
 BROKER_EPOCH = 7

@@ -6,12 +6,12 @@ import pytest
 from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.config.broker_config import BrokerConfig
 from aquifer_broker.config.jaas import parse_jaas
+from aquifer_broker.config.principals import PrincipalMapper
 from aquifer_broker.security.components import Security
-from aquifer_broker.security.principals import PrincipalMapper
 from aquifer_broker.security.users import read_users
 from aquifer_core.errors import InvalidConfigurationError
-from fixtures.broker_node import broker_properties
-from fixtures.kafka_security import PLAIN_MODULE, SCRAM_MODULE, secure_properties
+from fixtures.broker.node import broker_properties
+from fixtures.clients.kafka_security import PLAIN_MODULE, SCRAM_MODULE, secure_properties
 from structlog.testing import capture_logs
 
 JAAS = "listener.name.plaintext.plain.sasl.jaas.config"

@@ -11,7 +11,7 @@ from aquifer_broker.tiering.restore.log_restoration import LogRestoration
 from aquifer_core.fakes.remote_log_metadata import InMemoryRemoteLogMetadataManager
 from aquifer_core.fakes.remote_storage import InMemoryRemoteStorageManager
 from contract.remote_log_metadata.steps import brought_to
-from fixtures.broker_logs import LogWorkshop, client_batch, end_marker
+from fixtures.broker.logs import LogWorkshop, client_batch, end_marker
 
 TIERED = LogConfig(remote_storage_enable=True)
 IDLE, BUSY, OPEN, DECIDED, GIVEN_UP = range(1, 6)

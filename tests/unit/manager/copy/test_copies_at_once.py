@@ -12,15 +12,15 @@ from aquifer_core.errors import (
     RemoteStorageUnavailableError,
     StaleLeaderEpochError,
 )
-from aquifer_core.leader_epoch import LeaderEpochEntry
+from aquifer_core.remote_log.leader_epoch import LeaderEpochEntry
 from aquifer_core.segment import RemoteLogSegmentMetadataUpdate
 from aquifer_core.state import RemoteLogSegmentState
 from aquifer_manager.domain.explain.reasons import WhyQuestion, WhyReason
 from aquifer_manager.domain.partitions.topic_config import TopicConfig
 from aquifer_manager.domain.scheduling.tasks import Deferral, TaskKey, TaskOutcome, TaskType
-from fixtures.gated_uploads import GatedUploads
-from fixtures.manager_tasks import TIP, TaskWorld
-from fixtures.manager_world import Fault, SimulatedLog, partition, settle
+from fixtures.broker.gated_uploads import GatedUploads
+from fixtures.manager.tasks import TIP, TaskWorld
+from fixtures.manager.world import Fault, SimulatedLog, partition, settle
 from fixtures.polling import eventually
 
 FINISHED = RemoteLogSegmentState.COPY_SEGMENT_FINISHED

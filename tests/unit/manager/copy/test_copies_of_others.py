@@ -12,7 +12,7 @@ import pytest
 from aquifer_core.errors import InvalidStateTransitionError
 from aquifer_core.segment import CopyResult, RemoteLogSegmentMetadata
 from aquifer_manager.domain.scheduling.tasks import TaskKey, TaskType
-from fixtures.manager_tasks import ABANDONED_AFTER_MS, TIP, TaskWorld
+from fixtures.manager.tasks import ABANDONED_AFTER_MS, TIP, TaskWorld
 
 _COPY = TaskKey(TIP, TaskType.COPY)
 

@@ -1,13 +1,13 @@
 """Which segments a leader copies, in which order, and where it begins (SR-16, Kafka's RLMCopyTask)."""
 
 import pytest
-from aquifer_core.leader_epoch import LeaderEpochEntry
+from aquifer_core.remote_log.leader_epoch import LeaderEpochEntry
 from aquifer_core.state import RemoteLogSegmentState
 from aquifer_manager.domain.copy.candidates import select_candidates
 from aquifer_manager.domain.partitions.topic_config import TopicConfig
 from aquifer_manager.domain.ports import RolledSegment
-from fixtures.manager_segments import Segment, batch, put
-from fixtures.manager_tasks import TIP, TaskWorld
+from fixtures.manager.segments import Segment, batch, put
+from fixtures.manager.tasks import TIP, TaskWorld
 
 FINISHED = RemoteLogSegmentState.COPY_SEGMENT_FINISHED
 

@@ -18,8 +18,8 @@ from aquifer_core.segment import (
 )
 from aquifer_core.state import RemoteLogSegmentState
 from aquifer_manager.domain.partitions.topic_config import TopicConfig
-from fixtures.manager_tasks import TIP, TaskWorld
-from fixtures.manager_world import Fault, SimulatedLog
+from fixtures.manager.tasks import TIP, TaskWorld
+from fixtures.manager.world import Fault, SimulatedLog
 
 FINISHED = RemoteLogSegmentState.COPY_SEGMENT_FINISHED
 DELETE_STARTED = RemoteLogSegmentState.DELETE_SEGMENT_STARTED

@@ -9,7 +9,7 @@ from aquifer_core.errors import (
     RemoteStorageUnavailableError,
     StaleLeaderEpochError,
 )
-from aquifer_core.leader_epoch import LeaderEpochEntry
+from aquifer_core.remote_log.leader_epoch import LeaderEpochEntry
 from aquifer_core.segment import (
     CopyResult,
     RemoteLogSegmentMetadata,
@@ -17,8 +17,8 @@ from aquifer_core.segment import (
 )
 from aquifer_core.state import RemoteLogSegmentState
 from aquifer_manager.domain.scheduling.tasks import TaskKey, TaskType
-from fixtures.manager_tasks import TIP, TaskWorld
-from fixtures.manager_world import Fault, Killed
+from fixtures.manager.tasks import TIP, TaskWorld
+from fixtures.manager.world import Fault, Killed
 
 FINISHED = RemoteLogSegmentState.COPY_SEGMENT_FINISHED
 

@@ -1,11 +1,11 @@
 """Limits on copying: quota, settings and offset constraints (SR-16, SR-20)."""
 
 import pytest
-from aquifer_core.backoff import Backoff
 from aquifer_core.errors import (
     ErrorReason,
     PreconditionError,
 )
+from aquifer_core.runtime.backoff import Backoff
 from aquifer_manager.domain.copy.throttle import CopyThrottle
 from aquifer_manager.domain.explain.reasons import WhyQuestion, WhyReason
 from aquifer_manager.domain.partitions.topic_config import TopicConfig
@@ -13,8 +13,8 @@ from aquifer_manager.domain.quota import ByteQuota
 from aquifer_manager.domain.scheduling.lane import LaneSettings
 from aquifer_manager.domain.scheduling.scheduler import Scheduler
 from aquifer_manager.domain.scheduling.tasks import Deferral, TaskKey, TaskType
-from fixtures.manager_tasks import TIP, TaskWorld
-from fixtures.manager_world import HastyClock, SteppedClock, partition
+from fixtures.manager.tasks import TIP, TaskWorld
+from fixtures.manager.world import HastyClock, SteppedClock, partition
 from fixtures.polling import eventually
 
 

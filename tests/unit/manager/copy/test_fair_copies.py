@@ -18,8 +18,8 @@ from aquifer_manager.domain.partitions.topic_config import TopicConfig
 from aquifer_manager.domain.ports import NoTelemetry
 from aquifer_manager.domain.retention.deletion_failures import DeletionFailures
 from aquifer_manager.settings import ManagerSettings
-from fixtures.manager_indexes import remote_indexes
-from fixtures.manager_world import (
+from fixtures.manager.indexes import remote_indexes
+from fixtures.manager.world import (
     SimulatedBroker,
     SimulatedBrokers,
     SimulatedLog,

@@ -5,13 +5,13 @@ from collections import Counter
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 
-from aquifer_core.backoff import Backoff
 from aquifer_core.ports import Clock
+from aquifer_core.runtime.backoff import Backoff
 from aquifer_manager.domain.copy.upload_slots import UploadSlots
 from aquifer_manager.domain.scheduling.lane import LaneSettings
 from aquifer_manager.domain.scheduling.scheduler import Scheduler
 from aquifer_manager.domain.scheduling.tasks import Deferral, TaskKey, TaskOutcome, TaskType
-from fixtures.manager_world import SteppedClock, partition, settle
+from fixtures.manager.world import SteppedClock, partition, settle
 
 STALLED_AFTER_S = 5.0
 LANE = 4

@@ -16,14 +16,14 @@ from aquifer_core.errors import (
     RemoteStorageUnavailableError,
 )
 from aquifer_core.fakes.remote_storage import InMemoryRemoteStorageManager
-from aquifer_core.leader_epoch import LeaderEpochEntry
+from aquifer_core.remote_log.leader_epoch import LeaderEpochEntry
 from aquifer_core.segment import (
     IsolationLevel,
     RemoteLogSegmentMetadata,
 )
 from aquifer_manager.domain.fetch.plan import FetchRequest
-from fixtures.manager_fetches import Reads, aborted, committed, request
-from fixtures.manager_segments import batch
+from fixtures.manager.fetches import Reads, aborted, committed, request
+from fixtures.manager.segments import batch
 
 DOWN = RemoteStorageUnavailableError("store down")
 

@@ -1,12 +1,12 @@
 """Reusable fetch plans (SR-19, Kafka's RemoteLogReader, RemoteLogManager)."""
 
 import pytest
+from aquifer_core.capabilities.segment_run import RunsUnsupportedError, SegmentRun
 from aquifer_core.errors import OffsetOutOfRangeError, RemoteResourceNotFoundError
-from aquifer_core.leader_epoch import LeaderEpochEntry
-from aquifer_core.segment_run import RunsUnsupportedError, SegmentRun
+from aquifer_core.remote_log.leader_epoch import LeaderEpochEntry
 from aquifer_manager.domain.fetch.plan import FetchPlan, FetchRequest
-from fixtures.manager_fetches import CountingMetadata, Reads, aborted, committed, request
-from fixtures.manager_segments import batch
+from fixtures.manager.fetches import CountingMetadata, Reads, aborted, committed, request
+from fixtures.manager.segments import batch
 
 FAR = 1 << 30
 

@@ -3,14 +3,14 @@
 from pathlib import Path
 
 import pytest
-from aquifer_core.formats.record_batch import iter_batches
-from aquifer_core.lineage import lineage_entries
+from aquifer_core.formats.batches.record_batch import iter_batches
+from aquifer_core.remote_log.lineage import lineage_entries
 from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_manager.domain.fetch.fetcher import FETCH_BACKOFF
 from aquifer_manager.domain.fetch.offset_for_timestamp import OffsetForTimestamp, TimestampQuery
 from aquifer_manager.domain.fetch.segment_finder import SegmentFinder
 from aquifer_manager.domain.ports import NoTelemetry
-from fixtures.manager_fetches import (
+from fixtures.manager.fetches import (
     TIP,
     FailingMetadata,
     Indexes,
@@ -19,7 +19,7 @@ from fixtures.manager_fetches import (
     committed,
     request,
 )
-from fixtures.manager_segments import batch
+from fixtures.manager.segments import batch
 
 EPOCHS = {0: 0, 1: 15}
 LINEAGE = lineage_entries(EPOCHS)

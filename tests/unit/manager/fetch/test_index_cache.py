@@ -13,11 +13,11 @@ from aquifer_core.errors import (
     RemoteStorageUnavailableError,
 )
 from aquifer_core.fakes.remote_storage import InMemoryRemoteStorageManager
-from aquifer_core.formats.transaction_index import AbortedTransaction
+from aquifer_core.formats.indexes.transaction_index import AbortedTransaction
 from aquifer_core.segment import IndexType, RemoteLogSegmentMetadata
 from aquifer_manager.adapters.index_cache import DiskIndexCache
-from fixtures.manager_segments import Segment, batch
-from fixtures.manager_world import partition
+from fixtures.manager.segments import Segment, batch
+from fixtures.manager.world import partition
 
 TIP = partition()
 OFFSET_INDEX_FILE_BYTES = 8 * 10 + 4

@@ -8,8 +8,8 @@ import pytest
 from aquifer_core.errors import RemoteResourceNotFoundError
 from aquifer_core.fakes.remote_log_metadata import InMemoryRemoteLogMetadataManager
 from aquifer_core.fakes.remote_storage import InMemoryRemoteStorageManager
-from aquifer_core.formats.record_batch import CompressionCodec
-from aquifer_core.formats.records import Record, encode_batch
+from aquifer_core.formats.batches.record_batch import CompressionCodec
+from aquifer_core.formats.batches.records import Record, encode_batch
 from aquifer_core.segment import (
     IndexType,
     RemoteLogSegmentMetadata,
@@ -25,9 +25,9 @@ from aquifer_manager.domain.fetch.offset_for_timestamp import (
 from aquifer_manager.domain.fetch.reader_pool import ReaderPool
 from aquifer_manager.domain.fetch.segment_finder import SegmentFinder
 from aquifer_manager.domain.ports import NoTelemetry
-from fixtures.manager_indexes import remote_indexes
-from fixtures.manager_segments import Segment, batch, put
-from fixtures.manager_world import START_MS, HastyClock, partition
+from fixtures.manager.indexes import remote_indexes
+from fixtures.manager.segments import Segment, batch, put
+from fixtures.manager.world import START_MS, HastyClock, partition
 
 TIP = partition()
 TS = START_MS

@@ -4,11 +4,11 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from aquifer_core.leader_epoch import LeaderEpochEntry
+from aquifer_core.remote_log.leader_epoch import LeaderEpochEntry
 from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_manager.domain.fetch.plan import FetchPlan, FetchRequest
-from fixtures.manager_fetches import TIP, Reads, aborted, committed, request
-from fixtures.manager_segments import batch
+from fixtures.manager.fetches import TIP, Reads, aborted, committed, request
+from fixtures.manager.segments import batch
 
 LINEAGE = (LeaderEpochEntry(0, 0), LeaderEpochEntry(2, 30))
 SEGMENTS = 6

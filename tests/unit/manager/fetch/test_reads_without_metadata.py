@@ -11,14 +11,14 @@ from aquifer_core.errors import (
     RemoteResourceNotFoundError,
     RemoteStorageUnavailableError,
 )
-from aquifer_core.leader_epoch import LeaderEpochEntry
+from aquifer_core.remote_log.leader_epoch import LeaderEpochEntry
 from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_manager.domain.fetch.plan import FetchPlan
 from aquifer_manager.domain.fetch.segment_finder import SegmentFinder
 from aquifer_manager.domain.ports import NoTelemetry
-from fixtures.manager_fetches import TIP, FailingMetadata, Reads, aborted, committed, request
-from fixtures.manager_segments import batch
-from fixtures.manager_world import START_MS
+from fixtures.manager.fetches import TIP, FailingMetadata, Reads, aborted, committed, request
+from fixtures.manager.segments import batch
+from fixtures.manager.world import START_MS
 
 LINEAGE = (LeaderEpochEntry(0, 0),)
 FAR = 1 << 30

@@ -1,13 +1,13 @@
 """Tasks after an election: epoch 0 copied offsets 0 to 599, and epoch 1 may have begun below that."""
 
 import pytest
-from aquifer_core.lineage import lineage_entries
+from aquifer_core.remote_log.lineage import lineage_entries
 from aquifer_manager.domain.explain.reasons import WhyQuestion, WhyReason
 from aquifer_manager.domain.partitions.assignment import PartitionRole
 from aquifer_manager.domain.partitions.topic_config import TopicConfig
 from aquifer_manager.domain.scheduling.tasks import TaskKey, TaskType
-from fixtures.manager_tasks import TIP, TaskWorld
-from fixtures.manager_world import SimulatedLog
+from fixtures.manager.tasks import TIP, TaskWorld
+from fixtures.manager.world import SimulatedLog
 
 
 async def _tiered_in_epoch_0(world: TaskWorld, log_start_offset: int = 0) -> None:

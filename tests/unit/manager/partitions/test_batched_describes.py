@@ -7,7 +7,7 @@ import pytest
 from aquifer_core.errors import UnavailableError
 from aquifer_manager.domain.partitions.batched_describes import BatchedBrokers
 from aquifer_manager.domain.ports import LogQuery
-from fixtures.manager_world import (
+from fixtures.manager.world import (
     Fault,
     SimulatedBroker,
     SimulatedBrokers,

@@ -16,8 +16,8 @@ from aquifer_manager.domain.ports import NoTelemetry
 from aquifer_manager.domain.scheduling.tasks import TaskKey, TaskOutcome, TaskType
 from aquifer_manager.domain.scrub import task as scrub_task
 from aquifer_manager.domain.scrub.task import ScrubTask
-from fixtures.manager_tasks import TIP, TaskWorld
-from fixtures.manager_world import START_MS
+from fixtures.manager.tasks import TIP, TaskWorld
+from fixtures.manager.world import START_MS
 
 SEGMENTS = 8000
 HELD = 2000

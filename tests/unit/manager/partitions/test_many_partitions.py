@@ -19,8 +19,8 @@ from aquifer_manager.domain.retention.deletion_failures import DeletionFailures
 from aquifer_manager.domain.scheduling.tasks import TaskKey, TaskState, TaskType
 from aquifer_manager.servicer.messages import view_pages
 from aquifer_manager.settings import ManagerSettings
-from fixtures.manager_indexes import remote_indexes
-from fixtures.manager_world import (
+from fixtures.manager.indexes import remote_indexes
+from fixtures.manager.world import (
     SimulatedBroker,
     SimulatedBrokers,
     SimulatedLog,

@@ -8,7 +8,7 @@ from aquifer_manager.domain.partitions.state import PartitionWork
 from aquifer_manager.domain.partitions.topic_config import TopicConfig
 from aquifer_manager.domain.partitions.view import CopyLag, copy_lag, lag_of, view_of
 from aquifer_manager.domain.ports import LogQuery, RolledSegment
-from fixtures.manager_world import (
+from fixtures.manager.world import (
     START_MS,
     Fault,
     HastyClock,

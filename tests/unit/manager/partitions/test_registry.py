@@ -6,7 +6,7 @@ from aquifer_core.ids import TopicIdPartition
 from aquifer_manager.domain.partitions.assignment import PartitionRole
 from aquifer_manager.domain.partitions.registry import Registry
 from aquifer_manager.domain.partitions.topic_config import TopicConfig
-from fixtures.manager_world import SteppedClock, partition
+from fixtures.manager.world import SteppedClock, partition
 
 TIP = partition()
 OTHER = partition(number=1)

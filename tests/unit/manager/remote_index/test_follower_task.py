@@ -2,12 +2,12 @@
 
 import pytest
 from aquifer_core.errors import NotLeaderError
-from aquifer_core.leader_epoch import LeaderEpochEntry
+from aquifer_core.remote_log.leader_epoch import LeaderEpochEntry
 from aquifer_manager.domain.partitions.assignment import PartitionRole
 from aquifer_manager.domain.partitions.topic_config import TopicConfig
 from aquifer_manager.domain.scheduling.tasks import TaskKey, TaskType
-from fixtures.manager_tasks import TIP, TaskWorld
-from fixtures.manager_world import SimulatedLog
+from fixtures.manager.tasks import TIP, TaskWorld
+from fixtures.manager.world import SimulatedLog
 
 FOLLOWER = TaskKey(TIP, TaskType.FOLLOWER, 2)
 

@@ -7,20 +7,20 @@ from pathlib import Path
 
 import pytest
 from aquifer_core.errors import CorruptIndexError
-from aquifer_core.formats.offset_index import OffsetIndex
-from aquifer_core.formats.remote_data_id import RemoteDataId
-from aquifer_core.formats.remote_log_index import (
+from aquifer_core.formats.indexes.offset_index import OffsetIndex
+from aquifer_core.formats.indexes.remote_data_id import RemoteDataId
+from aquifer_core.formats.indexes.remote_log_index import (
     REMOTE_LOG_INDEX_ENTRY_BYTES,
     RemoteLogIndex,
     RemoteLogIndexEntry,
 )
-from aquifer_core.formats.time_index import TimeIndex
+from aquifer_core.formats.indexes.time_index import TimeIndex
 from aquifer_core.ids import RemoteLogSegmentId
-from aquifer_core.leader_epoch import LeaderEpochEntry
+from aquifer_core.remote_log.leader_epoch import LeaderEpochEntry
 from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_manager.adapters.remote_index import IndexDirectory, IndexStore
 from aquifer_manager.domain.remote_index.ports import CoveredSegment
-from fixtures.manager_world import START_MS, partition
+from fixtures.manager.world import START_MS, partition
 
 TIP = partition()
 LINEAGE = (LeaderEpochEntry(0, 0),)

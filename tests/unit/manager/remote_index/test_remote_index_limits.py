@@ -8,16 +8,16 @@ from typing import ClassVar
 
 from aquifer_core.fakes.remote_log_metadata import InMemoryRemoteLogMetadataManager
 from aquifer_core.fakes.remote_storage import InMemoryRemoteStorageManager
-from aquifer_core.formats.remote_log_index import RemoteLogIndexEntry
+from aquifer_core.formats.indexes.remote_log_index import RemoteLogIndexEntry
 from aquifer_core.ids import KafkaUuid, RemoteLogSegmentId, TopicIdPartition
-from aquifer_core.leader_epoch import LeaderEpochEntry
+from aquifer_core.remote_log.leader_epoch import LeaderEpochEntry
 from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_core.state import RemoteLogSegmentState
 from aquifer_manager.adapters.remote_index import IndexDirectory, IndexStore
 from aquifer_manager.domain.remote_index.indexed_partition import IndexedPartition
 from aquifer_manager.domain.remote_index.indexes import RemoteIndexes
-from fixtures.manager_indexes import WEEK_MS, remote_indexes
-from fixtures.manager_world import START_MS, SteppedClock, partition
+from fixtures.manager.indexes import WEEK_MS, remote_indexes
+from fixtures.manager.world import START_MS, SteppedClock, partition
 from fixtures.polling import eventually
 
 LINEAGE = (LeaderEpochEntry(0, 0),)

@@ -5,7 +5,7 @@ import os
 from pathlib import Path
 
 import pytest
-from aquifer_core.leader_epoch import LeaderEpochEntry
+from aquifer_core.remote_log.leader_epoch import LeaderEpochEntry
 from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_manager.domain.partitions.assignment import PartitionRole
 from aquifer_manager.domain.partitions.topic_config import TopicConfig
@@ -13,8 +13,8 @@ from aquifer_manager.domain.ports import NoTelemetry
 from aquifer_manager.domain.remote_index.ports import RemoteIndex
 from aquifer_manager.domain.retention.segment_deletion import SegmentDeletion
 from aquifer_manager.domain.scheduling.tasks import TaskKey, TaskType
-from fixtures.manager_tasks import TIP, TaskWorld
-from fixtures.manager_world import Fault, SimulatedLog
+from fixtures.manager.tasks import TIP, TaskWorld
+from fixtures.manager.world import Fault, SimulatedLog
 
 
 @pytest.fixture

@@ -7,9 +7,9 @@ import pytest
 from aquifer_core.errors import RemoteStorageUnavailableError
 from aquifer_manager.domain.partitions.topic_config import TopicConfig
 from aquifer_manager.domain.retention.deletion_failures import DeletionFailures
-from fixtures.manager_segments import Segment, batch
-from fixtures.manager_tasks import TIP, TaskWorld
-from fixtures.manager_world import START_MS, Fault, HastyClock
+from fixtures.manager.segments import Segment, batch
+from fixtures.manager.tasks import TIP, TaskWorld
+from fixtures.manager.world import START_MS, Fault, HastyClock
 
 
 async def failing_world(world: TaskWorld, times: int) -> None:

@@ -9,7 +9,7 @@ from aquifer_core.errors import (
     RemoteStorageUnavailableError,
     StaleLeaderEpochError,
 )
-from aquifer_core.leader_epoch import LeaderEpochEntry
+from aquifer_core.remote_log.leader_epoch import LeaderEpochEntry
 from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_core.state import RemoteLogSegmentState
 from aquifer_manager.domain.partitions.topic_config import (
@@ -18,9 +18,9 @@ from aquifer_manager.domain.partitions.topic_config import (
     effective_retention,
 )
 from aquifer_manager.domain.scheduling.tasks import TaskKey, TaskType
-from fixtures.manager_segments import Segment, batch, put
-from fixtures.manager_tasks import TIP, TaskWorld
-from fixtures.manager_world import START_MS, Fault, SimulatedLog
+from fixtures.manager.segments import Segment, batch, put
+from fixtures.manager.tasks import TIP, TaskWorld
+from fixtures.manager.world import START_MS, Fault, SimulatedLog
 
 KEY = TaskKey(TIP, TaskType.EXPIRATION)
 HOUR_MS = 3_600_000

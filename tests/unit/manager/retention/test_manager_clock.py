@@ -2,8 +2,8 @@
 
 import pytest
 from aquifer_manager.domain.partitions.topic_config import TopicConfig
-from fixtures.manager_tasks import TaskWorld
-from fixtures.wrong_clocks import DAY_MS, ONE_WRONG_CLOCK, ComparedClock
+from fixtures.faults.wrong_clocks import DAY_MS, ONE_WRONG_CLOCK, ComparedClock
+from fixtures.manager.tasks import TaskWorld
 
 
 @pytest.mark.parametrize("wrong", ONE_WRONG_CLOCK)

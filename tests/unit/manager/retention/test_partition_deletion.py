@@ -7,8 +7,8 @@ from aquifer_core.errors import AquiferError, RemoteStorageUnavailableError
 from aquifer_core.segment import RemoteLogSegmentMetadata, RemotePartitionDeleteMetadata
 from aquifer_core.state import RemoteLogSegmentState, RemotePartitionDeleteState
 from aquifer_manager.domain.scheduling.tasks import TaskKey, TaskOutcome, TaskType
-from fixtures.manager_tasks import ABANDONED_AFTER_MS, TIP, TaskWorld
-from fixtures.manager_world import Fault, Killed
+from fixtures.manager.tasks import ABANDONED_AFTER_MS, TIP, TaskWorld
+from fixtures.manager.world import Fault, Killed
 
 DELETION = TaskKey(TIP, TaskType.PARTITION_DELETION)
 DELETING = RemoteLogSegmentState.DELETE_SEGMENT_STARTED

@@ -3,17 +3,17 @@
 from collections.abc import Sequence
 
 import pytest
+from aquifer_core.capabilities.partition_summary import PartitionSummary, SummariesUnsupportedError
 from aquifer_core.errors import RemoteStorageUnavailableError
 from aquifer_core.fakes.remote_log_metadata import InMemoryRemoteLogMetadataManager
 from aquifer_core.ids import TopicIdPartition
-from aquifer_core.partition_summary import PartitionSummary, SummariesUnsupportedError
 from aquifer_core.segment import RemoteLogSegmentMetadataUpdate
 from aquifer_core.state import RemoteLogSegmentState
 from aquifer_manager.domain.partitions.topic_config import TopicConfig
 from aquifer_manager.domain.scheduling.tasks import TaskKey, TaskType
-from fixtures.manager_segments import Segment, batch, put
-from fixtures.manager_tasks import TIP, TaskWorld
-from fixtures.manager_world import START_MS, Fault, SimulatedLog, faulty
+from fixtures.manager.segments import Segment, batch, put
+from fixtures.manager.tasks import TIP, TaskWorld
+from fixtures.manager.world import START_MS, Fault, SimulatedLog, faulty
 
 KEY = TaskKey(TIP, TaskType.EXPIRATION)
 DAY_MS = 24 * 3_600_000

@@ -9,8 +9,8 @@ from aquifer_core.segment import CopyResult, RemoteLogSegmentMetadata
 from aquifer_manager.domain.partitions.topic_config import TopicConfig
 from aquifer_manager.domain.ports import LogDescription, LogQuery
 from aquifer_manager.domain.scheduling.tasks import TaskKey, TaskType
-from fixtures.manager_tasks import TIP, TaskWorld
-from fixtures.manager_world import SimulatedLog
+from fixtures.manager.tasks import TIP, TaskWorld
+from fixtures.manager.world import SimulatedLog
 
 
 @dataclass

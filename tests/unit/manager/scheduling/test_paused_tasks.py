@@ -5,15 +5,15 @@ from collections.abc import AsyncIterator, Collection
 from contextlib import asynccontextmanager
 
 import pytest
-from aquifer_core.backoff import Backoff
+from aquifer_core.capabilities.task_pauses import PausesUnsupportedError, PauseTarget, TaskPause
 from aquifer_core.errors import RemoteStorageUnavailableError
 from aquifer_core.fakes.remote_log_metadata import InMemoryRemoteLogMetadataManager
-from aquifer_core.task_pauses import PausesUnsupportedError, PauseTarget, TaskPause
+from aquifer_core.runtime.backoff import Backoff
 from aquifer_manager.domain.scheduling.lane import LaneSettings
 from aquifer_manager.domain.scheduling.pauses import PausedTasks
 from aquifer_manager.domain.scheduling.scheduler import Scheduler
 from aquifer_manager.domain.scheduling.tasks import TaskKey, TaskOutcome, TaskType
-from fixtures.manager_world import SteppedClock, partition
+from fixtures.manager.world import SteppedClock, partition
 
 TIP = partition()
 KEY = TaskKey(TIP, TaskType.EXPIRATION)

@@ -5,12 +5,12 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 
 import pytest
-from aquifer_core.backoff import Backoff
 from aquifer_core.errors import RemoteResourceNotFoundError, RemoteStorageUnavailableError
+from aquifer_core.runtime.backoff import Backoff
 from aquifer_manager.domain.scheduling.lane import LaneSettings
 from aquifer_manager.domain.scheduling.scheduler import Scheduler
 from aquifer_manager.domain.scheduling.tasks import TaskKey, TaskOutcome, TaskState, TaskType
-from fixtures.manager_world import SteppedClock, partition, settle
+from fixtures.manager.world import SteppedClock, partition, settle
 from fixtures.polling import eventually
 
 KEY = TaskKey(partition(), TaskType.COPY)

@@ -6,15 +6,15 @@ import pytest
 from aquifer_core.errors import RemoteStorageUnavailableError
 from aquifer_core.fakes.remote_log_metadata import InMemoryRemoteLogMetadataManager
 from aquifer_core.ids import RemoteLogSegmentId
-from aquifer_core.leader_epoch import LeaderEpochEntry
+from aquifer_core.remote_log.leader_epoch import LeaderEpochEntry
 from aquifer_core.segment import RemoteLogSegmentMetadata, RemoteLogSegmentMetadataUpdate
 from aquifer_core.state import RemoteLogSegmentState
 from aquifer_manager.domain.ports import NoTelemetry
 from aquifer_manager.domain.scheduling.tasks import Remedy, TaskAction, TaskKey, TaskType
 from aquifer_manager.domain.scrub.task import ScrubTask
-from fixtures.manager_segments import Segment, batch
-from fixtures.manager_tasks import TIP, TaskWorld
-from fixtures.manager_world import Fault, partition
+from fixtures.manager.segments import Segment, batch
+from fixtures.manager.tasks import TIP, TaskWorld
+from fixtures.manager.world import Fault, partition
 
 KEY = TaskKey(TIP, TaskType.SCRUB)
 OTHER = partition("other")

@@ -12,8 +12,8 @@ from aquifer_manager.domain.partitions.topic_config import TopicConfig
 from aquifer_manager.domain.ports import NoTelemetry
 from aquifer_manager.domain.scheduling.tasks import TaskKey, TaskType
 from aquifer_manager.domain.scrub.task import ScrubTask
-from fixtures.manager_segments import Segment, batch, put
-from fixtures.manager_tasks import TIP, TaskWorld
+from fixtures.manager.segments import Segment, batch, put
+from fixtures.manager.tasks import TIP, TaskWorld
 
 KEY = TaskKey(TIP, TaskType.SCRUB)
 

@@ -9,7 +9,7 @@ from aquifer_core.errors import ErrorReason, InvalidConfigurationError, Precondi
 from aquifer_storage.adapters.keys.file_key_ring import FileKeyRing
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
-from fixtures.key_rings import (
+from fixtures.storage.key_rings import (
     KeyRingFiles,
     aes_key,
     new_key_ring,

@@ -17,7 +17,7 @@ from aquifer_storage.domain.limits.work_limits import (
     WorkLimits,
 )
 from contract.object_store import ObjectStoreContract
-from fixtures.hooked_object_store import HookedObjectStore
+from fixtures.storage.hooked_object_store import HookedObjectStore
 from fixtures.virtual_loop import run_virtually
 
 

@@ -6,8 +6,8 @@ from typing import Annotated, Final
 import typer
 from aquifer.metadata.v1 import wal_metadata_service_pb2 as pb
 from aquifer.metadata.v1.wal_metadata_service_pb2_grpc import WalMetadataServiceStub
-from aquifer_core.clock import SystemClock
-from aquifer_core.wal import PinReason
+from aquifer_core.cluster_metadata.wal import PinReason
+from aquifer_core.runtime.clock import SystemClock
 
 from aquifer_admin.command import command
 from aquifer_admin.connection import Role, Session

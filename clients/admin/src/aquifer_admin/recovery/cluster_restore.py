@@ -11,8 +11,8 @@ from aquifer.metadata.v1.remote_store_service_pb2 import DescribeOwnerRequest
 from aquifer.metadata.v1.remote_store_service_pb2_grpc import RemoteStoreServiceStub
 from aquifer.storage.v1 import cluster_manifest_service_pb2 as manifest_pb2
 from aquifer.storage.v1.cluster_manifest_service_pb2_grpc import ClusterManifestServiceStub
+from aquifer_core.cluster_metadata.recovery import join_manifest, split_manifest
 from aquifer_core.errors import AquiferError, CorruptDataError, InvalidRequestError
-from aquifer_core.recovery import join_manifest, split_manifest
 from aquifer_rpc.client.calls import call_upload
 from aquifer_rpc.errors import is_unimplemented
 

@@ -5,8 +5,8 @@ from collections.abc import Set as AbstractSet
 from enum import StrEnum
 
 from aquifer.storage.v1.cluster_manifest_service_pb2 import ListManifestsResponse
+from aquifer_core.cluster_metadata.store_binding import SegmentOwner
 from aquifer_core.errors import InvalidRequestError
-from aquifer_core.store_binding import SegmentOwner
 
 from aquifer_admin.render import as_time
 

@@ -4,7 +4,7 @@ from typing import TYPE_CHECKING, Final
 
 from aquifer.metadata.v1 import access_control_service_pb2 as pb
 from aquifer.metadata.v1.access_control_service_pb2_grpc import AccessControlServiceStub
-from aquifer_core.access import AccessChange, AccessState, Acl, ScramCredential
+from aquifer_core.cluster_metadata.access import AccessChange, AccessState, Acl, ScramCredential
 from aquifer_core.errors import AquiferError, InvalidConfigurationError, InvalidRequestError
 from aquifer_rpc.access_convert import acl_from_pb, acl_to_pb, credential_from_pb, credential_to_pb
 from aquifer_rpc.channel import Channel

@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING, Final
 
 from aquifer.metadata.v1 import group_state_service_pb2 as pb
 from aquifer.metadata.v1.group_state_service_pb2_grpc import GroupStateServiceStub
-from aquifer_core.cluster import Coordination
+from aquifer_core.cluster_metadata.groups import ShareState, StoredGroup
+from aquifer_core.cluster_metadata.topology import Coordination
 from aquifer_core.errors import AquiferError, UnavailableError
-from aquifer_core.groups import ShareState, StoredGroup
 from aquifer_core.ids import KafkaUuid
 from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.calls import call_unary

@@ -10,9 +10,9 @@ from pathlib import Path
 from typing import Final, Self, TypeVar
 
 import structlog
-from aquifer_core.backoff import Backoff
-from aquifer_core.cluster import HELD_UNTIL
+from aquifer_core.cluster_metadata.topology import HELD_UNTIL
 from aquifer_core.errors import AquiferError, ErrorReason, InvalidConfigurationError
+from aquifer_core.runtime.backoff import Backoff
 from aquifer_rpc.process.supervised import SupervisedLoop
 
 from aquifer_broker.cluster.ports import ClusterMetadata

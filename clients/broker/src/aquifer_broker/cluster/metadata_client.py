@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
 from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadataServiceStub
-from aquifer_core.cluster import (
+from aquifer_core.cluster_metadata.topology import (
     BrokerInfo,
     ClusterUpdate,
     ConfigChange,
@@ -46,7 +46,7 @@ from aquifer_rpc.errors import is_unimplemented
 from aquifer_broker.cluster.access_client import GrpcAccessStore
 from aquifer_broker.cluster.group_state_client import GrpcGroupStateStore
 from aquifer_broker.cluster.ports import ConfigResource, ProducerIdBlock
-from aquifer_broker.transactions.log_client import GrpcTransactionLog
+from aquifer_broker.cluster.transaction_log_client import GrpcTransactionLog
 
 if TYPE_CHECKING:
     from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import (

@@ -7,7 +7,7 @@ from dataclasses import replace
 from typing import Any, Final, Self, cast
 
 import structlog
-from aquifer_core.cluster import HELD_UNTIL, BrokerInfo, Lease
+from aquifer_core.cluster_metadata.topology import HELD_UNTIL, BrokerInfo, Lease
 from aquifer_core.errors import (
     AquiferError,
     ErrorReason,

@@ -5,8 +5,9 @@ from dataclasses import dataclass
 from enum import Enum
 from typing import Protocol
 
-from aquifer_core.access import AccessStore
-from aquifer_core.cluster import (
+from aquifer_core.cluster_metadata.access import AccessStore
+from aquifer_core.cluster_metadata.groups import GroupStateStore
+from aquifer_core.cluster_metadata.topology import (
     BrokerInfo,
     ClusterUpdate,
     ConfigChange,
@@ -21,9 +22,8 @@ from aquifer_core.cluster import (
     ReplicaReport,
     TopicResult,
 )
-from aquifer_core.groups import GroupStateStore
+from aquifer_core.cluster_metadata.transactions import TransactionLog
 from aquifer_core.ids import KafkaUuid
-from aquifer_core.transactions import TransactionLog
 
 __all__ = [
     "ClusterMetadata",

@@ -10,10 +10,10 @@ from typing import Final
 import structlog
 from aquifer.metadata.v1 import cluster_recovery_service_pb2 as pb
 from aquifer.metadata.v1.cluster_recovery_service_pb2_grpc import ClusterRecoveryServiceStub
-from aquifer_core.cluster import ClusterUpdate
-from aquifer_core.database_position import REBUILD_REMEDY
+from aquifer_core.cluster_metadata.database_position import REBUILD_REMEDY
+from aquifer_core.cluster_metadata.recovery import RESTORE_VERSION_GAP
+from aquifer_core.cluster_metadata.topology import ClusterUpdate
 from aquifer_core.errors import AquiferError, InvalidRequestError
-from aquifer_core.recovery import RESTORE_VERSION_GAP
 from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.calls import call_unary
 from aquifer_rpc.errors import is_unimplemented

@@ -4,7 +4,12 @@ import asyncio
 from functools import partial
 from typing import Final
 
-from aquifer_core.cluster import NO_LEADER, PartitionInfo, ReplicaReport, TopicInfo
+from aquifer_core.cluster_metadata.topology import (
+    NO_LEADER,
+    PartitionInfo,
+    ReplicaReport,
+    TopicInfo,
+)
 from aquifer_core.ids import KafkaUuid
 from aquifer_rpc.process.supervised import SupervisedLoop
 

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 
-from aquifer_core.cluster import (
+from aquifer_core.cluster_metadata.topology import (
     BrokerInfo,
     ClusterUpdate,
     PartitionInfo,

@@ -2,7 +2,7 @@
 
 from typing import Any, Final
 
-from aquifer_core.formats.record_batch import TimestampType
+from aquifer_core.formats.batches.record_batch import TimestampType
 
 _TIMESTAMP_TYPES: Final = {
     TimestampType.CREATE_TIME: "CreateTime",

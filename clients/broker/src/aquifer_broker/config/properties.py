@@ -6,7 +6,7 @@ from pathlib import Path
 
 from aquifer_core.config.text import decode_edited_text, find_quotes_or_comment
 from aquifer_core.errors import InvalidConfigurationError
-from aquifer_core.formats.properties import iter_properties
+from aquifer_core.formats.log_dir.properties import iter_properties
 
 from aquifer_broker.config.broker_config import BrokerConfig, is_known_key
 

@@ -10,8 +10,8 @@ from aquifer_core.config.definitions import refusal
 from aquifer_core.errors import InvalidConfigurationError
 
 from aquifer_broker.config.jaas import parse_jaas
+from aquifer_broker.config.principals import PrincipalMapper
 from aquifer_broker.config.security_keys import LISTENER_DEFINITIONS, MECHANISMS, listener_of
-from aquifer_broker.security.principals import PrincipalMapper
 
 _UNSUPPORTED: Final = re.compile(
     r"authorizer\.|principal\.builder|delegation\.token\.(secret|master)\.key|security\.providers"

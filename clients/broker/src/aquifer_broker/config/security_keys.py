@@ -3,7 +3,7 @@
 import re
 from typing import Final
 
-from aquifer_core.access import SCRAM_HASHES
+from aquifer_core.cluster_metadata.access import SCRAM_HASHES
 from aquifer_core.config.definitions import ConfigType, at_least, define, one_of
 
 from aquifer_broker.config.listeners import PROTOCOLS

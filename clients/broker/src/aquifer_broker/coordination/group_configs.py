@@ -4,12 +4,12 @@ from collections.abc import Mapping
 from typing import Any
 from urllib.parse import quote, unquote
 
+from aquifer_core.cluster_metadata.groups import GROUP_CONFIG_PREFIX
 from aquifer_core.errors import InvalidConfigurationError
-from aquifer_core.groups import GROUP_CONFIG_PREFIX
 
 from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.config.group_keys import group_value
-from aquifer_broker.coordination.heartbeat.values import GroupType, MembershipSettings
+from aquifer_broker.coordination.assigned.values import GroupType, MembershipSettings
 
 
 def config_name(group_id: str) -> str:

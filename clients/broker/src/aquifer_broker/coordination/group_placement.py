@@ -3,7 +3,7 @@
 from collections.abc import Callable, Collection
 from typing import Final
 
-from aquifer_core.cluster import BrokerInfo, Coordination
+from aquifer_core.cluster_metadata.topology import BrokerInfo, Coordination
 from kio.schema.errors import ErrorCode
 
 from aquifer_broker.cluster.view import ClusterChange, ClusterView

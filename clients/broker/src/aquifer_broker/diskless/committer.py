@@ -6,8 +6,8 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final, Protocol
 
-from aquifer_core.cluster import NO_LEADER
-from aquifer_core.formats.record_batch import RecordBatch
+from aquifer_core.cluster_metadata.topology import NO_LEADER
+from aquifer_core.formats.batches.record_batch import RecordBatch
 from aquifer_core.ids import TopicIdPartition
 from kio.schema.errors import ErrorCode
 

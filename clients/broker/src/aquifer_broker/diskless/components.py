@@ -10,13 +10,12 @@ from pathlib import Path
 from typing import Any, Final, Self
 
 import structlog
+from aquifer_core.cluster_metadata.wal import WalFileId, WalReport, WalSection, WalStore
 from aquifer_core.errors import AquiferError
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.ports import Clock, RemoteLogMetadataManager
-from aquifer_core.wal import WalFileId, WalReport, WalSection, WalStore
 from aquifer_rpc.process.supervised import SupervisedLoop
 
-from aquifer_broker.cluster.hosted_partitions import HostedPartitions, LeadershipListener
 from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.diskless import release, telemetry
 from aquifer_broker.diskless.committer import LeaderCommitter
@@ -33,6 +32,7 @@ from aquifer_broker.log.partition_log import PartitionLog
 from aquifer_broker.peers.client import Peer
 from aquifer_broker.peers.dispatch import PeerHandler
 from aquifer_broker.peers.messages import RequestKind
+from aquifer_broker.replication.hosted_partitions import HostedPartitions, LeadershipListener
 from aquifer_broker.replication.partition import Partition
 
 logger = structlog.get_logger(__name__)

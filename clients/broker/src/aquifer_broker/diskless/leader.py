@@ -17,17 +17,17 @@ from aquifer_rpc.telemetry import semconv
 from cachetools import TTLCache
 from kio.schema.errors import ErrorCode
 
-from aquifer_broker.cluster.hosted_partitions import HostedPartitions
 from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.diskless.messages import Commit, CommitResult, decode_commits, encode_result
 from aquifer_broker.diskless.outbox import Outbox
 from aquifer_broker.diskless.tasks import BackgroundTasks
 from aquifer_broker.diskless.telemetry import TRACER
-from aquifer_broker.handlers.error_codes import error_code_of
 from aquifer_broker.log.diskless.placeholder import Coordinates, coordinates_of
 from aquifer_broker.log.values import AppendInfo
+from aquifer_broker.protocol.error_codes import error_code_of
 from aquifer_broker.protocol.traffic_metrics import produced
 from aquifer_broker.replication.commits import PendingCommits
+from aquifer_broker.replication.hosted_partitions import HostedPartitions
 from aquifer_broker.replication.partition import Partition
 
 _GAP_WAIT_S: Final = 1.0

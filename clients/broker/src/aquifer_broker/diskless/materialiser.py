@@ -12,9 +12,9 @@ from aquifer_core.errors import (
     RemoteResourceNotFoundError,
     RemoteStorageUnavailableError,
 )
-from aquifer_core.formats.checksum import Buffer
-from aquifer_core.limits import WeightedSemaphore
+from aquifer_core.formats.batches.checksum import Buffer
 from aquifer_core.ports import RemoteLogMetadataManager
+from aquifer_core.runtime.limits import WeightedSemaphore
 from aquifer_rpc.telemetry import semconv
 
 from aquifer_broker.diskless import telemetry

@@ -8,7 +8,7 @@ import struct
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
-from aquifer_core.formats.record_batch import RecordBatch
+from aquifer_core.formats.batches.record_batch import RecordBatch
 from aquifer_core.ids import KafkaUuid
 from kio.schema.errors import ErrorCode
 

@@ -3,10 +3,10 @@
 import asyncio
 from typing import Final
 
+from aquifer_core.capabilities.log_start import recorded_log_start
+from aquifer_core.cluster_metadata.wal import WalReport
 from aquifer_core.errors import RemoteStorageUnavailableError
-from aquifer_core.log_start import recorded_log_start
 from aquifer_core.ports import RemoteLogMetadataManager
-from aquifer_core.wal import WalReport
 
 from aquifer_broker.log.partition_log import PartitionLog
 from aquifer_broker.replication.partition import Partition

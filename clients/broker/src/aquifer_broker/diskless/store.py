@@ -10,9 +10,9 @@ from typing import Final, TypeVar
 import structlog
 from aquifer_client import RemoteRoleConfig
 from aquifer_client.wal import GrpcWalStore
+from aquifer_core.cluster_metadata.wal import WalFileId, WalSection, WalStore
 from aquifer_core.errors import DeadlineExceededError, UnavailableError
-from aquifer_core.formats.checksum import Buffer
-from aquifer_core.wal import WalFileId, WalSection, WalStore
+from aquifer_core.formats.batches.checksum import Buffer
 from aquifer_rpc.channel import connect
 
 logger = structlog.get_logger(__name__)

@@ -4,9 +4,9 @@ import asyncio
 from collections.abc import Mapping, Sequence
 from typing import Final
 
+from aquifer_core.cluster_metadata.wal import WalFileId, WalStore
 from aquifer_core.errors import CorruptDataError, UnavailableError
-from aquifer_core.formats.checksum import Buffer
-from aquifer_core.wal import WalFileId, WalStore
+from aquifer_core.formats.batches.checksum import Buffer
 from cachetools import FIFOCache
 
 from aquifer_broker.diskless.tasks import BackgroundTasks

@@ -10,11 +10,11 @@ from math import inf
 from typing import Any, Final
 
 import structlog
+from aquifer_core.cluster_metadata.wal import WalFileId, WalSection, WalStore
 from aquifer_core.errors import AquiferError
-from aquifer_core.formats.record_batch import RecordBatch
+from aquifer_core.formats.batches.record_batch import RecordBatch
 from aquifer_core.ids import TopicIdPartition
-from aquifer_core.limits import WeightedSemaphore
-from aquifer_core.wal import WalFileId, WalSection, WalStore
+from aquifer_core.runtime.limits import WeightedSemaphore
 from aquifer_rpc.telemetry import semconv
 from cachetools import TTLCache
 from kio.schema.errors import ErrorCode

@@ -4,7 +4,7 @@ import re
 from hashlib import blake2b
 from typing import Final
 
-from aquifer_core.cluster import PartitionInfo, TopicInfo
+from aquifer_core.cluster_metadata.topology import PartitionInfo, TopicInfo
 from aquifer_core.config.topic import DISKLESS_ENABLE, is_true
 
 from aquifer_broker.cluster.view import ClusterView

@@ -4,14 +4,14 @@ import re
 from typing import Any, Final
 
 import structlog
-from aquifer_core.cluster import NO_LEADER, BrokerInfo, PartitionInfo, TopicInfo
+from aquifer_core.cluster_metadata.topology import NO_LEADER, BrokerInfo, PartitionInfo, TopicInfo
 from aquifer_core.ids import KafkaUuid
 from kio.schema.errors import ErrorCode
 
 from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.diskless.zones import is_diskless, zone_leader, zone_of
+from aquifer_broker.handlers.admin.topic_creation import TopicCreation, check_topic_name
 from aquifer_broker.handlers.services import BrokerServices
-from aquifer_broker.handlers.topic_creation import TopicCreation, check_topic_name
 from aquifer_broker.protocol.dispatch import Answer, Call
 from aquifer_broker.protocol.versions import ADVERTISED_MIN_VERSIONS, FEATURES, SUPPORTED
 

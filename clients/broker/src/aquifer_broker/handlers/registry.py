@@ -1,82 +1,85 @@
 """All handlers by API."""
 
-from aquifer_broker.coordination.heartbeat.values import GroupType
-from aquifer_broker.handlers.acls import AclHandlers
-from aquifer_broker.handlers.config_resources import ListConfigResourcesHandler
-from aquifer_broker.handlers.configs import (
+from aquifer_broker.coordination.assigned.values import GroupType
+from aquifer_broker.handlers.admin.acls import AclHandlers
+from aquifer_broker.handlers.admin.config_resources import ListConfigResourcesHandler
+from aquifer_broker.handlers.admin.configs import (
     AlterConfigsHandler,
     DescribeConfigsHandler,
     IncrementalAlterConfigsHandler,
 )
-from aquifer_broker.handlers.fetch import FetchHandler
-from aquifer_broker.handlers.fetch_backoff import FetchBackoff
-from aquifer_broker.handlers.forwarding import LeaderForwarding
-from aquifer_broker.handlers.group_admin import (
+from aquifer_broker.handlers.admin.leadership import (
+    AlterPartitionReassignmentsHandler,
+    ElectLeadersHandler,
+    ListPartitionReassignmentsHandler,
+    UnregisterBrokerHandler,
+)
+from aquifer_broker.handlers.admin.log_dirs import (
+    AlterReplicaLogDirsHandler,
+    DescribeLogDirsHandler,
+)
+from aquifer_broker.handlers.admin.records import (
+    DeleteRecordsHandler,
+    OffsetForLeaderEpochHandler,
+)
+from aquifer_broker.handlers.admin.scram_credentials import (
+    ScramCredentialHandlers,
+    describe_client_quotas,
+)
+from aquifer_broker.handlers.admin.topic_creation import TopicCreation
+from aquifer_broker.handlers.admin.topics import (
+    CreatePartitionsHandler,
+    CreateTopicsHandler,
+    DeleteTopicsHandler,
+)
+from aquifer_broker.handlers.authorization.guard import authorized
+from aquifer_broker.handlers.fetch.backoff import FetchBackoff
+from aquifer_broker.handlers.fetch.forwarding import LeaderForwarding
+from aquifer_broker.handlers.fetch.handler import FetchHandler
+from aquifer_broker.handlers.fetch.list_offsets import ListOffsetsHandler
+from aquifer_broker.handlers.groups.admin import (
     DeleteGroupsHandler,
     DescribeGroupsHandler,
     ListGroupsHandler,
 )
-from aquifer_broker.handlers.group_heartbeats import GroupDescribeHandler, GroupHeartbeatHandler
-from aquifer_broker.handlers.groups import (
+from aquifer_broker.handlers.groups.classic import (
     FindCoordinatorHandler,
     HeartbeatHandler,
     JoinGroupHandler,
     LeaveGroupHandler,
     SyncGroupHandler,
 )
-from aquifer_broker.handlers.leadership import (
-    AlterPartitionReassignmentsHandler,
-    ElectLeadersHandler,
-    ListPartitionReassignmentsHandler,
-    UnregisterBrokerHandler,
+from aquifer_broker.handlers.groups.heartbeats import GroupDescribeHandler, GroupHeartbeatHandler
+from aquifer_broker.handlers.groups.offsets import (
+    OffsetCommitHandler,
+    OffsetDeleteHandler,
+    OffsetFetchHandler,
 )
-from aquifer_broker.handlers.list_offsets import ListOffsetsHandler
-from aquifer_broker.handlers.log_dirs import AlterReplicaLogDirsHandler, DescribeLogDirsHandler
 from aquifer_broker.handlers.metadata import (
     ApiVersionsHandler,
     DescribeClusterHandler,
     DescribeTopicPartitionsHandler,
     MetadataHandler,
 )
-from aquifer_broker.handlers.offsets import (
-    OffsetCommitHandler,
-    OffsetDeleteHandler,
-    OffsetFetchHandler,
-)
-from aquifer_broker.handlers.produce import ProduceHandler
-from aquifer_broker.handlers.producers import InitProducerIdHandler
-from aquifer_broker.handlers.records import (
-    DeleteRecordsHandler,
-    OffsetForLeaderEpochHandler,
-)
-from aquifer_broker.handlers.scram_credentials import (
-    ScramCredentialHandlers,
-    describe_client_quotas,
-)
+from aquifer_broker.handlers.produce.handler import ProduceHandler
 from aquifer_broker.handlers.services import BrokerServices
-from aquifer_broker.handlers.share_fetch import ShareHandlers
-from aquifer_broker.handlers.share_offsets import ShareOffsetsHandlers
-from aquifer_broker.handlers.topic_creation import TopicCreation
-from aquifer_broker.handlers.topics import (
-    CreatePartitionsHandler,
-    CreateTopicsHandler,
-    DeleteTopicsHandler,
-)
-from aquifer_broker.handlers.transaction_admin import (
+from aquifer_broker.handlers.share.fetch import ShareHandlers
+from aquifer_broker.handlers.share.offsets import ShareOffsetsHandlers
+from aquifer_broker.handlers.transactions.admin import (
     DescribeProducersHandler,
     DescribeTransactionsHandler,
     ListTransactionsHandler,
 )
-from aquifer_broker.handlers.transactions import (
+from aquifer_broker.handlers.transactions.handler import (
     AddOffsetsToTxnHandler,
     AddPartitionsToTxnHandler,
     EndTxnHandler,
     TxnOffsetCommitHandler,
     WriteTxnMarkersHandler,
 )
+from aquifer_broker.handlers.transactions.producers import InitProducerIdHandler
 from aquifer_broker.protocol.dispatch import Handler
 from aquifer_broker.protocol.versions import ApiKey
-from aquifer_broker.security.authorization import authorized
 
 
 def build_handlers(services: BrokerServices, creation: TopicCreation) -> dict[ApiKey, Handler]:

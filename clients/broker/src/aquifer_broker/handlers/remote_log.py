@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Protocol
 
-from aquifer_core.formats.transaction_index import AbortedTransaction
+from aquifer_core.formats.indexes.transaction_index import AbortedTransaction
 
 from aquifer_broker.log.partition_log import PartitionLog
 from aquifer_broker.log.values import FetchIsolation, TimestampAndOffset

@@ -3,15 +3,14 @@
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from aquifer_core.cluster import TopicInfo
+from aquifer_core.cluster_metadata.topology import TopicInfo
 from aquifer_core.ids import KafkaUuid
 from aquifer_core.ports import Clock
 
-from aquifer_broker.cluster.hosted_partitions import HostedPartitions
 from aquifer_broker.cluster.ports import ClusterMetadata
 from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.config.broker_config import BrokerConfig
-from aquifer_broker.coordination.heartbeat.coordinator import UnifiedCoordinator
+from aquifer_broker.coordination.coordinator import UnifiedCoordinator
 from aquifer_broker.coordination.producer_ids import ProducerIdAllocator
 from aquifer_broker.diskless.writer import WalWriter
 from aquifer_broker.handlers.hot_traffic import HotTraffic
@@ -22,6 +21,7 @@ from aquifer_broker.peers.dispatch import PeerDispatcher
 from aquifer_broker.peers.identity import PeerIdentity
 from aquifer_broker.protocol.budget import ResponseBudget
 from aquifer_broker.protocol.dispatch import Call
+from aquifer_broker.replication.hosted_partitions import HostedPartitions
 from aquifer_broker.replication.manager import ReplicaManager
 from aquifer_broker.security.components import Security
 from aquifer_broker.share.manager import ShareManager

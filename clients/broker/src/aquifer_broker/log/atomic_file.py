@@ -3,7 +3,7 @@
 import os
 from pathlib import Path
 
-from aquifer_core.formats.checksum import Buffer
+from aquifer_core.formats.batches.checksum import Buffer
 
 from aquifer_broker.log.segments.open_files import needs_free_file
 

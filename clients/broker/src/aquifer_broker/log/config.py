@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from aquifer_core.config.definitions import INT_MAX, LONG_MAX
 from aquifer_core.config.topic import TOPIC_DEFINITIONS, parse_topic_defaults
-from aquifer_core.formats.record_batch import TimestampType
+from aquifer_core.formats.batches.record_batch import TimestampType
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

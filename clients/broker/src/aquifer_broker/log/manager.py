@@ -8,10 +8,10 @@ from pathlib import Path
 from typing import Final, Self
 
 import structlog
-from aquifer_core.clock import SystemClock
 from aquifer_core.errors import ErrorReason, RemoteResourceNotFoundError
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.ports import Clock
+from aquifer_core.runtime.clock import SystemClock
 
 from aquifer_broker.log.config import LogConfig
 from aquifer_broker.log.dirs.log_dir import DELETE_SUFFIX, STRAY_SUFFIX, LogDir

@@ -6,13 +6,13 @@ from contextlib import AbstractAsyncContextManager
 from pathlib import Path
 
 import structlog
-from aquifer_core.checked_clock import expiry_time_ms
 from aquifer_core.errors import OffsetOutOfRangeError
-from aquifer_core.formats.checksum import Buffer
-from aquifer_core.formats.record_batch import RecordBatch
-from aquifer_core.formats.transaction_index import AbortedTransaction
+from aquifer_core.formats.batches.checksum import Buffer
+from aquifer_core.formats.batches.record_batch import RecordBatch
+from aquifer_core.formats.indexes.transaction_index import AbortedTransaction
 from aquifer_core.ids import TopicIdPartition
-from aquifer_core.leader_epoch import LeaderEpochCache, LeaderEpochEntry
+from aquifer_core.remote_log.leader_epoch import LeaderEpochCache, LeaderEpochEntry
+from aquifer_core.runtime.checked_clock import expiry_time_ms
 from aquifer_core.segment import LogSegmentData
 
 from aquifer_broker.log.append.appender import append_records

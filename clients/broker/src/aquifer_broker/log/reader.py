@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 
 from aquifer_core.errors import OffsetOutOfRangeError
-from aquifer_core.formats.transaction_index import AbortedTransaction, collect_aborted
+from aquifer_core.formats.indexes.transaction_index import AbortedTransaction, collect_aborted
 
 from aquifer_broker.log.diskless.log import DisklessLog
 from aquifer_broker.log.diskless.segment import DisklessSegment

@@ -12,7 +12,7 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
-from aquifer_core.cluster import LogEnd
+from aquifer_core.cluster_metadata.topology import LogEnd
 
 from aquifer_broker.log.partition_log import PartitionLog
 from aquifer_broker.log.values import SYNCED_EPOCH_NAME

@@ -5,9 +5,9 @@ from dataclasses import dataclass, field
 from enum import IntEnum
 from typing import Final, NamedTuple
 
-from aquifer_core.formats.checksum import Buffer
-from aquifer_core.formats.record_batch import RecordBatch
-from aquifer_core.formats.transaction_index import AbortedTransaction
+from aquifer_core.formats.batches.checksum import Buffer
+from aquifer_core.formats.batches.record_batch import RecordBatch
+from aquifer_core.formats.indexes.transaction_index import AbortedTransaction
 
 SYNCED_EPOCH_NAME: Final = "synced-epoch"
 

@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from typing import Any, Final, Protocol, Self, cast
 
-from aquifer_core.cluster import BrokerInfo, Endpoint
+from aquifer_core.cluster_metadata.topology import BrokerInfo, Endpoint
 from aquifer_core.errors import ErrorReason, UnavailableError
 from kio.schema.errors import ErrorCode
 from opentelemetry import propagate, trace

@@ -8,7 +8,7 @@ import hmac
 from collections.abc import Callable
 from typing import Final
 
-from aquifer_core.cluster import BrokerInfo
+from aquifer_core.cluster_metadata.topology import BrokerInfo
 
 from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.protocol.client import Client

@@ -4,10 +4,7 @@ import math
 import time
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final, Generic, TypeVar
-
-if TYPE_CHECKING:
-    from aquifer_broker.security.mechanisms import SaslExchange
+from typing import Final, Generic, Protocol, TypeVar
 
 ANONYMOUS: Final = "User:ANONYMOUS"
 
@@ -17,6 +14,23 @@ U = TypeVar("U")
 MAX_PENDING_WEIGHT: Final = 4096
 """A connection starts no request while its unsent responses weigh this much."""
 DEFAULT_WEIGHT: Final = 64
+
+
+class Authentication(Protocol):
+    """The server's side of one SASL exchange.
+
+    Attributes:
+        user: The claimed name. It is proven once `is_complete`.
+        is_raw: Tokens come without Kafka's request header, as after SaslHandshake v0.
+    """
+
+    mechanism: str
+    user: str
+    is_raw: bool
+    is_complete: bool
+
+    def step(self, token: bytes) -> bytes | None:
+        """The response to a token; None if authentication failed."""
 
 
 class Client:
@@ -56,7 +70,7 @@ class Client:
         self.port = port
         self.listener = listener
         self.principal: str | None = ANONYMOUS
-        self.sasl: SaslExchange | None = None
+        self.sasl: Authentication | None = None
         self.expires_s = math.inf
         self.is_rejected = False
         self.gone = False

@@ -9,7 +9,7 @@ from typing import Final, Protocol, Self, cast
 
 import structlog
 from aquifer_core.errors import AquiferError
-from aquifer_core.limits import WeightedSemaphore
+from aquifer_core.runtime.limits import WeightedSemaphore
 
 from aquifer_broker.protocol.client import (
     DEFAULT_WEIGHT,

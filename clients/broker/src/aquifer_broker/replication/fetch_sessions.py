@@ -11,14 +11,14 @@ from typing import Any, Final
 from uuid import UUID
 
 from aquifer_core.errors import AquiferError, OffsetOutOfRangeError
-from aquifer_core.formats.checksum import Buffer
+from aquifer_core.formats.batches.checksum import Buffer
 from aquifer_core.ids import KafkaUuid
 from kio.schema.errors import ErrorCode
 from kio.schema.fetch.v17.request import FetchPartition, FetchRequest
 
-from aquifer_broker.cluster.hosted_partitions import HostedPartitions
 from aquifer_broker.log.values import FetchIsolation
 from aquifer_broker.protocol.client import Client
+from aquifer_broker.replication.hosted_partitions import HostedPartitions
 from aquifer_broker.replication.partition import Partition
 from aquifer_broker.replication.throttle import ReplicationThrottle
 

@@ -10,8 +10,8 @@ from typing import Any, Final, Self
 from uuid import UUID
 
 import structlog
-from aquifer_core.backoff import Backoff
 from aquifer_core.errors import AquiferError, UnavailableError
+from aquifer_core.runtime.backoff import Backoff
 from aquifer_rpc.process.supervised import SupervisedLoop
 from kio.schema.errors import ErrorCode
 from kio.schema.fetch.v17.response import FetchResponse, PartitionData

@@ -4,7 +4,7 @@ from collections.abc import Callable
 from typing import Protocol
 
 from aquifer_core.errors import OffsetOutOfRangeError, StaleLeaderEpochError, UnavailableError
-from aquifer_core.formats.record_batch import iter_batches
+from aquifer_core.formats.batches.record_batch import iter_batches
 from kio.schema.errors import ErrorCode
 
 from aquifer_broker.log.atomic_file import fsync_directory, fsync_path

@@ -7,7 +7,6 @@ from typing import Any, Final, Self
 
 from aquifer_rpc.process.supervised import SupervisedLoop
 
-from aquifer_broker.cluster.hosted_partitions import HostedPartitions
 from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.log.manager import LogManager
 from aquifer_broker.peers.client import Peer
@@ -15,6 +14,7 @@ from aquifer_broker.replication import metrics
 from aquifer_broker.replication.fetch_sessions import FetchSessions
 from aquifer_broker.replication.fetcher import FetcherContext, ReplicaFetcher
 from aquifer_broker.replication.follower import RemoteBootstrap
+from aquifer_broker.replication.hosted_partitions import HostedPartitions
 from aquifer_broker.replication.partition import Partition, Role
 from aquifer_broker.replication.throttle import ReplicationThrottle
 

@@ -8,10 +8,15 @@ from math import inf
 from typing import ClassVar, Final
 
 import structlog
-from aquifer_core.cluster import NO_LEADER, IsrChange, PartitionInfo, PartitionResult
+from aquifer_core.cluster_metadata.topology import (
+    NO_LEADER,
+    IsrChange,
+    PartitionInfo,
+    PartitionResult,
+)
 from aquifer_core.errors import NotLeaderError, PreconditionError
-from aquifer_core.formats.checksum import Buffer
-from aquifer_core.formats.record_batch import RecordBatch
+from aquifer_core.formats.batches.checksum import Buffer
+from aquifer_core.formats.batches.record_batch import RecordBatch
 from kio.schema.errors import ErrorCode
 
 from aquifer_broker.log.partition_log import PartitionLog

@@ -5,7 +5,7 @@ from functools import lru_cache
 from typing import Literal
 
 from aquifer_core.config.definitions import LONG_MAX
-from aquifer_core.limits import TokenBucket
+from aquifer_core.runtime.limits import TokenBucket
 
 from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.replication.partition import Partition

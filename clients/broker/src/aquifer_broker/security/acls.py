@@ -5,7 +5,14 @@ import ipaddress
 from collections.abc import Iterable
 from typing import Final
 
-from aquifer_core.access import WILDCARD, Acl, Operation, PatternType, Permission, ResourceType
+from aquifer_core.cluster_metadata.access import (
+    WILDCARD,
+    Acl,
+    Operation,
+    PatternType,
+    Permission,
+    ResourceType,
+)
 
 _IMPLIED_BY: Final = {
     Operation.DESCRIBE: (Operation.READ, Operation.WRITE, Operation.DELETE, Operation.ALTER),

@@ -9,13 +9,13 @@ from aquifer_core.errors import InvalidRequestError
 from aquifer_rpc.auth.audit import audit
 from kio.schema.errors import ErrorCode
 
+from aquifer_broker.config.principals import subject_of
 from aquifer_broker.config.security import SecurityConfig
 from aquifer_broker.protocol.client import ANONYMOUS, Client, Reply
 from aquifer_broker.protocol.dispatch import Answer, Call
 from aquifer_broker.protocol.entities import Sparse
 from aquifer_broker.protocol.versions import ApiKey
 from aquifer_broker.security.cache import AccessCache
-from aquifer_broker.security.principals import subject_of
 from aquifer_broker.security.users import StaticUsers
 
 _BEFORE_AUTHENTICATION: Final = (ApiKey.API_VERSIONS, ApiKey.SASL_HANDSHAKE)

@@ -7,7 +7,12 @@ from pathlib import Path
 from typing import Final
 
 import structlog
-from aquifer_core.access import AccessChange, AccessState, AccessStore, ScramCredential
+from aquifer_core.cluster_metadata.access import (
+    AccessChange,
+    AccessState,
+    AccessStore,
+    ScramCredential,
+)
 from aquifer_core.errors import AquiferError, DeadlineExceededError, UnavailableError
 
 from aquifer_broker.cluster.view import ClusterView

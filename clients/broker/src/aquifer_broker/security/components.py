@@ -5,18 +5,18 @@ from functools import partial
 from typing import Final
 
 import structlog
-from aquifer_core.access import CLUSTER_NAME, AccessStore, Operation, ResourceType
+from aquifer_core.cluster_metadata.access import CLUSTER_NAME, AccessStore, Operation, ResourceType
 from aquifer_rpc.auth.exposure import is_loopback
 from aquifer_rpc.process.supervised import SupervisedLoop
 
 from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.config.broker_config import BrokerConfig
+from aquifer_broker.config.principals import subject_of
 from aquifer_broker.peers.client import SendRequest
 from aquifer_broker.protocol.client import ANONYMOUS, Client
 from aquifer_broker.protocol.tls import ListenerTls
 from aquifer_broker.security.authentication import Authenticator
 from aquifer_broker.security.cache import AccessCache
-from aquifer_broker.security.principals import subject_of
 from aquifer_broker.security.users import StaticUsers
 
 logger = structlog.get_logger(__name__)

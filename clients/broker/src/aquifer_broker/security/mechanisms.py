@@ -3,7 +3,7 @@
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any
 
-from aquifer_core.access import ScramCredential
+from aquifer_core.cluster_metadata.access import ScramCredential
 from scramp import ScramClient, ScramException, ScramMechanism  # type: ignore[import-untyped]
 
 from aquifer_broker.protocol.entities import millis
@@ -12,12 +12,7 @@ from aquifer_broker.security.users import StaticUsers
 
 
 class SaslExchange:
-    """The server's side of one authentication.
-
-    Attributes:
-        user: The claimed name. It is proven once `is_complete`.
-        is_raw: Tokens come without Kafka's request header, as after SaslHandshake v0.
-    """
+    """An `Authentication` by PLAIN or SCRAM."""
 
     def __init__(
         self,

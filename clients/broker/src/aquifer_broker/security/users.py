@@ -9,10 +9,10 @@ from pathlib import Path
 from typing import Final
 
 import structlog
-from aquifer_core.access import MIN_SCRAM_ITERATIONS, SCRAM_HASHES, ScramCredential
+from aquifer_core.cluster_metadata.access import MIN_SCRAM_ITERATIONS, SCRAM_HASHES, ScramCredential
 from aquifer_core.config.text import decode_edited_text, find_quotes_or_comment
 from aquifer_core.errors import InvalidConfigurationError
-from aquifer_core.formats.properties import iter_properties
+from aquifer_core.formats.log_dir.properties import iter_properties
 
 from aquifer_broker.config.security import ListenerSecurity, invalid_setting
 

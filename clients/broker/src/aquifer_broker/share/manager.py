@@ -6,17 +6,17 @@ from dataclasses import dataclass, field
 from typing import Final
 
 import structlog
+from aquifer_core.cluster_metadata.groups import GroupStateStore
 from aquifer_core.config.definitions import INT_MAX
 from aquifer_core.errors import NotLeaderError
-from aquifer_core.groups import GroupStateStore
 from aquifer_core.ports import Clock
 from kio.schema.errors import ErrorCode
 
-from aquifer_broker.cluster.hosted_partitions import HostedPartitions
+from aquifer_broker.coordination.assigned.assignors import PartitionKey
+from aquifer_broker.coordination.assigned.values import GroupError
 from aquifer_broker.coordination.group_configs import GroupConfigs
-from aquifer_broker.coordination.heartbeat.assignors import PartitionKey
-from aquifer_broker.coordination.heartbeat.values import GroupError
 from aquifer_broker.protocol.client import Client
+from aquifer_broker.replication.hosted_partitions import HostedPartitions
 from aquifer_broker.replication.partition import Partition
 from aquifer_broker.share.partition import InitialOffset, SharePartition
 from aquifer_broker.share.window import Acknowledgement, DeliverySettings

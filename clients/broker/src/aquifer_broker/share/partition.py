@@ -7,8 +7,8 @@ from contextlib import asynccontextmanager
 from typing import Final
 
 import structlog
+from aquifer_core.cluster_metadata.groups import GroupStateStore, ShareState
 from aquifer_core.errors import ConcurrentUpdateError, NotLeaderError
-from aquifer_core.groups import GroupStateStore, ShareState
 
 from aquifer_broker.replication.partition import Partition
 from aquifer_broker.share.window import DeliverySettings, DeliveryWindow

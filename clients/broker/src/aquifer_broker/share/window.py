@@ -7,10 +7,10 @@ from enum import IntEnum
 from operator import attrgetter
 from typing import NamedTuple
 
-from aquifer_core.groups import DeliveryRange
+from aquifer_core.cluster_metadata.groups import DeliveryRange
 from kio.schema.errors import ErrorCode
 
-from aquifer_broker.coordination.heartbeat.values import GroupError
+from aquifer_broker.coordination.assigned.values import GroupError
 
 
 class AcknowledgeType(IntEnum):

@@ -7,14 +7,14 @@ import structlog
 from aquifer.metadata.v1.metadata_topic_service_pb2 import CreateMetadataTopicRequest
 from aquifer.metadata.v1.metadata_topic_service_pb2_grpc import MetadataTopicServiceStub
 from aquifer_client.topic_metadata.config import TopicManagerConfig
-from aquifer_core.cluster import BrokerInfo, PartitionInfo
+from aquifer_core.cluster_metadata.topology import BrokerInfo, PartitionInfo
 from aquifer_core.errors import (
     AquiferError,
     InvalidConfigurationError,
     InvalidRequestError,
     PreconditionError,
 )
-from aquifer_core.metadata_topic import (
+from aquifer_core.remote_log.metadata_topic import (
     METADATA_TOPIC_FEATURE,
     USE_POSTGRESQL,
     USE_TOPIC,

@@ -16,7 +16,6 @@ from aquifer_core.ports import RemoteLogMetadataManager, RemoteStorageManager
 from aquifer_rpc.channel import connect
 from aquifer_rpc.server.lifecycle import GrpcServer
 
-from aquifer_broker.cluster.hosted_partitions import HostedPartitions, LeadershipListener
 from aquifer_broker.config.broker_config import BrokerConfig
 from aquifer_broker.config.remote_keys import (
     GRPC_METADATA_MANAGER,
@@ -26,12 +25,14 @@ from aquifer_broker.config.remote_keys import (
 )
 from aquifer_broker.config.suite_tls import client_settings, role_tls, server_settings
 from aquifer_broker.diskless.components import DisklessComponents
+from aquifer_broker.diskless.messages import Commit
 from aquifer_broker.diskless.store import connect_store
 from aquifer_broker.handlers.hot_traffic import HotTraffic
-from aquifer_broker.handlers.produce import append_placeholder
 from aquifer_broker.handlers.services import BrokerServices
 from aquifer_broker.log.manager import LogManager
+from aquifer_broker.log.values import AppendInfo
 from aquifer_broker.replication.follower import RemoteBootstrap
+from aquifer_broker.replication.hosted_partitions import HostedPartitions, LeadershipListener
 from aquifer_broker.replication.partition import Partition
 from aquifer_broker.tiering.copy.broker_log_service import BrokerLogs
 from aquifer_broker.tiering.copy.broker_log_servicer import BrokerLogServicer
@@ -48,6 +49,7 @@ from aquifer_broker.tiering.reads.stall_detection import StallDetector, WatchedF
 from aquifer_broker.tiering.restore.log_restoration import LogRestoration
 from aquifer_broker.tiering.restore.lost_logs import LostLogs
 from aquifer_broker.tiering.restore.released_tail import ReleasedTails
+from aquifer_broker.transactions.appender import VerifyingAppender
 
 logger = structlog.get_logger(__name__)
 
@@ -204,7 +206,7 @@ class TieringComponents:
             partitions=self._partitions,
             clock=services.clock,
             peer=services.peers.peer,
-            append=partial(append_placeholder, services),
+            append=partial(append_placeholder, services.transactions.appender),
             store=store,
             metadata=metadata,
             register=manager.register_wal_file,
@@ -334,3 +336,17 @@ class TieringComponents:
         self._partitions.add_listener(LeadershipListener(on_hosted=hosted, on_stopped=stopped))
         self._logs.on_rolled(announcer.rolled)
         self._logs.on_config_changed(lambda _: announcer.changed())
+
+
+async def append_placeholder(
+    appender: VerifyingAppender, partition: Partition, commit: Commit
+) -> AppendInfo:
+    """Appends a diskless batch on its leader, under the same checks as a classic one."""
+    return await appender.append(
+        partition,
+        commit.placeholder,
+        transactional_id=commit.options.transactional_id,
+        produce_version=commit.options.version,
+        leader_epoch=commit.leader_epoch,
+        require_min_isr=commit.options.acks_all,
+    )

@@ -1,1 +1,10 @@
 """Transactions: the coordinator, and the checks and markers at partition leaders."""
+
+from aquifer_core._moved import keep_importable
+
+keep_importable(
+    __name__,
+    {
+        "log_client": "aquifer_broker.cluster.transaction_log_client",
+    },
+)

@@ -4,9 +4,9 @@ import asyncio
 from functools import partial
 from typing import Final
 
-from aquifer_core.formats.record_batch import RecordBatch
+from aquifer_core.cluster_metadata.transactions import ProducerIdentity, TransactionLog
+from aquifer_core.formats.batches.record_batch import RecordBatch
 from aquifer_core.ids import TopicIdPartition
-from aquifer_core.transactions import ProducerIdentity, TransactionLog
 from cachetools import LRUCache
 from kio.schema.errors import ErrorCode
 

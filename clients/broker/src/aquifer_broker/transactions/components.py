@@ -4,8 +4,8 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING
 
-from aquifer_core.checked_clock import expiry_time_ms
-from aquifer_core.transactions import TRANSACTIONS_FEATURE
+from aquifer_core.cluster_metadata.transactions import TRANSACTIONS_FEATURE
+from aquifer_core.runtime.checked_clock import expiry_time_ms
 from aquifer_rpc.process.supervised import SupervisedLoop
 
 from aquifer_broker.peers.messages import RequestKind

@@ -8,15 +8,20 @@ from typing import Final
 from weakref import WeakValueDictionary
 
 import structlog
-from aquifer_core.backoff import Backoff
+from aquifer_core.cluster_metadata.transactions import (
+    PREPARED,
+    ProducerIdentity,
+    Transaction,
+    TransactionLog,
+)
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.ports import Clock
-from aquifer_core.transactions import PREPARED, ProducerIdentity, Transaction, TransactionLog
+from aquifer_core.runtime.backoff import Backoff
 from cachetools import LRUCache
 from kio.schema.errors import ErrorCode
 
 from aquifer_broker.cluster.view import ClusterView
-from aquifer_broker.coordination.group_coordinator import GroupCoordinator
+from aquifer_broker.coordination.classic.coordinator import GroupCoordinator
 from aquifer_broker.coordination.group_placement import Moved
 from aquifer_broker.coordination.producer_ids import ProducerIdAllocator
 from aquifer_broker.transactions import metrics, transitions

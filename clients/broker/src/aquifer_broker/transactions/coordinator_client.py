@@ -4,11 +4,11 @@ import asyncio
 from dataclasses import dataclass, field
 from typing import Final
 
+from aquifer_core.cluster_metadata.transactions import ProducerIdentity
 from aquifer_core.ids import TopicIdPartition
-from aquifer_core.transactions import ProducerIdentity
 from kio.schema.errors import ErrorCode
 
-from aquifer_broker.coordination.group_coordinator import GroupCoordinator
+from aquifer_broker.coordination.classic.coordinator import GroupCoordinator
 from aquifer_broker.protocol.versions import ApiKey
 from aquifer_broker.transactions.coordinator import TransactionCoordinator
 from aquifer_broker.transactions.errors import TransactionError, coordinator_errors

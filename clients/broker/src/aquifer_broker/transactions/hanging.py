@@ -4,11 +4,11 @@ from collections.abc import AsyncIterator, Iterable, Mapping
 from typing import NamedTuple
 
 import structlog
+from aquifer_core.cluster_metadata.transactions import Transaction, TransactionLog
 from aquifer_core.errors import AquiferError
 from aquifer_core.ids import TopicIdPartition
-from aquifer_core.transactions import Transaction, TransactionLog
 
-from aquifer_broker.cluster.hosted_partitions import HostedPartitions
+from aquifer_broker.replication.hosted_partitions import HostedPartitions
 from aquifer_broker.replication.partition import Partition
 from aquifer_broker.transactions.last_ended import Ended, LastEnded
 from aquifer_broker.transactions.lost_markers import Fate, abort_command, fate_of

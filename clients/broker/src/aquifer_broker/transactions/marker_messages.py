@@ -5,7 +5,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
-from aquifer_core.transactions import ProducerIdentity
+from aquifer_core.cluster_metadata.transactions import ProducerIdentity
 from kio.schema.errors import ErrorCode
 
 from aquifer_broker.transactions.last_ended import Ended, Position

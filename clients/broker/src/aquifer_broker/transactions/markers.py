@@ -7,32 +7,32 @@ from functools import partial
 from typing import Final
 
 import structlog
-from aquifer_core.cluster import NO_LEADER
-from aquifer_core.errors import AquiferError, UnavailableError
-from aquifer_core.formats.control_records import (
-    ControlRecordType,
-    EndTxnMarker,
-    encode_end_txn_batch,
-)
-from aquifer_core.formats.record_batch import RecordBatch
-from aquifer_core.ids import TopicIdPartition
-from aquifer_core.ports import Clock
-from aquifer_core.transactions import (
+from aquifer_core.cluster_metadata.topology import NO_LEADER
+from aquifer_core.cluster_metadata.transactions import (
     CHECKED_MARKERS_FEATURE,
     ProducerIdentity,
     Transaction,
     TransactionPhase,
 )
+from aquifer_core.errors import AquiferError, UnavailableError
+from aquifer_core.formats.batches.control_records import (
+    ControlRecordType,
+    EndTxnMarker,
+    encode_end_txn_batch,
+)
+from aquifer_core.formats.batches.record_batch import RecordBatch
+from aquifer_core.ids import TopicIdPartition
+from aquifer_core.ports import Clock
 from kio.schema.errors import ErrorCode
 
-from aquifer_broker.cluster.hosted_partitions import HostedPartitions
 from aquifer_broker.cluster.view import ClusterView
-from aquifer_broker.handlers.error_codes import error_code_of
 from aquifer_broker.log.errors import InvalidProducerEpochError
 from aquifer_broker.log.values import AppendOrigin
 from aquifer_broker.peers.messages import RequestKind
+from aquifer_broker.protocol.error_codes import error_code_of
 from aquifer_broker.protocol.versions import ApiKey
 from aquifer_broker.replication.commits import PendingCommits
+from aquifer_broker.replication.hosted_partitions import HostedPartitions
 from aquifer_broker.replication.partition import Partition
 from aquifer_broker.transactions.last_ended import Ended, LastEnded, Position
 from aquifer_broker.transactions.lost_markers import Fate, fate_of, open_position

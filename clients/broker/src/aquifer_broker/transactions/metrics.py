@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
 
-from aquifer_core.transactions import Transaction, TransactionPhase
+from aquifer_core.cluster_metadata.transactions import Transaction, TransactionPhase
 from aquifer_rpc.telemetry import semconv
 from opentelemetry.metrics import Observation, get_meter
 

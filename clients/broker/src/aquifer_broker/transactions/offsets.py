@@ -2,12 +2,12 @@
 
 from collections.abc import Sequence
 
-from aquifer_core.cluster import GroupOffset
-from aquifer_core.transactions import ProducerIdentity, TransactionLog
+from aquifer_core.cluster_metadata.topology import GroupOffset
+from aquifer_core.cluster_metadata.transactions import ProducerIdentity, TransactionLog
 from kio.schema.errors import ErrorCode
 
-from aquifer_broker.coordination.group_coordinator import GroupCoordinator
-from aquifer_broker.coordination.group_values import MemberIdentity
+from aquifer_broker.coordination.classic.coordinator import GroupCoordinator
+from aquifer_broker.coordination.classic.values import MemberIdentity
 from aquifer_broker.transactions import transitions
 from aquifer_broker.transactions.coordinator_client import CoordinatorClient
 from aquifer_broker.transactions.errors import TransactionError, coordinator_errors

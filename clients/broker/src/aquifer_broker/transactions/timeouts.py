@@ -2,9 +2,9 @@
 
 from collections.abc import Iterable
 
-from aquifer_core.checked_clock import expiry_time_ms
+from aquifer_core.cluster_metadata.transactions import Transaction
 from aquifer_core.ports import Clock
-from aquifer_core.transactions import Transaction
+from aquifer_core.runtime.checked_clock import expiry_time_ms
 
 from aquifer_broker.transactions import transitions
 

@@ -8,9 +8,14 @@ from collections.abc import Collection, Mapping
 from dataclasses import replace
 from typing import Final
 
+from aquifer_core.cluster_metadata.transactions import (
+    NO_PRODUCER,
+    PREPARED,
+    ProducerIdentity,
+    Transaction,
+)
+from aquifer_core.cluster_metadata.transactions import TransactionPhase as Phase
 from aquifer_core.ids import TopicIdPartition
-from aquifer_core.transactions import NO_PRODUCER, PREPARED, ProducerIdentity, Transaction
-from aquifer_core.transactions import TransactionPhase as Phase
 from kio.schema.errors import ErrorCode
 
 from aquifer_broker.transactions.errors import TransactionError

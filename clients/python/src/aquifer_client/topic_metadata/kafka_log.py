@@ -18,9 +18,9 @@ from aiokafka.protocol.offset import OffsetRequest  # type: ignore[import-untype
 from aiokafka.protocol.produce import ProduceRequest  # type: ignore[import-untyped]
 from aquifer.metadata.v1.metadata_topic_service_pb2 import DescribeMetadataTopicRequest
 from aquifer.metadata.v1.metadata_topic_service_pb2_grpc import MetadataTopicServiceStub
-from aquifer_core.cluster import BrokerInfo, TopicInfo
-from aquifer_core.formats.records import Record, encode_batch
-from aquifer_core.gathered import RequestBatcher
+from aquifer_core.cluster_metadata.topology import BrokerInfo, TopicInfo
+from aquifer_core.formats.batches.records import Record, encode_batch
+from aquifer_core.runtime.gathered import RequestBatcher
 from aquifer_rpc.client.calls import call_unary
 from aquifer_rpc.cluster_convert import broker_from_pb, topic_from_pb
 from aquifer_rpc.telemetry import semconv

@@ -9,7 +9,10 @@ from typing import Final, TypeVar
 from aquifer.metadata.v1 import metadata_topic_record_pb2 as pb
 from aquifer.metadata.v1.metadata_topic_service_pb2 import GetPartitionDeletionRequest
 from aquifer.metadata.v1.metadata_topic_service_pb2_grpc import MetadataTopicServiceStub
-from aquifer_core import segment_lifecycle as lifecycle
+from aquifer_core.capabilities.log_start import RecordedLogStart
+from aquifer_core.capabilities.partition_summary import MAX_SUMMARIES, PartitionSummary
+from aquifer_core.capabilities.segment_run import SegmentRun
+from aquifer_core.capabilities.task_pauses import PauseTarget, TaskPause
 from aquifer_core.errors import (
     InvalidConfigurationError,
     InvalidRequestError,
@@ -17,8 +20,6 @@ from aquifer_core.errors import (
     UnavailableError,
 )
 from aquifer_core.ids import RemoteLogSegmentId, TopicIdPartition
-from aquifer_core.log_start import RecordedLogStart
-from aquifer_core.partition_summary import MAX_SUMMARIES, PartitionSummary
 from aquifer_core.ports import (
     PartitionChange,
     RemoteLogMetadataManager,
@@ -26,14 +27,13 @@ from aquifer_core.ports import (
     RetentionPolicy,
     SegmentEvent,
 )
-from aquifer_core.retention import plan_retention
+from aquifer_core.remote_log import segment_lifecycle as lifecycle
+from aquifer_core.remote_log.retention import plan_retention
 from aquifer_core.segment import (
     RemoteLogSegmentMetadata,
     RemoteLogSegmentMetadataUpdate,
     RemotePartitionDeleteMetadata,
 )
-from aquifer_core.segment_run import SegmentRun
-from aquifer_core.task_pauses import PauseTarget, TaskPause
 from aquifer_rpc import convert
 from aquifer_rpc.client.calls import call_unary
 from opentelemetry import trace

@@ -7,14 +7,14 @@ from itertools import islice
 from typing import Final
 
 from aquifer.metadata.v1 import remote_log_metadata_service_pb2 as pb
+from aquifer_core.capabilities.log_start import RecordedLogStart
+from aquifer_core.capabilities.partition_summary import PartitionSummary
+from aquifer_core.capabilities.segment_run import MAX_RUN_SEGMENTS, SegmentRun, trimmed_run
 from aquifer_core.ids import RemoteLogSegmentId, TopicIdPartition
-from aquifer_core.lineage import has_records_of, lineage_entries
-from aquifer_core.log_start import RecordedLogStart
-from aquifer_core.partition_summary import PartitionSummary
 from aquifer_core.ports import PartitionChange, SegmentEvent
+from aquifer_core.remote_log.lineage import has_records_of, lineage_entries
+from aquifer_core.remote_log.segment_lifecycle import partition_gone
 from aquifer_core.segment import RemoteLogSegmentMetadata
-from aquifer_core.segment_lifecycle import partition_gone
-from aquifer_core.segment_run import MAX_RUN_SEGMENTS, SegmentRun, trimmed_run
 from aquifer_core.state import RemoteLogSegmentState, RemotePartitionDeleteState
 from aquifer_rpc import convert
 

@@ -5,13 +5,13 @@ from dataclasses import replace
 from typing import Final
 
 from aquifer.metadata.v1 import metadata_topic_record_pb2 as pb
-from aquifer_core import segment_lifecycle as lifecycle
+from aquifer_core.capabilities.log_start import moves_log_start
 from aquifer_core.errors import InvalidRequestError
-from aquifer_core.formats.records import Record
+from aquifer_core.formats.batches.records import Record
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.java_hash import metadata_partition
-from aquifer_core.log_start import moves_log_start
 from aquifer_core.ports import PartitionChange, SegmentEvent
+from aquifer_core.remote_log import segment_lifecycle as lifecycle
 from aquifer_core.segment import RemoteLogSegmentMetadata, RemoteLogSegmentMetadataUpdate
 from aquifer_core.state import RemoteLogSegmentState, RemotePartitionDeleteState
 from aquifer_rpc import convert

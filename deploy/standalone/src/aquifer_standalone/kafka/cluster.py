@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
-from aquifer_core.formats.properties import format_properties, parse_properties
+from aquifer_core.formats.log_dir.properties import format_properties, parse_properties
 from aquifer_core.ids import KafkaUuid
 
 from aquifer_standalone.kafka.installation import FILES, KafkaInstallation, KafkaUnavailableError

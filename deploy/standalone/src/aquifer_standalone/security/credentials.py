@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from aquifer_core.errors import InvalidConfigurationError
-from aquifer_core.formats.properties import format_properties, parse_properties
+from aquifer_core.formats.log_dir.properties import format_properties, parse_properties
 from aquifer_rpc.auth.identities import Role, token_digest
 from aquifer_rpc.settings import GrpcClientSettings, TlsClientSettings
 

@@ -4,11 +4,11 @@ import asyncio
 from collections.abc import AsyncIterator
 from dataclasses import dataclass, field
 
+from aquifer_core.capabilities.partition_summary import PartitionSummary
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
-from aquifer_core.partition_summary import PartitionSummary
 from aquifer_core.ports import PartitionChange
+from aquifer_core.remote_log.segment_lifecycle import check_leader_epoch
 from aquifer_core.segment import RemoteLogSegmentMetadata, RemotePartitionDeleteMetadata
-from aquifer_core.segment_lifecycle import check_leader_epoch
 from aquifer_core.state import RemoteLogSegmentState, RemotePartitionDeleteState
 
 __all__ = ["KnownSegment", "PartitionFacts"]

@@ -3,15 +3,14 @@
 from bisect import bisect_right
 from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
 
-from aquifer_core import segment_lifecycle as lifecycle
-from aquifer_core.clock import SystemClock
+from aquifer_core.capabilities.log_start import RecordedLogStart, moves_log_start
+from aquifer_core.capabilities.partition_summary import MAX_SUMMARIES, PartitionSummary
+from aquifer_core.capabilities.segment_run import SegmentRun, trimmed_run
+from aquifer_core.capabilities.task_pauses import PauseTarget, TaskPause, check_new_pauses
 from aquifer_core.errors import InvalidRequestError
 from aquifer_core.fakes.partition_facts import PartitionFacts
 from aquifer_core.fakes.segment_history import SegmentHistory
 from aquifer_core.ids import KafkaUuid, RemoteLogSegmentId, TopicIdPartition
-from aquifer_core.lineage import has_records_of, lineage_entries
-from aquifer_core.log_start import RecordedLogStart, moves_log_start
-from aquifer_core.partition_summary import MAX_SUMMARIES, PartitionSummary
 from aquifer_core.ports import (
     Clock,
     PartitionChange,
@@ -20,15 +19,16 @@ from aquifer_core.ports import (
     RetentionPolicy,
     SegmentEvent,
 )
-from aquifer_core.retention import plan_retention
+from aquifer_core.remote_log import segment_lifecycle as lifecycle
+from aquifer_core.remote_log.lineage import has_records_of, lineage_entries
+from aquifer_core.remote_log.retention import plan_retention
+from aquifer_core.runtime.clock import SystemClock
 from aquifer_core.segment import (
     RemoteLogSegmentMetadata,
     RemoteLogSegmentMetadataUpdate,
     RemotePartitionDeleteMetadata,
 )
-from aquifer_core.segment_run import SegmentRun, trimmed_run
 from aquifer_core.state import RemoteLogSegmentState
-from aquifer_core.task_pauses import PauseTarget, TaskPause, check_new_pauses
 
 _State = RemoteLogSegmentState
 _Key = tuple[KafkaUuid, int]

@@ -17,18 +17,18 @@ from aquifer_core.errors import (
     PositionOutOfRangeError,
     RemoteResourceNotFoundError,
 )
-from aquifer_core.formats import transaction_index
-from aquifer_core.formats.checksum import crc32c
-from aquifer_core.formats.offset_index import OffsetIndex
-from aquifer_core.formats.record_batch import (
+from aquifer_core.formats.batches.checksum import crc32c
+from aquifer_core.formats.batches.record_batch import (
     RecordBatch,
     complete_batches_size,
     iter_batches,
     validate_crc,
 )
-from aquifer_core.formats.remote_data_id import RemoteDataId
-from aquifer_core.formats.remote_log_index import RemoteLogIndex, RemoteLogIndexEntry
-from aquifer_core.formats.time_index import TimeIndex
+from aquifer_core.formats.indexes import transaction_index
+from aquifer_core.formats.indexes.offset_index import OffsetIndex
+from aquifer_core.formats.indexes.remote_data_id import RemoteDataId
+from aquifer_core.formats.indexes.remote_log_index import RemoteLogIndex, RemoteLogIndexEntry
+from aquifer_core.formats.indexes.time_index import TimeIndex
 from aquifer_core.ids import RemoteLogSegmentId
 from aquifer_core.ports import RemoteStorageManager
 from aquifer_core.segment import (

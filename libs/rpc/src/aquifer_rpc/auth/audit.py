@@ -5,7 +5,7 @@ from collections import Counter, defaultdict
 from typing import Any, Final
 
 import structlog
-from aquifer_core.limits import TokenBucket
+from aquifer_core.runtime.limits import TokenBucket
 from google.protobuf.message import Message
 
 from aquifer_rpc.request_context import REQUEST_ID, current_trace_id, new_request_id

@@ -9,7 +9,7 @@ from weakref import WeakKeyDictionary
 
 import grpc
 import grpc.aio
-from aquifer_core.database_position import POSITION_HEADER
+from aquifer_core.cluster_metadata.database_position import POSITION_HEADER
 
 from aquifer_rpc.auth.tokens import TokenFile
 from aquifer_rpc.client.attempts import CALL_FAILURES, Attempts, CallOptions

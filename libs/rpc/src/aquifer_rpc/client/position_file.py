@@ -5,7 +5,7 @@ import zlib
 from pathlib import Path
 from typing import Final
 
-from aquifer_core.database_position import DatabasePosition
+from aquifer_core.cluster_metadata.database_position import DatabasePosition
 
 POSITION_FILE: Final = "database-position"
 

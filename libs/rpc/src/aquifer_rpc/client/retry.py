@@ -3,8 +3,8 @@
 import random
 from dataclasses import dataclass
 
-from aquifer_core.backoff import Backoff
 from aquifer_core.errors import AquiferError, ErrorReason, QuotaExceededError, UnavailableError
+from aquifer_core.runtime.backoff import Backoff
 
 from aquifer_rpc.settings import GrpcClientSettings
 

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Final, Self
 
 import structlog
-from aquifer_core.database_position import POSITION_HEADER, DatabasePosition
+from aquifer_core.cluster_metadata.database_position import POSITION_HEADER, DatabasePosition
 from aquifer_core.errors import AquiferError, ErrorReason
 
 from aquifer_rpc.client.position_file import flush_position, read_position, write_position

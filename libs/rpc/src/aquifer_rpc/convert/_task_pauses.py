@@ -3,8 +3,8 @@
 from collections.abc import Collection, Iterable
 
 from aquifer.common.v1 import partition_pb2 as pb
+from aquifer_core.capabilities.task_pauses import PauseTarget, TaskPause
 from aquifer_core.ids import TopicIdPartition
-from aquifer_core.task_pauses import PauseTarget, TaskPause
 
 from aquifer_rpc.convert._partition import tip_from_pb, tip_to_pb
 

@@ -9,8 +9,8 @@ from types import TracebackType
 from typing import Final, Self
 
 import structlog
-from aquifer_core.backoff import Backoff
 from aquifer_core.errors import AquiferError, DeadlineExceededError
+from aquifer_core.runtime.backoff import Backoff
 from opentelemetry import metrics
 from opentelemetry.metrics import CallbackOptions, Observation
 

@@ -12,8 +12,8 @@ from types import FrameType
 from typing import Final
 
 import structlog
-from aquifer_core.backoff import Backoff
 from aquifer_core.errors import InvalidConfigurationError
+from aquifer_core.runtime.backoff import Backoff
 
 logger = structlog.get_logger(__name__)
 

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 import structlog
-from aquifer_core.limits import TokenBucket
+from aquifer_core.runtime.limits import TokenBucket
 
 _BURST_LINES: Final = 20
 _INTERVAL_S: Final = 5.0

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 from aquifer.broker.v1 import broker_log_service_pb2 as pb
 from aquifer.broker.v1.broker_log_service_pb2_grpc import BrokerLogServiceStub
+from aquifer_core.cluster_metadata.wal import WalReport
 from aquifer_core.errors import (
     DeadlineExceededError,
     ErrorReason,
@@ -15,9 +16,8 @@ from aquifer_core.errors import (
     UnavailableError,
 )
 from aquifer_core.ids import TopicIdPartition
-from aquifer_core.leader_epoch import LeaderEpochEntry
+from aquifer_core.remote_log.leader_epoch import LeaderEpochEntry
 from aquifer_core.segment import CopyResult, RemoteLogSegmentMetadata
-from aquifer_core.wal import WalReport
 from aquifer_rpc import convert, wal_convert
 from aquifer_rpc.channel import Channel, check_credentials, connect
 from aquifer_rpc.client.calls import call_stream, call_unary

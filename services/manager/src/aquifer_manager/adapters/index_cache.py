@@ -15,10 +15,10 @@ from typing import Final, Self
 
 import structlog
 from aquifer_core.errors import CorruptIndexError, ErrorReason, RemoteResourceNotFoundError
-from aquifer_core.formats import transaction_index
-from aquifer_core.formats.checksum import crc32c
-from aquifer_core.formats.offset_index import OffsetIndex
-from aquifer_core.formats.time_index import TimeIndex
+from aquifer_core.formats.batches.checksum import crc32c
+from aquifer_core.formats.indexes import transaction_index
+from aquifer_core.formats.indexes.offset_index import OffsetIndex
+from aquifer_core.formats.indexes.time_index import TimeIndex
 from aquifer_core.ports import RemoteStorageManager
 from aquifer_core.segment import IndexType, RemoteLogSegmentMetadata
 

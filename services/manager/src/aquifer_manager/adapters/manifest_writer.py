@@ -8,9 +8,9 @@ from aquifer.metadata.v1 import cluster_recovery_service_pb2 as recovery_pb2
 from aquifer.metadata.v1.cluster_recovery_service_pb2_grpc import ClusterRecoveryServiceStub
 from aquifer.storage.v1 import cluster_manifest_service_pb2 as manifest_pb2
 from aquifer.storage.v1.cluster_manifest_service_pb2_grpc import ClusterManifestServiceStub
+from aquifer_core.cluster_metadata.recovery import join_manifest, split_manifest
 from aquifer_core.errors import AquiferError
 from aquifer_core.ports import Clock
-from aquifer_core.recovery import join_manifest, split_manifest
 from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.calls import call_stream, call_unary, call_upload
 from aquifer_rpc.errors import is_unimplemented

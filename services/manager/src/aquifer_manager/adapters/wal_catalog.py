@@ -7,7 +7,7 @@ from typing import Final
 
 from aquifer.metadata.v1 import wal_metadata_service_pb2 as pb
 from aquifer.metadata.v1.wal_metadata_service_pb2_grpc import WalMetadataServiceStub
-from aquifer_core.wal import WalFile, WalFileId, WalPins, WalReport, WalSummary
+from aquifer_core.cluster_metadata.wal import WalFile, WalFileId, WalPins, WalReport, WalSummary
 from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.calls import call_stream, call_unary
 from aquifer_rpc.wal_convert import file_from_pb, file_to_pb, pins_from_pb, report_to_pb

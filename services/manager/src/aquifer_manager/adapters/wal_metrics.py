@@ -4,7 +4,7 @@ import weakref
 from collections.abc import Callable
 from typing import Final
 
-from aquifer_core.wal import WalSummary
+from aquifer_core.cluster_metadata.wal import WalSummary
 from aquifer_rpc.telemetry import semconv
 from opentelemetry import metrics
 from opentelemetry.metrics import CallbackOptions, Observation

@@ -2,9 +2,9 @@
 
 from collections.abc import Awaitable, Callable
 
-from aquifer_core.backoff import Backoff
 from aquifer_core.errors import ErrorReason
 from aquifer_core.ports import Clock, RemoteLogMetadataManager, RemoteStorageManager
+from aquifer_core.runtime.backoff import Backoff
 
 from aquifer_manager.domain.copy.segment_copy import SegmentCopy
 from aquifer_manager.domain.copy.task import CopyTask

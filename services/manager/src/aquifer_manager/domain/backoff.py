@@ -3,7 +3,6 @@
 from collections.abc import Awaitable, Callable
 from typing import Final, TypeVar
 
-from aquifer_core.backoff import Backoff
 from aquifer_core.errors import (
     AquiferError,
     ConcurrentUpdateError,
@@ -11,6 +10,7 @@ from aquifer_core.errors import (
     UnavailableError,
 )
 from aquifer_core.ports import Clock
+from aquifer_core.runtime.backoff import Backoff
 
 RETRIABLE: Final = (UnavailableError, DeadlineExceededError, ConcurrentUpdateError)
 """Retriable errors. After the first two, the operation may have taken effect."""

@@ -1,8 +1,8 @@
 """Byte quotas: token buckets with reserve and commit (KIP-956)."""
 
 from aquifer_core.errors import ErrorReason, QuotaExceededError
-from aquifer_core.limits import TokenBucket
 from aquifer_core.ports import Clock
+from aquifer_core.runtime.limits import TokenBucket
 
 
 class ByteQuota:

@@ -6,10 +6,10 @@ from dataclasses import dataclass
 from typing import Final
 
 import structlog
+from aquifer_core.capabilities.task_pauses import PauseTarget
 from aquifer_core.errors import InvalidRequestError
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.ports import Clock
-from aquifer_core.task_pauses import PauseTarget
 
 from aquifer_manager.domain.explain.explainer import Explainer
 from aquifer_manager.domain.explain.reasons import Explanation

@@ -12,6 +12,14 @@ from dataclasses import replace
 from typing import Final, Protocol
 
 import structlog
+from aquifer_core.cluster_metadata.wal import (
+    PinReason,
+    WalCatalog,
+    WalFile,
+    WalFileId,
+    WalReport,
+    WalSummary,
+)
 from aquifer_core.errors import (
     AquiferError,
     CorruptDataError,
@@ -19,7 +27,6 @@ from aquifer_core.errors import (
     RemoteResourceNotFoundError,
 )
 from aquifer_core.ids import TopicIdPartition
-from aquifer_core.wal import PinReason, WalCatalog, WalFile, WalFileId, WalReport, WalSummary
 
 from aquifer_manager.domain.partitions.assignment import Broker
 

@@ -7,7 +7,7 @@ from typing import Any, Final
 import grpc.aio
 from aquifer.manager.v1 import remote_log_manager_service_pb2 as pb
 from aquifer.manager.v1 import remote_log_manager_service_pb2_grpc as pb_grpc
-from aquifer_core.metadata_topic import check_same_backend
+from aquifer_core.remote_log.metadata_topic import check_same_backend
 from aquifer_rpc import convert
 from aquifer_rpc.large_messages import encoded_data
 

@@ -8,9 +8,9 @@ from typing import Final, Protocol
 from aquifer.common.v1 import partition_pb2 as common
 from aquifer.manager.v1 import remote_log_manager_service_pb2 as pb
 from aquifer_core.errors import InvalidRequestError
-from aquifer_core.formats.transaction_index import AbortedTransaction
+from aquifer_core.formats.indexes.transaction_index import AbortedTransaction
 from aquifer_core.ids import TopicIdPartition
-from aquifer_core.leader_epoch import LeaderEpochEntry
+from aquifer_core.remote_log.leader_epoch import LeaderEpochEntry
 from aquifer_rpc import convert
 
 from aquifer_manager.domain.fetch.offset_for_timestamp import FoundOffset, TimestampQuery

@@ -4,10 +4,10 @@ from collections.abc import Mapping
 from contextlib import AsyncExitStack
 from typing import Any, NoReturn, cast, get_args
 
-from aquifer_core.clock import SystemClock
 from aquifer_core.errors import InvalidConfigurationError
 from aquifer_core.ids import RemoteLogSegmentId
 from aquifer_core.ports import SegmentEvent
+from aquifer_core.runtime.clock import SystemClock
 from aquifer_core.segment import (
     RemoteLogSegmentMetadata,
     RemoteLogSegmentMetadataUpdate,

@@ -2,7 +2,7 @@
 
 from typing import Final, NamedTuple, Protocol
 
-from aquifer_core.access import AccessStore
+from aquifer_core.cluster_metadata.access import AccessStore
 
 MAX_ENTRIES: Final = 50_000
 """Limit on ACLs, and on credentials: every broker reads all of them after a change."""

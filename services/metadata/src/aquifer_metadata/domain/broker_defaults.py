@@ -5,7 +5,7 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
-from aquifer_core.cluster import ConfigChange, ConfigOperation
+from aquifer_core.cluster_metadata.topology import ConfigChange, ConfigOperation
 from aquifer_core.config.topic import (
     DEFAULT_PROPERTIES,
     TOPIC_DEFINITIONS,

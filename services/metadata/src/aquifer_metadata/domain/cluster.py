@@ -1,10 +1,10 @@
-"""Cluster values used only by the metadata service; shared ones are in `aquifer_core.cluster`."""
+"""Cluster values used only by the metadata service; shared ones are in `aquifer_core.cluster_metadata.topology`."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import Enum
 
-from aquifer_core.cluster import TopicResult
+from aquifer_core.cluster_metadata.topology import TopicResult
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -5,7 +5,7 @@ coordinator's registration lasts and no broker has registered since; the departu
 change it. This service need not know the algorithm.
 """
 
-from aquifer_core.cluster import Coordination
+from aquifer_core.cluster_metadata.topology import Coordination
 from aquifer_core.errors import ConcurrentUpdateError, ErrorReason, PreconditionError
 
 

@@ -15,7 +15,12 @@ A transition with nothing to do returns an equal partition.
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import replace
 
-from aquifer_core.cluster import NO_LEADER, IsrChange, PartitionInfo, ReplicaReport
+from aquifer_core.cluster_metadata.topology import (
+    NO_LEADER,
+    IsrChange,
+    PartitionInfo,
+    ReplicaReport,
+)
 from aquifer_core.errors import (
     ConcurrentUpdateError,
     ErrorReason,

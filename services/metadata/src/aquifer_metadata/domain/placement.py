@@ -3,7 +3,7 @@
 from collections import Counter, defaultdict, deque
 from collections.abc import Collection, Mapping, Sequence
 
-from aquifer_core.cluster import REPLICATION_FEATURE, BrokerInfo
+from aquifer_core.cluster_metadata.topology import REPLICATION_FEATURE, BrokerInfo
 from aquifer_core.errors import ErrorReason, InvalidRequestError
 
 

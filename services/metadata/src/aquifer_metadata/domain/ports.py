@@ -7,7 +7,7 @@ the replicas of the service.
 from collections.abc import AsyncIterator, Mapping, Sequence
 from typing import Protocol
 
-from aquifer_core.cluster import (
+from aquifer_core.cluster_metadata.topology import (
     BrokerInfo,
     ClusterUpdate,
     ConfigChange,

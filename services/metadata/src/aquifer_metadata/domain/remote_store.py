@@ -3,9 +3,9 @@
 from collections.abc import AsyncIterator
 from typing import Protocol
 
+from aquifer_core.cluster_metadata.store_binding import OwnerState, StoreBinding
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.segment import RemoteLogSegmentMetadata
-from aquifer_core.store_binding import OwnerState, StoreBinding
 
 
 class RemoteStore(Protocol):

@@ -11,10 +11,10 @@ from dataclasses import dataclass
 from typing import Final, Protocol
 
 import structlog
-from aquifer_core.database_position import REBUILD_REMEDY, DatabasePosition
+from aquifer_core.cluster_metadata.database_position import REBUILD_REMEDY, DatabasePosition
 from aquifer_core.errors import ErrorReason, RemoteStorageUnavailableError
-from aquifer_core.gathered import RequestBatcher
 from aquifer_core.ports import Clock
+from aquifer_core.runtime.gathered import RequestBatcher
 
 logger = structlog.get_logger(__name__)
 

@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping, Sequence
 
-from aquifer_core.cluster import ConfigChange, ConfigOperation
+from aquifer_core.cluster_metadata.topology import ConfigChange, ConfigOperation
 from aquifer_core.config.definitions import ConfigType
 from aquifer_core.config.topic import (
     REMOTE_STORAGE_ENABLE,

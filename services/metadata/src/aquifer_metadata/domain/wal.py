@@ -2,8 +2,8 @@
 
 from typing import Protocol
 
+from aquifer_core.cluster_metadata.wal import WalCatalog
 from aquifer_core.ids import KafkaUuid
-from aquifer_core.wal import WalCatalog
 
 
 class ManagedWalCatalog(WalCatalog, Protocol):

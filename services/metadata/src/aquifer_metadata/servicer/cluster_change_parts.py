@@ -4,7 +4,7 @@ from collections.abc import Iterator, Mapping, MutableSequence
 from typing import Final
 
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
-from aquifer_core.cluster import ClusterUpdate, TopicInfo
+from aquifer_core.cluster_metadata.topology import ClusterUpdate, TopicInfo
 from aquifer_rpc.cluster_convert import broker_to_pb, topic_to_pb
 
 PART_BYTES: Final = 1024 * 1024

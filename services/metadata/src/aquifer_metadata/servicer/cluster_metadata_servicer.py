@@ -7,7 +7,7 @@ from typing import Any, TypeAlias
 import grpc.aio
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
 from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadataServiceServicer
-from aquifer_core.cluster import BrokerInfo, TopicPartition
+from aquifer_core.cluster_metadata.topology import BrokerInfo, TopicPartition
 from aquifer_core.errors import InvalidRequestError
 from aquifer_rpc import cluster_convert as convert
 from aquifer_rpc.convert import uuid_from_pb

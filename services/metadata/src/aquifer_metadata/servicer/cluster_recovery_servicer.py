@@ -5,8 +5,8 @@ from dataclasses import asdict
 
 from aquifer.metadata.v1 import cluster_recovery_service_pb2 as pb
 from aquifer.metadata.v1.cluster_recovery_service_pb2_grpc import ClusterRecoveryServiceServicer
+from aquifer_core.cluster_metadata.recovery import LocalLog, join_manifest, split_manifest
 from aquifer_core.errors import InvalidRequestError
-from aquifer_core.recovery import LocalLog, join_manifest, split_manifest
 from aquifer_rpc.convert import uuid_from_pb
 
 from aquifer_metadata.domain.recovery.ports import LogReport, RecoveryStore, RestoreOptions

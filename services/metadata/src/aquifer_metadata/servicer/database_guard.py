@@ -5,7 +5,11 @@ from contextlib import aclosing
 from typing import Final, TypeVar
 
 from aquifer.metadata.v1.cluster_metadata_service_pb2 import WatchClusterMetadataResponse
-from aquifer_core.database_position import POSITION_HEADER, RECOVERY_HEADER, DatabasePosition
+from aquifer_core.cluster_metadata.database_position import (
+    POSITION_HEADER,
+    RECOVERY_HEADER,
+    DatabasePosition,
+)
 from aquifer_core.errors import AquiferError, ErrorReason, UnavailableError
 from aquifer_rpc.server.guard import GuardedCall
 

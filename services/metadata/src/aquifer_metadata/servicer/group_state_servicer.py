@@ -3,8 +3,8 @@
 from aquifer.metadata.v1 import group_state_service_pb2 as pb
 from aquifer.metadata.v1.cluster_metadata_service_pb2 import GroupCoordinator
 from aquifer.metadata.v1.group_state_service_pb2_grpc import GroupStateServiceServicer
-from aquifer_core.cluster import Coordination
-from aquifer_core.groups import GroupStateStore, StoredGroup
+from aquifer_core.cluster_metadata.groups import GroupStateStore, StoredGroup
+from aquifer_core.cluster_metadata.topology import Coordination
 from aquifer_core.ids import KafkaUuid
 from aquifer_rpc.group_convert import share_state_from_pb, share_state_to_pb
 

@@ -1,8 +1,8 @@
 """Summaries of partitions <-> messages."""
 
 from aquifer.metadata.v1 import remote_log_metadata_service_pb2 as pb
+from aquifer_core.capabilities.partition_summary import PartitionSummary
 from aquifer_core.ids import TopicIdPartition
-from aquifer_core.partition_summary import PartitionSummary
 from aquifer_rpc import convert
 
 

@@ -9,14 +9,14 @@ from aquifer.metadata.v1 import remote_log_metadata_service_pb2 as pb
 from aquifer.metadata.v1.remote_log_metadata_service_pb2_grpc import (
     RemoteLogMetadataServiceServicer,
 )
+from aquifer_core.capabilities.log_start import LogStarts, recorded_log_start
+from aquifer_core.capabilities.partition_summary import PartitionSummaries
+from aquifer_core.capabilities.segment_listings import segments_from
+from aquifer_core.capabilities.segment_run import SegmentRuns
 from aquifer_core.errors import PreconditionError
 from aquifer_core.ids import TopicIdPartition
-from aquifer_core.log_start import LogStarts, recorded_log_start
-from aquifer_core.partition_summary import PartitionSummaries
 from aquifer_core.ports import RemoteLogMetadataManager
 from aquifer_core.segment import RemoteLogSegmentMetadata
-from aquifer_core.segment_listings import segments_from
-from aquifer_core.segment_run import SegmentRuns
 from aquifer_rpc import convert
 
 from aquifer_metadata.domain.metadata_topic import SegmentOwnership

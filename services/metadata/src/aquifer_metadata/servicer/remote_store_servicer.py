@@ -5,7 +5,7 @@ from dataclasses import asdict
 
 from aquifer.metadata.v1 import remote_store_service_pb2 as pb
 from aquifer.metadata.v1.remote_store_service_pb2_grpc import RemoteStoreServiceServicer
-from aquifer_core.store_binding import StoreBinding
+from aquifer_core.cluster_metadata.store_binding import StoreBinding
 from aquifer_rpc import convert
 
 from aquifer_metadata.domain.remote_store import RemoteStore

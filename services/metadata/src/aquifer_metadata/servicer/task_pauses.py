@@ -3,9 +3,9 @@
 from collections.abc import AsyncIterator
 
 from aquifer.metadata.v1 import remote_log_metadata_service_pb2 as pb
+from aquifer_core.capabilities.task_pauses import TaskPauses
 from aquifer_core.errors import PreconditionError
 from aquifer_core.ports import RemoteLogMetadataManager
-from aquifer_core.task_pauses import TaskPauses
 from aquifer_rpc import convert
 
 

@@ -5,8 +5,8 @@ from collections.abc import AsyncIterator
 from aquifer.metadata.v1 import transaction_service_pb2 as pb
 from aquifer.metadata.v1.cluster_metadata_service_pb2 import GroupCoordinator, TopicPartition
 from aquifer.metadata.v1.transaction_service_pb2_grpc import TransactionServiceServicer
-from aquifer_core.cluster import Coordination
-from aquifer_core.transactions import TransactionLog
+from aquifer_core.cluster_metadata.topology import Coordination
+from aquifer_core.cluster_metadata.transactions import TransactionLog
 from aquifer_rpc.cluster_convert import group_offset_from_pb
 from aquifer_rpc.transaction_convert import producer_from_pb, transaction_from_pb, transaction_to_pb
 

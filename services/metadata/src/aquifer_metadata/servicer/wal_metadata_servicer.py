@@ -5,8 +5,8 @@ from dataclasses import asdict
 
 from aquifer.metadata.v1 import wal_metadata_service_pb2 as pb
 from aquifer.metadata.v1.wal_metadata_service_pb2_grpc import WalMetadataServiceServicer
+from aquifer_core.cluster_metadata.wal import WalFileId
 from aquifer_core.ids import KafkaUuid
-from aquifer_core.wal import WalFileId
 from aquifer_rpc.wal_convert import file_from_pb, file_to_pb, pins_to_pb, report_from_pb
 
 from aquifer_metadata.domain.wal import ManagedWalCatalog

@@ -10,11 +10,11 @@ from aquifer.metadata.v1 import remote_log_metadata_service_pb2 as log_pb
 from aquifer.metadata.v1 import remote_store_service_pb2 as pb
 from aquifer.metadata.v1.remote_log_metadata_service_pb2_grpc import RemoteLogMetadataServiceStub
 from aquifer.metadata.v1.remote_store_service_pb2_grpc import RemoteStoreServiceStub
+from aquifer_core.cluster_metadata.store_binding import OwnerState, StoreBinding
+from aquifer_core.cluster_metadata.wal import WalFileId
 from aquifer_core.errors import AquiferError, ConcurrentUpdateError
 from aquifer_core.ids import KafkaUuid, RemoteLogSegmentId
 from aquifer_core.segment import RemoteLogSegmentMetadata, RemoteLogSegmentMetadataUpdate
-from aquifer_core.store_binding import OwnerState, StoreBinding
-from aquifer_core.wal import WalFileId
 from aquifer_rpc import convert
 from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.calls import call_stream, call_unary

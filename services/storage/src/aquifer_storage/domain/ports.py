@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from enum import IntEnum
 from typing import Protocol
 
-from aquifer_core.formats.checksum import Buffer
+from aquifer_core.formats.batches.checksum import Buffer
 from aquifer_core.ids import KafkaUuid
 
 from aquifer_storage.domain.read.chunk_cache import ChunkKey

@@ -5,6 +5,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, 
 from contextlib import aclosing
 from functools import partial
 
+from aquifer_core.cluster_metadata.store_binding import SegmentOwner
 from aquifer_core.errors import RemoteResourceNotFoundError
 from aquifer_core.ports import RemoteStorageManager
 from aquifer_core.segment import (
@@ -15,7 +16,6 @@ from aquifer_core.segment import (
     StoredSegment,
     VerifyProgress,
 )
-from aquifer_core.store_binding import SegmentOwner
 
 from aquifer_storage.domain.concurrency.cpu_threads import CpuThreads
 from aquifer_storage.domain.limits.limited_store import LimitedObjectStore

@@ -5,9 +5,9 @@ from dataclasses import asdict
 
 from aquifer.storage.v1 import cluster_manifest_service_pb2 as pb
 from aquifer.storage.v1.cluster_manifest_service_pb2_grpc import ClusterManifestServiceServicer
-from aquifer_core.clock import SystemClock
+from aquifer_core.cluster_metadata.recovery import join_manifest, split_manifest
 from aquifer_core.errors import InvalidRequestError
-from aquifer_core.recovery import join_manifest, split_manifest
+from aquifer_core.runtime.clock import SystemClock
 
 from aquifer_storage.domain.cluster_manifests import ClusterManifests
 from aquifer_storage.domain.ownership.takeover import Takeover

@@ -5,7 +5,7 @@ from typing import Final, TypeAlias
 
 from aquifer.storage.v1 import remote_storage_service_pb2 as pb
 from aquifer_core.errors import CorruptSegmentError, InvalidRequestError
-from aquifer_core.formats.checksum import crc32c
+from aquifer_core.formats.batches.checksum import crc32c
 from aquifer_core.segment import LogSegmentData, RemoteLogSegmentMetadata
 from aquifer_rpc import convert
 from aquifer_rpc.large_messages import MAX_DATA_BYTES, WireChunk, decode_chunk_or

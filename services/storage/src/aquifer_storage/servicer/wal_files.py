@@ -6,8 +6,8 @@ from typing import Final
 
 from aquifer.storage.v1 import wal_storage_service_pb2 as pb
 from aquifer.storage.v1.wal_storage_service_pb2_grpc import WalStorageServiceServicer
+from aquifer_core.cluster_metadata.wal import WalFileId
 from aquifer_core.errors import InvalidRequestError
-from aquifer_core.wal import WalFileId
 from aquifer_rpc.convert import tip_from_pb, tip_to_pb
 from aquifer_rpc.large_messages import WirePiece, decode_piece, encoded_pieces
 from aquifer_rpc.wal_convert import file_to_pb, verified_data

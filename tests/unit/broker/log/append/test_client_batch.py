@@ -12,10 +12,10 @@ from aquifer_broker.log.append.client_batch import (
 from aquifer_broker.log.config import LogConfig
 from aquifer_broker.log.errors import InvalidRecordError, InvalidTimestampError
 from aquifer_core.errors import CorruptRecordError
-from aquifer_core.formats.record_batch import CompressionCodec, RecordBatch, validate_crc
-from aquifer_core.formats.record_decompression import open_batch
-from aquifer_core.formats.record_scan import scan_records
-from aquifer_core.formats.records import encode_batch
+from aquifer_core.formats.batches.record_batch import CompressionCodec, RecordBatch, validate_crc
+from aquifer_core.formats.batches.record_decompression import open_batch
+from aquifer_core.formats.batches.record_scan import scan_records
+from aquifer_core.formats.batches.records import encode_batch
 from fixtures.raw_batches import BASE_MS, random_records, raw_batch, records_at
 
 

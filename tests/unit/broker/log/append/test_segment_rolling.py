@@ -1,7 +1,7 @@
 from aquifer_broker.log.config import LogConfig
-from aquifer_core.formats.offset_index import OffsetIndex, OffsetPosition
-from aquifer_core.formats.time_index import TimeIndex, TimestampOffset
-from fixtures.broker_logs import NOW_MS, LogWorkshop, batches_of, client_batch
+from aquifer_core.formats.indexes.offset_index import OffsetIndex, OffsetPosition
+from aquifer_core.formats.indexes.time_index import TimeIndex, TimestampOffset
+from fixtures.broker.logs import NOW_MS, LogWorkshop, batches_of, client_batch
 
 
 async def test_indexes_follow_kafkas_rules(workshop: LogWorkshop) -> None:

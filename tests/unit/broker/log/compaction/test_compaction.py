@@ -12,18 +12,18 @@ import pytest
 from aquifer_broker.log.compaction.compactor import CleanerSettings
 from aquifer_broker.log.config import LogConfig
 from aquifer_broker.log.values import AppendOrigin, FetchIsolation
-from aquifer_core.formats.record_batch import (
+from aquifer_core.formats.batches.record_batch import (
     CompressionCodec,
     iter_batches,
     rebuild_batch,
     validate_crc,
 )
-from aquifer_core.formats.record_decompression import open_batch
-from aquifer_core.formats.records import Record
-from fixtures.broker_logs import NOW_MS, client_batch, end_marker
-from fixtures.power_cut import PowerCut
+from aquifer_core.formats.batches.record_decompression import open_batch
+from aquifer_core.formats.batches.records import Record
+from fixtures.broker.logs import NOW_MS, client_batch, end_marker
+from fixtures.faults.power_cut import PowerCut
+from fixtures.faults.sudden_end import Ended, SuddenEnd
 from fixtures.raw_batches import raw_batch
-from fixtures.sudden_end import Ended, SuddenEnd
 
 CONFIG = LogConfig(
     cleanup_policy=frozenset({"compact"}),

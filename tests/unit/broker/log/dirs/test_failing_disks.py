@@ -7,8 +7,8 @@ import pytest
 from aquifer_broker.log.errors import LogStorageError
 from aquifer_broker.log.partition_log import PartitionLog
 from aquifer_core.errors import NotLeaderError
-from fixtures.broker_logs import LogWorkshop, client_batch
-from fixtures.held_disk import HeldCall
+from fixtures.broker.logs import LogWorkshop, client_batch
+from fixtures.faults.held_disk import HeldCall
 
 
 async def flushing(

@@ -10,7 +10,7 @@ from aquifer_broker.log.partition_log import PartitionLog
 from aquifer_broker.log.recovery.remote_check import REMOTE_CHECK_NAME
 from aquifer_core.errors import InvalidConfigurationError, RemoteResourceNotFoundError
 from aquifer_core.ids import TopicIdPartition
-from fixtures.broker_logs import NOW_MS, TOPIC_ID, client_batch, read_values
+from fixtures.broker.logs import NOW_MS, TOPIC_ID, client_batch, read_values
 from fixtures.polling import eventually
 
 _TIP = TopicIdPartition(TOPIC_ID, "events", 0)

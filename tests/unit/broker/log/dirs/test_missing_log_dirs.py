@@ -11,9 +11,9 @@ from aquifer_broker.log.dirs.move_markers import MOVED_FROM_NAME, MOVING_TO_NAME
 from aquifer_broker.log.errors import LogStorageError
 from aquifer_broker.log.manager import LogManager
 from aquifer_core.errors import CorruptIndexError, InvalidConfigurationError
-from aquifer_core.formats.meta_properties import parse_meta_properties
+from aquifer_core.formats.log_dir.meta_properties import parse_meta_properties
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
-from fixtures.broker_logs import TOPIC_ID, client_batch, read_values
+from fixtures.broker.logs import TOPIC_ID, client_batch, read_values
 
 OTHER_ID = KafkaUuid(bytes(range(1, 17)))
 

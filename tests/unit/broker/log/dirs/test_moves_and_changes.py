@@ -13,10 +13,10 @@ from aquifer_broker.log.manager import LogManager
 from aquifer_broker.log.partition_log import PartitionLog
 from aquifer_broker.log.values import AppendOrigin
 from aquifer_core.errors import RemoteResourceNotFoundError
-from aquifer_core.formats.record_batch import TimestampType, patch_max_timestamp_and_type
+from aquifer_core.formats.batches.record_batch import TimestampType, patch_max_timestamp_and_type
 from aquifer_core.ids import TopicIdPartition
-from fixtures.broker_logs import NOW_MS, TOPIC_ID, client_batch, read_values
-from fixtures.held_disk import HeldCall
+from fixtures.broker.logs import NOW_MS, TOPIC_ID, client_batch, read_values
+from fixtures.faults.held_disk import HeldCall
 from fixtures.polling import eventually
 
 _TIP = TopicIdPartition(TOPIC_ID, "events", 0)

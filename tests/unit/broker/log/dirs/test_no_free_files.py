@@ -14,7 +14,7 @@ from aquifer_broker.log.config import LogConfig
 from aquifer_broker.log.errors import TooManyOpenFilesError
 from aquifer_broker.log.manager import LogManager
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
-from fixtures.broker_logs import client_batch, read_values
+from fixtures.broker.logs import client_batch, read_values
 
 CONFIG = LogConfig(segment_bytes=1000, index_interval_bytes=100, retention_ms=-1)
 DIRS = [Path(sys.argv[1], each) for each in ("a", "b")]

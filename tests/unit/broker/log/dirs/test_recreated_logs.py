@@ -7,7 +7,7 @@ from pathlib import Path
 from aquifer_broker.log.config import LogConfig
 from aquifer_broker.log.manager import LogManager
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
-from fixtures.broker_logs import TOPIC_ID, client_batch, read_values
+from fixtures.broker.logs import TOPIC_ID, client_batch, read_values
 
 _OLD = TopicIdPartition(TOPIC_ID, "events", 0)
 _NEW = TopicIdPartition(KafkaUuid(bytes(range(1, 17))), "events", 0)

@@ -5,8 +5,8 @@ import struct
 import pytest
 from aquifer_broker.log.errors import InvalidTxnStateError, OutOfOrderSequenceError
 from aquifer_broker.log.values import AppendOrigin
-from aquifer_core.formats.producer_snapshot import decode_producers, decode_snapshot
-from fixtures.broker_logs import NOW_MS, client_batch, end_marker
+from aquifer_core.formats.log_dir.producer_snapshot import decode_producers, decode_snapshot
+from fixtures.broker.logs import NOW_MS, client_batch, end_marker
 
 
 def batch(number, **fields):

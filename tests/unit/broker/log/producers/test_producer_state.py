@@ -9,9 +9,9 @@ from aquifer_broker.log.errors import (
 from aquifer_broker.log.partition_log import PartitionLog
 from aquifer_broker.log.producers.entry import is_next_sequence
 from aquifer_broker.log.values import AppendInfo, AppendOrigin, FetchIsolation
-from aquifer_core.formats.producer_snapshot import decode_snapshot
-from aquifer_core.formats.transaction_index import decode_entries
-from fixtures.broker_logs import LogWorkshop, client_batch, end_marker, read_values
+from aquifer_core.formats.indexes.transaction_index import decode_entries
+from aquifer_core.formats.log_dir.producer_snapshot import decode_snapshot
+from fixtures.broker.logs import LogWorkshop, client_batch, end_marker, read_values
 
 
 async def _send(

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from aquifer_broker.log.config import LogConfig
 from aquifer_broker.log.partition_log import PartitionLog
-from fixtures.broker_logs import LogWorkshop, batch_ends, client_batch
+from fixtures.broker.logs import LogWorkshop, batch_ends, client_batch
 
 _CONFIG = LogConfig(index_interval_bytes=4096, segment_bytes=500, retention_ms=-1)
 

@@ -7,11 +7,11 @@ from pathlib import Path
 import pytest
 from aquifer_broker.log.config import LogConfig
 from aquifer_broker.log.partition_log import PartitionLog
-from aquifer_core.formats.leader_epoch_checkpoint import parse_leader_epochs
+from aquifer_core.formats.log_dir.leader_epoch_checkpoint import parse_leader_epochs
 from aquifer_core.segment import LogSegmentData
-from fixtures.broker_logs import LogWorkshop, client_batch
-from fixtures.held_disk import HeldCall
-from fixtures.power_cut import PowerCut
+from fixtures.broker.logs import LogWorkshop, client_batch
+from fixtures.faults.held_disk import HeldCall
+from fixtures.faults.power_cut import PowerCut
 
 _CONFIG = LogConfig(remote_storage_enable=True)
 _SENT = client_batch(10, producer_id=7, epoch=2, sequence=0)

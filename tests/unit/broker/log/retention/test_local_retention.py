@@ -9,8 +9,8 @@ from aquifer_broker.log.retention.policy import (
     SegmentSummary,
     decide_local_retention,
 )
-from aquifer_core.formats.record_batch import iter_batches
-from fixtures.broker_logs import NOW_MS, LogWorkshop, client_batch
+from aquifer_core.formats.batches.record_batch import iter_batches
+from fixtures.broker.logs import NOW_MS, LogWorkshop, client_batch
 
 _SEGMENTS = [
     SegmentSummary(0, 100, 1000, NOW_MS - 500),

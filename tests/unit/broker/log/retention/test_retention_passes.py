@@ -6,7 +6,7 @@ import pytest
 from aquifer_broker.log.config import LogConfig
 from aquifer_broker.log.manager import LogManager
 from aquifer_core.ids import TopicIdPartition
-from fixtures.broker_logs import NOW_MS, TOPIC_ID, client_batch
+from fixtures.broker.logs import NOW_MS, TOPIC_ID, client_batch
 from structlog.testing import capture_logs
 
 

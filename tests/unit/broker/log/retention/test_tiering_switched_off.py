@@ -1,7 +1,7 @@
 """Disabling and re-enabling tiering resets the log's remote state (KIP-405)."""
 
 from aquifer_broker.log.config import LogConfig
-from fixtures.broker_logs import LogWorkshop, client_batch
+from fixtures.broker.logs import LogWorkshop, client_batch
 
 
 async def test_highest_remote_offset_resets_when_tiering_is_disabled(

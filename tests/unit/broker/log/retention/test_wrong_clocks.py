@@ -6,12 +6,16 @@ import pytest
 from aquifer_broker.log.compaction.compactor import CleanerSettings
 from aquifer_broker.log.config import LogConfig
 from aquifer_broker.transactions.timeouts import Timeouts
-from aquifer_core.formats.record_batch import TimestampType
-from aquifer_core.formats.records import Record
-from aquifer_core.transactions import ProducerIdentity, Transaction, TransactionPhase
-from fixtures.broker_logs import NOW_MS, ManualClock, client_batch, read_values
+from aquifer_core.cluster_metadata.transactions import (
+    ProducerIdentity,
+    Transaction,
+    TransactionPhase,
+)
+from aquifer_core.formats.batches.record_batch import TimestampType
+from aquifer_core.formats.batches.records import Record
+from fixtures.broker.logs import NOW_MS, ManualClock, client_batch, read_values
+from fixtures.faults.wrong_clocks import DAY_MS, ONE_WRONG_CLOCK, ComparedClock
 from fixtures.raw_batches import raw_batch
-from fixtures.wrong_clocks import DAY_MS, ONE_WRONG_CLOCK, ComparedClock
 
 pytestmark = pytest.mark.parametrize("wrong", ONE_WRONG_CLOCK)
 

@@ -7,8 +7,8 @@ import pytest
 from aquifer_broker.log.config import LogConfig
 from aquifer_broker.log.manager import LogManager
 from aquifer_core.ids import TopicIdPartition
-from fixtures.broker_logs import TOPIC_ID, LogWorkshop, client_batch
-from fixtures.held_disk import HeldCall
+from fixtures.broker.logs import TOPIC_ID, LogWorkshop, client_batch
+from fixtures.faults.held_disk import HeldCall
 from fixtures.polling import eventually
 
 _TIP = TopicIdPartition(TOPIC_ID, "events", 0)

@@ -6,7 +6,7 @@ from aquifer_broker.log.config import LogConfig
 from aquifer_broker.log.manager import LogManager
 from aquifer_broker.log.partition_log import PartitionLog
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
-from fixtures.broker_logs import NOW_MS, TOPIC_ID, ManualClock, client_batch
+from fixtures.broker.logs import NOW_MS, TOPIC_ID, ManualClock, client_batch
 from fixtures.polling import eventually
 
 _CONFIG = LogConfig(retention_ms=-1, retention_bytes=0)

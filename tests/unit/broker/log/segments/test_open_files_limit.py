@@ -10,7 +10,7 @@ import asyncio, resource, sys
 from pathlib import Path
 from aquifer_broker.log.manager import LogManager
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
-from fixtures.broker_logs import client_batch
+from fixtures.broker.logs import client_batch
 
 async def main():
     async with LogManager([Path(sys.argv[1])], broker_id=1, cluster_id="c") as manager:

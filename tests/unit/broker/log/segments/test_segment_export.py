@@ -2,9 +2,9 @@ import pytest
 from aquifer_broker.log.config import LogConfig
 from aquifer_broker.log.values import AppendOrigin
 from aquifer_core.errors import RemoteResourceNotFoundError
-from aquifer_core.formats.leader_epoch_checkpoint import parse_leader_epochs
-from aquifer_core.formats.producer_snapshot import decode_snapshot
-from fixtures.broker_logs import NOW_MS, LogWorkshop, client_batch, end_marker
+from aquifer_core.formats.log_dir.leader_epoch_checkpoint import parse_leader_epochs
+from aquifer_core.formats.log_dir.producer_snapshot import decode_snapshot
+from fixtures.broker.logs import NOW_MS, LogWorkshop, client_batch, end_marker
 
 
 async def test_a_rolled_segment_comes_with_everything_that_kafka_copies(

@@ -3,9 +3,9 @@ import resource
 import cramjam
 import pytest
 from aquifer_broker.log.config import LogConfig
-from aquifer_core.formats.record_batch import CompressionCodec, RecordBatch, TimestampType
-from aquifer_core.formats.records import Record, encode_batch
-from fixtures.broker_logs import NOW_MS, LogWorkshop, client_batch
+from aquifer_core.formats.batches.record_batch import CompressionCodec, RecordBatch, TimestampType
+from aquifer_core.formats.batches.records import Record, encode_batch
+from fixtures.broker.logs import NOW_MS, LogWorkshop, client_batch
 
 
 def _batch(times: list[int], codec: CompressionCodec = CompressionCodec.NONE) -> bytes:

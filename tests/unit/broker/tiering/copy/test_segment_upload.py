@@ -8,7 +8,7 @@ from aquifer_core.errors import RemoteStorageUnavailableError
 from aquifer_core.fakes.remote_storage import InMemoryRemoteStorageManager
 from aquifer_core.ids import RemoteLogSegmentId
 from aquifer_core.segment import CopyResult, LogSegmentData, RemoteLogSegmentMetadata
-from fixtures.broker_logs import LogWorkshop, client_batch
+from fixtures.broker.logs import LogWorkshop, client_batch
 
 
 class _Blocked(InMemoryRemoteStorageManager):

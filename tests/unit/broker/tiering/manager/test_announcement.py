@@ -4,7 +4,7 @@ from aquifer_broker.config.remote_keys import STORAGE_PREFIX
 from aquifer_broker.tiering.manager.announcement import difference
 from aquifer_broker.tiering.manager.client import PartitionRole, TieringConfig
 from aquifer_broker.tiering.plugin_properties import plugin_properties
-from fixtures.tiered_broker import partition_of
+from fixtures.broker.tiered_broker import partition_of
 
 _CONFIG = TieringConfig(
     remote_storage_enable=True,

@@ -8,7 +8,7 @@ from aquifer_core.errors import (
     QuotaExceededError,
     RemoteStorageUnavailableError,
 )
-from fixtures.tiered_broker import partition_of
+from fixtures.broker.tiered_broker import partition_of
 
 EVENTS, OTHERS = partition_of("events"), partition_of("others")
 

@@ -15,10 +15,10 @@ from aquifer_core.errors import (
     QuotaExceededError,
     RemoteStorageUnavailableError,
 )
-from aquifer_core.formats.record_batch import iter_batches
+from aquifer_core.formats.batches.record_batch import iter_batches
 from aquifer_core.segment import IsolationLevel
+from fixtures.broker.tiered_broker import partition_of
 from fixtures.polling import eventually
-from fixtures.tiered_broker import partition_of
 
 _PLAN = FetchPlan(segment=None, fetch_offset=0, max_bytes=100, aborted=())
 _BATCH = builders.record_batch(0, 1, 32)

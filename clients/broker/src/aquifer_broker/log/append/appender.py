@@ -2,9 +2,9 @@
 
 from collections.abc import Sequence
 
-from aquifer_core.formats.checksum import Buffer
-from aquifer_core.formats.control_records import EndTxnMarker, marker_of
-from aquifer_core.formats.record_batch import RecordBatch
+from aquifer_core.formats.batches.checksum import Buffer
+from aquifer_core.formats.batches.control_records import EndTxnMarker, marker_of
+from aquifer_core.formats.batches.record_batch import RecordBatch
 
 from aquifer_broker.log.append.plan import AppendPlan, plan_leader_append, plan_replica_append
 from aquifer_broker.log.append.roll import roll_log

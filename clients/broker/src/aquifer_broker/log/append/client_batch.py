@@ -11,24 +11,24 @@ from itertools import islice
 from typing import Final
 
 from aquifer_core.errors import CorruptRecordError
-from aquifer_core.formats.batch_layout import (
+from aquifer_core.formats.batches.batch_layout import (
     BATCH_PREFIX,
     CODEC_MASK,
     MAGIC,
     CompressionCodec,
     TimestampType,
 )
-from aquifer_core.formats.checksum import Buffer
-from aquifer_core.formats.record_batch import (
+from aquifer_core.formats.batches.checksum import Buffer
+from aquifer_core.formats.batches.record_batch import (
     RecordBatch,
     iter_batches,
     rebuild_batch,
     validate_crc,
 )
-from aquifer_core.formats.record_compression import compress_records
-from aquifer_core.formats.record_decompression import decompress_records
-from aquifer_core.formats.record_scan import renumber_records, scan_records
-from aquifer_core.formats.records import decode_records
+from aquifer_core.formats.batches.record_compression import compress_records
+from aquifer_core.formats.batches.record_decompression import decompress_records
+from aquifer_core.formats.batches.record_scan import renumber_records, scan_records
+from aquifer_core.formats.batches.records import decode_records
 
 from aquifer_broker.log.config import LogConfig
 from aquifer_broker.log.diskless.placeholder import PLACEHOLDER_MASK

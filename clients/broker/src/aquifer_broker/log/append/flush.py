@@ -4,8 +4,8 @@ import os
 from collections.abc import Sequence
 from contextlib import ExitStack
 
-from aquifer_core.formats.leader_epoch_checkpoint import format_leader_epochs
-from aquifer_core.formats.segment_files import LEADER_EPOCH_CHECKPOINT_NAME
+from aquifer_core.formats.log_dir.leader_epoch_checkpoint import format_leader_epochs
+from aquifer_core.formats.log_dir.segment_files import LEADER_EPOCH_CHECKPOINT_NAME
 
 from aquifer_broker.log.atomic_file import fsync_directory, fsync_path, write_atomically
 from aquifer_broker.log.disk_work import on_disk

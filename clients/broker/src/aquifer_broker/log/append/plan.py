@@ -5,15 +5,15 @@ from dataclasses import dataclass
 from typing import Final
 
 from aquifer_core.errors import StaleLeaderEpochError
-from aquifer_core.formats.checksum import Buffer
-from aquifer_core.formats.record_batch import (
+from aquifer_core.formats.batches.checksum import Buffer
+from aquifer_core.formats.batches.record_batch import (
     LOG_OVERHEAD_BYTES,
     RecordBatch,
     TimestampType,
     patch_header,
     patch_max_timestamp_and_type,
 )
-from aquifer_core.leader_epoch import LeaderEpochCache, LeaderEpochEntry
+from aquifer_core.remote_log.leader_epoch import LeaderEpochCache, LeaderEpochEntry
 
 from aquifer_broker.log.append.validation import AnalyzedRecords
 from aquifer_broker.log.errors import OffsetsOutOfOrderError

@@ -3,8 +3,8 @@
 from dataclasses import dataclass
 
 from aquifer_core.errors import CorruptRecordError
-from aquifer_core.formats.checksum import Buffer
-from aquifer_core.formats.record_batch import RecordBatch, iter_batches, validate_crc
+from aquifer_core.formats.batches.checksum import Buffer
+from aquifer_core.formats.batches.record_batch import RecordBatch, iter_batches, validate_crc
 
 from aquifer_broker.log.append.client_batch import check_batch_size, validate_client_batch
 from aquifer_broker.log.config import LogConfig

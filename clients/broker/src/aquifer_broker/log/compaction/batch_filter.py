@@ -7,12 +7,12 @@ from typing import Final
 
 from aquifer_core.config.definitions import LONG_MAX
 from aquifer_core.errors import CorruptRecordError
-from aquifer_core.formats.batch_layout import CompressionCodec, TimestampType
-from aquifer_core.formats.record_batch import RecordBatch, rebuild_batch
-from aquifer_core.formats.record_compression import compress_records
-from aquifer_core.formats.record_decompression import decompress_records
-from aquifer_core.formats.transaction_index import AbortedTransaction
-from aquifer_core.formats.varint import append_varint, read_varint, read_varlong
+from aquifer_core.formats.batches.batch_layout import CompressionCodec, TimestampType
+from aquifer_core.formats.batches.record_batch import RecordBatch, rebuild_batch
+from aquifer_core.formats.batches.record_compression import compress_records
+from aquifer_core.formats.batches.record_decompression import decompress_records
+from aquifer_core.formats.batches.varint import append_varint, read_varint, read_varlong
+from aquifer_core.formats.indexes.transaction_index import AbortedTransaction
 
 from aquifer_broker.log.compaction.offset_map import OffsetMap
 

@@ -5,7 +5,7 @@ from typing import Final, NamedTuple
 
 from aquifer_core.config.definitions import LONG_MAX
 from aquifer_core.errors import CorruptIndexError
-from aquifer_core.formats.checkpoint import format_checkpoint, parse_checkpoint
+from aquifer_core.formats.log_dir.checkpoint import format_checkpoint, parse_checkpoint
 
 from aquifer_broker.log.atomic_file import write_atomically
 

@@ -9,12 +9,12 @@ from dataclasses import dataclass
 from typing import Final
 
 import structlog
-from aquifer_core.checked_clock import expiry_time_ms
 from aquifer_core.config.definitions import INT_MAX, LONG_MAX
 from aquifer_core.errors import AquiferError, CorruptIndexError, CorruptRecordError
-from aquifer_core.formats.record_batch import RecordBatch, validate_crc
-from aquifer_core.formats.transaction_index import encode_entry
-from aquifer_core.limits import TokenBucket
+from aquifer_core.formats.batches.record_batch import RecordBatch, validate_crc
+from aquifer_core.formats.indexes.transaction_index import encode_entry
+from aquifer_core.runtime.checked_clock import expiry_time_ms
+from aquifer_core.runtime.limits import TokenBucket
 
 from aquifer_broker.log.append.flush import flush_log
 from aquifer_broker.log.append.roll import roll_log

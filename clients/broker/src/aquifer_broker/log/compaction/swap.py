@@ -15,8 +15,8 @@ from typing import Final
 
 import structlog
 from aquifer_core.errors import CorruptRecordError
-from aquifer_core.formats.record_batch import validate_crc
-from aquifer_core.formats.segment_files import (
+from aquifer_core.formats.batches.record_batch import validate_crc
+from aquifer_core.formats.log_dir.segment_files import (
     LOG_SUFFIX,
     PRODUCER_SNAPSHOT_SUFFIX,
     parse_base_offset,

@@ -7,8 +7,8 @@ from typing import Final, Protocol
 
 import structlog
 from aquifer_core.errors import CorruptIndexError
-from aquifer_core.formats.offset_checkpoint import format_offsets, parse_offsets
-from aquifer_core.formats.segment_files import (
+from aquifer_core.formats.log_dir.offset_checkpoint import format_offsets, parse_offsets
+from aquifer_core.formats.log_dir.segment_files import (
     LOG_START_OFFSET_CHECKPOINT_NAME,
     RECOVERY_POINT_CHECKPOINT_NAME,
     REPLICATION_OFFSET_CHECKPOINT_NAME,

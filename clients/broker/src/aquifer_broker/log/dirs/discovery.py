@@ -4,7 +4,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from pathlib import Path
 
-from aquifer_core.formats.segment_files import LOG_SUFFIX
+from aquifer_core.formats.log_dir.segment_files import LOG_SUFFIX
 from aquifer_core.ids import KafkaUuid
 
 from aquifer_broker.log.dirs.log_dir import LogDir, read_topic_id

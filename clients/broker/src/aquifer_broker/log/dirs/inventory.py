@@ -8,14 +8,14 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final, TypeVar
 
+from aquifer_core.cluster_metadata.recovery import LocalLog
 from aquifer_core.errors import CorruptIndexError, CorruptRecordError
-from aquifer_core.formats import segment_files as files
-from aquifer_core.formats.leader_epoch_checkpoint import parse_leader_epochs
-from aquifer_core.formats.meta_properties import parse_meta_properties
-from aquifer_core.formats.offset_checkpoint import parse_offsets
-from aquifer_core.formats.partition_metadata import parse_partition_metadata
-from aquifer_core.formats.record_batch import iter_batches
-from aquifer_core.recovery import LocalLog
+from aquifer_core.formats.batches.record_batch import iter_batches
+from aquifer_core.formats.log_dir import segment_files as files
+from aquifer_core.formats.log_dir.leader_epoch_checkpoint import parse_leader_epochs
+from aquifer_core.formats.log_dir.meta_properties import parse_meta_properties
+from aquifer_core.formats.log_dir.offset_checkpoint import parse_offsets
+from aquifer_core.formats.log_dir.partition_metadata import parse_partition_metadata
 
 from aquifer_broker.log.dirs.log_dir import MAX_NAME_BYTES, STRAY_SUFFIX
 from aquifer_broker.log.diskless.placeholder import is_placeholder

@@ -6,14 +6,14 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Final
 
-from aquifer_core.formats.leader_epoch_checkpoint import format_leader_epochs
-from aquifer_core.formats.partition_metadata import format_partition_metadata
-from aquifer_core.formats.segment_files import (
+from aquifer_core.formats.log_dir.leader_epoch_checkpoint import format_leader_epochs
+from aquifer_core.formats.log_dir.partition_metadata import format_partition_metadata
+from aquifer_core.formats.log_dir.segment_files import (
     LEADER_EPOCH_CHECKPOINT_NAME,
     PARTITION_METADATA_NAME,
 )
 from aquifer_core.ids import KafkaUuid
-from aquifer_core.limits import TokenBucket
+from aquifer_core.runtime.limits import TokenBucket
 
 from aquifer_broker.log.atomic_file import fsync_directory, fsync_path, write_atomically
 from aquifer_broker.log.dirs.guard import LogGuard

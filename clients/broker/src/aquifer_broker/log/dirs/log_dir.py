@@ -12,16 +12,16 @@ from typing import Final
 
 import structlog
 from aquifer_core.errors import CorruptIndexError, InvalidConfigurationError
-from aquifer_core.formats.meta_properties import (
+from aquifer_core.formats.log_dir.meta_properties import (
     MetaProperties,
     format_meta_properties,
     parse_meta_properties,
 )
-from aquifer_core.formats.partition_metadata import (
+from aquifer_core.formats.log_dir.partition_metadata import (
     format_partition_metadata,
     parse_partition_metadata,
 )
-from aquifer_core.formats.segment_files import (
+from aquifer_core.formats.log_dir.segment_files import (
     CLEAN_SHUTDOWN_NAME,
     META_PROPERTIES_NAME,
     PARTITION_METADATA_NAME,

@@ -7,7 +7,7 @@ from typing import NoReturn
 
 import structlog
 from aquifer_core.errors import InvalidConfigurationError
-from aquifer_core.formats.segment_files import partition_directory
+from aquifer_core.formats.log_dir.segment_files import partition_directory
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 
 from aquifer_broker.log.dirs.admission import admit_log_dirs

@@ -8,8 +8,8 @@ from typing import Final
 
 import structlog
 from aquifer_core.errors import AquiferError
-from aquifer_core.formats.segment_files import partition_directory
-from aquifer_core.limits import TokenBucket
+from aquifer_core.formats.log_dir.segment_files import partition_directory
+from aquifer_core.runtime.limits import TokenBucket
 
 from aquifer_broker.log.dirs.log_copy import LogCopy
 from aquifer_broker.log.dirs.log_dir import LogDir

@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from pathlib import Path
 
 import structlog
-from aquifer_core.formats.segment_files import CLEAN_SHUTDOWN_NAME, partition_directory
+from aquifer_core.formats.log_dir.segment_files import CLEAN_SHUTDOWN_NAME, partition_directory
 
 from aquifer_broker.log.atomic_file import fsync_directory
 from aquifer_broker.log.dirs.checkpoints import DirCheckpoints

@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import Final
 
 import structlog
-from aquifer_core.formats.checksum import Buffer
-from aquifer_core.formats.segment_files import LOG_SUFFIX, segment_file_name
+from aquifer_core.formats.batches.checksum import Buffer
+from aquifer_core.formats.log_dir.segment_files import LOG_SUFFIX, segment_file_name
 
 from aquifer_broker.log.diskless.segment import DisklessSegment
 from aquifer_broker.log.errors import TooManyOpenFilesError

@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator
 from dataclasses import replace
 from typing import Final
 
-from aquifer_core.formats import offset_index, time_index, transaction_index
+from aquifer_core.formats.indexes import offset_index, time_index, transaction_index
 from aquifer_core.segment import LogSegmentData
 
 from aquifer_broker.log.disk_work import on_disk

@@ -4,10 +4,10 @@ import asyncio
 from collections.abc import Collection
 from typing import Protocol
 
+from aquifer_core.cluster_metadata.wal import WalFileId
 from aquifer_core.errors import ErrorReason, UnavailableError
-from aquifer_core.formats.checksum import Buffer
-from aquifer_core.formats.record_batch import RecordBatch
-from aquifer_core.wal import WalFileId
+from aquifer_core.formats.batches.checksum import Buffer
+from aquifer_core.formats.batches.record_batch import RecordBatch
 
 from aquifer_broker.log.dirs.guard import LogGuard
 from aquifer_broker.log.diskless.admission import find_commit

@@ -4,23 +4,23 @@ import struct
 from functools import lru_cache
 from typing import Final, NamedTuple
 
+from aquifer_core.cluster_metadata.wal import WalFileId
 from aquifer_core.errors import CorruptRecordError
-from aquifer_core.formats.batch_layout import (
+from aquifer_core.formats.batches.batch_layout import (
     BATCH_HEADER,
     BATCH_HEADER_BYTES,
     CODEC_MASK,
     LOG_OVERHEAD_BYTES,
     TimestampType,
 )
-from aquifer_core.formats.checksum import Buffer
-from aquifer_core.formats.record_batch import (
+from aquifer_core.formats.batches.checksum import Buffer
+from aquifer_core.formats.batches.record_batch import (
     RecordBatch,
     patch_header,
     patch_max_timestamp_and_type,
     rebuild_batch,
     validate_crc,
 )
-from aquifer_core.wal import WalFileId
 
 PLACEHOLDER_MASK: Final = 0x4000
 

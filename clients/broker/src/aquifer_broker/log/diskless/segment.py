@@ -5,9 +5,9 @@ from bisect import bisect_left, bisect_right
 from typing import Final
 
 import structlog
+from aquifer_core.cluster_metadata.wal import WalFileId
 from aquifer_core.errors import CorruptRecordError
-from aquifer_core.formats.record_batch import RecordBatch, iter_batches, validate_crc
-from aquifer_core.wal import WalFileId
+from aquifer_core.formats.batches.record_batch import RecordBatch, iter_batches, validate_crc
 
 from aquifer_broker.log.diskless.placeholder import Coordinates, coordinates_of, is_placeholder
 from aquifer_broker.log.segments.segment import LogSegment

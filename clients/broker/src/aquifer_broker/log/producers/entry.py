@@ -4,7 +4,7 @@ from collections import deque
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
-from aquifer_core.formats.producer_snapshot import (
+from aquifer_core.formats.log_dir.producer_snapshot import (
     ProducerSnapshotEntry,
     StoredBatch,
     StoredProducer,

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import structlog
 from aquifer_core.errors import CorruptIndexError, CorruptRecordError
-from aquifer_core.formats.control_records import marker_of
-from aquifer_core.formats.segment_files import (
+from aquifer_core.formats.batches.control_records import marker_of
+from aquifer_core.formats.log_dir.segment_files import (
     DELETED_SUFFIX,
     PRODUCER_SNAPSHOT_SUFFIX,
     parse_base_offset,

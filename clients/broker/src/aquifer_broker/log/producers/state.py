@@ -3,14 +3,14 @@
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
-from aquifer_core.formats.control_records import ControlRecordType, EndTxnMarker
-from aquifer_core.formats.producer_snapshot import (
+from aquifer_core.formats.batches.control_records import ControlRecordType, EndTxnMarker
+from aquifer_core.formats.batches.record_batch import RecordBatch
+from aquifer_core.formats.indexes.transaction_index import AbortedTransaction
+from aquifer_core.formats.log_dir.producer_snapshot import (
     StoredProducer,
     decode_producers,
     encode_producers,
 )
-from aquifer_core.formats.record_batch import RecordBatch
-from aquifer_core.formats.transaction_index import AbortedTransaction
 
 from aquifer_broker.log.errors import (
     InvalidProducerEpochError,

@@ -5,8 +5,8 @@ from pathlib import Path
 
 import structlog
 from aquifer_core.errors import CorruptIndexError, CorruptRecordError
-from aquifer_core.formats.leader_epoch_checkpoint import parse_leader_epochs
-from aquifer_core.formats.segment_files import (
+from aquifer_core.formats.log_dir.leader_epoch_checkpoint import parse_leader_epochs
+from aquifer_core.formats.log_dir.segment_files import (
     DELETED_SUFFIX,
     LEADER_EPOCH_CHECKPOINT_NAME,
     LOG_SUFFIX,
@@ -17,7 +17,7 @@ from aquifer_core.formats.segment_files import (
     segment_file_name,
 )
 from aquifer_core.ids import TopicIdPartition
-from aquifer_core.leader_epoch import LeaderEpochCache, LeaderEpochEntry
+from aquifer_core.remote_log.leader_epoch import LeaderEpochCache, LeaderEpochEntry
 
 from aquifer_broker.log.compaction.checkpoint import CleanerCheckpoint
 from aquifer_broker.log.compaction.swap import recover_kafka_swaps, recover_swaps

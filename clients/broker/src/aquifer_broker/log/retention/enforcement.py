@@ -6,7 +6,7 @@ from functools import partial
 from itertools import chain, islice, pairwise, takewhile
 from typing import NamedTuple
 
-from aquifer_core.checked_clock import expiry_time_ms
+from aquifer_core.runtime.checked_clock import expiry_time_ms
 
 from aquifer_broker.log.append.roll import delete_segments, roll_log
 from aquifer_broker.log.resources import LogResources

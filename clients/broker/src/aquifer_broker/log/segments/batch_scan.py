@@ -4,8 +4,8 @@ import struct
 from typing import Final, NamedTuple
 
 from aquifer_core.errors import CorruptRecordError
-from aquifer_core.formats.batch_layout import BATCH_HEADER_BYTES, LOG_OVERHEAD_BYTES, MAGIC
-from aquifer_core.formats.record_batch import RecordBatch
+from aquifer_core.formats.batches.batch_layout import BATCH_HEADER_BYTES, LOG_OVERHEAD_BYTES, MAGIC
+from aquifer_core.formats.batches.record_batch import RecordBatch
 
 from aquifer_broker.log.segments.log_file import LogFile
 

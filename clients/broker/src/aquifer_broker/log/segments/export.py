@@ -8,8 +8,8 @@ from typing import Final
 
 import structlog
 from aquifer_core.errors import CorruptIndexError, RemoteResourceNotFoundError
-from aquifer_core.formats.leader_epoch_checkpoint import format_leader_epochs
-from aquifer_core.formats.producer_snapshot import decode_producers, encode_producers
+from aquifer_core.formats.log_dir.leader_epoch_checkpoint import format_leader_epochs
+from aquifer_core.formats.log_dir.producer_snapshot import decode_producers, encode_producers
 from aquifer_core.segment import LogSegmentData
 
 from aquifer_broker.log.dirs.guard import LogGuard

@@ -5,7 +5,7 @@ import os
 from contextlib import suppress
 from pathlib import Path
 
-from aquifer_core.formats.checksum import Buffer
+from aquifer_core.formats.batches.checksum import Buffer
 
 from aquifer_broker.log.errors import TooManyOpenFilesError
 from aquifer_broker.log.segments.open_files import needs_free_file

@@ -7,10 +7,11 @@ from pathlib import Path
 from typing import Final
 
 from aquifer_core.errors import CorruptIndexError, CorruptRecordError
-from aquifer_core.formats import offset_index, time_index
-from aquifer_core.formats.checksum import Buffer
-from aquifer_core.formats.offset_index import OFFSET_INDEX_ENTRY_BYTES, OffsetIndex
-from aquifer_core.formats.segment_files import (
+from aquifer_core.formats.batches.checksum import Buffer
+from aquifer_core.formats.indexes import offset_index, time_index
+from aquifer_core.formats.indexes.offset_index import OFFSET_INDEX_ENTRY_BYTES, OffsetIndex
+from aquifer_core.formats.indexes.time_index import TIME_INDEX_ENTRY_BYTES, TimeIndex
+from aquifer_core.formats.log_dir.segment_files import (
     DELETED_SUFFIX,
     LOG_SUFFIX,
     OFFSET_INDEX_SUFFIX,
@@ -18,7 +19,6 @@ from aquifer_core.formats.segment_files import (
     TRANSACTION_INDEX_SUFFIX,
     segment_file_name,
 )
-from aquifer_core.formats.time_index import TIME_INDEX_ENTRY_BYTES, TimeIndex
 
 from aquifer_broker.log.atomic_file import fsync_path
 from aquifer_broker.log.config import LogConfig

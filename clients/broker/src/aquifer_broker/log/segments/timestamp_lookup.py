@@ -6,8 +6,8 @@ from functools import partial
 
 import structlog
 from aquifer_core.errors import CorruptRecordError, OffsetOutOfRangeError
-from aquifer_core.formats.record_batch import RecordBatch, TimestampType
-from aquifer_core.formats.record_decompression import open_batch
+from aquifer_core.formats.batches.record_batch import RecordBatch, TimestampType
+from aquifer_core.formats.batches.record_decompression import open_batch
 
 from aquifer_broker.log.disk_work import on_disk
 from aquifer_broker.log.diskless.log import DisklessLog

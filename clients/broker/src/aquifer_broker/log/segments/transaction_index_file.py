@@ -4,7 +4,7 @@ import os
 from collections.abc import Sequence
 from pathlib import Path
 
-from aquifer_core.formats.transaction_index import (
+from aquifer_core.formats.indexes.transaction_index import (
     TRANSACTION_INDEX_ENTRY_BYTES,
     AbortedTransaction,
     decode_entries,

@@ -5,6 +5,7 @@ from contextlib import aclosing
 from dataclasses import dataclass
 
 import structlog
+from aquifer_core.cluster_metadata.wal import WalReport
 from aquifer_core.errors import (
     AquiferError,
     ErrorReason,
@@ -14,10 +15,9 @@ from aquifer_core.errors import (
     StaleLeaderEpochError,
 )
 from aquifer_core.ids import TopicIdPartition
-from aquifer_core.leader_epoch import LeaderEpochEntry
 from aquifer_core.ports import RemoteStorageManager
+from aquifer_core.remote_log.leader_epoch import LeaderEpochEntry
 from aquifer_core.segment import CopyResult, RemoteLogSegmentMetadata
-from aquifer_core.wal import WalReport
 
 from aquifer_broker.log.retention.enforcement import RetentionPreview
 from aquifer_broker.log.values import LogOffsets, RolledSegment

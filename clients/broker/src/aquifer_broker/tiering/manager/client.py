@@ -10,10 +10,10 @@ from aquifer.manager.v1 import remote_log_manager_service_pb2 as pb
 from aquifer.manager.v1.remote_log_manager_service_pb2_grpc import RemoteLogManagerServiceStub
 from aquifer.manager.v1.wal_manager_service_pb2 import RegisterWalFileRequest
 from aquifer.manager.v1.wal_manager_service_pb2_grpc import WalManagerServiceStub
+from aquifer_core.cluster_metadata.wal import WalFile, WalFileId
 from aquifer_core.errors import InternalError
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
-from aquifer_core.metadata_topic import check_same_backend
-from aquifer_core.wal import WalFile, WalFileId
+from aquifer_core.remote_log.metadata_topic import check_same_backend
 from aquifer_rpc import convert, wal_convert
 from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.calls import call_stream, call_unary

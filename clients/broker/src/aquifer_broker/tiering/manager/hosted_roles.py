@@ -4,8 +4,8 @@ from collections.abc import Iterator
 
 from aquifer_core.ids import TopicIdPartition
 
-from aquifer_broker.cluster.hosted_partitions import HostedPartitions
 from aquifer_broker.log.config import LogConfig
+from aquifer_broker.replication.hosted_partitions import HostedPartitions
 from aquifer_broker.replication.partition import Partition
 from aquifer_broker.tiering.manager.client import PartitionRole, TieringConfig
 

@@ -5,11 +5,11 @@ from contextlib import aclosing
 from dataclasses import dataclass, replace
 from typing import Final, Protocol
 
+from aquifer_core.capabilities.segment_run import bytes_left
 from aquifer_core.errors import InternalError, RemoteResourceNotFoundError
-from aquifer_core.lineage import batches_until
 from aquifer_core.ports import RemoteStorageManager
+from aquifer_core.remote_log.lineage import batches_until
 from aquifer_core.segment import RemoteLogSegmentMetadata
-from aquifer_core.segment_run import bytes_left
 from aquifer_rpc.telemetry import semconv
 from opentelemetry import metrics
 

@@ -5,7 +5,7 @@ import math
 from collections.abc import Callable, Hashable
 from typing import Final
 
-from aquifer_core.limits import WeightedSemaphore
+from aquifer_core.runtime.limits import WeightedSemaphore
 
 _LINGER_S: Final = 0.02
 

@@ -6,9 +6,9 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from typing import Final, NamedTuple
 
+from aquifer_core.capabilities.segment_run import MAX_RUN_SEGMENTS, bytes_left
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.segment import IsolationLevel, RemoteLogSegmentMetadata
-from aquifer_core.segment_run import MAX_RUN_SEGMENTS, bytes_left
 from cachetools import LRUCache
 
 from aquifer_broker.tiering.reads.remote_fetch import FetchPlan, RemoteFetch

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from typing import Final
 
-from aquifer_core.formats.transaction_index import AbortedTransaction
+from aquifer_core.formats.indexes.transaction_index import AbortedTransaction
 from aquifer_core.segment import IsolationLevel
 
 from aquifer_broker.handlers.remote_log import RemoteRead, RemoteReadRequest

@@ -7,18 +7,18 @@ from functools import partial
 from typing import Final
 
 import structlog
+from aquifer_core.capabilities.log_start import recorded_log_start
 from aquifer_core.errors import (
     CorruptIndexError,
     ErrorReason,
     RemoteStorageUnavailableError,
 )
-from aquifer_core.leader_epoch import LeaderEpochEntry
-from aquifer_core.log_start import recorded_log_start
 from aquifer_core.ports import RemoteLogMetadataManager, RemoteStorageManager
+from aquifer_core.remote_log.leader_epoch import LeaderEpochEntry
 from aquifer_core.segment import RemoteLogSegmentMetadata
 
-from aquifer_broker.cluster.awaited_logs import AwaitedLog
 from aquifer_broker.log.partition_log import PartitionLog
+from aquifer_broker.replication.awaited_logs import AwaitedLog
 from aquifer_broker.tiering.restore.remote_part import (
     RemotePart,
     fetch_leader_epochs,

@@ -11,9 +11,9 @@ from aquifer_core.ids import TopicIdPartition
 from aquifer_core.ports import RemoteLogMetadataManager, RemoteStorageManager
 from aquifer_rpc.process.supervised import SupervisedLoop
 
-from aquifer_broker.cluster.awaited_logs import AwaitedLog
-from aquifer_broker.cluster.hosted_partitions import HostedPartitions, LeadershipListener
 from aquifer_broker.log.partition_log import PartitionLog
+from aquifer_broker.replication.awaited_logs import AwaitedLog
+from aquifer_broker.replication.hosted_partitions import HostedPartitions, LeadershipListener
 from aquifer_broker.replication.partition import Partition
 from aquifer_broker.tiering.restore.log_restoration import LogRestoration, continues
 from aquifer_broker.tiering.restore.released_tail import ReleasedTails

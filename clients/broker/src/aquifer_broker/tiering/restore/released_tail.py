@@ -8,9 +8,9 @@ from typing import Final
 import structlog
 from aquifer.metadata.v1 import wal_metadata_service_pb2 as pb
 from aquifer.metadata.v1.wal_metadata_service_pb2_grpc import WalMetadataServiceStub
+from aquifer_core.cluster_metadata.wal import WalFileId, WalStore
 from aquifer_core.errors import RemoteResourceNotFoundError
 from aquifer_core.ids import TopicIdPartition
-from aquifer_core.wal import WalFileId, WalStore
 from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.calls import call_stream
 from aquifer_rpc.wal_convert import file_from_pb

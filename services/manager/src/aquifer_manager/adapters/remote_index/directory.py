@@ -6,14 +6,20 @@ from pathlib import Path
 from typing import Final, Self
 
 from aquifer_core.errors import CorruptIndexError
-from aquifer_core.formats.leader_epoch_checkpoint import format_leader_epochs, parse_leader_epochs
-from aquifer_core.formats.remote_log_index import REMOTE_LOG_INDEX_ENTRY_BYTES, RemoteLogIndexEntry
-from aquifer_core.formats.segment_files import (
+from aquifer_core.formats.indexes.remote_log_index import (
+    REMOTE_LOG_INDEX_ENTRY_BYTES,
+    RemoteLogIndexEntry,
+)
+from aquifer_core.formats.log_dir.leader_epoch_checkpoint import (
+    format_leader_epochs,
+    parse_leader_epochs,
+)
+from aquifer_core.formats.log_dir.segment_files import (
     LEADER_EPOCH_CHECKPOINT_NAME,
     REMOTE_SEGMENTS_SUFFIX,
     parse_base_offset,
 )
-from aquifer_core.leader_epoch import LeaderEpochEntry
+from aquifer_core.remote_log.leader_epoch import LeaderEpochEntry
 from aquifer_core.segment import RemoteLogSegmentMetadata
 
 from aquifer_manager.adapters.remote_index.index_file import IndexFile

@@ -5,7 +5,7 @@ from contextlib import suppress
 from dataclasses import replace
 
 from aquifer_core.errors import CorruptIndexError
-from aquifer_core.formats.remote_log_index import (
+from aquifer_core.formats.indexes.remote_log_index import (
     REMOTE_LOG_INDEX_ENTRY_BYTES,
     RemoteLogIndexEntry,
     decode_entries,

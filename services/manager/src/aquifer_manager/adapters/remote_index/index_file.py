@@ -7,23 +7,23 @@ from pathlib import Path
 from typing import Final, Self
 
 from aquifer_core.errors import CorruptIndexError
-from aquifer_core.formats.entry_index import MAX_RELATIVE
-from aquifer_core.formats.offset_index import OffsetIndex
-from aquifer_core.formats.remote_log_index import (
+from aquifer_core.formats.indexes.entry_index import MAX_RELATIVE
+from aquifer_core.formats.indexes.offset_index import OffsetIndex
+from aquifer_core.formats.indexes.remote_log_index import (
     REMOTE_LOG_INDEX_ENTRY_BYTES,
     RemoteLogIndexEntry,
     decode_entries,
     encode_remote_offset_index,
     encode_remote_time_index,
 )
-from aquifer_core.formats.segment_files import (
+from aquifer_core.formats.indexes.time_index import TimeIndex
+from aquifer_core.formats.log_dir.segment_files import (
     REMOTE_LOG_INDEX_SUFFIX,
     REMOTE_OFFSET_INDEX_SUFFIX,
     REMOTE_SEGMENTS_SUFFIX,
     REMOTE_TIME_INDEX_SUFFIX,
     segment_file_name,
 )
-from aquifer_core.formats.time_index import TimeIndex
 from aquifer_core.segment import RemoteLogSegmentMetadata
 
 from aquifer_manager.adapters.remote_index.index_entries import (

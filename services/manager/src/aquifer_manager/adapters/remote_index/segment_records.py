@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 
 from aquifer.common.v1 import segment_pb2
 from aquifer_core.errors import CorruptIndexError
-from aquifer_core.formats.checksum import Buffer, crc32c
+from aquifer_core.formats.batches.checksum import Buffer, crc32c
 from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_rpc import convert
 

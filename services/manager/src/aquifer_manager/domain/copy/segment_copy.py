@@ -11,7 +11,6 @@ An operation with an unknown outcome is never assumed to have failed:
 from collections.abc import Awaitable, Callable
 
 import structlog
-from aquifer_core.backoff import Backoff
 from aquifer_core.errors import (
     AquiferError,
     InvalidRequestError,
@@ -19,13 +18,14 @@ from aquifer_core.errors import (
     RemoteResourceNotFoundError,
 )
 from aquifer_core.ports import Clock, RemoteLogMetadataManager
+from aquifer_core.remote_log.segment_lifecycle import COPY_FAILED
+from aquifer_core.runtime.backoff import Backoff
 from aquifer_core.segment import (
     MAX_CUSTOM_METADATA_BYTES,
     CopyResult,
     RemoteLogSegmentMetadata,
     RemoteLogSegmentMetadataUpdate,
 )
-from aquifer_core.segment_lifecycle import COPY_FAILED
 from aquifer_core.state import RemoteLogSegmentState
 
 from aquifer_manager.domain.backoff import RETRIABLE, retry_until

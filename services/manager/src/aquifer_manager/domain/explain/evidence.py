@@ -5,11 +5,11 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Final
 
+from aquifer_core.capabilities.task_pauses import TaskPause
 from aquifer_core.errors import AquiferError, ErrorReason
 from aquifer_core.ids import KafkaUuid
 from aquifer_core.ports import RetentionPlan
 from aquifer_core.segment import RemoteLogSegmentMetadata
-from aquifer_core.task_pauses import TaskPause
 
 from aquifer_manager.domain.explain.listing import Listing
 from aquifer_manager.domain.explain.reasons import WhyReason

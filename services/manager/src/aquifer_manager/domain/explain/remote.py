@@ -1,7 +1,7 @@
 """Explains why a remote segment is not yet deleted."""
 
 from aquifer_core.errors import ErrorReason
-from aquifer_core.lineage import last_offset_in
+from aquifer_core.remote_log.lineage import last_offset_in
 from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_core.state import RemoteLogSegmentState
 

@@ -3,14 +3,14 @@
 from bisect import bisect_left
 from dataclasses import dataclass
 
-from aquifer_core.formats.offset_index import OffsetIndex
-from aquifer_core.formats.transaction_index import (
+from aquifer_core.formats.indexes.offset_index import OffsetIndex
+from aquifer_core.formats.indexes.transaction_index import (
     AbortedTransaction,
     collect_aborted,
     decode_entries,
 )
-from aquifer_core.leader_epoch import LeaderEpochCache
-from aquifer_core.lineage import readable_until
+from aquifer_core.remote_log.leader_epoch import LeaderEpochCache
+from aquifer_core.remote_log.lineage import readable_until
 from aquifer_core.segment import IndexType, RemoteLogSegmentMetadata
 
 from aquifer_manager.domain.fetch.segment_finder import SegmentFinder

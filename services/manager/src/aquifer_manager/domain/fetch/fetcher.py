@@ -5,7 +5,7 @@ from contextlib import asynccontextmanager
 from dataclasses import replace
 from typing import Final
 
-from aquifer_core.backoff import Backoff
+from aquifer_core.capabilities.segment_run import SegmentRun
 from aquifer_core.errors import (
     AquiferError,
     InvalidRequestError,
@@ -13,10 +13,10 @@ from aquifer_core.errors import (
     QuotaExceededError,
     RemoteResourceNotFoundError,
 )
-from aquifer_core.lineage import batches_until, readable_until
 from aquifer_core.ports import Clock, RemoteStorageManager
+from aquifer_core.remote_log.lineage import batches_until, readable_until
+from aquifer_core.runtime.backoff import Backoff
 from aquifer_core.segment import IsolationLevel, RemoteLogSegmentMetadata
-from aquifer_core.segment_run import SegmentRun
 
 from aquifer_manager.domain.backoff import RETRIABLE, retry_until
 from aquifer_manager.domain.concurrency import together

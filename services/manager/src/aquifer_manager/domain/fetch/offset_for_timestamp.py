@@ -5,14 +5,14 @@ from dataclasses import dataclass
 from typing import Final
 
 import structlog
-from aquifer_core.backoff import Backoff
 from aquifer_core.errors import CorruptRecordError, RemoteResourceNotFoundError
-from aquifer_core.formats.record_batch import RecordBatch, TimestampType, iter_batches
-from aquifer_core.formats.record_decompression import open_batch
-from aquifer_core.formats.time_index import TimeIndex
+from aquifer_core.formats.batches.record_batch import RecordBatch, TimestampType, iter_batches
+from aquifer_core.formats.batches.record_decompression import open_batch
+from aquifer_core.formats.indexes.time_index import TimeIndex
 from aquifer_core.ids import RemoteLogSegmentId, TopicIdPartition
-from aquifer_core.lineage import last_offset_in, lineage_entries
 from aquifer_core.ports import Clock, RemoteStorageManager
+from aquifer_core.remote_log.lineage import last_offset_in, lineage_entries
+from aquifer_core.runtime.backoff import Backoff
 from aquifer_core.segment import IndexType, RemoteLogSegmentMetadata
 
 from aquifer_manager.domain.backoff import retry_until

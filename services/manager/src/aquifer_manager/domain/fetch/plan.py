@@ -2,9 +2,9 @@
 
 from dataclasses import dataclass, field
 
-from aquifer_core.formats.transaction_index import AbortedTransaction
+from aquifer_core.formats.indexes.transaction_index import AbortedTransaction
 from aquifer_core.ids import TopicIdPartition
-from aquifer_core.leader_epoch import LeaderEpochCache, LeaderEpochEntry
+from aquifer_core.remote_log.leader_epoch import LeaderEpochCache, LeaderEpochEntry
 from aquifer_core.segment import IsolationLevel, RemoteLogSegmentMetadata
 
 

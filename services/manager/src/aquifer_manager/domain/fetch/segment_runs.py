@@ -2,8 +2,8 @@
 
 from typing import Final
 
+from aquifer_core.capabilities.segment_run import RunsUnsupportedError, SegmentRun, SegmentRuns
 from aquifer_core.ports import Clock, RemoteLogMetadataManager
-from aquifer_core.segment_run import RunsUnsupportedError, SegmentRun, SegmentRuns
 
 from aquifer_manager.domain.fetch.plan import FetchRequest
 from aquifer_manager.domain.fetch.segment_finder import SegmentFinder

@@ -3,11 +3,11 @@
 from collections.abc import AsyncIterator
 from typing import Final
 
+from aquifer_core.capabilities.segment_listings import segments_from
 from aquifer_core.errors import ErrorReason, RemoteResourceNotFoundError
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.ports import RemoteLogMetadataManager
 from aquifer_core.segment import RemoteLogSegmentMetadata
-from aquifer_core.segment_listings import segments_from
 
 from aquifer_manager.domain.streams import closing
 

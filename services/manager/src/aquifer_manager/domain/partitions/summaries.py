@@ -3,15 +3,15 @@
 from collections.abc import Mapping, Sequence
 from typing import Final
 
-from aquifer_core.errors import AquiferError
-from aquifer_core.gathered import RequestBatcher
-from aquifer_core.ids import TopicIdPartition
-from aquifer_core.partition_summary import (
+from aquifer_core.capabilities.partition_summary import (
     PartitionSummaries,
     PartitionSummary,
     SummariesUnsupportedError,
 )
+from aquifer_core.errors import AquiferError
+from aquifer_core.ids import TopicIdPartition
 from aquifer_core.ports import RemoteLogMetadataManager
+from aquifer_core.runtime.gathered import RequestBatcher
 
 from aquifer_manager.domain.backoff import RETRIABLE
 

@@ -3,8 +3,8 @@
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
+from aquifer_core.capabilities.task_pauses import TaskPause
 from aquifer_core.ids import TopicIdPartition
-from aquifer_core.task_pauses import TaskPause
 
 from aquifer_manager.domain.partitions.assignment import RegisteredPartition
 from aquifer_manager.domain.partitions.topic_config import TopicConfig

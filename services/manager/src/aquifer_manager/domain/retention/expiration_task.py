@@ -3,7 +3,6 @@
 from dataclasses import replace
 
 import structlog
-from aquifer_core.checked_clock import expiry_time_ms
 from aquifer_core.errors import AquiferError, RemoteResourceNotFoundError, StaleLeaderEpochError
 from aquifer_core.ports import (
     Clock,
@@ -13,6 +12,7 @@ from aquifer_core.ports import (
     RetentionPolicy,
     RetentionReason,
 )
+from aquifer_core.runtime.checked_clock import expiry_time_ms
 
 from aquifer_manager.domain.copy.segment_copy import SegmentCopy
 from aquifer_manager.domain.partitions.assignment import Assignment

@@ -7,9 +7,9 @@ the retention query is skipped. Versions of many partitions are checked in one r
 
 from dataclasses import replace
 
-from aquifer_core.checked_clock import expiry_time_ms
-from aquifer_core.partition_summary import PartitionSummary
+from aquifer_core.capabilities.partition_summary import PartitionSummary
 from aquifer_core.ports import Clock, RetentionPlan, RetentionPolicy
+from aquifer_core.runtime.checked_clock import expiry_time_ms
 
 from aquifer_manager.domain.partitions.registry import Registry
 from aquifer_manager.domain.partitions.state import IdlePlan, PartitionWork

@@ -7,7 +7,6 @@ several can run it concurrently.
 from typing import Final
 
 import structlog
-from aquifer_core.checked_clock import expiry_time_ms
 from aquifer_core.errors import (
     AquiferError,
     ErrorReason,
@@ -16,6 +15,7 @@ from aquifer_core.errors import (
 )
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.ports import Clock, RemoteLogMetadataManager
+from aquifer_core.runtime.checked_clock import expiry_time_ms
 from aquifer_core.segment import RemoteLogSegmentMetadata, RemotePartitionDeleteMetadata
 from aquifer_core.state import RemoteLogSegmentState, RemotePartitionDeleteState
 

@@ -9,10 +9,10 @@ from itertools import count
 from typing import Protocol
 
 import structlog
-from aquifer_core.backoff import Backoff
 from aquifer_core.errors import AquiferError
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.ports import Clock
+from aquifer_core.runtime.backoff import Backoff
 
 from aquifer_manager.domain.scheduling.entry import TaskEntry
 from aquifer_manager.domain.scheduling.errors import (

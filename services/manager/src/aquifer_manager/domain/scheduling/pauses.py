@@ -6,17 +6,17 @@ from contextlib import suppress
 from typing import Final
 
 import structlog
-from aquifer_core.errors import AquiferError, RemoteStorageUnavailableError
-from aquifer_core.gathered import RequestBatcher
-from aquifer_core.ids import TopicIdPartition
-from aquifer_core.ports import Clock, RemoteLogMetadataManager
-from aquifer_core.task_pauses import (
+from aquifer_core.capabilities.task_pauses import (
     PausesUnsupportedError,
     PauseTarget,
     TaskPause,
     TaskPauses,
     check_new_pauses,
 )
+from aquifer_core.errors import AquiferError, RemoteStorageUnavailableError
+from aquifer_core.ids import TopicIdPartition
+from aquifer_core.ports import Clock, RemoteLogMetadataManager
+from aquifer_core.runtime.gathered import RequestBatcher
 
 from aquifer_manager.domain.backoff import RETRIABLE
 from aquifer_manager.domain.streams import closing

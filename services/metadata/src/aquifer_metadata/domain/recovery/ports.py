@@ -4,8 +4,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Literal, Protocol
 
+from aquifer_core.cluster_metadata.recovery import LocalLog
 from aquifer_core.ids import KafkaUuid
-from aquifer_core.recovery import LocalLog
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

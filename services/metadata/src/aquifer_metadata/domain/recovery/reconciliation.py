@@ -6,10 +6,10 @@ from dataclasses import dataclass, field
 from itertools import count
 from typing import Final
 
-from aquifer_core.cluster import NO_LEADER, PartitionInfo, TopicInfo
+from aquifer_core.cluster_metadata.recovery import EXPIRATION_PAUSED, LocalLog
+from aquifer_core.cluster_metadata.topology import NO_LEADER, PartitionInfo, TopicInfo
 from aquifer_core.config.topic import DISKLESS_ENABLE, implied_configs
 from aquifer_core.ids import KafkaUuid
-from aquifer_core.recovery import EXPIRATION_PAUSED, LocalLog
 
 from aquifer_metadata.domain import leadership
 from aquifer_metadata.domain.recovery.ports import LogReport

@@ -15,9 +15,9 @@ from typing import Final
 
 import structlog
 import urllib3
-from aquifer_core.clock import SystemClock
 from aquifer_core.errors import InvalidConfigurationError, RemoteStorageUnavailableError
 from aquifer_core.ports import Clock
+from aquifer_core.runtime.clock import SystemClock
 from aquifer_rpc.telemetry.semconv import CREDENTIALS_SPAN
 from minio.credentials.credentials import Credentials
 from minio.credentials.providers import (

@@ -7,7 +7,7 @@ import hashlib
 from datetime import datetime
 from typing import Final, cast
 
-from aquifer_core.formats.checksum import Buffer
+from aquifer_core.formats.batches.checksum import Buffer
 from minio import Minio
 from minio.credentials.credentials import Credentials
 from minio.datatypes import ListMultipartUploadsResult

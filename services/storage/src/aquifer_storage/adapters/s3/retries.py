@@ -2,9 +2,9 @@
 
 from typing import Final
 
-from aquifer_core.backoff import Backoff
 from aquifer_core.errors import RemoteStorageUnavailableError
 from aquifer_core.ports import Clock
+from aquifer_core.runtime.backoff import Backoff
 
 from aquifer_storage.adapters.s3.adaptive_limit import AdaptiveLimit
 from aquifer_storage.adapters.s3.errors import RefusedByStoreError

@@ -8,10 +8,10 @@ from functools import partial
 from typing import Final, NamedTuple, TypeVar
 
 import structlog
-from aquifer_core.clock import SystemClock
 from aquifer_core.errors import RemoteResourceNotFoundError, RemoteStorageUnavailableError
-from aquifer_core.formats.checksum import Buffer
+from aquifer_core.formats.batches.checksum import Buffer
 from aquifer_core.ports import Clock
+from aquifer_core.runtime.clock import SystemClock
 from minio.datatypes import Object
 from urllib3 import BaseHTTPResponse
 

@@ -5,7 +5,7 @@ from contextlib import suppress
 from typing import Protocol, TypeVar
 
 from aquifer_core.errors import RemoteResourceNotFoundError
-from aquifer_core.formats.checksum import Buffer
+from aquifer_core.formats.batches.checksum import Buffer
 
 from aquifer_storage.adapters.s3.client import S3Client
 from aquifer_storage.adapters.s3.errors import (

@@ -13,7 +13,7 @@ from xml.etree import ElementTree
 
 import structlog
 from aquifer_core.errors import RemoteStorageUnavailableError
-from aquifer_core.formats.checksum import Buffer, crc32c
+from aquifer_core.formats.batches.checksum import Buffer, crc32c
 from minio.datatypes import CompleteMultipartUploadResult
 from minio.error import S3Error, ServerError
 from minio.helpers import DictType

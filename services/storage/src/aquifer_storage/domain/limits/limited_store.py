@@ -3,7 +3,7 @@
 from collections.abc import AsyncGenerator, AsyncIterator, Sequence
 from contextlib import aclosing
 
-from aquifer_core.formats.checksum import Buffer
+from aquifer_core.formats.batches.checksum import Buffer
 
 from aquifer_storage.domain.limits.work_limits import Work, WorkGate, WorkLimits
 from aquifer_storage.domain.ports import ObjectInfo, ObjectStore, ObjectUpload, Written

@@ -6,7 +6,7 @@ from contextlib import asynccontextmanager
 from typing import Final
 
 from aquifer_core.errors import InvalidConfigurationError
-from aquifer_core.limits import LOW_PRIORITY, WeightedSemaphore
+from aquifer_core.runtime.limits import LOW_PRIORITY, WeightedSemaphore
 
 _SPARE_S: Final = 5.0
 

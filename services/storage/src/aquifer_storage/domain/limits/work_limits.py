@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import Final
 
-from aquifer_core.limits import TokenBucket, WeightedSemaphore
+from aquifer_core.runtime.limits import TokenBucket, WeightedSemaphore
 
 
 class Work(StrEnum):

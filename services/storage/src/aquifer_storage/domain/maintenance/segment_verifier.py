@@ -5,7 +5,11 @@ from collections.abc import AsyncGenerator, AsyncIterator, Iterator
 from contextlib import aclosing
 
 from aquifer_core.errors import CorruptDataError, RemoteResourceNotFoundError
-from aquifer_core.formats.record_batch import complete_batches_size, iter_batches, validate_crc
+from aquifer_core.formats.batches.record_batch import (
+    complete_batches_size,
+    iter_batches,
+    validate_crc,
+)
 from aquifer_core.segment import RemoteLogSegmentMetadata, VerifyFinding, VerifyProgress
 
 from aquifer_storage.domain.concurrency.cpu_threads import CpuThreads

@@ -11,6 +11,7 @@ import shlex
 from typing import Final
 
 import structlog
+from aquifer_core.cluster_metadata.store_binding import StoreBinding
 from aquifer_core.errors import (
     CorruptSegmentError,
     ErrorReason,
@@ -18,7 +19,6 @@ from aquifer_core.errors import (
     RemoteResourceNotFoundError,
 )
 from aquifer_core.ids import RemoteLogSegmentId
-from aquifer_core.store_binding import StoreBinding
 
 from aquifer_storage.domain.maintenance.metadata_view import BindingUnsupportedError, MetadataView
 from aquifer_storage.domain.manifest.json_fields import JsonFields

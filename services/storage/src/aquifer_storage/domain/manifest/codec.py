@@ -6,11 +6,11 @@ import json
 from collections.abc import Mapping
 from typing import Final
 
+from aquifer_core.cluster_metadata.store_binding import SegmentOwner
 from aquifer_core.errors import AquiferError, CorruptSegmentError, ErrorReason, PreconditionError
 from aquifer_core.ids import KafkaUuid, RemoteLogSegmentId, TopicIdPartition
 from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_core.state import RemoteLogSegmentState
-from aquifer_core.store_binding import SegmentOwner
 
 from aquifer_storage.domain.manifest.json_fields import JsonFields
 from aquifer_storage.domain.manifest.model import BundlePart, Manifest, PartLocation, StoredLog

@@ -11,9 +11,9 @@ from itertools import accumulate
 from typing import Final
 
 from aquifer_core.errors import CorruptIndexError
-from aquifer_core.formats.checksum import crc32c
-from aquifer_core.formats.remote_data_id import RemoteDataId
-from aquifer_core.formats.remote_log_index import RemoteLogIndex, RemoteLogIndexEntry
+from aquifer_core.formats.batches.checksum import crc32c
+from aquifer_core.formats.indexes.remote_data_id import RemoteDataId
+from aquifer_core.formats.indexes.remote_log_index import RemoteLogIndex, RemoteLogIndexEntry
 from aquifer_core.segment import RemoteLogSegmentMetadata
 
 _LOCATION_VERSION: Final = 1

@@ -7,11 +7,11 @@ from types import MappingProxyType
 from typing import Final
 
 from aquifer_core.errors import CorruptIndexError, CorruptSegmentError, InvalidRequestError
-from aquifer_core.formats import transaction_index
-from aquifer_core.formats.checksum import Buffer
-from aquifer_core.formats.offset_index import OffsetIndex
-from aquifer_core.formats.remote_log_index import RemoteLogIndex
-from aquifer_core.formats.time_index import TimeIndex
+from aquifer_core.formats.batches.checksum import Buffer
+from aquifer_core.formats.indexes import transaction_index
+from aquifer_core.formats.indexes.offset_index import OffsetIndex
+from aquifer_core.formats.indexes.remote_log_index import RemoteLogIndex
+from aquifer_core.formats.indexes.time_index import TimeIndex
 from aquifer_core.segment import IndexType, LogSegmentData, RemoteLogSegmentMetadata
 
 from aquifer_storage.domain.manifest.model import BundlePart, PartLocation

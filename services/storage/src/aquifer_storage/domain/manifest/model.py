@@ -6,10 +6,10 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import Final
 
+from aquifer_core.cluster_metadata.store_binding import SegmentOwner
 from aquifer_core.errors import CorruptDataError
-from aquifer_core.formats.remote_log_index import RemoteLogIndex
+from aquifer_core.formats.indexes.remote_log_index import RemoteLogIndex
 from aquifer_core.segment import RemoteLogSegmentMetadata, StoredSegment
-from aquifer_core.store_binding import SegmentOwner
 
 from aquifer_storage.domain.manifest.custom_metadata import RemoteLogIndexLocation, encode_chunks
 from aquifer_storage.domain.object_key import SegmentKeys

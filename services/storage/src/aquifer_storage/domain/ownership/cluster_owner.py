@@ -9,11 +9,11 @@ from dataclasses import replace
 from typing import Final
 
 import structlog
+from aquifer_core.cluster_metadata.recovery import RESTORE_VERSION_GAP
+from aquifer_core.cluster_metadata.store_binding import OwnerState, SegmentOwner
 from aquifer_core.errors import AquiferError, CorruptSegmentError, ErrorReason, PreconditionError
 from aquifer_core.ids import KafkaUuid
 from aquifer_core.ports import Clock
-from aquifer_core.recovery import RESTORE_VERSION_GAP
-from aquifer_core.store_binding import OwnerState, SegmentOwner
 
 from aquifer_storage.domain.maintenance.metadata_view import MetadataView
 from aquifer_storage.domain.ownership.records import OwnerRecord, OwnerRecords, StoredRecord

@@ -4,7 +4,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Sequence
 from typing import NoReturn
 
 from aquifer_core.errors import ErrorReason, PreconditionError
-from aquifer_core.formats.checksum import Buffer
+from aquifer_core.formats.batches.checksum import Buffer
 
 from aquifer_storage.domain.object_key import INTERNAL_FOLDER
 from aquifer_storage.domain.ports import ObjectInfo, ObjectStore, ObjectUpload, Written

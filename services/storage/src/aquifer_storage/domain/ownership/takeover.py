@@ -8,9 +8,9 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
+from aquifer_core.cluster_metadata.recovery import RESTORE_VERSION_GAP
 from aquifer_core.errors import AquiferError, ErrorReason, PreconditionError
 from aquifer_core.ports import Clock
-from aquifer_core.recovery import RESTORE_VERSION_GAP
 
 from aquifer_storage.domain.ownership.cluster_owner import TRUSTED_INTERVALS, ClusterOwner
 from aquifer_storage.domain.ownership.records import OwnerRecord, OwnerRecords

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 from aquifer_core.errors import CorruptRecordError
-from aquifer_core.formats.batch_layout import (
+from aquifer_core.formats.batches.batch_layout import (
     BATCH_HEADER_BYTES,
     LOG_OVERHEAD_BYTES,
 )

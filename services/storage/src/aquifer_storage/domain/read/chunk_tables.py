@@ -6,7 +6,7 @@ from aquifer_core.errors import (
     CorruptSegmentError,
     RemoteResourceNotFoundError,
 )
-from aquifer_core.formats.remote_log_index import RemoteLogIndex
+from aquifer_core.formats.indexes.remote_log_index import RemoteLogIndex
 from aquifer_core.ids import RemoteLogSegmentId
 from aquifer_core.segment import RemoteLogSegmentMetadata
 

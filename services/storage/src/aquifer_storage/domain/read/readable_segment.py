@@ -3,8 +3,8 @@
 from dataclasses import dataclass
 
 from aquifer_core.errors import CorruptSegmentError
-from aquifer_core.formats.checksum import crc32c
-from aquifer_core.formats.remote_log_index import RemoteLogIndex
+from aquifer_core.formats.batches.checksum import crc32c
+from aquifer_core.formats.indexes.remote_log_index import RemoteLogIndex
 from aquifer_core.segment import RemoteLogSegmentMetadata
 
 from aquifer_storage.domain.read.chunk_cache import ChunkKey

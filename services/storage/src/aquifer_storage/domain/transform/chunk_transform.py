@@ -3,8 +3,8 @@
 from dataclasses import dataclass
 
 from aquifer_core.errors import CorruptSegmentError
-from aquifer_core.formats.checksum import Buffer
-from aquifer_core.formats.remote_log_index import RemoteLogIndexEntry
+from aquifer_core.formats.batches.checksum import Buffer
+from aquifer_core.formats.indexes.remote_log_index import RemoteLogIndexEntry
 from aquifer_core.ids import KafkaUuid
 
 from aquifer_storage.domain.manifest.model import BundlePart

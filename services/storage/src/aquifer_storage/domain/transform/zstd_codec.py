@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from typing import Final
 
 import zstandard
-from aquifer_core.formats.checksum import Buffer
+from aquifer_core.formats.batches.checksum import Buffer
 
 NO_CODEC: Final = "none"
 ZSTD: Final = "zstd"

@@ -7,10 +7,10 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
+from aquifer_core.cluster_metadata.wal import MAX_WAL_FILE_BYTES, WalFile, WalSection
 from aquifer_core.errors import CorruptDataError, InvalidRequestError, RemoteResourceNotFoundError
-from aquifer_core.formats.checksum import Buffer
+from aquifer_core.formats.batches.checksum import Buffer
 from aquifer_core.ids import TopicIdPartition
-from aquifer_core.wal import MAX_WAL_FILE_BYTES, WalFile, WalSection
 
 from aquifer_storage.domain.concurrency.cpu_threads import CpuThreads
 from aquifer_storage.domain.concurrency.loading_cache import LoadingCache

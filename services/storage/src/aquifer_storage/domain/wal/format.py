@@ -14,7 +14,7 @@ from aquifer_core.errors import (
     PositionOutOfRangeError,
     PreconditionError,
 )
-from aquifer_core.formats.checksum import Buffer, crc32c
+from aquifer_core.formats.batches.checksum import Buffer, crc32c
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 
 from aquifer_storage.domain.transform.cipher import (

@@ -3,9 +3,9 @@
 import re
 from typing import Final, NamedTuple
 
+from aquifer_core.cluster_metadata.wal import WalFileId
 from aquifer_core.errors import InvalidRequestError
-from aquifer_core.formats.checksum import crc32c
-from aquifer_core.wal import WalFileId
+from aquifer_core.formats.batches.checksum import crc32c
 
 _CLUSTER_ID: Final = re.compile(r"[\w-]{1,128}", re.ASCII)
 _SHARDS: Final = 16

@@ -6,9 +6,9 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from aquifer_core.errors import CorruptRecordError, ErrorReason, InvalidRequestError
-from aquifer_core.formats.batch_layout import CODEC_MASK
-from aquifer_core.formats.checksum import Buffer
-from aquifer_core.formats.record_batch import (
+from aquifer_core.formats.batches.batch_layout import CODEC_MASK
+from aquifer_core.formats.batches.checksum import Buffer
+from aquifer_core.formats.batches.record_batch import (
     BATCH_HEADER_BYTES,
     LOG_OVERHEAD_BYTES,
     BatchHeader,

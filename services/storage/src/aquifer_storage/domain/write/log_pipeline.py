@@ -7,9 +7,9 @@ from contextlib import aclosing
 from dataclasses import dataclass, field
 
 from aquifer_core.errors import InvalidRequestError
-from aquifer_core.formats.checksum import Buffer, crc32c
-from aquifer_core.formats.remote_data_id import RemoteDataId
-from aquifer_core.formats.remote_log_index import RemoteLogIndexEntry
+from aquifer_core.formats.batches.checksum import Buffer, crc32c
+from aquifer_core.formats.indexes.remote_data_id import RemoteDataId
+from aquifer_core.formats.indexes.remote_log_index import RemoteLogIndexEntry
 from aquifer_core.segment import LogSource, RemoteLogSegmentMetadata
 
 from aquifer_storage.domain.concurrency.cpu_threads import CpuThreads

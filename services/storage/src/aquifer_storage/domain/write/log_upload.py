@@ -6,8 +6,8 @@ from types import TracebackType
 from typing import Final, Self
 
 from aquifer_core.errors import AquiferError, ConcurrentUpdateError
-from aquifer_core.formats.checksum import Buffer
-from aquifer_core.limits import WeightedSemaphore
+from aquifer_core.formats.batches.checksum import Buffer
+from aquifer_core.runtime.limits import WeightedSemaphore
 
 from aquifer_storage.domain.limits.part_budget import PartBudget, PartBuffer
 from aquifer_storage.domain.options import StorageOptions

@@ -4,7 +4,7 @@ from contextlib import aclosing
 from typing import Final
 
 from aquifer_core.errors import RemoteResourceNotFoundError
-from aquifer_core.formats.checksum import Buffer
+from aquifer_core.formats.batches.checksum import Buffer
 
 from aquifer_storage.domain.ports import ObjectStore
 

@@ -4,7 +4,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import asdict
 from typing import Any
 
-from aquifer_core.access import AccessChange, AccessState, Acl, ScramCredential
+from aquifer_core.cluster_metadata.access import AccessChange, AccessState, Acl, ScramCredential
 from aquifer_core.errors import ErrorReason, InvalidRequestError, PreconditionError
 from sqlalchemy import BigInteger, Table, bindparam, cast, delete, func, select, update
 from sqlalchemy.dialects.postgresql import insert

@@ -10,7 +10,7 @@ run out, and their holders must get the chance to renew them.
 from datetime import datetime, timedelta
 from typing import Any
 
-from aquifer_core.cluster import HELD_UNTIL, BrokerInfo
+from aquifer_core.cluster_metadata.topology import HELD_UNTIL, BrokerInfo
 from aquifer_core.errors import ErrorReason, PreconditionError
 from sqlalchemy import Row, delete, func, select, update
 from sqlalchemy.dialects.postgresql import insert

@@ -5,7 +5,7 @@ from datetime import timedelta
 from functools import partial
 from typing import Any
 
-from aquifer_core.cluster import BrokerInfo, Lease
+from aquifer_core.cluster_metadata.topology import BrokerInfo, Lease
 from aquifer_core.errors import (
     ErrorReason,
     InvalidRequestError,

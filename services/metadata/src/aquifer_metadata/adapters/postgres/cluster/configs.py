@@ -3,10 +3,10 @@
 from collections.abc import Callable, Mapping, Sequence
 from typing import TypedDict
 
-from aquifer_core.cluster import ConfigChange
+from aquifer_core.cluster_metadata.groups import GROUP_CONFIG_PREFIX
+from aquifer_core.cluster_metadata.topology import ConfigChange
 from aquifer_core.config.topic import implied_configs
 from aquifer_core.errors import ErrorReason, InvalidRequestError, RemoteResourceNotFoundError
-from aquifer_core.groups import GROUP_CONFIG_PREFIX
 from aquifer_core.ports import Clock
 from sqlalchemy import select, update
 from sqlalchemy.dialects.postgresql import insert

@@ -8,7 +8,7 @@ from dataclasses import replace
 from typing import Final, NamedTuple
 from uuid import UUID
 
-from aquifer_core.cluster import GroupOffset
+from aquifer_core.cluster_metadata.topology import GroupOffset
 from sqlalchemy import text
 from sqlalchemy.ext.asyncio import AsyncConnection
 

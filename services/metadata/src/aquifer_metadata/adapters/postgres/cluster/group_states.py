@@ -4,9 +4,9 @@ from collections.abc import Sequence
 from typing import Any
 from uuid import UUID
 
-from aquifer_core.cluster import Coordination
+from aquifer_core.cluster_metadata.groups import DeliveryRange, ShareState, StoredGroup
+from aquifer_core.cluster_metadata.topology import Coordination
 from aquifer_core.errors import ConcurrentUpdateError
-from aquifer_core.groups import DeliveryRange, ShareState, StoredGroup
 from aquifer_core.ids import KafkaUuid
 from sqlalchemy import Row, and_, bindparam, delete, select, update
 from sqlalchemy.dialects.postgresql import insert

@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 
-from aquifer_core.cluster import Coordination, GroupOffset, TopicPartition
+from aquifer_core.cluster_metadata.topology import Coordination, GroupOffset, TopicPartition
 from sqlalchemy import ColumnElement, delete, select, text
 from sqlalchemy.dialects.postgresql import insert
 from sqlalchemy.ext.asyncio import AsyncConnection

@@ -1,6 +1,6 @@
 """Gauges of partition health. They come from the database, so they work with every broker down."""
 
-from aquifer_core.cluster import NO_LEADER
+from aquifer_core.cluster_metadata.topology import NO_LEADER
 from aquifer_rpc.telemetry import semconv
 from opentelemetry.metrics import Meter, get_meter
 from sqlalchemy import func, select

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any, Final
 
-from aquifer_core.cluster import NewTopic, PartitionInfo
+from aquifer_core.cluster_metadata.topology import NewTopic, PartitionInfo
 from aquifer_core.errors import (
     AlreadyExistsError,
     ErrorReason,

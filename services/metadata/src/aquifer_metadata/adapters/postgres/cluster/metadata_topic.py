@@ -3,10 +3,11 @@
 from dataclasses import replace
 from typing import Final
 
-from aquifer_core.cluster import BrokerInfo, NewTopic, TopicInfo
+from aquifer_core.cluster_metadata.topology import BrokerInfo, NewTopic, TopicInfo
 from aquifer_core.errors import ConcurrentUpdateError, InvalidRequestError
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
-from aquifer_core.metadata_topic import (
+from aquifer_core.ports import Clock
+from aquifer_core.remote_log.metadata_topic import (
     STATE_CONFIG,
     USE_POSTGRESQL,
     PartitionSnapshot,
@@ -15,7 +16,6 @@ from aquifer_core.metadata_topic import (
     state_of,
     wrong_backend,
 )
-from aquifer_core.ports import Clock
 from aquifer_core.state import RemoteLogSegmentState, RemotePartitionDeleteState
 from sqlalchemy import delete, exists, insert, select, text, update
 from sqlalchemy.ext.asyncio import AsyncConnection

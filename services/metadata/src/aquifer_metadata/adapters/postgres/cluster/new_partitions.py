@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from aquifer_core.cluster import NewPartitions, NewTopic, PartitionInfo, TopicInfo
+from aquifer_core.cluster_metadata.topology import NewPartitions, NewTopic, PartitionInfo, TopicInfo
 from aquifer_core.config.topic import DISKLESS_ENABLE, is_true
 from aquifer_core.errors import ErrorReason, InvalidRequestError
 from sqlalchemy import func, select

@@ -3,7 +3,7 @@
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import Protocol, TypeVar
 
-from aquifer_core.cluster import (
+from aquifer_core.cluster_metadata.topology import (
     LEADER_RECOVERY_FEATURE,
     NO_LEADER,
     BrokerInfo,

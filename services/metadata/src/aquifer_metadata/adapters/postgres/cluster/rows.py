@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterable
 from dataclasses import asdict
 from typing import Any, NamedTuple
 
-from aquifer_core.cluster import (
+from aquifer_core.cluster_metadata.topology import (
     BrokerInfo,
     Endpoint,
     LogEnd,

@@ -3,7 +3,8 @@
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 
-from aquifer_core.cluster import NewPartitions, NewTopic, TopicInfo, TopicResult
+from aquifer_core.cluster_metadata.recovery import EXPIRATION_PAUSED
+from aquifer_core.cluster_metadata.topology import NewPartitions, NewTopic, TopicInfo, TopicResult
 from aquifer_core.config.topic import implied_configs
 from aquifer_core.errors import (
     AlreadyExistsError,
@@ -14,7 +15,6 @@ from aquifer_core.errors import (
 )
 from aquifer_core.ids import KafkaUuid
 from aquifer_core.ports import Clock
-from aquifer_core.recovery import EXPIRATION_PAUSED
 from sqlalchemy import ColumnElement, delete, exists, select, update
 from sqlalchemy.dialects.postgresql import insert
 from sqlalchemy.ext.asyncio import AsyncConnection

@@ -4,16 +4,16 @@ from collections.abc import AsyncIterator, Sequence
 from dataclasses import asdict
 from typing import Any, Final
 
-from aquifer_core.cluster import Coordination, GroupOffset
-from aquifer_core.errors import ConcurrentUpdateError
-from aquifer_core.ids import KafkaUuid, TopicIdPartition
-from aquifer_core.transactions import (
+from aquifer_core.cluster_metadata.topology import Coordination, GroupOffset
+from aquifer_core.cluster_metadata.transactions import (
     PREPARED,
     UNFINISHED,
     ProducerIdentity,
     Transaction,
     TransactionPhase,
 )
+from aquifer_core.errors import ConcurrentUpdateError
+from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from sqlalchemy import (
     BigInteger,
     Executable,

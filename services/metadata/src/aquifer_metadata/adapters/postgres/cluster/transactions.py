@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from aquifer_core.cluster import TopicPartition, TransactionState
+from aquifer_core.cluster_metadata.topology import TopicPartition, TransactionState
 from aquifer_core.errors import ConcurrentUpdateError, ErrorReason, RemoteStorageUnavailableError
 from sqlalchemy import BigInteger, cast, func, select, update
 from sqlalchemy.dialects.postgresql import insert

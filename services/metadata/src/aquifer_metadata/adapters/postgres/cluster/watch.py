@@ -3,7 +3,7 @@
 from collections.abc import AsyncIterator
 from dataclasses import replace
 
-from aquifer_core.cluster import ClusterUpdate
+from aquifer_core.cluster_metadata.topology import ClusterUpdate
 from aquifer_core.ports import Clock
 from sqlalchemy import select
 from sqlalchemy.ext.asyncio import AsyncConnection

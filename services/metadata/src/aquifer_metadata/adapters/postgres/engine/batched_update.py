@@ -5,7 +5,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 from aquifer_core.errors import InvalidRequestError
-from aquifer_core.gathered import RequestBatcher
+from aquifer_core.runtime.gathered import RequestBatcher
 from sqlalchemy import Table, text
 from sqlalchemy.exc import DataError
 from sqlalchemy.ext.asyncio import AsyncConnection

@@ -7,7 +7,6 @@ from dataclasses import dataclass, field
 from typing import Any, Final, Self, TypeVar
 
 import structlog
-from aquifer_core.backoff import Backoff
 from aquifer_core.errors import (
     AquiferError,
     ConcurrentUpdateError,
@@ -16,6 +15,7 @@ from aquifer_core.errors import (
     PreconditionError,
     RemoteStorageUnavailableError,
 )
+from aquifer_core.runtime.backoff import Backoff
 from sqlalchemy import event, text
 from sqlalchemy.exc import DataError, DBAPIError, InterfaceError, OperationalError
 from sqlalchemy.exc import TimeoutError as PoolTimeoutError

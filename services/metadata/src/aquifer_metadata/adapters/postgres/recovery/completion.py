@@ -4,8 +4,8 @@ from collections.abc import Sequence
 from dataclasses import asdict
 from typing import Final
 
-from aquifer_core.cluster import TopicInfo
-from aquifer_core.recovery import LocalLog
+from aquifer_core.cluster_metadata.recovery import LocalLog
+from aquifer_core.cluster_metadata.topology import TopicInfo
 from aquifer_core.state import RemoteLogSegmentState
 from sqlalchemy import select, text, update
 from sqlalchemy.ext.asyncio import AsyncConnection

@@ -3,8 +3,8 @@
 from collections.abc import Collection, Sequence
 from typing import Final
 
-from aquifer_core.database_position import DatabasePosition, cluster_digest
-from aquifer_core.recovery import EXPIRATION_PAUSED
+from aquifer_core.cluster_metadata.database_position import DatabasePosition, cluster_digest
+from aquifer_core.cluster_metadata.recovery import EXPIRATION_PAUSED
 from sqlalchemy import exists, select, text, update
 from sqlalchemy.ext.asyncio import AsyncConnection
 

@@ -3,7 +3,7 @@
 import asyncio
 from dataclasses import asdict
 
-from aquifer_core.database_position import REBUILD_REMEDY
+from aquifer_core.cluster_metadata.database_position import REBUILD_REMEDY
 from aquifer_core.errors import (
     ConcurrentUpdateError,
     ErrorReason,

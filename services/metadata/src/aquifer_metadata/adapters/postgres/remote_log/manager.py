@@ -2,10 +2,12 @@
 
 from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
 
+from aquifer_core.capabilities.log_start import RecordedLogStart
+from aquifer_core.capabilities.partition_summary import PartitionSummary
+from aquifer_core.capabilities.segment_run import SegmentRun
+from aquifer_core.capabilities.task_pauses import PauseTarget, TaskPause
 from aquifer_core.errors import UnavailableError
 from aquifer_core.ids import RemoteLogSegmentId, TopicIdPartition
-from aquifer_core.log_start import RecordedLogStart
-from aquifer_core.partition_summary import PartitionSummary
 from aquifer_core.ports import (
     Clock,
     PartitionChange,
@@ -19,9 +21,7 @@ from aquifer_core.segment import (
     RemoteLogSegmentMetadataUpdate,
     RemotePartitionDeleteMetadata,
 )
-from aquifer_core.segment_run import SegmentRun
 from aquifer_core.state import RemotePartitionDeleteState
-from aquifer_core.task_pauses import PauseTarget, TaskPause
 
 from aquifer_metadata.adapters.postgres.engine.change_signal import ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database

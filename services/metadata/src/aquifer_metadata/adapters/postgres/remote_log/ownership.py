@@ -8,7 +8,12 @@ from collections.abc import Sequence
 from typing import Final
 
 from aquifer_core.ids import TopicIdPartition
-from aquifer_core.metadata_topic import STATE_CACHE_S, STATE_CONFIG, TopicState, wrong_backend
+from aquifer_core.remote_log.metadata_topic import (
+    STATE_CACHE_S,
+    STATE_CONFIG,
+    TopicState,
+    wrong_backend,
+)
 from sqlalchemy import text
 from sqlalchemy.ext.asyncio import AsyncConnection
 

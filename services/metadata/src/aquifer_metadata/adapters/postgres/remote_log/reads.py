@@ -4,10 +4,10 @@ import uuid
 from collections.abc import AsyncIterator, Mapping
 from typing import Any
 
+from aquifer_core.capabilities.log_start import RecordedLogStart
 from aquifer_core.ids import KafkaUuid, RemoteLogSegmentId, TopicIdPartition
-from aquifer_core.lineage import has_records_of, lineage_entries
-from aquifer_core.log_start import RecordedLogStart
 from aquifer_core.ports import SegmentEvent
+from aquifer_core.remote_log.lineage import has_records_of, lineage_entries
 from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_core.state import RemoteLogSegmentState, RemotePartitionDeleteState
 from sqlalchemy import text

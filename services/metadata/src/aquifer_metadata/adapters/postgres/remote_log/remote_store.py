@@ -5,12 +5,12 @@ import uuid
 from collections.abc import AsyncIterator
 from typing import Final
 
+from aquifer_core.cluster_metadata.store_binding import OwnerState, StoreBinding
 from aquifer_core.errors import ConcurrentUpdateError, InvalidRequestError, UnavailableError
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.ports import Clock
 from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_core.state import RemoteLogSegmentState
-from aquifer_core.store_binding import OwnerState, StoreBinding
 from sqlalchemy import TextClause, text
 from sqlalchemy.ext.asyncio import AsyncConnection
 

@@ -1,6 +1,6 @@
 """Plans remote retention in SQL, following Kafka's RLMExpirationTask.
 
-The result equals `aquifer_core.retention.plan_retention`, as a property test checks. Only the
+The result equals `aquifer_core.remote_log.retention.plan_retention`, as a property test checks. Only the
 selected segments leave the database. For a large partition, one paged pass sums the sizes, and a
 second finds the expired segments, oldest first.
 """
@@ -12,13 +12,13 @@ from operator import itemgetter
 from typing import Any, Final
 
 from aquifer_core.ids import TopicIdPartition
-from aquifer_core.leader_epoch import build_filtered_leader_epoch_map
 from aquifer_core.ports import (
     RetentionCandidate,
     RetentionPlan,
     RetentionPolicy,
     RetentionReason,
 )
+from aquifer_core.remote_log.leader_epoch import build_filtered_leader_epoch_map
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.engine.database import Database

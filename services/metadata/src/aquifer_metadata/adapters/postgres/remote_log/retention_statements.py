@@ -1,4 +1,4 @@
-"""SQL equivalent of `aquifer_core.retention.plan_retention`.
+"""SQL equivalent of `aquifer_core.remote_log.retention.plan_retention`.
 
 Segments are evaluated in index order, by start offset, using running maxima and sums. Only ties are sorted,
 and memory does not grow with the partition. Every step repeats the ORDER BY: it is free when the order is

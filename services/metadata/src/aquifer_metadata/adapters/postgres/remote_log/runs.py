@@ -3,11 +3,11 @@
 from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 
+from aquifer_core.capabilities.segment_run import MAX_RUN_SEGMENTS, SegmentRun, trimmed_run
 from aquifer_core.errors import AquiferError
-from aquifer_core.gathered import RequestBatcher
 from aquifer_core.ids import TopicIdPartition
-from aquifer_core.segment_lifecycle import partition_gone
-from aquifer_core.segment_run import MAX_RUN_SEGMENTS, SegmentRun, trimmed_run
+from aquifer_core.remote_log.segment_lifecycle import partition_gone
+from aquifer_core.runtime.gathered import RequestBatcher
 from aquifer_core.state import RemotePartitionDeleteState
 from sqlalchemy.ext.asyncio import AsyncConnection
 

@@ -3,9 +3,9 @@
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
+from aquifer_core.capabilities.partition_summary import MAX_SUMMARIES, PartitionSummary
 from aquifer_core.errors import InvalidRequestError
 from aquifer_core.ids import TopicIdPartition
-from aquifer_core.partition_summary import MAX_SUMMARIES, PartitionSummary
 from aquifer_core.state import RemoteLogSegmentState, RemotePartitionDeleteState
 from sqlalchemy.ext.asyncio import AsyncConnection
 

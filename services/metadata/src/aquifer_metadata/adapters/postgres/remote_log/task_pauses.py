@@ -4,9 +4,9 @@ import uuid
 from collections.abc import AsyncIterator, Collection
 from typing import Any, Final
 
+from aquifer_core.capabilities.task_pauses import PauseTarget, TaskPause, check_new_pauses
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.ports import Clock
-from aquifer_core.task_pauses import PauseTarget, TaskPause, check_new_pauses
 from sqlalchemy import text
 from sqlalchemy.ext.asyncio import AsyncConnection
 

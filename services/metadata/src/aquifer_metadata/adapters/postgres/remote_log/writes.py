@@ -5,10 +5,10 @@ from collections.abc import Callable, Mapping
 from typing import Any
 from weakref import WeakValueDictionary
 
-from aquifer_core import segment_lifecycle as lifecycle
+from aquifer_core.capabilities.log_start import moves_log_start
 from aquifer_core.ids import KafkaUuid, RemoteLogSegmentId, TopicIdPartition
-from aquifer_core.log_start import moves_log_start
 from aquifer_core.ports import Clock
+from aquifer_core.remote_log import segment_lifecycle as lifecycle
 from aquifer_core.segment import (
     RemoteLogSegmentMetadata,
     RemoteLogSegmentMetadataUpdate,

@@ -3,12 +3,9 @@
 from collections.abc import AsyncIterator, Sequence
 from typing import Any, Final
 
-from aquifer_core.cluster import NO_LEADER
-from aquifer_core.errors import InvalidRequestError
-from aquifer_core.ids import KafkaUuid, TopicIdPartition
-from aquifer_core.recovery import EXPIRATION_PAUSED
-from aquifer_core.state import RemotePartitionDeleteState
-from aquifer_core.wal import (
+from aquifer_core.cluster_metadata.recovery import EXPIRATION_PAUSED
+from aquifer_core.cluster_metadata.topology import NO_LEADER
+from aquifer_core.cluster_metadata.wal import (
     PinReason,
     WalFile,
     WalFileId,
@@ -17,6 +14,9 @@ from aquifer_core.wal import (
     WalSummary,
     validated_floor,
 )
+from aquifer_core.errors import InvalidRequestError
+from aquifer_core.ids import KafkaUuid, TopicIdPartition
+from aquifer_core.state import RemotePartitionDeleteState
 from sqlalchemy import Row, TextClause, text
 from sqlalchemy.ext.asyncio import AsyncConnection
 

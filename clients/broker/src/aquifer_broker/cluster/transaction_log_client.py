@@ -1,0 +1,94 @@
+"""gRPC client of the transaction log."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Sequence
+from contextlib import aclosing
+from typing import TYPE_CHECKING, Final
+
+from aquifer.metadata.v1 import transaction_service_pb2 as pb
+from aquifer.metadata.v1.transaction_service_pb2_grpc import TransactionServiceStub
+from aquifer_core.cluster_metadata.topology import Coordination, GroupOffset
+from aquifer_core.cluster_metadata.transactions import ProducerIdentity, Transaction
+from aquifer_rpc.channel import Channel
+from aquifer_rpc.client.calls import call_stream, call_unary
+from aquifer_rpc.cluster_convert import coordination_to_pb, group_offset_to_pb
+from aquifer_rpc.transaction_convert import producer_to_pb, transaction_from_pb, transaction_to_pb
+
+if TYPE_CHECKING:
+    from aquifer.metadata.v1.transaction_service_pb2_grpc import TransactionServiceAsyncStub
+
+_DEADLINE_S: Final = 5.0
+_SCAN_DEADLINE_S: Final = 30.0
+
+
+class GrpcTransactionLog:
+    """Implements `TransactionLog` with TransactionService."""
+
+    def __init__(self, channel: Channel) -> None:
+        self._stub: TransactionServiceAsyncStub = TransactionServiceStub(channel)
+
+    async def acquire(
+        self, transactional_id: str, coordination: Coordination
+    ) -> Transaction | None:
+        """See `TransactionLog.acquire`."""
+        request = pb.AcquireTransactionRequest(
+            transactional_id=transactional_id, coordinator=coordination_to_pb(coordination)
+        )
+        response = await call_unary(self._stub.AcquireTransaction, request, deadline_s=_DEADLINE_S)
+        return _found(response)
+
+    async def get(self, transactional_id: str) -> Transaction | None:
+        """See `TransactionLog.get`."""
+        request = pb.GetTransactionRequest(transactional_id=transactional_id)
+        response = await call_unary(self._stub.GetTransaction, request, deadline_s=_DEADLINE_S)
+        return _found(response)
+
+    async def put(self, transaction: Transaction) -> int:
+        """See `TransactionLog.put`."""
+        request = pb.PutTransactionRequest(transaction=transaction_to_pb(transaction))
+        response = await call_unary(self._stub.PutTransaction, request, deadline_s=_DEADLINE_S)
+        return response.version
+
+    async def scan(self, *, unfinished_only: bool) -> AsyncIterator[Sequence[Transaction]]:
+        """See `TransactionLog.scan`."""
+        request = pb.ListTransactionsRequest(unfinished_only=unfinished_only)
+        pages = call_stream(self._stub.ListTransactions, request, deadline_s=_SCAN_DEADLINE_S)
+        async with aclosing(pages):
+            async for page in pages:
+                yield [transaction_from_pb(each) for each in page.transactions]
+
+    async def expire(self, updated_before_ms: int) -> None:
+        """See `TransactionLog.expire`."""
+        request = pb.ExpireTransactionsRequest(updated_before_ms=updated_before_ms)
+        await call_unary(self._stub.ExpireTransactions, request, deadline_s=_SCAN_DEADLINE_S)
+
+    async def stage_offsets(
+        self,
+        transactional_id: str,
+        producer: ProducerIdentity,
+        group_id: str,
+        offsets: Sequence[GroupOffset],
+        coordination: Coordination,
+    ) -> bool:
+        """See `TransactionLog.stage_offsets`."""
+        request = pb.StageOffsetsRequest(
+            transactional_id=transactional_id,
+            producer=producer_to_pb(producer),
+            group_id=group_id,
+            offsets=map(group_offset_to_pb, offsets),
+            coordinator=coordination_to_pb(coordination),
+        )
+        return (await call_unary(self._stub.StageOffsets, request, deadline_s=_DEADLINE_S)).staged
+
+    async def pending_offsets(self, group_id: str) -> set[tuple[str, int]]:
+        """See `TransactionLog.pending_offsets`."""
+        request = pb.ListPendingOffsetsRequest(group_id=group_id)
+        response = await call_unary(self._stub.ListPendingOffsets, request, deadline_s=_DEADLINE_S)
+        return {(each.topic, each.partition) for each in response.partitions}
+
+
+def _found(
+    response: pb.AcquireTransactionResponse | pb.GetTransactionResponse,
+) -> Transaction | None:
+    return transaction_from_pb(response.transaction) if response.HasField("transaction") else None

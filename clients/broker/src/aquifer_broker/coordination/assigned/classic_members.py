@@ -1,0 +1,133 @@
+"""Classic consumers inside a KIP-848 group, so that an application can migrate by rolling restart."""
+
+import io
+import struct
+from collections.abc import Iterable
+from typing import Any, Final
+
+from kio.schema.consumer_protocol_assignment.v0.data import ConsumerProtocolAssignment
+from kio.schema.consumer_protocol_subscription.v0 import data as subscription_v0
+from kio.schema.consumer_protocol_subscription.v1 import data as subscription_v1
+from kio.schema.errors import ErrorCode
+from kio.serial import entity_reader, entity_writer
+from kio.serial.errors import SerialError
+
+from aquifer_broker.cluster.view import ClusterView
+from aquifer_broker.coordination.assigned.assignors import PartitionKey, by_topic
+from aquifer_broker.coordination.assigned.group import HeartbeatGroup
+from aquifer_broker.coordination.assigned.values import (
+    JOIN_EPOCH,
+    GroupError,
+    GroupType,
+    Heartbeat,
+    Member,
+)
+from aquifer_broker.coordination.classic.group import Group
+from aquifer_broker.coordination.classic.values import JoinRequest, MemberIdentity
+from aquifer_broker.protocol.entities import build
+from aquifer_broker.protocol.request_shape import ArrayTooLongError, array_check
+
+_VERSION_0: Final = bytes(2)
+
+
+def convert(classic: Group, view: ClusterView, now_ms: int) -> HeartbeatGroup:
+    """The consumer group that continues a classic group, with its members and their partitions."""
+    refusal = GroupError(
+        ErrorCode.group_id_not_found,
+        "the classic group uses a custom protocol or assignor; stop its members first",
+    )
+    if classic.protocol_type != GroupType.CONSUMER:
+        raise refusal
+    group = HeartbeatGroup(GroupType.CONSUMER, now_ms)
+    group.epoch = classic.generation_id
+    for each in classic.members:
+        try:
+            topics, owned = _subscription(each.protocols[0][1], view)
+            if each.assignment:
+                assignment = _read(ConsumerProtocolAssignment, each.assignment)
+                # librdkafka echoes the sticky assignor's state, which the coordinator does not need.
+                if assignment.user_data and classic.protocol_name != "cooperative-sticky":
+                    raise refusal
+                owned |= _partitions(assignment.assigned_partitions, view)
+        except GroupError:
+            raise refusal from None
+        group.members[each.member_id] = Member(
+            member_id=each.member_id,
+            epoch=group.epoch,
+            min_commit_epoch=group.epoch,
+            client_id=each.client_id,
+            client_host=each.client_host,
+            instance_id=each.group_instance_id,
+            rebalance_timeout_ms=max(0, each.rebalance_timeout_ms),
+            classic_session_timeout_ms=each.session_timeout_ms,
+            topics=topics,
+            target=owned,
+            assigned=owned,
+        )
+    return group
+
+
+def as_heartbeat(request: JoinRequest, member_id: str, view: ClusterView) -> Heartbeat:
+    """The heartbeat that corresponds to a JoinGroup."""
+    if request.protocol_type != GroupType.CONSUMER or not request.protocols:
+        raise GroupError(ErrorCode.inconsistent_group_protocol, "not a consumer")
+    topics, owned = _subscription(request.protocols[0][1], view)
+    return Heartbeat(
+        member_id=member_id,
+        epoch=JOIN_EPOCH,
+        client_id=request.client_id,
+        client_host=request.client_host,
+        instance_id=request.identity.group_instance_id,
+        rebalance_timeout_ms=max(0, request.rebalance_timeout_ms),
+        classic_session_timeout_ms=request.session_timeout_ms,
+        topics=topics,
+        owned=owned,
+    )
+
+
+def validate(group: HeartbeatGroup, identity: MemberIdentity, generation_id: int) -> Member:
+    """The classic member that sent a SyncGroup or Heartbeat."""
+    member = group.member(identity.member_id, identity.group_instance_id)
+    if not member.classic_session_timeout_ms:
+        raise GroupError(ErrorCode.unknown_member_id, "not a classic member")
+    if generation_id != member.epoch:
+        raise GroupError(ErrorCode.illegal_generation, "the generation is not the member's epoch")
+    return member
+
+
+def encode_assignment(member: Member, view: ClusterView) -> bytes:
+    """A member's partitions as a group leader would encode them."""
+    topics = [
+        {"topic": topic.name, "partitions": numbers}
+        for topic_id, numbers in by_topic(member.assigned).items()
+        if (topic := view.topic_by_id(topic_id))
+    ]
+    buffer = io.BytesIO()
+    entity = build(ConsumerProtocolAssignment, {"assigned_partitions": topics, "user_data": None})
+    entity_writer(ConsumerProtocolAssignment)(buffer, entity)
+    return _VERSION_0 + buffer.getvalue()
+
+
+def _subscription(metadata: bytes, view: ClusterView) -> tuple[list[str], set[PartitionKey]]:
+    module = subscription_v0 if metadata.startswith(_VERSION_0) else subscription_v1
+    subscription = _read(module.ConsumerProtocolSubscription, metadata)
+    owned = getattr(subscription, "owned_partitions", ())
+    return sorted(subscription.topics), _partitions(owned, view)
+
+
+def _read(schema: Any, data: bytes) -> Any:
+    """Later versions only append fields."""
+    try:
+        array_check(schema)(memoryview(data), len(_VERSION_0))
+        return entity_reader(schema)(data, len(_VERSION_0))[0]
+    except (SerialError, ValueError, IndexError, struct.error, ArrayTooLongError):
+        raise GroupError(ErrorCode.inconsistent_group_protocol, "malformed metadata") from None
+
+
+def _partitions(topics: Iterable[Any], view: ClusterView) -> set[PartitionKey]:
+    return {
+        (topic.topic_id, number)
+        for each in topics
+        if (topic := view.topic(each.topic))
+        for number in each.partitions
+    }

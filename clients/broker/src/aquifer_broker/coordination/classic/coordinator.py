@@ -1,0 +1,292 @@
+"""Group coordinator: drives group state machines with timers and the offset store."""
+
+import asyncio
+from collections.abc import Callable, Collection, Sequence
+from contextlib import AbstractAsyncContextManager
+from typing import TypeVar
+
+import structlog
+from aquifer_core.cluster_metadata.topology import BrokerInfo, Coordination, GroupOffset
+from kio.schema.errors import ErrorCode
+
+from aquifer_broker.cluster.ports import OffsetStore
+from aquifer_broker.cluster.view import ClusterView
+from aquifer_broker.coordination.classic.group import Group
+from aquifer_broker.coordination.classic.values import (
+    GroupSettings,
+    GroupState,
+    JoinRequest,
+    JoinResult,
+    MemberIdentity,
+    SyncRequest,
+    SyncResult,
+)
+from aquifer_broker.coordination.group_placement import GroupPlacement, GroupRefusedError, Moved
+from aquifer_broker.coordination.offsets.turns import OffsetWriteLocks
+from aquifer_broker.coordination.offsets.writes import CoordinatedOffsets
+
+logger = structlog.get_logger(__name__)
+
+Result = TypeVar("Result")
+
+
+class GroupCoordinator:
+    """Consumer groups by rendezvous hash; offsets are kept in the cluster's metadata, members only here.
+
+    After a coordinator change, the members are unknown to the new coordinator and rejoin.
+    """
+
+    def __init__(
+        self, *, node_id: int, view: ClusterView, offsets: OffsetStore, settings: GroupSettings
+    ) -> None:
+        self.offsets = offsets
+        self._writes = CoordinatedOffsets(offsets=offsets, view=view)
+        self._placement = GroupPlacement(node_id=node_id, view=view)
+        self._settings = settings
+        self._groups: dict[str, Group] = {}
+        self._timers: dict[str, asyncio.TimerHandle] = {}
+        self._turns = OffsetWriteLocks()
+        self._placement.on_moved(self._drop_moved)
+
+    def registered_as(self, broker_epoch: int) -> None:
+        """Reset the groups after this broker obtained a new lease."""
+        self._placement.registered_as(broker_epoch)
+
+    def on_moved(self, listener: Callable[[Moved], None]) -> None:
+        """Calls the listener when groups have, or may have had, another coordinator."""
+        self._placement.on_moved(listener)
+
+    def coordinator(self, group_id: str) -> BrokerInfo | None:
+        """The broker that coordinates a group; None: no live broker is known."""
+        return self._placement.coordinator(group_id)
+
+    def refusal(self, group_id: str) -> ErrorCode:
+        """The error code if this broker cannot serve a group, otherwise NONE."""
+        return self._placement.refusal(group_id)
+
+    def coordination(self, group_id: str) -> Coordination:
+        """The fencing token for a deletion decided from now on.
+
+        Raises:
+            GroupRefusedError: this broker does not coordinate the group.
+        """
+        return self._placement.coordination(group_id)
+
+    def get(self, group_id: str) -> Group | None:
+        """A group that has, or had, members on this coordinator."""
+        return self._groups.get(group_id)
+
+    def groups(self) -> list[Group]:
+        """Groups that have, or had, members on this coordinator."""
+        return list(self._groups.values())
+
+    async def join(self, group_id: str, request: JoinRequest) -> JoinResult:
+        """Waits until the rebalance is complete."""
+        refusal = self.refusal(group_id)
+        if refusal is not ErrorCode.none:
+            return JoinResult(error=refusal, member_id=request.identity.member_id)
+        group = self._groups.get(group_id)
+        if group is None:
+            if request.identity.member_id:
+                unknown = ErrorCode.unknown_member_id
+                return JoinResult(error=unknown, member_id=request.identity.member_id)
+            group = self._groups[group_id] = Group(group_id, self._settings)
+        answer: asyncio.Future[JoinResult] = asyncio.get_running_loop().create_future()
+        group.join(request, _now_ms(), _resolve(answer))
+        self._arm(group)
+        return await answer
+
+    async def sync(self, group_id: str, request: SyncRequest) -> SyncResult:
+        """Waits until the leader has sent the assignments."""
+        refusal = self.refusal(group_id)
+        if refusal is not ErrorCode.none:
+            return SyncResult(error=refusal)
+        group = self._groups.get(group_id)
+        if group is None:
+            return SyncResult(error=ErrorCode.unknown_member_id)
+        answer: asyncio.Future[SyncResult] = asyncio.get_running_loop().create_future()
+        group.sync(request, _now_ms(), _resolve(answer))
+        self._arm(group)
+        return await answer
+
+    def heartbeat(self, group_id: str, identity: MemberIdentity, generation_id: int) -> ErrorCode:
+        """Renews a member's session."""
+        refusal = self.refusal(group_id)
+        group = self._groups.get(group_id)
+        if refusal is not ErrorCode.none or group is None:
+            return refusal or ErrorCode.unknown_member_id
+        return group.heartbeat(identity, generation_id, _now_ms())
+
+    def leave(
+        self, group_id: str, members: Sequence[MemberIdentity]
+    ) -> ErrorCode | list[ErrorCode]:
+        """Removes members; returns one code each, or one for all when this broker does not serve the group."""
+        refusal = self.refusal(group_id)
+        if refusal is not ErrorCode.none:
+            return refusal
+        group = self._groups.get(group_id)
+        if group is None:
+            return [ErrorCode.unknown_member_id] * len(members)
+        codes = [group.leave(identity, _now_ms()) for identity in members]
+        self._arm(group)
+        return codes
+
+    async def commit(
+        self,
+        group_id: str,
+        identity: MemberIdentity,
+        generation_id: int,
+        offsets: Sequence[GroupOffset],
+    ) -> ErrorCode:
+        """Validates the member and stores its offsets.
+
+        Raises:
+            UnavailableError, TimeoutError: the write failed, or timed out behind earlier writes.
+        """
+        refusal = self.refusal(group_id)
+        if refusal is not ErrorCode.none:
+            return refusal
+        partitions = [(each.topic, each.partition) for each in offsets]
+        async with self.writing(group_id, partitions):
+            while True:
+                try:
+                    coordination = self.coordination(group_id)
+                    error = self._check_commit(group_id, identity, generation_id)
+                    if error is not ErrorCode.none or not offsets:
+                        return error
+                    if await self._writes.commit(group_id, offsets, coordination):
+                        return ErrorCode.none
+                except GroupRefusedError as refused:
+                    return refused.kafka_error_code
+
+    def _check_commit(
+        self, group_id: str, identity: MemberIdentity, generation_id: int
+    ) -> ErrorCode:
+        group = self._groups.get(group_id)
+        if group is None:
+            if generation_id >= 0:
+                return ErrorCode.illegal_generation
+            group = self._groups[group_id] = Group(group_id, self._settings)
+        return group.check_commit(identity, generation_id, _now_ms())
+
+    def check_transactional_commit(
+        self, group_id: str, identity: MemberIdentity, generation_id: int
+    ) -> ErrorCode:
+        """Validates the member of a TxnOffsetCommit, which may name none and may commit during a rebalance (KIP-447)."""
+        # First, because it creates an unknown group as a plain commit does.
+        error = self._check_commit(group_id, identity, generation_id)
+        if generation_id < 0 and not identity.member_id and identity.group_instance_id is None:
+            return ErrorCode.none
+        if error is ErrorCode.stale_member_epoch:
+            return ErrorCode.illegal_generation
+        return ErrorCode.none if error is ErrorCode.rebalance_in_progress else error
+
+    async def delete(self, group_id: str) -> ErrorCode:
+        """Deletes an empty group with its offsets.
+
+        Raises:
+            UnavailableError, TimeoutError: the offsets could not be deleted.
+            GroupRefusedError: this broker has lost the group meanwhile.
+        """
+        refusal = self.refusal(group_id)
+        if refusal is not ErrorCode.none:
+            return refusal
+        async with self.writing(group_id):
+            coordination = self.coordination(group_id)
+            known = group_id in self._groups or await self.offsets.fetch_offsets(group_id, None)
+            group = self._groups.get(group_id)
+            if group is not None and group.state is not GroupState.EMPTY:
+                return ErrorCode.non_empty_group
+            if not known:
+                return ErrorCode.group_id_not_found
+            # Before the offsets: a member that joins now starts a new group and commits after the deletion.
+            self._drop(group_id, ErrorCode.group_id_not_found)
+            await self.delete_offsets(group_id, None, coordination)
+            return ErrorCode.none
+
+    async def delete_offsets(
+        self,
+        group_id: str,
+        partitions: Sequence[tuple[str, int]] | None,
+        coordination: Coordination,
+    ) -> None:
+        """Deletes offsets (None: all). Call inside `writing`, with the coordination captured before the decision.
+
+        Raises:
+            UnavailableError, TimeoutError: they could not be deleted, or brokers have registered meanwhile.
+            GroupRefusedError: this broker has lost the group meanwhile.
+        """
+        await self._writes.delete(group_id, partitions, coordination)
+
+    def writing(
+        self, group_id: str, partitions: Collection[tuple[str, int]] | None = None
+    ) -> AbstractAsyncContextManager[None]:
+        """Locks some or all of a group's offsets, in FIFO order, for validation and writing.
+
+        Raises:
+            TimeoutError: earlier writers took too long.
+        """
+        return self._turns.of(group_id, partitions)
+
+    def retains_offsets(self, group_id: str) -> bool:
+        """Whether the group is in use, so that its offsets must not expire."""
+        group = self._groups.get(group_id)
+        return group is not None and group.state is not GroupState.EMPTY
+
+    def forget_empty(self, group_id: str) -> None:
+        """Remove a group with no current or pending members; its offsets are kept."""
+        group = self._groups.get(group_id)
+        if group is not None and group.state is GroupState.EMPTY and not group.members.pending:
+            self._drop(group_id, ErrorCode.group_id_not_found)
+
+    def close(self) -> None:
+        """Ends all groups here; their members find another coordinator."""
+        for group_id in tuple(self._groups):
+            self._drop(group_id, ErrorCode.not_coordinator)
+
+    def _drop_moved(self, moved: Moved) -> None:
+        for group_id in tuple(self._groups):
+            if moved(group_id):
+                logger.info("group_moved", group=group_id)
+                self._drop(group_id, ErrorCode.not_coordinator)
+
+    def _drop(self, group_id: str, error: ErrorCode) -> None:
+        group = self._groups.pop(group_id, None)
+        if group is not None:
+            group.kill(error)
+        timer = self._timers.pop(group_id, None)
+        if timer is not None:
+            timer.cancel()
+
+    def _arm(self, group: Group) -> None:
+        """Sets the timer to the next deadline. Heartbeats only extend deadlines, so they need not reset it."""
+        if group.state is GroupState.DEAD:
+            return
+        timer = self._timers.pop(group.group_id, None)
+        if timer is not None:
+            timer.cancel()
+        deadline_ms = group.next_deadline_ms()
+        if deadline_ms is not None:
+            self._timers[group.group_id] = asyncio.get_running_loop().call_at(
+                deadline_ms / 1000, self._tick, group
+            )
+
+    def _tick(self, group: Group) -> None:
+        try:
+            group.tick(_now_ms())
+        except Exception:
+            logger.exception("group_timer_failed", group=group.group_id)
+        self._arm(group)
+
+
+def _now_ms() -> int:
+    # Rounded up, so that a timer that fires on time finds its deadline reached.
+    return -int(-asyncio.get_running_loop().time() * 1000 // 1)
+
+
+def _resolve(answer: "asyncio.Future[Result]") -> Callable[[Result], None]:
+    def resolve(result: Result) -> None:
+        if not answer.done():
+            answer.set_result(result)
+
+    return resolve

@@ -1,0 +1,441 @@
+"""The state machine of a consumer group (Kafka's classic group protocol), without I/O and clock.
+
+Time is passed in as monotonic milliseconds. Delayed responses go through the request's `reply`.
+Call `tick` at `next_deadline_ms`.
+"""
+
+import secrets
+from collections.abc import Callable
+from dataclasses import replace
+
+from kio.schema.errors import ErrorCode
+
+from aquifer_broker.coordination.classic.members import GroupMembers
+from aquifer_broker.coordination.classic.values import (
+    NO_GENERATION,
+    GroupSettings,
+    GroupState,
+    JoinedMember,
+    JoinRequest,
+    JoinResult,
+    Member,
+    MemberIdentity,
+    SyncRequest,
+    SyncResult,
+)
+
+JoinReply = Callable[[JoinResult], None]
+SyncReply = Callable[[SyncResult], None]
+
+
+class Group:
+    """A consumer group: Empty, PreparingRebalance, CompletingRebalance, Stable or Dead."""
+
+    def __init__(self, group_id: str, settings: GroupSettings) -> None:
+        self.group_id = group_id
+        self.state = GroupState.EMPTY
+        self.generation_id = 0
+        self.protocol_type: str | None = None
+        self.protocol_name: str | None = None
+        self.members = GroupMembers()
+        self._settings = settings
+        self._join_deadline_ms: int | None = None
+        self._initial_remaining_ms: int | None = None
+        self._member_added = False
+        self._sync_deadline_ms: int | None = None
+
+    def join(self, request: JoinRequest, now_ms: int, reply: JoinReply) -> None:
+        """Handles JoinGroup."""
+        error = self._refuse_join(request)
+        if error is not ErrorCode.none:
+            reply(JoinResult(error=error, member_id=request.identity.member_id))
+        elif request.identity.member_id == "":
+            self._join_unknown(request, now_ms, reply)
+        else:
+            self._join_known(request, now_ms, reply)
+
+    def _refuse_join(self, request: JoinRequest) -> ErrorCode:
+        settings = self._settings
+        member_id = request.identity.member_id
+        if not (
+            settings.min_session_timeout_ms
+            <= request.session_timeout_ms
+            <= settings.max_session_timeout_ms
+        ):
+            return ErrorCode.invalid_session_timeout
+        if self.state is GroupState.DEAD:
+            return ErrorCode.coordinator_not_available
+        is_static = self.members.static_id(request.identity.group_instance_id) is not None
+        if member_id not in self.members and not is_static and self._is_full(member_id):
+            return ErrorCode.group_max_size_reached
+        names = [name for name, _ in request.protocols]
+        own_id = self.members.static_id(request.identity.group_instance_id) or member_id
+        if not self.members.supports(request.protocol_type, names, but=own_id):
+            return ErrorCode.inconsistent_group_protocol
+        return ErrorCode.none
+
+    def _is_full(self, member_id: str) -> bool:
+        taken = len(self.members) + len(self.members.pending) - (member_id in self.members.pending)
+        return taken >= self._settings.max_size
+
+    def _join_unknown(self, request: JoinRequest, now_ms: int, reply: JoinReply) -> None:
+        instance_id = request.identity.group_instance_id
+        member_id = f"{instance_id or request.client_id}-{_random_uuid()}"
+        static_id = self.members.static_id(instance_id)
+        if static_id is not None:
+            self._replace_static(self.members[static_id], member_id, request, now_ms, reply)
+        elif instance_id is None and request.requires_known_member_id:
+            # A client that never rejoins with its id must not block a rebalance (KIP-394).
+            self.members.pending[member_id] = now_ms + request.session_timeout_ms
+            reply(JoinResult(error=ErrorCode.member_id_required, member_id=member_id))
+        else:
+            self._add(member_id, request, now_ms, reply)
+
+    def _join_known(self, request: JoinRequest, now_ms: int, reply: JoinReply) -> None:
+        member_id = request.identity.member_id
+        if member_id in self.members.pending and request.identity.group_instance_id is None:
+            self._add(member_id, request, now_ms, reply)
+            return
+        error = self.members.check(request.identity)
+        if error is ErrorCode.none and self.state is GroupState.EMPTY:
+            error = ErrorCode.unknown_member_id
+        if error is not ErrorCode.none:
+            reply(JoinResult(error=error, member_id=member_id))
+            return
+        member = self.members[member_id]
+        if self._must_rebalance(member, request):
+            self._update(member, request, reply)
+            self._touch(member, now_ms)
+            self._prepare_rebalance(now_ms)
+        else:
+            self._touch(member, now_ms)
+            reply(self._current_generation(member))
+
+    def _must_rebalance(self, member: Member, request: JoinRequest) -> bool:
+        unchanged = member.protocols == request.protocols
+        if self.state is GroupState.COMPLETING_REBALANCE:
+            return not unchanged
+        if self.state is GroupState.STABLE:
+            return member.member_id == self.members.leader_id or not unchanged
+        return True
+
+    def _add(self, member_id: str, request: JoinRequest, now_ms: int, reply: JoinReply) -> None:
+        member = Member(
+            member_id=member_id,
+            group_instance_id=request.identity.group_instance_id,
+            client_id=request.client_id,
+            client_host=request.client_host,
+            session_timeout_ms=request.session_timeout_ms,
+            rebalance_timeout_ms=request.rebalance_timeout_ms,
+            protocol_type=request.protocol_type,
+            protocols=request.protocols,
+            is_new=True,
+            join_reply=reply,
+            session_deadline_ms=now_ms + self._settings.new_member_join_timeout_ms,
+        )
+        self.members.add(member)
+        self._member_added = True
+        self._prepare_rebalance(now_ms)
+
+    def _replace_static(
+        self, member: Member, member_id: str, request: JoinRequest, now_ms: int, reply: JoinReply
+    ) -> None:
+        """Fence the old incarnation of a restarted static member and keep its membership (KIP-345)."""
+        fenced = ErrorCode.fenced_instance_id
+        member.answer_join(JoinResult(error=fenced, member_id=member.member_id))
+        member.answer_sync(SyncResult(error=fenced))
+        same_protocols = member.protocols == request.protocols
+        self.members.rename(member, member_id)
+        if self.state is GroupState.STABLE and same_protocols:
+            self._update(member, request, None)
+            self._touch(member, now_ms)
+            reply(self._returned_static(member, request))
+            return
+        self._update(member, request, reply)
+        self._touch(member, now_ms)
+        self._prepare_rebalance(now_ms)
+
+    def _returned_static(self, member: Member, request: JoinRequest) -> JoinResult:
+        """Keep the generation; a leader skips assignment if its version supports that (KIP-814)."""
+        is_leader = member.member_id == self.members.leader_id
+        result = self._current_generation(member)
+        if not is_leader:
+            return result
+        # An old client that saw itself as leader would compute an assignment that is never applied.
+        return replace(
+            result,
+            leader_id=result.leader_id if request.can_skip_assignment else "",
+            members=result.members if request.can_skip_assignment else (),
+            skip_assignment=request.can_skip_assignment,
+        )
+
+    def _update(self, member: Member, request: JoinRequest, reply: JoinReply | None) -> None:
+        member.protocols = request.protocols
+        member.session_timeout_ms = request.session_timeout_ms
+        member.rebalance_timeout_ms = request.rebalance_timeout_ms
+        member.client_id = request.client_id
+        member.client_host = request.client_host
+        if reply is not None:
+            superseded = JoinResult(error=ErrorCode.unknown_member_id, member_id=member.member_id)
+            member.answer_join(superseded)
+            member.join_reply = reply
+
+    def sync(self, request: SyncRequest, now_ms: int, reply: SyncReply) -> None:
+        """Handle SyncGroup; the leader's request carries all assignments."""
+        error = self._refuse_sync(request)
+        if error is not ErrorCode.none:
+            reply(SyncResult(error=error))
+            return
+        member = self.members[request.identity.member_id]
+        self._touch(member, now_ms)
+        member.must_sync = False
+        if self.state is GroupState.STABLE:
+            reply(self._assignment_of(member))
+            return
+        member.answer_sync(SyncResult(error=ErrorCode.rebalance_in_progress))
+        member.sync_reply = reply
+        if member.member_id == self.members.leader_id:
+            self._apply_assignments(request.assignments, now_ms)
+
+    def _refuse_sync(self, request: SyncRequest) -> ErrorCode:
+        error = self._check_member(request.identity, request.generation_id)
+        if error is not ErrorCode.none:
+            return error
+        same_type = request.protocol_type in (None, self.protocol_type)
+        if not same_type or request.protocol_name not in (None, self.protocol_name):
+            return ErrorCode.inconsistent_group_protocol
+        if self.state is GroupState.PREPARING_REBALANCE:
+            return ErrorCode.rebalance_in_progress
+        return ErrorCode.none
+
+    def _check_member(self, identity: MemberIdentity, generation_id: int) -> ErrorCode:
+        if self.state is GroupState.DEAD:
+            return ErrorCode.coordinator_not_available
+        error = self.members.check(identity)
+        if error is not ErrorCode.none:
+            return error
+        if self.state is GroupState.EMPTY:
+            return ErrorCode.unknown_member_id
+        return (
+            ErrorCode.none if generation_id == self.generation_id else ErrorCode.illegal_generation
+        )
+
+    def _apply_assignments(self, assignments: dict[str, bytes], now_ms: int) -> None:
+        self.state = GroupState.STABLE
+        for member in self.members:
+            member.assignment = assignments.get(member.member_id, b"")
+        for member in self.members:
+            if member.sync_reply is not None:
+                self._touch(member, now_ms)
+                member.answer_sync(self._assignment_of(member))
+
+    def _assignment_of(self, member: Member) -> SyncResult:
+        return SyncResult(
+            error=ErrorCode.none,
+            protocol_type=self.protocol_type,
+            protocol_name=self.protocol_name,
+            assignment=member.assignment,
+        )
+
+    def heartbeat(self, identity: MemberIdentity, generation_id: int, now_ms: int) -> ErrorCode:
+        """Handle a heartbeat; the result indicates whether the member must rejoin."""
+        error = self._check_member(identity, generation_id)
+        if error is not ErrorCode.none:
+            return error
+        self._touch(self.members[identity.member_id], now_ms)
+        if self.state is GroupState.PREPARING_REBALANCE:
+            return ErrorCode.rebalance_in_progress
+        return ErrorCode.none
+
+    def leave(self, identity: MemberIdentity, now_ms: int) -> ErrorCode:
+        """Removes a member; a static one may be named by its instance id alone (KIP-345)."""
+        if self.state is GroupState.DEAD:
+            return ErrorCode.coordinator_not_available
+        if identity.member_id in self.members.pending:
+            del self.members.pending[identity.member_id]
+            if self.state is GroupState.PREPARING_REBALANCE:
+                self._complete_join_if_all_here(now_ms)
+            return ErrorCode.none
+        static_id = self.members.static_id(identity.group_instance_id)
+        if identity.member_id == "" and static_id is not None:
+            identity = MemberIdentity(
+                member_id=static_id, group_instance_id=identity.group_instance_id
+            )
+        error = self.members.check(identity)
+        if error is ErrorCode.none:
+            self._remove(self.members[identity.member_id], now_ms)
+        return error
+
+    def check_commit(self, identity: MemberIdentity, generation_id: int, now_ms: int) -> ErrorCode:
+        """Whether offsets may be committed; also renews the member's session."""
+        is_member = bool(identity.member_id) or identity.group_instance_id is not None
+        if generation_id < 0 and not is_member and self.state is GroupState.EMPTY:
+            # A consumer that assigns partitions itself.
+            return ErrorCode.none
+        error = self._check_member(identity, generation_id)
+        if error is not ErrorCode.none:
+            return error
+        if self.state is GroupState.COMPLETING_REBALANCE:
+            return ErrorCode.rebalance_in_progress
+        self._touch(self.members[identity.member_id], now_ms)
+        return ErrorCode.none
+
+    def next_deadline_ms(self) -> int | None:
+        """When `tick` must next be called; None if no timer is pending."""
+        deadlines = [member.session_deadline_ms for member in self.members if member.may_expire]
+        deadlines += self.members.pending.values()
+        deadlines += [
+            each for each in (self._join_deadline_ms, self._sync_deadline_ms) if each is not None
+        ]
+        return min(deadlines, default=None)
+
+    def _prepare_rebalance(self, now_ms: int) -> None:
+        if self.state is GroupState.PREPARING_REBALANCE:
+            self._complete_join_if_all_here(now_ms)
+            return
+        if self.state is GroupState.COMPLETING_REBALANCE:
+            for member in self.members:
+                member.assignment = b""
+                self._answer_waiting_sync(member, ErrorCode.rebalance_in_progress, now_ms)
+        self._sync_deadline_ms = None
+        if self.state is GroupState.EMPTY:
+            delay_ms = self._settings.initial_rebalance_delay_ms
+            self._initial_remaining_ms = max(
+                self.members.longest_rebalance_timeout_ms - delay_ms, 0
+            )
+            self._member_added = False
+            self._join_deadline_ms = now_ms + delay_ms
+        else:
+            self._initial_remaining_ms = None
+            self._join_deadline_ms = now_ms + self.members.longest_rebalance_timeout_ms
+        self.state = GroupState.PREPARING_REBALANCE
+        self._complete_join_if_all_here(now_ms)
+
+    def _complete_join_if_all_here(self, now_ms: int) -> None:
+        """A new group still waits out its initial delay, since more members are likely to join."""
+        if self._initial_remaining_ms is None and self.members.all_joined:
+            self._complete_join(now_ms)
+
+    def _on_join_timeout(self, now_ms: int) -> None:
+        if self._initial_remaining_ms and self._member_added:
+            delay_ms = min(self._settings.initial_rebalance_delay_ms, self._initial_remaining_ms)
+            self._initial_remaining_ms -= delay_ms
+            self._member_added = False
+            self._join_deadline_ms = now_ms + delay_ms
+        else:
+            self._complete_join(now_ms)
+
+    def _complete_join(self, now_ms: int) -> None:
+        """End the join phase and remove dynamic members that have not joined."""
+        for member in self.members:
+            if member.join_reply is None and member.group_instance_id is None:
+                self.members.remove(member)
+        if len(self.members) and not self.members.elect_joined_leader():
+            self._join_deadline_ms = now_ms + self.members.longest_rebalance_timeout_ms
+            return
+        self._join_deadline_ms = None
+        self._initial_remaining_ms = None
+        self.generation_id += 1
+        if not len(self.members):
+            self._become_empty()
+            return
+        self.state = GroupState.COMPLETING_REBALANCE
+        self.protocol_type = self.members.protocol_type
+        self.protocol_name = self.members.select_protocol()
+        self._sync_deadline_ms = now_ms + self.members.longest_rebalance_timeout_ms
+        for member in self.members:
+            member.is_new = False
+            member.assignment = b""
+            member.must_sync = True
+            self._touch(member, now_ms)
+            member.answer_join(self._current_generation(member))
+
+    def _become_empty(self) -> None:
+        self.state = GroupState.EMPTY
+        self.protocol_name = None
+        self.members.leader_id = None
+        self._join_deadline_ms = self._sync_deadline_ms = self._initial_remaining_ms = None
+
+    def _answer_waiting_sync(self, member: Member, error: ErrorCode, now_ms: int) -> None:
+        if member.sync_reply is not None:
+            self._touch(member, now_ms)
+            member.answer_sync(SyncResult(error=error))
+
+    def _current_generation(self, member: Member) -> JoinResult:
+        leader_id = self.members.leader_id or ""
+        members: list[JoinedMember] = []
+        if member.member_id == leader_id:
+            members = [
+                JoinedMember(
+                    member_id=each.member_id,
+                    group_instance_id=each.group_instance_id,
+                    metadata=each.metadata(self.protocol_name),
+                )
+                for each in self.members
+            ]
+        return JoinResult(
+            error=ErrorCode.none,
+            member_id=member.member_id,
+            generation_id=self.generation_id,
+            protocol_type=self.protocol_type,
+            protocol_name=self.protocol_name,
+            leader_id=leader_id,
+            members=members,
+        )
+
+    def _remove(self, member: Member, now_ms: int) -> None:
+        unknown = ErrorCode.unknown_member_id
+        member.answer_join(JoinResult(error=unknown, member_id=member.member_id))
+        member.answer_sync(SyncResult(error=unknown))
+        self.members.remove(member)
+        if self.state is GroupState.PREPARING_REBALANCE:
+            self._complete_join_if_all_here(now_ms)
+        elif self.state in (GroupState.STABLE, GroupState.COMPLETING_REBALANCE):
+            self._prepare_rebalance(now_ms)
+
+    def tick(self, now_ms: int) -> None:
+        """Handles expired deadlines."""
+        for member_id, deadline_ms in tuple(self.members.pending.items()):
+            if deadline_ms <= now_ms:
+                del self.members.pending[member_id]
+                if self.state is GroupState.PREPARING_REBALANCE:
+                    self._complete_join_if_all_here(now_ms)
+        for member in self.members:
+            if member.may_expire and member.session_deadline_ms <= now_ms:
+                self._remove(member, now_ms)
+        if self._join_deadline_ms is not None and self._join_deadline_ms <= now_ms:
+            self._on_join_timeout(now_ms)
+        if self._sync_deadline_ms is not None and self._sync_deadline_ms <= now_ms:
+            self._on_sync_timeout(now_ms)
+
+    def _on_sync_timeout(self, now_ms: int) -> None:
+        """Removes members that missed the SyncGroup deadline, and rebalances (KAFKA-13419)."""
+        self._sync_deadline_ms = None
+        late = [member for member in self.members if member.must_sync]
+        for member in late:
+            self.members.remove(member)
+        if late:
+            self._prepare_rebalance(now_ms)
+
+    def kill(self, error: ErrorCode) -> None:
+        """Marks the group dead, because it was deleted or moved to another coordinator."""
+        self.state = GroupState.DEAD
+        for member in self.members:
+            member.answer_join(
+                JoinResult(error=error, member_id=member.member_id, generation_id=NO_GENERATION)
+            )
+            member.answer_sync(SyncResult(error=error))
+            self.members.remove(member)
+        self.members.pending.clear()
+        self._become_empty()
+        self.state = GroupState.DEAD
+
+    def _touch(self, member: Member, now_ms: int) -> None:
+        """Renews a member's session. A new member keeps its join deadline until its first generation."""
+        if not member.is_new:
+            member.session_deadline_ms = now_ms + member.session_timeout_ms
+
+
+def _random_uuid() -> str:
+    raw = secrets.token_hex(16)
+    return f"{raw[:8]}-{raw[8:12]}-{raw[12:16]}-{raw[16:20]}-{raw[20:]}"

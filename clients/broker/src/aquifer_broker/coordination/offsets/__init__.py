@@ -1,0 +1,1 @@
+"""Committed offsets: fenced and ordered writes, and expiry."""

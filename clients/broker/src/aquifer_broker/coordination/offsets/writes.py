@@ -1,0 +1,72 @@
+"""Offset writes fenced by group coordinator ownership."""
+
+from collections.abc import Awaitable, Sequence
+from typing import Final
+
+from aquifer_core.cluster_metadata.topology import Coordination, GroupOffset
+from aquifer_core.errors import (
+    ConcurrentUpdateError,
+    ErrorReason,
+    PreconditionError,
+    UnavailableError,
+)
+from kio.schema.errors import ErrorCode
+
+from aquifer_broker.cluster.ports import OffsetStore
+from aquifer_broker.cluster.view import ClusterView
+from aquifer_broker.coordination.group_placement import GroupRefusedError
+
+_LOOK_S: Final = 5.0
+
+
+class CoordinatedOffsets:
+    """Writes that the metadata service refuses once another broker may have coordinated the group.
+
+    Every method raises GroupRefusedError if this broker's lease has expired; nothing was written.
+    UnavailableError or TimeoutError means that the outcome is unknown, or that the view did not
+    catch up with new registrations in time.
+    """
+
+    def __init__(self, *, offsets: OffsetStore, view: ClusterView) -> None:
+        self._offsets = offsets
+        self._view = view
+
+    async def commit(
+        self, group_id: str, offsets: Sequence[GroupOffset], coordination: Coordination
+    ) -> bool:
+        """Stores offsets atomically. False if brokers have registered since; the caller must validate again."""
+        return await self._written(self._offsets.commit_offsets(group_id, offsets, coordination))
+
+    async def delete(
+        self,
+        group_id: str,
+        partitions: Sequence[tuple[str, int]] | None,
+        coordination: Coordination,
+    ) -> None:
+        """Deletes the given offsets, or the group for None. Raises UnavailableError if it must be validated again."""
+        if not await self._written(
+            self._offsets.delete_offsets(group_id, partitions, coordination)
+        ):
+            raise UnavailableError("the set of brokers changed; retry")
+
+    async def _written(self, write: Awaitable[None]) -> bool:
+        try:
+            await write
+        except PreconditionError as error:
+            if error.reason is ErrorReason.STALE_BROKER_EPOCH:
+                raise GroupRefusedError(ErrorCode.not_coordinator) from error
+            raise
+        except ConcurrentUpdateError as error:
+            await self._await_current_view(error)
+            return False
+        return True
+
+    async def _await_current_view(self, error: ConcurrentUpdateError) -> None:
+        version = error.metadata.get("clusterVersion")
+        if version is None:
+            raise UnavailableError(error.message) from error
+        wanted = int(version)
+        if not await self._view.wait_until(lambda: self._view.version >= wanted, _LOOK_S):
+            raise TimeoutError(
+                f"cluster version {wanted} was not received within {_LOOK_S:g} s"
+            ) from error

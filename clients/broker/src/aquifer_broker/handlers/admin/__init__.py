@@ -1,0 +1,1 @@
+"""The APIs that administer topics, configs, leadership, log directories and users."""

@@ -1,0 +1,156 @@
+"""DescribeAcls, CreateAcls and DeleteAcls."""
+
+import asyncio
+from collections.abc import Iterable
+from typing import Any, Final
+
+from aquifer_core.cluster_metadata.access import (
+    WILDCARD,
+    AccessChange,
+    Acl,
+    Operation,
+    PatternType,
+    Permission,
+    ResourceType,
+)
+from aquifer_core.errors import AquiferError, InvalidRequestError
+from kio.schema.errors import ErrorCode
+
+from aquifer_broker.handlers.authorization.guard import audit_call
+from aquifer_broker.protocol.dispatch import Answer, Call
+from aquifer_broker.protocol.entities import Sparse
+from aquifer_broker.protocol.error_codes import error_code_of
+from aquifer_broker.security.components import Security
+
+_ANY: Final = 1
+_MATCH: Final = 2
+_DISABLED: Final = Sparse(
+    error_code=ErrorCode.security_disabled,
+    error_message="the broker has no authorizer; set authorizer.class.name",
+)
+
+
+def failure_of(error: AquiferError) -> Answer:
+    """An element of a response with only its error."""
+    return Sparse(error_code=error_code_of(error), error_message=str(error))
+
+
+class AclHandlers:
+    """Serves v1 to v3 of the three APIs."""
+
+    def __init__(self, security: Security) -> None:
+        self._is_enabled = security.config.authorizes
+        self._cache = security.cache
+
+    async def describe(self, call: Call) -> Answer:
+        """Lists the ACLs that match a filter, by resource pattern."""
+        if not self._is_enabled:
+            return _DISABLED
+        try:
+            found = _matching(call.body, (await self._cache.latest()).acls)
+        except AquiferError as error:
+            return failure_of(error)
+        entries: dict[tuple[int, str, int], list[Answer]] = {}
+        for acl in sorted(found):
+            entries.setdefault(acl[:3], []).append(dict(zip(Acl._fields[3:], acl[3:], strict=True)))
+        return Sparse(
+            resources=[
+                {
+                    "resource_type": kind,
+                    "resource_name": name,
+                    "pattern_type": pattern,
+                    "acls": acls,
+                }
+                for (kind, name, pattern), acls in entries.items()
+            ]
+        )
+
+    async def create(self, call: Call) -> Answer:
+        """Stores the valid ACLs together."""
+        if not self._is_enabled:
+            return {"results": [_DISABLED for _ in call.body.creations]}
+        acls = [
+            Acl(
+                each.resource_type,
+                each.resource_name,
+                each.resource_pattern_type,
+                each.principal,
+                each.host,
+                each.operation,
+                each.permission_type,
+            )
+            for each in call.body.creations
+        ]
+        failures: dict[Acl, Answer] = {}
+        for acl in acls:
+            try:
+                acl.validate()
+            except InvalidRequestError as error:
+                failures[acl] = failure_of(error)
+        valid = [each for each in acls if each not in failures]
+        try:
+            await self._cache.refresh()
+            await self._cache.alter(AccessChange(added_acls=valid))
+            _audit(call, valid)
+        except AquiferError as error:
+            failures |= dict.fromkeys(valid, failure_of(error))
+        return {"results": [failures.get(each, Sparse()) for each in acls]}
+
+    async def delete(self, call: Call) -> Answer:
+        """Removes the ACLs that match any filter, together."""
+        filters = call.body.filters
+        if not self._is_enabled:
+            return {"filter_results": [_DISABLED for _ in filters]}
+        try:
+            stored = (await self._cache.refresh()).acls
+            matches = await asyncio.to_thread(lambda: [_matching(each, stored) for each in filters])
+            removed = sorted({acl for found in matches for acl in found})
+            await self._cache.alter(AccessChange(removed_acls=removed))
+        except AquiferError as error:
+            return {"filter_results": [failure_of(error) for _ in filters]}
+        _audit(call, removed)
+        return {
+            "filter_results": [
+                Sparse(matching_acls=[Sparse(acl._asdict()) for acl in found]) for found in matches
+            ]
+        }
+
+
+def _matching(wanted: Any, acls: Iterable[Acl]) -> list[Acl]:
+    if (
+        wanted.resource_type_filter not in (_ANY, *ResourceType)
+        or wanted.pattern_type_filter not in (_ANY, _MATCH, *PatternType)
+        or wanted.operation not in (_ANY, *Operation)
+        or wanted.permission_type not in (_ANY, *Permission)
+    ):
+        raise InvalidRequestError(
+            "the filter has an unknown resource type, pattern type, operation or permission"
+        )
+    return [
+        acl
+        for acl in acls
+        if wanted.resource_type_filter in (_ANY, acl.resource_type)
+        and wanted.pattern_type_filter in (_ANY, _MATCH, acl.pattern_type)
+        and wanted.principal_filter in (None, acl.principal)
+        and wanted.host_filter in (None, acl.host)
+        and wanted.operation in (_ANY, acl.operation)
+        and wanted.permission_type in (_ANY, acl.permission_type)
+        and _matches_name(wanted.resource_name_filter, wanted.pattern_type_filter, acl)
+    ]
+
+
+def _matches_name(name: str | None, pattern_type: int, acl: Acl) -> bool:
+    if name is None or pattern_type != _MATCH:
+        return name in (None, acl.resource_name)
+    if acl.pattern_type == PatternType.PREFIXED:
+        return name.startswith(acl.resource_name)
+    return acl.resource_name in (name, WILDCARD)
+
+
+def _audit(call: Call, acls: Iterable[Acl]) -> None:
+    described = [
+        f"{Permission(acl.permission_type).name} {acl.principal} from {acl.host} {Operation(acl.operation).name}"
+        f" {ResourceType(acl.resource_type).name} {PatternType(acl.pattern_type).name} {acl.resource_name}"
+        for acl in acls
+    ]
+    audit_call(call, allowed=True, changed=described)

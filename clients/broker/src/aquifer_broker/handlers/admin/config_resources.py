@@ -1,0 +1,84 @@
+"""Resource types of configuration requests, and ListConfigResources."""
+
+from enum import IntEnum
+from typing import Any, Final
+
+from aquifer_core.errors import ErrorReason, InvalidRequestError, RemoteResourceNotFoundError
+from kio.schema.errors import ErrorCode
+
+from aquifer_broker.handlers.admin.config_entries import Dynamic
+from aquifer_broker.handlers.services import BrokerServices
+from aquifer_broker.protocol.dispatch import Answer, Call
+
+_BROKER_LOGGER: Final = 8
+_CLIENT_METRICS: Final = 16
+
+
+class ResourceType(IntEnum):
+    """The supported values of Kafka's `ConfigResource.Type`."""
+
+    TOPIC = 2
+    BROKER = 4
+    GROUP = 32
+
+
+class ListConfigResourcesHandler:
+    """Serves ListConfigResources (KIP-1142). Version 0 lists only client metrics subscriptions."""
+
+    def __init__(self, services: BrokerServices) -> None:
+        self._services = services
+
+    async def __call__(self, call: Call) -> Answer:
+        """Lists the resources of the requested types, or of all types."""
+        view = self._services.view
+        names: dict[int, list[str]] = {
+            ResourceType.GROUP: self._services.groups.configs.group_ids(),
+            _CLIENT_METRICS: [],
+            _BROKER_LOGGER: [],
+            ResourceType.BROKER: [str(each.broker_id) for each in view.live_brokers()],
+            ResourceType.TOPIC: list(view.topics),
+        }
+        requested = set(getattr(call.body, "resource_types", [_CLIENT_METRICS]) or names)
+        if not requested <= names.keys():
+            return {"error_code": ErrorCode.unsupported_version, "config_resources": ()}
+        return {
+            "error_code": ErrorCode.none,
+            "config_resources": [
+                {"resource_type": int(kind), "resource_name": name}
+                for kind in names
+                if kind in requested
+                for name in names[kind]
+            ],
+        }
+
+
+def resource_type(resource: Any) -> ResourceType:
+    """The type of a resource of a request.
+
+    Raises:
+        InvalidRequestError: the type is unsupported.
+    """
+    if resource.resource_type == ResourceType.GROUP and not resource.resource_name:
+        raise InvalidRequestError("the group id must not be empty")
+    try:
+        return ResourceType(resource.resource_type)
+    except ValueError:
+        raise InvalidRequestError(
+            f"unsupported resource type {resource.resource_type}: use topic (2), broker (4) or group (32)"
+        ) from None
+
+
+def dynamic_of(services: BrokerServices) -> Dynamic:
+    """This broker's dynamic settings."""
+    view = services.view
+    return Dynamic(
+        own=view.dynamic_configs(str(services.config.node_id)),
+        cluster_wide=view.dynamic_configs(""),
+    )
+
+
+def no_topic(name: str) -> RemoteResourceNotFoundError:
+    """The error for an unknown topic."""
+    return RemoteResourceNotFoundError(
+        f"topic {name!r} does not exist", reason=ErrorReason.TOPIC_NOT_FOUND
+    )

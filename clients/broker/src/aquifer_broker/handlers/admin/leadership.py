@@ -1,0 +1,233 @@
+"""ElectLeaders, AlterPartitionReassignments, ListPartitionReassignments and UnregisterBroker."""
+
+import asyncio
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from typing import Any, Final
+
+from aquifer_core.cluster_metadata.topology import NO_LEADER, PartitionInfo, PartitionResult
+from aquifer_core.errors import AquiferError, DeadlineExceededError, ErrorReason
+from kio.schema.errors import ErrorCode
+
+from aquifer_broker.handlers.services import BrokerServices
+from aquifer_broker.protocol.dispatch import Answer, Call
+from aquifer_broker.protocol.entities import millis
+from aquifer_broker.protocol.error_codes import error_code_of
+
+_PREFERRED: Final = 0
+_UNCLEAN: Final = 1
+_BATCH_SIZE: Final = 1_000
+_VIEW_WAIT_S: Final = 2.0
+
+_Key = tuple[str, int]
+_Entry = dict[str, Any]
+
+
+class ElectLeadersHandler:
+    """Serves ElectLeaders v0 to v2."""
+
+    def __init__(self, services: BrokerServices) -> None:
+        self._services = services
+
+    async def __call__(self, call: Call) -> Answer:
+        """Elects for the named partitions or, without a list, for all that need it."""
+        election_type = getattr(call.body, "election_type", _PREFERRED)
+        if election_type not in (_PREFERRED, _UNCLEAN):
+            return {"error_code": ErrorCode.invalid_request, "replica_election_results": ()}
+        unclean = election_type == _UNCLEAN
+        if call.body.topic_partitions is None:
+            keys = [
+                (topic.name, info.partition)
+                for topic, info in self._services.view.partitions()
+                if (info.leader == NO_LEADER if unclean else info.leader != info.replicas[0])
+            ]
+        else:
+            keys = [
+                (each.topic, number)
+                for each in call.body.topic_partitions
+                for number in each.partitions
+            ]
+        results = await _execute(
+            self._services,
+            call,
+            list(dict.fromkeys(keys)),
+            lambda batch: self._services.metadata.elect_leaders(batch, unclean=unclean),
+        )
+        entries = {key: _election_entry(result, unclean) for key, result in results.items()}
+        return {
+            "error_code": ErrorCode.none,
+            "replica_election_results": [
+                {"topic": topic, "partition_result": partitions}
+                for topic, partitions in _by_topic(entries, "partition_id").items()
+            ],
+        }
+
+
+class AlterPartitionReassignmentsHandler:
+    """Serves AlterPartitionReassignments v0 and v1."""
+
+    def __init__(self, services: BrokerServices) -> None:
+        self._services = services
+
+    async def __call__(self, call: Call) -> Answer:
+        """Starts or replaces reassignments; null replicas cancel one."""
+        may_resize = getattr(call.body, "allow_replication_factor_change", True)
+        targets = {
+            (topic.name, each.partition_index): each.replicas
+            for topic in call.body.topics
+            for each in topic.partitions
+        }
+        entries = {
+            key: rejection
+            for key, target in targets.items()
+            if (rejection := self._rejection(key, target, may_resize))
+        }
+        results = await _execute(
+            self._services,
+            call,
+            [key for key in targets if key not in entries],
+            lambda batch: self._services.metadata.reassign(
+                {key: targets[key] or () for key in batch}
+            ),
+        )
+        for key, result in results.items():
+            entries[key] = _reassignment_entry(result, cancelling=targets[key] is None)
+        return {
+            **_entry(ErrorCode.none),
+            "allow_replication_factor_change": may_resize,
+            "responses": [
+                {"name": topic, "partitions": partitions}
+                for topic, partitions in _by_topic(entries, "partition_index").items()
+            ],
+        }
+
+    def _rejection(
+        self, key: _Key, target: Sequence[int] | None, may_resize: bool
+    ) -> _Entry | None:
+        if target is None:
+            return None
+        if not target:
+            return _entry(ErrorCode.invalid_replica_assignment, "the list of replicas is empty")
+        info = _current(self._services, key)
+        if not may_resize and info is not None and len(target) != info.replication_factor:
+            return _entry(
+                ErrorCode.invalid_replication_factor,
+                f"the request forbids changing the replication factor from {info.replication_factor} to {len(target)}",
+            )
+        return None
+
+
+class ListPartitionReassignmentsHandler:
+    """Serves ListPartitionReassignments v0."""
+
+    def __init__(self, services: BrokerServices) -> None:
+        self._services = services
+
+    async def __call__(self, call: Call) -> Answer:
+        """Lists the ongoing reassignments of the named partitions, or of all."""
+        topics = call.body.topics
+        named = {(each.name, number) for each in topics or () for number in each.partition_indexes}
+        entries = {
+            (topic.name, info.partition): {
+                "replicas": info.replicas,
+                "adding_replicas": info.adding_replicas,
+                "removing_replicas": info.removing_replicas,
+            }
+            for topic, info in self._services.view.partitions()
+            if info.target_replicas and (topics is None or (topic.name, info.partition) in named)
+        }
+        return {
+            **_entry(ErrorCode.none),
+            "topics": [
+                {"name": topic, "partitions": partitions}
+                for topic, partitions in _by_topic(entries, "partition_index").items()
+            ],
+        }
+
+
+class UnregisterBrokerHandler:
+    """Serves UnregisterBroker v0."""
+
+    def __init__(self, services: BrokerServices) -> None:
+        self._services = services
+
+    async def __call__(self, call: Call) -> Answer:
+        """Removes a decommissioned broker; refuses one that is running or has replicas."""
+        view, broker_id = self._services.view, call.body.broker_id
+        try:
+            await self._services.metadata.remove_broker(broker_id)
+        except AquiferError as error:
+            is_unknown = error.reason is ErrorReason.BROKER_NOT_FOUND
+            code = ErrorCode.broker_id_not_registered if is_unknown else error_code_of(error)
+            return {"error_code": code, "error_message": error.message}
+        await view.wait_until(lambda: broker_id not in view.brokers, _VIEW_WAIT_S)
+        return {"error_code": ErrorCode.none, "error_message": None}
+
+
+async def _execute(
+    services: BrokerServices,
+    call: Call,
+    keys: Sequence[_Key],
+    send: Callable[[Sequence[_Key]], Awaitable[list[PartitionResult]]],
+) -> dict[_Key, PartitionResult]:
+    """Sends the partitions in batches, then waits briefly for the view to show the results."""
+    results: dict[_Key, PartitionResult] = {}
+    timeout_ms = millis(call.body.timeout)
+    failure: AquiferError | None = None
+    try:
+        async with asyncio.timeout(timeout_ms / 1000 if timeout_ms > 0 else None):
+            for start in range(0, len(keys), _BATCH_SIZE):
+                batch = keys[start : start + _BATCH_SIZE]
+                results.update(zip(batch, await send(batch), strict=True))
+    except TimeoutError:
+        failure = DeadlineExceededError(f"no response from the metadata service in {timeout_ms} ms")
+    except AquiferError as error:
+        failure = error
+
+    def visible() -> bool:
+        return all(
+            seen.partition_epoch >= result.partition.partition_epoch
+            for key, result in results.items()
+            if result.partition is not None and (seen := _current(services, key)) is not None
+        )
+
+    await services.view.wait_until(visible, _VIEW_WAIT_S)
+    return dict.fromkeys(keys, PartitionResult(partition=None, error=failure)) | results
+
+
+def _election_entry(result: PartitionResult, unclean: bool) -> _Entry:
+    if result.error is None:
+        return _entry(ErrorCode.none if result.changed else ErrorCode.election_not_needed)
+    code = error_code_of(result.error)
+    if result.error.reason is ErrorReason.NOT_LEADER:
+        code = (
+            ErrorCode.eligible_leaders_not_available
+            if unclean
+            else ErrorCode.preferred_leader_not_available
+        )
+    return _entry(code, result.error.message)
+
+
+def _reassignment_entry(result: PartitionResult, *, cancelling: bool) -> _Entry:
+    if result.error is None:
+        idle = cancelling and not result.changed
+        return _entry(ErrorCode.no_reassignment_in_progress if idle else ErrorCode.none)
+    if result.error.reason is ErrorReason.INVALID_REPLICATION_FACTOR:
+        return _entry(ErrorCode.invalid_replica_assignment, result.error.message)
+    return _entry(error_code_of(result.error), result.error.message)
+
+
+def _current(services: BrokerServices, key: _Key) -> PartitionInfo | None:
+    topic = services.view.topic(key[0])
+    return None if topic is None else topic.partition(key[1])
+
+
+def _entry(code: ErrorCode, message: str | None = None) -> _Entry:
+    return {"error_code": code, "error_message": message}
+
+
+def _by_topic(entries: Mapping[_Key, _Entry], index_field: str) -> dict[str, list[_Entry]]:
+    topics: dict[str, list[_Entry]] = defaultdict(list)
+    for (topic, number), entry in entries.items():
+        topics[topic].append({index_field: number, **entry})
+    return topics

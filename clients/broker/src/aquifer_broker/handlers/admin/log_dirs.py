@@ -1,0 +1,119 @@
+"""DescribeLogDirs and AlterReplicaLogDirs (KIP-113)."""
+
+import math
+import shutil
+from collections import defaultdict
+from pathlib import Path
+from typing import Any
+
+import structlog
+from aquifer_core.errors import AquiferError, InvalidConfigurationError, RemoteResourceNotFoundError
+from kio.schema.errors import ErrorCode
+
+from aquifer_broker.handlers.services import BrokerServices
+from aquifer_broker.log.partition_log import PartitionLog
+from aquifer_broker.protocol.dispatch import Answer, Call
+from aquifer_broker.protocol.error_codes import error_code_of
+
+logger = structlog.get_logger(__name__)
+
+
+class AlterReplicaLogDirsHandler:
+    """Serves AlterReplicaLogDirs v1 and v2."""
+
+    def __init__(self, services: BrokerServices) -> None:
+        self._services = services
+
+    async def __call__(self, call: Call) -> Answer:
+        """Starts moving logs to other directories of this broker. Remote segments stay where they are."""
+        topics: dict[str, list[dict[str, Any]]] = defaultdict(list)
+        for log_dir in call.body.dirs:
+            for topic in log_dir.topics:
+                for number in topic.partitions:
+                    code = await self._move(topic.name, number, Path(log_dir.path))
+                    topics[topic.name].append({"partition_index": number, "error_code": code})
+        return {
+            "results": [
+                {"topic_name": name, "partitions": partitions}
+                for name, partitions in topics.items()
+            ]
+        }
+
+    async def _move(self, topic: str, partition: int, log_dir: Path) -> ErrorCode:
+        known = self._services.view.topic(topic)
+        if known is None or known.partition(partition) is None:
+            return ErrorCode.unknown_topic_or_partition
+        try:
+            await self._services.logs.move_log(topic, partition, log_dir)
+        except InvalidConfigurationError:
+            return ErrorCode.log_dir_not_found
+        except RemoteResourceNotFoundError:
+            # kafka-reassign-partitions retries this until the reassignment has created the replica.
+            return ErrorCode.replica_not_available
+        except AquiferError as error:
+            return error_code_of(error)
+        return ErrorCode.none
+
+
+class DescribeLogDirsHandler:
+    """Serves DescribeLogDirs v1 to v4."""
+
+    def __init__(self, services: BrokerServices) -> None:
+        self._services = services
+
+    async def __call__(self, call: Call) -> Answer:
+        """Sizes of this broker's logs and of ongoing moves, by directory."""
+        logs = self._services.logs
+        wanted = _wanted(call.body.topics)
+        replicas = [(log, log.directory.parent, _replica(log)) for log in logs.logs()]
+        replicas += [
+            (each.log, each.log_dir, _replica(each.log, each.lag_bytes, future=True))
+            for each in logs.future_logs()
+            if each.log_dir != each.log.directory.parent
+        ]
+        by_dir: dict[Path, dict[str, list[dict[str, Any]]]] = defaultdict(lambda: defaultdict(list))
+        for log, path, entry in replicas:
+            topic, partition = log.topic_id_partition.topic, log.topic_id_partition.partition
+            if wanted is None or partition in wanted.get(topic, ()):
+                by_dir[path][topic].append(entry)
+        results = [
+            _log_dir(path, online, by_dir[path]) for path, _, online in logs.log_dir_states()
+        ]
+        return {"error_code": ErrorCode.none, "results": results}
+
+
+def _replica(log: PartitionLog, lag_bytes: int = 0, *, future: bool = False) -> dict[str, Any]:
+    local_offsets = log.log_end_offset - log.local_log_start_offset
+    return {
+        "partition_index": log.topic_id_partition.partition,
+        "partition_size": log.size_bytes - lag_bytes,
+        # An estimate: a move copies bytes, not records.
+        "offset_lag": math.ceil(local_offsets * lag_bytes / max(log.size_bytes, 1)),
+        "is_future_key": future,
+    }
+
+
+def _wanted(topics: Any) -> dict[str, set[int]] | None:
+    return None if topics is None else {each.topic: set(each.partitions) for each in topics}
+
+
+def _log_dir(path: Path, online: bool, topics: dict[str, list[dict[str, Any]]]) -> dict[str, Any]:
+    usage = _usage(path) if online else None
+    answer: dict[str, Any] = {
+        "error_code": ErrorCode.none if usage is not None else ErrorCode.kafka_storage_error,
+        "log_dir": str(path),
+        "topics": [{"name": name, "partitions": partitions} for name, partitions in topics.items()],
+    }
+    if usage is not None:
+        answer["total_bytes"], answer["usable_bytes"] = usage
+    return answer
+
+
+def _usage(path: Path) -> tuple[int, int] | None:
+    """Total and free bytes; None if the directory has failed."""
+    try:
+        usage = shutil.disk_usage(path)
+        return usage.total, usage.free
+    except OSError as error:
+        logger.warning("log_dir_unreadable", log_dir=str(path), error=str(error))
+        return None

@@ -1,0 +1,164 @@
+"""DeleteRecords and OffsetForLeaderEpoch."""
+
+import asyncio
+from dataclasses import dataclass
+from typing import Any
+
+import structlog
+from aquifer_core.errors import AquiferError
+from aquifer_core.remote_log.metadata_topic import TopicState, state_of
+from kio.schema.errors import ErrorCode
+
+from aquifer_broker.handlers.services import INTERNAL_TOPICS, BrokerServices
+from aquifer_broker.protocol.dispatch import Answer, Call
+from aquifer_broker.protocol.entities import millis
+from aquifer_broker.protocol.error_codes import error_code_of
+from aquifer_broker.replication.partition import Partition
+
+logger = structlog.get_logger(__name__)
+
+_TO_HIGH_WATERMARK = -1
+
+
+@dataclass(frozen=True, slots=True)
+class _Deletion:
+    """A log start that was raised on the leader."""
+
+    partition: Partition
+    leader_epoch: int
+    offset: int
+
+    async def low_watermark(self, deadline_s: float) -> int | ErrorCode:
+        """Waits until every live replica has raised its log start too."""
+        partition, epoch = self.partition, self.leader_epoch
+        try:
+            async with asyncio.timeout_at(deadline_s):
+                await partition.wait_until(
+                    lambda: not partition.leads_in(epoch) or partition.low_watermark >= self.offset
+                )
+        except TimeoutError:
+            return ErrorCode.request_timed_out
+        if not partition.leads_in(epoch):
+            return ErrorCode.not_leader_or_follower
+        return partition.low_watermark if partition.log.is_online else ErrorCode.kafka_storage_error
+
+
+class DeleteRecordsHandler:
+    """Handles DeleteRecords v0 to v2."""
+
+    def __init__(self, services: BrokerServices) -> None:
+        self._services = services
+
+    async def __call__(self, call: Call) -> Answer:
+        """Raises log starts durably and waits for the followers; remote data is deleted later."""
+        deadline_s = asyncio.get_running_loop().time() + millis(call.body.timeout) / 1000
+        deletions = [
+            await self._delete(topic.name, each.partition_index, each.offset)
+            for topic in call.body.topics
+            for each in topic.partitions
+        ]
+        remaining = iter(await self._checkpointed(deletions))
+        topics = []
+        for topic in call.body.topics:
+            partitions = [
+                await _deletion_result(each.partition_index, next(remaining), deadline_s)
+                for each in topic.partitions
+            ]
+            topics.append({"name": topic.name, "partitions": partitions})
+        return {"topics": topics}
+
+    async def _checkpointed(
+        self, deletions: list[_Deletion | ErrorCode]
+    ) -> list[_Deletion | ErrorCode]:
+        try:
+            if any(isinstance(each, _Deletion) for each in deletions):
+                await self._services.logs.write_checkpoints()
+        except AquiferError:
+            failed = ErrorCode.kafka_storage_error
+            return [failed if isinstance(each, _Deletion) else each for each in deletions]
+        return deletions
+
+    async def _delete(self, topic: str, partition: int, offset: int) -> _Deletion | ErrorCode:
+        holds_metadata = state_of(self._services.view.topic(topic)) is not TopicState.RETIRED
+        if topic in INTERNAL_TOPICS or holds_metadata:
+            return ErrorCode.invalid_topic_exception
+        hosted = self._services.partitions.leader(topic, partition)
+        if isinstance(hosted, ErrorCode):
+            return hosted
+        try:
+            return await self._raise_start(hosted, offset)
+        except AquiferError as failure:
+            return error_code_of(failure, unavailable=ErrorCode.kafka_storage_error)
+        except Exception:
+            logger.exception("delete_records_failed", partition=str(hosted.topic_id_partition))
+            return ErrorCode.unknown_server_error
+
+    async def _raise_start(self, hosted: Partition, offset: int) -> _Deletion | ErrorCode:
+        log, epoch = hosted.log, hosted.leader_epoch
+        if log.config.compact and not log.config.delete:
+            return ErrorCode.policy_violation
+        if offset == _TO_HIGH_WATERMARK:
+            offset = log.high_watermark
+        if offset < 0 or offset > log.high_watermark:
+            return ErrorCode.offset_out_of_range
+        if offset > max(log.recovery_point, log.log_start_offset):
+            # The log start is stored elsewhere. If a power failure left the log ending below it,
+            # new records would count as deleted.
+            await log.flush()
+        if not hosted.leads_in(epoch):
+            return ErrorCode.not_leader_or_follower
+        if await log.increase_log_start_offset(offset, reason="DeleteRecords"):
+            remote = self._services.remote
+            if remote is not None and log.tiering_enabled:
+                remote.log_start_raised(log, epoch)
+        return _Deletion(hosted, epoch, offset)
+
+
+async def _deletion_result(
+    index: int, deletion: _Deletion | ErrorCode, deadline_s: float
+) -> dict[str, Any]:
+    result = (
+        deletion if isinstance(deletion, ErrorCode) else await deletion.low_watermark(deadline_s)
+    )
+    if isinstance(result, ErrorCode):
+        return {"partition_index": index, "low_watermark": -1, "error_code": result}
+    return {"partition_index": index, "low_watermark": result, "error_code": ErrorCode.none}
+
+
+class OffsetForLeaderEpochHandler:
+    """Handles OffsetForLeaderEpoch v2 to v4 from the leader epoch cache."""
+
+    def __init__(self, services: BrokerServices) -> None:
+        self._services = services
+
+    async def __call__(self, call: Call) -> Answer:
+        """Return the end offsets of leader epochs."""
+        return {
+            "topics": [
+                {
+                    "topic": requested.topic,
+                    "partitions": [
+                        self._partition(requested.topic, each) for each in requested.partitions
+                    ],
+                }
+                for requested in call.body.topics
+            ]
+        }
+
+    def _partition(self, topic: str, requested: Any) -> dict[str, Any]:
+        hosted = self._services.partitions.leader(
+            topic, requested.partition, requested.current_leader_epoch
+        )
+        answer: dict[str, Any] = {"partition": requested.partition}
+        if isinstance(hosted, ErrorCode):
+            return {**answer, "error_code": hosted}
+        if requested.leader_epoch == hosted.leader_epoch:
+            epoch, end_offset = hosted.leader_epoch, hosted.log.log_end_offset
+        else:
+            epoch, end_offset = hosted.log.end_offset_for_epoch(requested.leader_epoch)
+        return {
+            **answer,
+            "error_code": ErrorCode.none,
+            "leader_epoch": epoch,
+            "end_offset": end_offset,
+        }

@@ -1,0 +1,111 @@
+"""DescribeUserScramCredentials and AlterUserScramCredentials (KIP-554)."""
+
+from collections import Counter
+from typing import Any, Final
+
+from aquifer_core.cluster_metadata.access import AccessChange, ScramCredential
+from aquifer_core.errors import AquiferError, InvalidRequestError
+from kio.schema.errors import ErrorCode
+
+from aquifer_broker.handlers.admin.acls import failure_of
+from aquifer_broker.handlers.authorization.guard import audit_call
+from aquifer_broker.protocol.dispatch import Answer, Call
+from aquifer_broker.protocol.entities import Sparse
+from aquifer_broker.security.components import Security
+from aquifer_broker.security.users import scram_credential
+
+_MECHANISMS: Final = {1: "SCRAM-SHA-256", 2: "SCRAM-SHA-512"}
+_NUMBERS: Final = {name: number for number, name in _MECHANISMS.items()}
+_DUPLICATE: Final = Sparse(
+    error_code=ErrorCode.duplicate_resource, error_message="name each user once per request"
+)
+_NOT_FOUND: Final = Sparse(
+    error_code=ErrorCode.resource_not_found, error_message="no such credential is stored"
+)
+_UNSUPPORTED: Final = Sparse(
+    error_code=ErrorCode.unsupported_sasl_mechanism,
+    error_message="use SCRAM-SHA-256 or SCRAM-SHA-512",
+)
+
+
+async def describe_client_quotas(call: Call) -> Answer:
+    """Reports that there are no quotas. `kafka-configs` asks for them before it describes a user."""
+    del call
+    return Sparse(entries=())
+
+
+class ScramCredentialHandlers:
+    """Serves v0 of both APIs. They work without a SASL listener, so that users can be created first."""
+
+    def __init__(self, security: Security) -> None:
+        self._cache = security.cache
+        self._static = security.users.values()
+
+    async def describe(self, call: Call) -> Answer:
+        """Lists the mechanisms and iterations of stored users."""
+        try:
+            state = await self._cache.latest()
+        except AquiferError as error:
+            return failure_of(error)
+        found: dict[str, Answer] = {}
+        for each in sorted(state.credentials, key=lambda each: (each.name, each.mechanism)):
+            found.setdefault(each.name, {"credential_infos": []})["credential_infos"].append(
+                {"mechanism": _NUMBERS[each.mechanism], "iterations": each.iterations}
+            )
+        counts = Counter([each.name for each in call.body.users or ()] or list(found))
+        return Sparse(
+            results=[
+                Sparse(_DUPLICATE if count > 1 else found.get(name, _NOT_FOUND), user=name)
+                for name, count in counts.items()
+            ]
+        )
+
+    async def alter(self, call: Call) -> Answer:
+        """Applies one change per user."""
+        changes = (*call.body.deletions, *call.body.upsertions)
+        counts = Counter(each.name for each in changes)
+        failures: dict[str, Answer] = {
+            each.name: _UNSUPPORTED for each in changes if each.mechanism not in _MECHANISMS
+        }
+        failures |= {name: _DUPLICATE for name, count in counts.items() if count > 1}
+        added = []
+        for each in call.body.upsertions:
+            try:
+                if each.name not in failures:
+                    added.append(self._credential(each))
+            except InvalidRequestError as error:
+                failures[each.name] = {
+                    "error_code": ErrorCode.unacceptable_credential,
+                    "error_message": str(error),
+                }
+        removed = {
+            (each.name, _MECHANISMS[each.mechanism])
+            for each in call.body.deletions
+            if each.name not in failures
+        }
+        try:
+            stored = {
+                (each.name, each.mechanism) for each in (await self._cache.refresh()).credentials
+            }
+            failures |= {name: _NOT_FOUND for name, _ in removed - stored}
+            await self._cache.alter(
+                AccessChange(added_credentials=added, removed_credentials=sorted(removed & stored))
+            )
+            audit_call(call, allowed=True, changed=sorted(counts.keys() - failures.keys()))
+        except AquiferError as error:
+            failures = dict.fromkeys(counts, failure_of(error)) | failures
+        return {"results": [Sparse(failures.get(name, {}), user=name) for name in counts]}
+
+    def _credential(self, requested: Any) -> ScramCredential:
+        name, mechanism = requested.name, _MECHANISMS[requested.mechanism]
+        if any(users.verifier(name, mechanism) for users in self._static):
+            raise InvalidRequestError(
+                "the user is defined in the broker's users file or JAAS setting; change it there"
+            )
+        credential = scram_credential(
+            name, mechanism, requested.salt, requested.iterations, requested.salted_password
+        )
+        credential.validate()
+        if len(requested.salted_password) != len(credential.stored_key):
+            raise InvalidRequestError(f"the salted password is not a {mechanism} hash")
+        return credential

@@ -1,0 +1,1 @@
+"""Checks each request against the ACLs before its handler runs."""

@@ -1,0 +1,151 @@
+"""Building blocks of rules. A rule removes what is denied from a request, and adds Kafka's errors to the response."""
+
+from collections.abc import Awaitable, Callable, Iterable
+from dataclasses import dataclass, replace
+from typing import Any
+
+from aquifer_core.cluster_metadata.access import Operation, ResourceType
+from kio.schema.errors import ErrorCode
+
+from aquifer_broker.handlers.authorization.access import Access
+from aquifer_broker.protocol.dispatch import Answer, Call
+from aquifer_broker.protocol.entities import Sparse
+
+Next = Callable[[Call], Awaitable[Any]]
+Rule = Callable[[Call, Access, Next], Awaitable[Any]]
+Check = Callable[[Access, Any], ErrorCode]
+"""Decides on a request's body or on one of its elements."""
+Failure = Callable[[Any, ErrorCode], Answer]
+"""The response to a denied body or element."""
+
+
+def unrestricted(call: Call, access: Access, handler: Next) -> Awaitable[Any]:
+    """The rule of an API that needs no permission."""
+    del access
+    return handler(call)
+
+
+def with_body(call: Call, **fields: Any) -> Call:
+    """The call with some fields of its body replaced."""
+    return replace(call, request=replace(call.request, body=replace(call.body, **fields)))
+
+
+def on_cluster(operation: Operation) -> Check:
+    """Requires an operation on the cluster."""
+    return lambda access, _: access.check(operation, ResourceType.CLUSTER)
+
+
+def on_topic(operation: Operation) -> Check:
+    """Requires an operation on an element's topic."""
+    return lambda access, requested: access.check_topic(operation, requested)
+
+
+def on_group(operation: Operation) -> Check:
+    """Requires an operation on a group id, or on an element's `group_id`."""
+    return lambda access, item: access.check(
+        operation, ResourceType.GROUP, getattr(item, "group_id", item) or ""
+    )
+
+
+def on_transaction(operation: Operation) -> Check:
+    """Requires an operation on a transactional id, or on a body's `transactional_id`."""
+    return lambda access, item: access.check(
+        operation, ResourceType.TRANSACTIONAL_ID, getattr(item, "transactional_id", item) or ""
+    )
+
+
+def top_level(_: Any, code: ErrorCode) -> Answer:
+    """A response with only an error code."""
+    return Sparse(error_code=code)
+
+
+def requires(*checks: Check, failure: Failure = top_level, then: Rule = unrestricted) -> Rule:
+    """A rule that fails the whole request at the first failed check."""
+
+    async def rule(call: Call, access: Access, handler: Next) -> Any:
+        for check in checks:
+            if code := check(access, call.body):
+                return failure(call.body, code)
+        return await then(call, access, handler)
+
+    return rule
+
+
+def failed_topic(requested: Any, code: ErrorCode) -> Answer:
+    """A topic with one error code."""
+    return Sparse(_topic_fields(requested), error_code=code)
+
+
+def failed_partitions(
+    source: str = "partitions",
+    target: str = "partitions",
+    index: str = "partition_index",
+    error: str = "error_code",
+    **values: Any,
+) -> Failure:
+    """A topic with the error and `values` on each partition; the other arguments are field names."""
+
+    def failure(requested: Any, code: ErrorCode) -> Answer:
+        partitions = [
+            Sparse({index: _number(each), error: code}, **values)
+            for each in getattr(requested, source)
+        ]
+        return Sparse(_topic_fields(requested), **{target: partitions})
+
+    return failure
+
+
+@dataclass(frozen=True, slots=True)
+class Each:
+    """A rule that decides on each element of the request's list `source`, with errors in the response's list `target`.
+
+    The handler is skipped if all are denied, because an empty list can mean "everything", unless `always_handle`.
+    """
+
+    check: Check
+    failure: Failure
+    source: str = "topics"
+    target: str = "topics"
+    always_handle: bool = False
+
+    async def __call__(self, call: Call, access: Access, handler: Next) -> Any:
+        """Serves the allowed elements."""
+        allowed, failed = self.split(access, getattr(call.body, self.source))
+        if not failed:
+            return await handler(call)
+        if not allowed and not self.always_handle:
+            return Sparse({self.target: failed})
+        response = await handler(with_body(call, **{self.source: allowed}))
+        if not response.get("error_code"):
+            response[self.target] = [*response[self.target], *failed]
+        return response
+
+    def split(self, access: Access, items: Iterable[Any]) -> tuple[tuple[Any, ...], list[Answer]]:
+        """The allowed elements, and the responses to the others."""
+        allowed, failed = [], []
+        for item in items:
+            if code := self.check(access, item):
+                failed.append(self.failure(item, code))
+            else:
+                allowed.append(item)
+        return tuple(allowed), failed
+
+    def fail_all(self, body: Any, code: ErrorCode) -> Answer:
+        """The response in which every element has the error."""
+        return Sparse(
+            {self.target: [self.failure(each, code) for each in getattr(body, self.source)]}
+        )
+
+    def after(self, *checks: Check) -> Rule:
+        """This rule, with earlier checks whose failure is reported on every element."""
+        return requires(*checks, failure=self.fail_all, then=self)
+
+
+def _topic_fields(requested: Any) -> dict[str, Any]:
+    names = ("topic_id", "name", "topic", "topic_name")
+    return {name: getattr(requested, name) for name in names if hasattr(requested, name)}
+
+
+def _number(partition: Any) -> Any:
+    names = ("partition_index", "partition", "index")
+    return next((getattr(partition, name) for name in names if hasattr(partition, name)), partition)

@@ -1,0 +1,184 @@
+"""Rules for records and topics."""
+
+from collections.abc import Awaitable
+from dataclasses import replace
+from typing import Any, Final
+
+from aquifer_core.cluster_metadata.access import CLUSTER_NAME, Operation, ResourceType
+from aquifer_core.errors import InvalidRequestError
+from kio.schema.errors import ErrorCode
+
+from aquifer_broker.handlers.authorization.access import Access
+from aquifer_broker.handlers.authorization.rules.parts import (
+    Each,
+    Next,
+    failed_partitions,
+    failed_topic,
+    on_topic,
+    with_body,
+)
+from aquifer_broker.protocol.client import Deferred
+from aquifer_broker.protocol.dispatch import Answer, Call
+from aquifer_broker.protocol.entities import Sparse
+
+_ATTRIBUTES_LOW_BYTE: Final = 22
+_TRANSACTIONAL: Final = 0x10
+
+_PRODUCE: Final = Each(
+    on_topic(Operation.WRITE),
+    failed_partitions("partition_data", "partition_responses", "index", base_offset=-1),
+    "topic_data",
+    "responses",
+)
+_FETCH: Final = Each(
+    on_topic(Operation.READ), failed_partitions(high_watermark=-1, records=b""), target="responses"
+)
+
+
+def produce(call: Call, access: Access, handler: Next) -> Awaitable[Any]:
+    """Write on each topic, and on the transactional id."""
+    body = call.body
+    if code := _check_transaction(access, body):
+        return _produce_partly(call, handler, (), _PRODUCE.fail_all(body, code)["responses"])
+    allowed, failed = _PRODUCE.split(access, body.topic_data)
+    return _produce_partly(call, handler, allowed, failed) if failed else handler(call)
+
+
+def _check_transaction(access: Access, body: Any) -> ErrorCode:
+    if body.transactional_id is not None:
+        return access.check(Operation.WRITE, ResourceType.TRANSACTIONAL_ID, body.transactional_id)
+    if has_transactional_batch(body):
+        return access.record((Operation.WRITE, ResourceType.TRANSACTIONAL_ID, ""), allowed=False)
+    return ErrorCode.none
+
+
+def has_transactional_batch(body: Any) -> bool:
+    """Whether a batch of a Produce request is marked as transactional."""
+    for topic in body.topic_data:
+        for data in topic.partition_data:
+            batch = data.records or b""
+            if len(batch) > _ATTRIBUTES_LOW_BYTE and batch[_ATTRIBUTES_LOW_BYTE] & _TRANSACTIONAL:
+                return True
+    return False
+
+
+async def _produce_partly(
+    call: Call, handler: Next, allowed: tuple[Any, ...], failed: list[Answer]
+) -> Answer | Deferred[Answer]:
+    def merge(response: Answer) -> Answer:
+        return {"responses": [*response["responses"], *failed]}
+
+    result = await handler(with_body(call, topic_data=allowed))
+    if result is None:
+        raise InvalidRequestError(
+            "not authorized with acks=0: closing the connection to notify the producer"
+        )
+    return result.then(merge) if isinstance(result, Deferred) else merge(result)
+
+
+def fetch(call: Call, access: Access, handler: Next) -> Awaitable[Any]:
+    """Read on each topic. The handler itself refuses a replica id from anyone but that broker."""
+    if getattr(call.body, "replica_state", call.body).replica_id < 0:
+        return _FETCH(call, access, handler)
+    access.record((Operation.CLUSTER_ACTION, ResourceType.CLUSTER, CLUSTER_NAME), allowed=False)
+    return handler(call)
+
+
+def check_epoch_lookup(access: Access, requested: Any) -> ErrorCode:
+    """ClusterAction on the cluster, or Describe on the topic."""
+    if access.allows(Operation.CLUSTER_ACTION, ResourceType.CLUSTER):
+        return ErrorCode.none
+    return access.check_topic(Operation.DESCRIBE, requested)
+
+
+async def metadata(call: Call, access: Access, handler: Next) -> Any:
+    """Describe on each topic, and Create to create it. A denied topic does not reveal whether it exists."""
+    body, services = call.body, access.services
+    if body.topics is None or (call.version == 0 and not body.topics):
+        response = await handler(call)
+        response["topics"] = [
+            each for each in response["topics"] if access.can_describe(each["name"])
+        ]
+        return response
+    creates = services.config.auto_create_topics and getattr(
+        body, "allow_auto_topic_creation", True
+    )
+
+    def check(access: Access, requested: Any) -> ErrorCode:
+        code = access.check_topic(Operation.DESCRIBE, requested)
+        if not code and creates and services.topic_of(requested) is None:
+            return _check_create(access, requested)
+        return code
+
+    allowed, failed = Each(check, failed_topic).split(access, body.topics)
+    if call.version < 12:
+        failed = [Sparse(each, name=each["name"] or "") for each in failed]
+    response = await handler(with_body(call, topics=allowed))
+    # In v0 an empty list selects all topics.
+    response["topics"] = [*(response["topics"] if allowed else ()), *failed]
+    return response
+
+
+async def describe_topic_partitions(call: Call, access: Access, handler: Next) -> Any:
+    """Describe on each topic. The handler filters, so that its cursor names no hidden topic."""
+    response = await handler(replace(call, allows_topic=access.can_describe))
+    _, failed = Each(on_topic(Operation.DESCRIBE), failed_topic).split(access, call.body.topics)
+    response["topics"] = [*response["topics"], *failed]
+    return response
+
+
+async def create_topics(call: Call, access: Access, handler: Next) -> Any:
+    """Create on the cluster or the topic; DescribeConfigs to see the resulting configuration."""
+    response = await Each(_check_create, failed_topic)(call, access, handler)
+    for each in response["topics"]:
+        if not each["error_code"] and not access.allows(
+            Operation.DESCRIBE_CONFIGS, ResourceType.TOPIC, each["name"]
+        ):
+            each.update(
+                topic_config_error_code=ErrorCode.topic_authorization_failed,
+                num_partitions=-1,
+                replication_factor=-1,
+                configs=(),
+            )
+    return response
+
+
+def delete_topics(call: Call, access: Access, handler: Next) -> Awaitable[Any]:
+    """Delete on the cluster, or Describe and Delete on the topic."""
+
+    def failure(requested: Any, code: ErrorCode) -> Answer:
+        if isinstance(requested, str):
+            return Sparse(name=requested, error_code=code)
+        name = access.topic_name(requested)
+        is_visible = name is not None and access.can_describe(name)
+        return Sparse(failed_topic(requested, code), name=name if is_visible else requested.name)
+
+    source = "topics" if call.version >= 6 else "topic_names"
+    return Each(_check_delete, failure, source, "responses")(call, access, handler)
+
+
+def _check_create(access: Access, requested: Any) -> ErrorCode:
+    return _check_topic_or_cluster(access, Operation.CREATE, requested.name)
+
+
+def _check_delete(access: Access, requested: Any) -> ErrorCode:
+    name, topic_id = getattr(requested, "name", requested), getattr(requested, "topic_id", None)
+    if (name is None) == (topic_id is None):
+        return ErrorCode.invalid_request
+    if name is None:
+        if (name := access.topic_name(requested)) is None:
+            return ErrorCode.unknown_topic_id
+    elif not access.allows(Operation.DELETE, ResourceType.CLUSTER) and not access.can_describe(
+        name
+    ):
+        return access.record((Operation.DELETE, ResourceType.TOPIC, name), allowed=False)
+    code = _check_topic_or_cluster(access, Operation.DELETE, name)
+    if code and access.services.view.topic(name) is None:
+        return ErrorCode.unknown_topic_or_partition
+    return code
+
+
+def _check_topic_or_cluster(access: Access, operation: Operation, name: str) -> ErrorCode:
+    if not access.is_protected(name) and access.allows(operation, ResourceType.CLUSTER):
+        return access.record((operation, ResourceType.TOPIC, name), allowed=True)
+    return access.check(operation, ResourceType.TOPIC, name)

@@ -1,0 +1,55 @@
+"""Server-side backoff for consumers whose fetches keep failing."""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import Final
+
+from aquifer_core.runtime.backoff import Backoff
+
+from aquifer_broker.protocol.dispatch import Answer, Call
+
+_BACKOFF: Final = Backoff.between(0.01, 0.5, jitter=0.2)
+
+
+class FetchBackoff:
+    """Delays consecutive Fetch responses that carry an error or a throttle time, and no records.
+
+    The Java consumer repeats a failed fetch at once, and librdkafka ignores throttle times. The
+    first failure is not delayed, so clients learn of a leader change promptly. Followers are never
+    delayed, because acks=all on their healthy partitions waits for them.
+    """
+
+    def __init__(
+        self, fetch: Callable[[Call], Awaitable[Answer]], backoff: Backoff = _BACKOFF
+    ) -> None:
+        self._fetch = fetch
+        self._backoff = backoff
+
+    async def __call__(self, call: Call) -> Answer:
+        """Serves the fetch; the time that it took counts towards the delay."""
+        started_s = asyncio.get_running_loop().time()
+        response = await self._fetch(call)
+        if getattr(call.body, "replica_state", call.body).replica_id >= 0:
+            return response
+        client = call.client
+        partitions = [each for topic in response["responses"] for each in topic["partitions"]]
+        failed = any(each["error_code"] for each in partitions)
+        throttle_s = response.get("throttle_time", 0) / 1000
+        if not (failed or throttle_s) or any(each.get("records") for each in partitions):
+            client.failed_fetches = 0
+            return response
+        if client.failed_fetches and not client.hurried:
+            delay_s = self._backoff.delay_s(client.failed_fetches)
+            hurried = asyncio.Event()
+            unwatch = client.watch(hurried.set)
+            try:
+                with suppress(TimeoutError):
+                    async with asyncio.timeout_at(
+                        started_s + (delay_s if failed else min(delay_s, throttle_s))
+                    ):
+                        await hurried.wait()
+            finally:
+                unwatch()
+        client.failed_fetches += 1
+        return response

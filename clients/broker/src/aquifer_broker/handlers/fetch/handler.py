@@ -1,0 +1,234 @@
+"""Fetch: long-polled local reads and remote reads."""
+
+import asyncio
+from collections.abc import AsyncIterator, Sequence
+from contextlib import ExitStack, asynccontextmanager, suppress
+from typing import Any, Final
+
+import structlog
+from aquifer_core.cluster_metadata.topology import TopicInfo
+from aquifer_core.errors import AquiferError
+from aquifer_core.formats.batches.batch_layout import BATCH_HEADER_BYTES
+from aquifer_core.ids import TopicIdPartition
+from kio.schema.errors import ErrorCode
+
+from aquifer_broker.diskless.zones import zone_of
+from aquifer_broker.handlers.fetch.read import FetchPass, FetchTarget, PartitionRead
+from aquifer_broker.handlers.fetch.remote import read_remote
+from aquifer_broker.handlers.services import BrokerServices, topic_key
+from aquifer_broker.log.values import FetchIsolation
+from aquifer_broker.protocol.client import Client
+from aquifer_broker.protocol.dispatch import Answer, Call
+from aquifer_broker.protocol.entities import millis
+from aquifer_broker.protocol.traffic_metrics import fetched
+from aquifer_broker.replication.fetcher import FETCH_VERSION
+
+logger = structlog.get_logger(__name__)
+
+# How long a slow WAL download can hide new records of other partitions.
+_DOWNLOAD_POLL_S: Final = 0.1
+
+
+class FetchHandler:
+    """Handles Fetch v4 to v17. Only followers get sessions; a consumer that asks for one gets
+    session id 0 (KIP-227).
+    """
+
+    def __init__(self, services: BrokerServices) -> None:
+        self._services = services
+
+    async def __call__(self, call: Call) -> Answer:
+        """Waits for `min_bytes` up to `max_wait`, or for remote reads up to `remote.fetch.max.wait.ms`."""
+        body = call.body
+        if _replica_id(body) >= 0:
+            return await self._replica_fetch(call)
+        if getattr(body, "session_id", 0) != 0:
+            return {"error_code": ErrorCode.fetch_session_id_not_found, "responses": ()}
+        async with self._read_min_bytes(call, self._targets(body)) as reads:
+            self._services.hot.fetched(
+                call.client,
+                local=any(read.size_bytes for read in reads),
+                remote=any(read.remote for read in reads),
+            )
+            throttle_ms = await read_remote(self._services, reads)
+            for read in reads:
+                if read.size_bytes and read.target.topic is not None:
+                    fetched(read.target.topic.topic, read.size_bytes)
+            return {
+                "throttle_time": throttle_ms,
+                "error_code": ErrorCode.none,
+                "session_id": 0,
+                "responses": _by_topic(body, reads),
+            }
+
+    async def _replica_fetch(self, call: Call) -> Answer:
+        """A replica id moves the high watermark and reveals uncommitted records, so only that broker may use it."""
+        body = call.body
+        if call.version >= FETCH_VERSION and self._services.sender_of(call) == _replica_id(body):
+            call.client.is_broker = True
+            return await self._services.replication.sessions.fetch(body, call.client)
+        error = ErrorCode.cluster_authorization_failed
+        reads = [PartitionRead(target=target, error=error) for target in self._targets(body)]
+        return {"error_code": error, "responses": _by_topic(body, reads)}
+
+    def _targets(self, body: Any) -> list[FetchTarget]:
+        targets: list[FetchTarget] = []
+        for requested in body.topics:
+            topic = self._services.topic_of(requested)
+            (name_or_id,) = topic_key(requested).values()
+            targets.extend(
+                FetchTarget(
+                    key=(name_or_id, each.partition),
+                    topic=_identity(topic, each.partition),
+                    partition=each.partition,
+                    fetch_offset=each.fetch_offset,
+                    max_bytes=each.partition_max_bytes,
+                    current_leader_epoch=getattr(each, "current_leader_epoch", -1),
+                    last_fetched_epoch=getattr(each, "last_fetched_epoch", -1),
+                )
+                for each in requested.partitions
+            )
+        return targets
+
+    @asynccontextmanager
+    async def _read_min_bytes(
+        self, call: Call, targets: Sequence[FetchTarget]
+    ) -> AsyncIterator[Sequence[PartitionRead]]:
+        """Reads until `min_bytes` or the timeout. Records are released while waiting, and read again."""
+        loop = asyncio.get_running_loop()
+        body, client = call.body, call.client
+        deadline_s = loop.time() + millis(body.max_wait) / 1000
+        download_deadline_s = loop.time() + self._services.config.remote_fetch_max_wait_ms / 1000
+        max_bytes = min(body.max_bytes, self._services.config.fetch_max_bytes)
+        # Never wait for more bytes than the fetch may return.
+        min_bytes = min(body.min_bytes, max_bytes)
+        while True:
+            with self._pass(call, max_bytes) as fetch_pass:
+                reads = [await fetch_pass.read(target) for target in targets]
+                size_bytes = sum(read.size_bytes for read in reads)
+                if fetch_pass.downloads and not size_bytes:
+                    # Committed records exist, so even a fetch without a wait should get some.
+                    min_bytes, deadline_s = max(min_bytes, 1), max(deadline_s, download_deadline_s)
+                if (
+                    size_bytes >= min_bytes
+                    or (size_bytes and fetch_pass.cut_short)
+                    or any(read.remote or read.ends_the_wait for read in reads)
+                    or client.hurried
+                    or loop.time() >= deadline_s
+                ):
+                    yield reads
+                    return
+            if fetch_pass.downloads:
+                timeout_s = min(_DOWNLOAD_POLL_S, deadline_s - loop.time())
+                await asyncio.wait(fetch_pass.downloads, timeout=timeout_s)
+                continue
+            await _wait_for_records(
+                reads, _isolation(body), min_bytes - size_bytes, deadline_s, client
+            )
+
+    def _pass(self, call: Call, max_bytes: int) -> FetchPass:
+        body = call.body
+        return FetchPass(
+            self._services,
+            isolation=_isolation(body),
+            rack=getattr(body, "rack_id", None),
+            max_bytes=max_bytes,
+            reader=call.client,
+            has_zone=zone_of(call.request.client_id) is not None,
+        )
+
+
+def _identity(topic: TopicInfo | None, partition: int) -> TopicIdPartition | None:
+    """None if the identity is invalid."""
+    return topic.id_of(partition) if topic is not None and partition >= 0 else None
+
+
+def _replica_id(body: Any) -> int:
+    state = getattr(body, "replica_state", None)
+    replica_id: int = state.replica_id if state is not None else body.replica_id
+    return replica_id
+
+
+def _isolation(body: Any) -> FetchIsolation:
+    return FetchIsolation.TXN_COMMITTED if body.isolation_level else FetchIsolation.HIGH_WATERMARK
+
+
+async def _wait_for_records(
+    reads: Sequence[PartitionRead],
+    isolation: FetchIsolation,
+    missing_bytes: int,
+    deadline_s: float,
+    client: Client,
+) -> None:
+    """Returns when enough new bytes are readable, at the deadline, or when the client disconnects."""
+    moved = asyncio.Event()
+    with ExitStack() as undo:
+        undo.callback(client.watch(moved.set))
+        for read in reads:
+            if read.hosted is not None:
+                undo.callback(read.hosted.subscribe(moved.set))
+        # The next read reports a failed disk.
+        with suppress(TimeoutError, AquiferError):
+            async with asyncio.timeout_at(deadline_s):
+                while not client.hurried and not _should_reread(reads, isolation, missing_bytes):
+                    moved.clear()
+                    await moved.wait()
+
+
+def _should_reread(
+    reads: Sequence[PartitionRead], isolation: FetchIsolation, missing_bytes: int
+) -> bool:
+    """Whether enough was committed since the reads, or one of them would now fail."""
+    for read in reads:
+        hosted, before = read.hosted, read.offsets
+        if hosted is None or before is None:
+            continue
+        log = hosted.log
+        if (
+            hosted.leader_epoch != read.leader_epoch
+            or not (hosted.is_leader or hosted.is_in_sync_follower)
+            or log.local_log_start_offset != before.local_log_start_offset
+        ):
+            return True
+        committed_only = isolation is FetchIsolation.TXN_COMMITTED
+        old_bound = before.last_stable_offset if committed_only else before.high_watermark
+        if (bound := log.upper_bound(isolation)) > old_bound:
+            if missing_bytes <= BATCH_HEADER_BYTES:
+                return True
+            missing_bytes -= log.size_between(old_bound, bound)
+    return missing_bytes <= 0
+
+
+def _by_topic(body: Any, reads: Sequence[PartitionRead]) -> list[dict[str, Any]]:
+    answers = iter(reads)
+    return [
+        {
+            **topic_key(requested),
+            "partitions": [_partition(next(answers)) for _ in requested.partitions],
+        }
+        for requested in body.topics
+    ]
+
+
+def _partition(read: PartitionRead) -> dict[str, Any]:
+    offsets = read.offsets
+    answer: dict[str, Any] = {
+        "partition_index": read.target.partition,
+        "error_code": read.error,
+        "high_watermark": offsets.high_watermark if offsets else -1,
+        "last_stable_offset": offsets.last_stable_offset if offsets else -1,
+        "log_start_offset": offsets.log_start_offset if offsets else -1,
+        "aborted_transactions": None,
+        "records": read.records,
+    }
+    if read.aborted is not None:
+        answer["aborted_transactions"] = [
+            {"producer_id": each.producer_id, "first_offset": each.first_offset}
+            for each in read.aborted
+        ]
+    if read.preferred_replica is not None:
+        answer["preferred_read_replica"] = read.preferred_replica
+    if read.diverging is not None:
+        epoch, end_offset = read.diverging
+        answer["diverging_epoch"] = {"epoch": epoch, "end_offset": end_offset}
+    return answer

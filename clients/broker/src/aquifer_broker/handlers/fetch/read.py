@@ -1,0 +1,252 @@
+"""One pass over the partitions of a fetch: reads local data and collects remote reads."""
+
+import asyncio
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Any, Self
+
+import structlog
+from aquifer_core.errors import AquiferError, OffsetOutOfRangeError
+from aquifer_core.formats.batches.checksum import Buffer
+from aquifer_core.formats.indexes.transaction_index import AbortedTransaction
+from aquifer_core.ids import TopicIdPartition
+from kio.schema.errors import ErrorCode
+
+from aquifer_broker.diskless.zones import is_diskless
+from aquifer_broker.handlers.fetch.forwarding import is_beyond_leader
+from aquifer_broker.handlers.remote_log import RemoteReadRequest
+from aquifer_broker.handlers.services import BrokerServices
+from aquifer_broker.log.values import FetchIsolation, LogOffsets
+from aquifer_broker.protocol.error_codes import error_code_of
+from aquifer_broker.protocol.writer import BufferChain
+from aquifer_broker.replication.partition import Partition
+from aquifer_broker.replication.selector import follower_in_rack
+
+logger = structlog.get_logger(__name__)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class FetchTarget:
+    """A partition of a fetch request; `topic` is None for an unknown topic or an invalid partition."""
+
+    key: tuple[Any, int]
+    topic: TopicIdPartition | None
+    partition: int
+    fetch_offset: int
+    max_bytes: int
+    current_leader_epoch: int = -1
+    last_fetched_epoch: int = -1
+
+
+@dataclass(slots=True, kw_only=True)
+class PartitionRead:
+    """Outcome for one target; `remote` is set while the records have yet to come from remote storage."""
+
+    target: FetchTarget
+    error: ErrorCode = ErrorCode.none
+    hosted: Partition | None = None
+    offsets: LogOffsets | None = None
+    records: Buffer | BufferChain = b""
+    aborted: Sequence[AbortedTransaction] | None = None
+    diverging: tuple[int, int] | None = None
+    remote: RemoteReadRequest | None = None
+    preferred_replica: int | None = None
+    leader_epoch: int = -1
+
+    @property
+    def size_bytes(self) -> int:
+        """Bytes of records."""
+        return len(self.records)
+
+    @property
+    def ends_the_wait(self) -> bool:
+        """Whether the response must be sent immediately."""
+        return (
+            self.error is not ErrorCode.none
+            or self.diverging is not None
+            or self.preferred_replica is not None
+        )
+
+
+class FetchPass:
+    """Reads targets in order within one byte budget; the first batch of the response always fits (KIP-74).
+
+    A context manager: local records count toward the response budget until it exits.
+
+    Attributes:
+        cut_short: records were left out because the response budget is used up.
+        downloads: of diskless records that were left out because they are not materialised yet.
+    """
+
+    def __init__(
+        self,
+        services: BrokerServices,
+        *,
+        isolation: FetchIsolation,
+        max_bytes: int,
+        reader: object | None = None,
+        rack: str | None = None,
+        has_zone: bool = False,
+    ) -> None:
+        """`rack` is the consumer's, possibly empty; None if its protocol version cannot read from followers.
+
+        With `has_zone`, it may take this broker for the leader of a diskless partition.
+        """
+        self._services = services
+        self._reader = reader
+        self._isolation = isolation
+        self._rack = rack
+        self._remaining_bytes = max_bytes
+        self._min_one_batch = True
+        self._reads: list[PartitionRead] = []
+        self._held_bytes = 0
+        self.cut_short = False
+        self.downloads: list[asyncio.Future[None]] = []
+        self._has_zone = has_zone
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *exc: object) -> None:
+        for read in self._reads:
+            read.records = b""
+        self._services.response_budget.release(self._held_bytes)
+        self._held_bytes = 0
+
+    async def read(self, target: FetchTarget) -> PartitionRead:
+        """Reads one target; protocol errors are returned, not raised."""
+        read = PartitionRead(target=target)
+        self._reads.append(read)
+        hosted = self._locate(target)
+        if isinstance(hosted, ErrorCode):
+            read.error = hosted
+            return read
+        read.hosted = hosted
+        try:
+            read.leader_epoch = hosted.leader_epoch
+            read.offsets = hosted.log.offsets
+            if not self._diverges(read, hosted) and not self._redirects(read, hosted):
+                await self._read_local(read, hosted)
+        except OffsetOutOfRangeError:
+            self._out_of_range(read, hosted)
+        except AquiferError as error:
+            read.error = error_code_of(error, unavailable=ErrorCode.kafka_storage_error)
+        except Exception:
+            logger.exception("read_failed", partition=str(target.topic))
+            read.error = ErrorCode.unknown_server_error
+        is_misplaced = read.diverging or read.error is ErrorCode.offset_out_of_range
+        if is_misplaced and not hosted.is_leader and not await self._leader_agrees(hosted, target):
+            # A follower may just be behind; only the leader can tell a consumer to reset its position.
+            read.diverging, read.error = None, ErrorCode.not_leader_or_follower
+        return read
+
+    def _stands_in(self, topic: str) -> bool:
+        return self._has_zone and is_diskless(self._services.view.topic(topic))
+
+    async def _leader_agrees(self, follower: Partition, target: FetchTarget) -> bool:
+        """A consumer that takes this broker for the leader would only come back here."""
+        offset, epoch = target.fetch_offset, target.last_fetched_epoch
+        return self._stands_in(follower.topic_id_partition.topic) and (
+            offset < follower.log.log_start_offset
+            or await is_beyond_leader(self._services, follower, offset, epoch)
+        )
+
+    def _locate(self, target: FetchTarget) -> Partition | ErrorCode:
+        by_id = not isinstance(target.key[0], str) and target.partition >= 0
+        unknown = ErrorCode.unknown_topic_id if by_id else ErrorCode.unknown_topic_or_partition
+        if target.topic is None:
+            return unknown
+        partitions = self._services.partitions
+        may_follow = self._rack is not None or self._stands_in(target.topic.topic)
+        find = partitions.readable if may_follow else partitions.leader
+        hosted = find(target.topic.topic, target.partition, target.current_leader_epoch)
+        if isinstance(hosted, Partition) and hosted.topic_id_partition != target.topic:
+            # The topic was deleted while the fetch waited, and another has its name.
+            return unknown
+        return hosted
+
+    async def _read_local(self, read: PartitionRead, hosted: Partition) -> None:
+        wanted_bytes = self._wanted_bytes(read)
+        diskless, offset = hosted.log.diskless, read.target.fetch_offset
+        # Twice the size, so that the consumer's next fetch is downloaded ahead.
+        if download := diskless.prepare(offset, self._isolation, 2 * wanted_bytes):
+            self.downloads.append(download)
+            if diskless.prepare(offset, self._isolation):
+                return
+        granted_bytes = self._granted_bytes(wanted_bytes)
+        result = await hosted.log.read(
+            read.target.fetch_offset,
+            granted_bytes,
+            min_one_batch=self._min_one_batch,
+            isolation=self._isolation,
+        )
+        read.records = result.records
+        read.offsets = result.offsets
+        read.aborted = result.aborted_transactions
+        self._spend(read.size_bytes)
+        self._services.response_budget.hold(read.size_bytes)
+        self._held_bytes += read.size_bytes
+        self.cut_short |= granted_bytes < wanted_bytes
+
+    def _wanted_bytes(self, read: PartitionRead) -> int:
+        return max(0, min(read.target.max_bytes, self._remaining_bytes))
+
+    def _granted_bytes(self, wanted_bytes: int) -> int:
+        return self._services.response_budget.grant(wanted_bytes, self._held_bytes)
+
+    def _spend(self, size_bytes: int) -> None:
+        self._remaining_bytes -= size_bytes
+        if size_bytes:
+            self._min_one_batch = False
+
+    def _out_of_range(self, read: PartitionRead, hosted: Partition) -> None:
+        """Offsets below the local log may be remote; all others are out of range."""
+        log = hosted.log
+        offset = read.target.fetch_offset
+        is_remote = log.tiering_enabled and (
+            log.log_start_offset <= offset < log.local_log_start_offset
+        )
+        if not is_remote:
+            read.error = ErrorCode.offset_out_of_range
+        elif self._services.remote is None:
+            read.error = ErrorCode.kafka_storage_error
+        elif self._isolation is FetchIsolation.TXN_COMMITTED and offset >= log.last_stable_offset:
+            read.aborted = ()  # waits for the marker, as in the local log
+        elif (granted_bytes := self._granted_bytes(self._wanted_bytes(read))) > 0 or (
+            self._min_one_batch
+        ):
+            # A client may allow no bytes at all and get the first batch anyway.
+            size_bytes = max(1, granted_bytes)
+            read.remote = RemoteReadRequest(
+                log=log,
+                leader_epoch=hosted.leader_epoch,
+                fetch_offset=offset,
+                max_bytes=size_bytes,
+                min_one_batch=self._min_one_batch,
+                isolation=self._isolation,
+                reader=self._reader,
+            )
+            self._spend(size_bytes)
+
+    def _diverges(self, read: PartitionRead, hosted: Partition) -> bool:
+        """Report a diverging epoch to a client that sent its last fetched epoch (KIP-595)."""
+        divergence = hosted.divergence(read.target.fetch_offset, read.target.last_fetched_epoch)
+        if divergence is not None and divergence[0] < 0:
+            read.error = ErrorCode.offset_out_of_range
+        else:
+            read.diverging = divergence
+        return divergence is not None
+
+    def _redirects(self, read: PartitionRead, hosted: Partition) -> bool:
+        """Sends the consumer to a follower in its rack (KIP-392)."""
+        services, offset = self._services, read.target.fetch_offset
+        if (
+            self._rack
+            and (
+                services.config.values["replica.selector.class"]
+                or hosted.log.config.diskless_enable
+            )
+            and offset >= hosted.log.log_start_offset
+        ):
+            read.preferred_replica = follower_in_rack(hosted, services.view, self._rack, offset)
+        return read.preferred_replica is not None

@@ -1,0 +1,5 @@
+"""Produce."""
+
+from aquifer_broker.handlers.produce.handler import ProduceHandler
+
+__all__ = ["ProduceHandler"]

@@ -1,0 +1,111 @@
+"""The diskless partitions of a Produce request."""
+
+import asyncio
+from functools import lru_cache, partial
+from typing import Any, Final
+
+from aquifer_core.cluster_metadata.topology import TopicInfo
+from aquifer_core.errors import UnavailableError
+from aquifer_core.formats.batches.record_batch import RecordBatch
+from aquifer_core.ids import TopicIdPartition
+from aquifer_rpc.telemetry import semconv
+from kio.schema.errors import ErrorCode
+
+from aquifer_broker.config.topic_config import effective_log_config
+from aquifer_broker.diskless.messages import CommitResult, ProduceOptions
+from aquifer_broker.diskless.telemetry import TRACER
+from aquifer_broker.diskless.writer import WriteRequest
+from aquifer_broker.handlers.services import BrokerServices
+from aquifer_broker.log.append.client_batch import validate_client_batch_async
+from aquifer_broker.log.append.validation import analyze_records
+from aquifer_broker.log.config import LogConfig
+from aquifer_broker.log.values import AppendOrigin
+from aquifer_broker.protocol.client import Client
+from aquifer_broker.protocol.entities import millis
+
+_DEFAULT_TIMEOUT_S: Final = 30.0
+_MAX_TIMEOUT_S: Final = 120.0
+
+
+class DisklessWrites:
+    """Hands batches to the WAL writer and fills in their responses. Any broker can do that."""
+
+    def __init__(self, services: BrokerServices, client: Client) -> None:
+        self._services = services
+        self._client = client
+        self._request: WriteRequest | None = None
+        self._results: list[asyncio.Future[CommitResult]] = []
+
+    async def add(self, body: Any, topic: TopicInfo, data: Any) -> dict[str, Any]:
+        """Returns a partition's response, which is complete once the future of `seal` is.
+
+        Raises:
+            AquiferError: The batch is invalid, or this broker cannot write WAL files.
+        """
+        services = self._services
+        if services.wal is None:
+            raise UnavailableError(
+                f"broker {services.config.node_id} cannot write WAL files;"
+                " set remote.log.storage.enable=true and the storage endpoints"
+            )
+        config = _log_config(tuple(topic.configs.items()), services.config.log_defaults)
+        now_ms = services.clock.now_ms()
+        batch = await validate_client_batch_async(
+            data.records, config, now_ms, allow_zstd=body.__version__ >= 7
+        )
+        analyze_records(batch, AppendOrigin.CLIENT, config, now_ms)
+        self._request = self._request or self._begin(body)
+        response = {"index": data.index, "error_code": ErrorCode.none, "record_errors": ()}
+        result = await services.wal.write(topic.id_of(data.index), batch, self._request)
+        result.add_done_callback(partial(self._fill, response, body.acks))
+        self._results.append(result)
+        return response
+
+    async def drain(self, partition: TopicIdPartition, batch: RecordBatch) -> None:
+        """Keeps a classic batch behind the producer's diskless ones after the topic was switched.
+
+        Raises:
+            UnavailableError: One of those failed.
+        """
+        wal = self._services.wal
+        if wal is not None and not await wal.drain(partition, batch, self._client):
+            raise UnavailableError("an earlier batch of this producer failed")
+
+    def seal(self) -> asyncio.Future[Any] | None:
+        """Ends the request; returns the completion of its batches, or None if it has none."""
+        if self._request is None:
+            return None
+        span, done = self._request.span, asyncio.gather(*self._results)
+        done.add_done_callback(lambda _: span.end())
+        return done
+
+    def _begin(self, body: Any) -> WriteRequest:
+        # As in Kafka, the request's timeout applies to acks=all only.
+        timeout_s = millis(body.timeout) / 1000 if body.acks == -1 else _DEFAULT_TIMEOUT_S
+        return WriteRequest(
+            connection=self._client,
+            options=ProduceOptions(body.acks == -1, body.__version__, body.transactional_id),
+            deadline_s=asyncio.get_running_loop().time() + min(timeout_s, _MAX_TIMEOUT_S),
+            span=TRACER.start_span(semconv.DISKLESS_PRODUCE_SPAN.name),
+        )
+
+    def _fill(
+        self, response: dict[str, Any], acks: int, done: asyncio.Future[CommitResult]
+    ) -> None:
+        result = done.result()
+        response.update(
+            error_code=result.error,
+            error_message=result.message,
+            base_offset=result.base_offset,
+            log_append_time=result.log_append_time_ms,
+            log_start_offset=result.log_start_offset,
+        )
+        if acks == 0 and result.error is not ErrorCode.none:
+            # Closes the connection, the only way to notify this producer.
+            self._client.leave()
+
+
+@lru_cache(maxsize=1024)
+def _log_config(configs: tuple[tuple[str, str], ...], defaults: LogConfig) -> LogConfig:
+    """The uploader need not host the partition, so it may have no log to ask."""
+    return effective_log_config(dict(configs), defaults)

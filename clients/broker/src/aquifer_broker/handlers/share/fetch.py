@@ -1,0 +1,227 @@
+"""ShareFetch and ShareAcknowledge."""
+
+import asyncio
+import time
+from collections.abc import Awaitable, Mapping, Sequence
+from dataclasses import replace
+from functools import partial
+from itertools import groupby
+from typing import Any, Final
+
+from aquifer_core.errors import InvalidRequestError
+from kio.schema.errors import ErrorCode
+
+from aquifer_broker.coordination.assigned.assignors import PartitionKey, by_topic
+from aquifer_broker.coordination.assigned.values import GroupError
+from aquifer_broker.handlers.groups.heartbeats import error_fields, partition_key
+from aquifer_broker.handlers.services import BrokerServices
+from aquifer_broker.handlers.share.offsets import initial_offset
+from aquifer_broker.handlers.share.read import ReadLimits, ShareRead
+from aquifer_broker.protocol.dispatch import Answer, Call
+from aquifer_broker.protocol.entities import millis
+from aquifer_broker.share.manager import CLOSE_EPOCH, OPEN_EPOCH, ShareSession
+from aquifer_broker.share.window import Acknowledgement, AcknowledgeType
+
+_Results = dict[PartitionKey, dict[str, Any]]
+
+_MAX_MEMBER_ID_LENGTH: Final = 36
+# Clients repeat a failed fetch at once.
+_FAILURE_DELAY_S: Final = 0.1
+_MIN_LOAD_WAIT_S: Final = 0.5
+_ACKNOWLEDGED: Final = {
+    "error_code": ErrorCode.none,
+    "current_leader": {"leader_id": -1, "leader_epoch": -1},
+}
+_FETCHED: Final = {
+    **_ACKNOWLEDGED,
+    "acknowledge_error_code": ErrorCode.none,
+    "records": b"",
+    "acquired_records": (),
+}
+
+
+class ShareHandlers:
+    """Serves ShareFetch and ShareAcknowledge v1 and v2."""
+
+    def __init__(self, services: BrokerServices) -> None:
+        self._services = services
+        self._shares = services.shares
+
+    async def fetch(self, call: Call) -> Answer:
+        """Applies acknowledgements durably, then acquires records."""
+        body, requested, started_s = call.body, _requested(call.body), time.monotonic()
+        try:
+            limits = self._limits(body)
+            if body.share_session_epoch == OPEN_EPOCH and any(requested.values()):
+                raise InvalidRequestError("a request that opens a session cannot acknowledge")
+            session = self._session(call)
+        except (GroupError, InvalidRequestError) as error:
+            await asyncio.sleep(_FAILURE_DELAY_S)
+            return self._response(body, {}, _FETCHED) | error_fields(error)
+        session.fetching.update(dict.fromkeys(requested))
+        for topic in body.forgotten_topics_data:
+            for number in topic.partitions:
+                session.fetching.pop(partition_key(topic.topic_id, number), None)
+        results = {
+            key: {f"acknowledge_{name}": value for name, value in outcome.items()}
+            for key, outcome in (await self._acknowledge(session, call, requested)).items()
+        }
+        if session.fetching and limits.max_records > 0:
+            for key, outcome in (await self._read(session, call, limits, started_s)).items():
+                results.setdefault(key, {}).update(outcome)
+        return self._response(body, results, _FETCHED)
+
+    async def acknowledge(self, call: Call) -> Answer:
+        """Applies acknowledgements durably."""
+        body = call.body
+        try:
+            if body.share_session_epoch == OPEN_EPOCH:
+                raise GroupError(
+                    ErrorCode.invalid_share_session_epoch, "only ShareFetch can open a session"
+                )
+            session = self._session(call)
+        except (GroupError, InvalidRequestError) as error:
+            return self._response(body, {}, _ACKNOWLEDGED) | error_fields(error)
+        results = await self._acknowledge(session, call, _requested(body))
+        return self._response(body, results, _ACKNOWLEDGED)
+
+    def _limits(self, body: Any) -> ReadLimits:
+        mode = getattr(body, "share_acquire_mode", 0)
+        if mode not in (0, 1):
+            raise InvalidRequestError(f"unknown acquire mode {mode}")
+        if getattr(body, "is_renew_ack", False) and any(
+            (body.max_wait, body.min_bytes, body.max_bytes, body.max_records)
+        ):
+            raise InvalidRequestError("a request that renews locks must set its fetch limits to 0")
+        return ReadLimits(
+            max_wait_s=millis(body.max_wait) / 1000,
+            min_bytes=body.min_bytes,
+            max_bytes=min(body.max_bytes, self._services.config.fetch_max_bytes),
+            max_records=body.max_records,
+            exact=mode == 1,
+        )
+
+    def _session(self, call: Call) -> ShareSession:
+        body = call.body
+        if not body.group_id or not 0 < len(body.member_id or "") <= _MAX_MEMBER_ID_LENGTH:
+            raise InvalidRequestError(
+                f"a group id and a member id of up to {_MAX_MEMBER_ID_LENGTH} characters are required"
+            )
+        return self._shares.session(
+            body.group_id, body.member_id, body.share_session_epoch, call.client
+        )
+
+    async def _acknowledge(
+        self, session: ShareSession, call: Call, requested: Mapping[PartitionKey, Sequence[Any]]
+    ) -> _Results:
+        body = call.body
+        renews = getattr(body, "is_renew_ack", False)
+
+        async def apply(key: PartitionKey) -> None:
+            acknowledgements = _acknowledgements(requested[key], renews=renews)
+            if any(each.kind is AcknowledgeType.RENEW for each in acknowledgements):
+                name = "share.renew.acknowledge.enable"
+                if not self._services.groups.configs.value(session.group_id, name):
+                    raise GroupError(ErrorCode.invalid_record_state, f"the group has {name}=false")
+            await self._shares.acknowledge(session, key, acknowledgements)
+
+        keys, failures = self._authorize(call, [key for key in requested if requested[key]])
+        failures |= await _failures({key: apply(key) for key in keys})
+        if body.share_session_epoch == CLOSE_EPOCH:
+            await self._shares.close(session)
+        return {key: failures.get(key, {}) for key in requested}
+
+    def _authorize(
+        self, call: Call, keys: list[PartitionKey]
+    ) -> tuple[list[PartitionKey], _Results]:
+        """The partitions that the client may read, and the errors of the others."""
+        denied: _Results = {}
+        if call.allows_topic is not None:
+            for key in keys:
+                if (topic := self._services.view.topic_by_id(key[0])) is None:
+                    denied[key] = {"error_code": ErrorCode.unknown_topic_id}
+                elif not call.allows_topic(topic.name):
+                    denied[key] = {"error_code": ErrorCode.topic_authorization_failed}
+        return [key for key in keys if key not in denied], denied
+
+    async def _read(
+        self, session: ShareSession, call: Call, limits: ReadLimits, started_s: float
+    ) -> _Results:
+        """Time spent on the store counts towards the wait, because clients derive their timeout from it."""
+        deadline_s = started_s + limits.max_wait_s
+        keys, failures = self._authorize(call, list(session.fetching))
+        loads = await self._shares.attach(
+            session,
+            keys,
+            partial(initial_offset, self._services),
+            max(_MIN_LOAD_WAIT_S, deadline_s - time.monotonic()),
+        )
+        failures |= await _failures(loads)
+        wait_s = deadline_s - time.monotonic()
+        if failures:
+            wait_s = min(wait_s, _FAILURE_DELAY_S)
+        keys = [key for key in keys if key not in session.loading]
+        read = ShareRead(self._services, session, replace(limits, max_wait_s=wait_s), keys)
+        await read.run()
+        if read.results and not any("records" in each for each in read.results.values()):
+            await asyncio.sleep(_FAILURE_DELAY_S)
+        return failures | read.results
+
+    def _response(self, body: Any, results: _Results, defaults: Mapping[str, Any]) -> Answer:
+        return {
+            "error_code": ErrorCode.none,
+            "acquisition_lock_timeout": self._shares.settings(body.group_id or "").lock_ms,
+            "responses": [
+                {
+                    "topic_id": topic_id,
+                    "partitions": [
+                        {"partition_index": each, **defaults, **results[topic_id, each]}
+                        for each in numbers
+                    ],
+                }
+                for topic_id, numbers in by_topic(results).items()
+            ],
+            "node_endpoints": (),
+        }
+
+
+async def _failures(work: Mapping[PartitionKey, Awaitable[None]]) -> _Results:
+    """Runs the partitions' work concurrently and returns the errors."""
+    failures: _Results = {}
+
+    async def run(key: PartitionKey) -> None:
+        try:
+            await work[key]
+        except Exception as error:
+            failures[key] = error_fields(error, ErrorCode.kafka_storage_error)
+
+    await asyncio.gather(*map(run, work))
+    return failures
+
+
+def _requested(body: Any) -> dict[PartitionKey, list[Any]]:
+    """The acknowledgement batches of each partition in a request."""
+    requested: dict[PartitionKey, list[Any]] = {}
+    for topic in body.topics:
+        for each in topic.partitions:
+            key = partition_key(topic.topic_id, each.partition_index)
+            requested.setdefault(key, []).extend(each.acknowledgement_batches)
+    return requested
+
+
+def _acknowledgements(batches: Sequence[Any], *, renews: bool) -> list[Acknowledgement]:
+    """Validates batches and merges runs of equal types."""
+    highest = AcknowledgeType.RENEW if renews else AcknowledgeType.REJECT
+    runs: list[Acknowledgement] = []
+    for batch in batches:
+        offset, types = batch.first_offset, batch.acknowledge_types
+        size = batch.last_offset - offset + 1
+        if size < 1 or offset <= (runs[-1].last if runs else -1):
+            raise InvalidRequestError("acknowledged offsets must ascend without overlapping")
+        if len(types) not in (1, size) or min(types) < 0 or max(types) > highest:
+            raise InvalidRequestError("give one valid acknowledgement type, or one per offset")
+        for kind, run in groupby(types):
+            count = size if len(types) == 1 else len(list(run))
+            runs.append(Acknowledgement(offset, offset + count - 1, AcknowledgeType(kind)))
+            offset += count
+    return runs

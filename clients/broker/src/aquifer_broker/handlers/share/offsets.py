@@ -1,0 +1,176 @@
+"""Start offsets of share groups: the initial one, and the APIs that describe, alter and delete them."""
+
+import asyncio
+from collections.abc import Collection, Mapping
+from contextlib import suppress
+from typing import Any, Final
+
+from aquifer_core.cluster_metadata.groups import ShareState
+from aquifer_core.cluster_metadata.topology import TopicInfo
+from aquifer_core.errors import AquiferError, UnavailableError
+from kio.schema.errors import ErrorCode
+
+from aquifer_broker.config.group_keys import reset_duration_ms
+from aquifer_broker.coordination.assigned.assignors import PartitionKey
+from aquifer_broker.coordination.assigned.values import GroupType
+from aquifer_broker.handlers.groups.heartbeats import error_fields
+from aquifer_broker.handlers.services import BrokerServices
+from aquifer_broker.protocol.dispatch import Answer, Call
+from aquifer_broker.protocol.versions import ApiKey
+from aquifer_broker.replication.partition import Partition
+
+_LATEST: Final = -1
+_LIST_OFFSETS_VERSION: Final = 7
+_LAG_TIMEOUT_S: Final = 5.0
+
+
+async def initial_offset(services: BrokerServices, group_id: str, hosted: Partition) -> int:
+    """Applies the group's `share.auto.offset.reset`."""
+    strategy = services.groups.configs.value(group_id, "share.auto.offset.reset")
+    latest = hosted.log.high_watermark
+    if (duration_ms := reset_duration_ms(strategy)) is None:
+        return hosted.log.log_start_offset if strategy == "earliest" else latest
+    identity = hosted.topic_id_partition
+    since_ms = max(0, services.clock.now_ms() - duration_ms)
+    found = await _list_offsets(
+        services, services.config.node_id, identity.topic, [identity.partition], since_ms
+    )
+    if not found:
+        raise UnavailableError(f"the offset for {strategy} is not available; retry")
+    return latest if found[identity.partition] < 0 else found[identity.partition]
+
+
+async def _list_offsets(
+    services: BrokerServices, leader: int, topic: str, numbers: Collection[int], timestamp: int
+) -> dict[int, int]:
+    """Offsets by partition number, without the partitions that failed."""
+    partitions = [{"partition_index": each, "timestamp": timestamp} for each in numbers]
+    request = {
+        "replica_id": -1,
+        "isolation_level": 0,
+        "topics": [{"name": topic, "partitions": partitions}],
+    }
+    peer = services.peers.peer(leader, "share offsets")
+    [found] = (await peer.request(ApiKey.LIST_OFFSETS, _LIST_OFFSETS_VERSION, request)).topics
+    return {each.partition_index: each.offset for each in found.partitions if not each.error_code}
+
+
+class ShareOffsetsHandlers:
+    """Serves DescribeShareGroupOffsets v0 and v1, AlterShareGroupOffsets and DeleteShareGroupOffsets."""
+
+    def __init__(self, services: BrokerServices) -> None:
+        self._services = services
+        self._groups = services.groups
+        self._view = services.view
+
+    async def describe(self, call: Call) -> Answer:
+        """Start offsets and lag; -1 where unknown."""
+        groups = []
+        for each in call.body.groups:
+            try:
+                result = {"error_code": ErrorCode.none, "topics": await self._describe_group(each)}
+            except Exception as error:
+                result = {**error_fields(error), "topics": ()}
+            groups.append({"group_id": each.group_id, **result})
+        return {"groups": groups}
+
+    async def alter(self, call: Call) -> Answer:
+        """Sets start offsets of an empty group and clears their delivery history."""
+        states: dict[PartitionKey, ShareState] = {}
+        responses = []
+        for requested in call.body.topics:
+            topic, partitions = self._view.topic(requested.topic_name), []
+            for each in requested.partitions:
+                number, code = each.partition_index, ErrorCode.none
+                if topic is None or topic.partition(number) is None:
+                    code = ErrorCode.unknown_topic_or_partition
+                else:
+                    states[topic.topic_id, number] = ShareState(
+                        topic_id=topic.topic_id, partition=number, start_offset=each.start_offset
+                    )
+                partitions.append({"partition_index": number, "error_code": code})
+            responses.append({**_named(requested.topic_name, topic), "partitions": partitions})
+        try:
+            await self._groups.reset_shares(call.body.group_id, list(states.values()))
+        except Exception as error:
+            return {**error_fields(error), "responses": ()}
+        return {"error_code": ErrorCode.none, "responses": responses}
+
+    async def delete(self, call: Call) -> Answer:
+        """Deletes an empty group's state for whole topics."""
+        group_id = call.body.group_id
+        topics = {each.topic_name: self._view.topic(each.topic_name) for each in call.body.topics}
+        wanted = {topic.topic_id for topic in topics.values() if topic}
+        try:
+            await self._groups.require(group_id, GroupType.SHARE)
+            states = [
+                ShareState(topic_id=each.topic_id, partition=each.partition)
+                for each in await self._groups.states.shares(group_id)
+                if each.topic_id in wanted
+            ]
+            await self._groups.reset_shares(group_id, states)
+        except Exception as error:
+            return {**error_fields(error), "responses": ()}
+        deleted = {each.topic_id for each in states}
+        unknown = ErrorCode.unknown_topic_or_partition
+        return {
+            "error_code": ErrorCode.none,
+            "responses": [
+                {
+                    **_named(name, topic),
+                    "error_code": ErrorCode.none
+                    if topic and topic.topic_id in deleted
+                    else unknown,
+                }
+                for name, topic in topics.items()
+            ],
+        }
+
+    async def _describe_group(self, requested: Any) -> list[dict[str, Any]]:
+        self._groups.coordination(requested.group_id)
+        stored: dict[str, dict[int, ShareState]] = {}
+        for state in await self._groups.states.shares(requested.group_id):
+            if state.start_offset >= 0 and (topic := self._view.topic_by_id(state.topic_id)):
+                stored.setdefault(topic.name, {})[state.partition] = state
+        if requested.topics is None:
+            wanted = {name: sorted(states) for name, states in stored.items()}
+        else:
+            wanted = {each.topic_name: each.partitions for each in requested.topics}
+        return await asyncio.gather(
+            *(
+                self._describe_topic(name, numbers, stored.get(name, {}))
+                for name, numbers in wanted.items()
+            )
+        )
+
+    async def _describe_topic(
+        self, name: str, numbers: Collection[int], states: Mapping[int, ShareState]
+    ) -> dict[str, Any]:
+        topic = self._view.topic(name)
+        infos = {each: info for each in states if topic and (info := topic.partition(each))}
+        ends: dict[int, int] = {}
+        for leader in {info.leader for info in infos.values() if info.leader >= 0}:
+            led = [number for number, info in infos.items() if info.leader == leader]
+            with suppress(AquiferError, TimeoutError):
+                async with asyncio.timeout(_LAG_TIMEOUT_S):
+                    ends |= await _list_offsets(self._services, leader, name, led, _LATEST)
+        partitions = [
+            {
+                "partition_index": each,
+                "start_offset": states[each].start_offset if each in states else -1,
+                "leader_epoch": infos[each].leader_epoch if each in infos else 0,
+                "lag": _lag(states[each], ends[each]) if each in ends else -1,
+                "error_code": ErrorCode.none,
+            }
+            for each in numbers
+        ]
+        return {**_named(name, topic), "partitions": partitions}
+
+
+def _named(name: str, topic: TopicInfo | None) -> dict[str, Any]:
+    return {"topic_name": name, "topic_id": topic.topic_id if topic else None}
+
+
+def _lag(state: ShareState, end_offset: int) -> int:
+    done = sum(each.last_offset - each.first_offset + 1 for each in state.ranges if each.complete)
+    return max(0, end_offset - state.start_offset - done)

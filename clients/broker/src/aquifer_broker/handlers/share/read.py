@@ -1,0 +1,199 @@
+"""Reads and acquires records for a share fetch, through the same path as Fetch."""
+
+import asyncio
+from bisect import bisect_left
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, suppress
+from dataclasses import dataclass
+from typing import Any, Final
+
+from aquifer_core.errors import CorruptRecordError
+from aquifer_core.formats.batches.record_batch import RecordBatch, iter_batches
+from kio.schema.errors import ErrorCode
+
+from aquifer_broker.coordination.assigned.assignors import PartitionKey
+from aquifer_broker.handlers.fetch.read import FetchPass, FetchTarget, PartitionRead
+from aquifer_broker.handlers.fetch.remote import read_remote
+from aquifer_broker.handlers.services import BrokerServices
+from aquifer_broker.log.values import FetchIsolation
+from aquifer_broker.protocol.traffic_metrics import fetched
+from aquifer_broker.protocol.writer import BufferChain
+from aquifer_broker.share.manager import ShareSession
+from aquifer_broker.share.partition import SharePartition
+from aquifer_broker.share.window import Acquired, Batch
+
+# Interval between attempts while records are on their way from object storage.
+_STORAGE_POLL_S: Final = 0.1
+_READ_MARGIN_BYTES: Final = 16 << 10
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ReadLimits:
+    """The limits of a request; `exact` is the record_limit acquire mode (KIP-1206)."""
+
+    max_wait_s: float
+    min_bytes: int
+    max_bytes: int
+    max_records: int
+    exact: bool
+
+
+class ShareRead:
+    """One long poll.
+
+    Members read without excluding each other. Acquisition is atomic, and a member that loses the
+    race reads again from the next offset.
+
+    Attributes:
+        results: Response fields of the partitions with records or an error.
+    """
+
+    def __init__(
+        self,
+        services: BrokerServices,
+        session: ShareSession,
+        limits: ReadLimits,
+        keys: list[PartitionKey],
+    ) -> None:
+        self.results: dict[PartitionKey, dict[str, Any]] = {}
+        self._services = services
+        self._session = session
+        self._limits = limits
+        self._remaining = limits.max_records
+        self._changed = asyncio.Event()
+        level = services.groups.configs.value(session.group_id, "share.isolation.level")
+        self._isolation = (
+            FetchIsolation.TXN_COMMITTED
+            if level == "read_committed"
+            else FetchIsolation.HIGH_WATERMARK
+        )
+        self._shares = {
+            key: share for key in keys if (share := session.attached.get(key)) and share.is_ready
+        }
+
+    async def run(self) -> None:
+        """Waits until records are acquired, a partition fails or the time is up."""
+        loop, client = asyncio.get_running_loop(), self._session.client
+        deadline_s = loop.time() + self._limits.max_wait_s
+        with ExitStack() as undo:
+            undo.callback(client.watch(self._changed.set))
+            for share in self._shares.values():
+                undo.callback(share.hosted.subscribe(self._changed.set))
+                undo.callback(share.waiters.discard, self._changed)
+                share.waiters.add(self._changed)
+            while not client.hurried:
+                self._changed.clear()
+                is_last = loop.time() >= deadline_s
+                must_poll = await self._attempt(0 if is_last else self._limits.min_bytes)
+                if self.results or is_last:
+                    return
+                retry_s = loop.time() + _STORAGE_POLL_S if must_poll else deadline_s
+                await asyncio.sleep(0)
+                with suppress(TimeoutError):
+                    async with asyncio.timeout_at(min(deadline_s, retry_s)):
+                        await self._changed.wait()
+
+    async def _attempt(self, min_bytes: int) -> bool:
+        """Reads and acquires once; returns whether to retry without waiting for an event."""
+        limits, wanted = self._limits, self._remaining
+        reads: dict[PartitionKey, PartitionRead] = {}
+        with FetchPass(
+            self._services,
+            isolation=self._isolation,
+            max_bytes=limits.max_bytes,
+            reader=self._session.client,
+        ) as fetch_pass:
+            for key, share in self._shares.items():
+                if wanted <= 0:
+                    break
+                if target := self._target(key, share, wanted):
+                    read = reads[key] = await fetch_pass.read(target)
+                    # A remote read may time out, so it leaves room for other partitions.
+                    wanted -= wanted // 2 if read.remote else read.size_bytes // share.record_bytes
+            for download in fetch_pass.downloads:
+                download.add_done_callback(lambda _: self._changed.set())
+            is_remote = any(read.remote for read in reads.values())
+            size_bytes = sum(read.size_bytes for read in reads.values())
+            self._services.hot.fetched(self._session.client, local=size_bytes > 0, remote=is_remote)
+            await read_remote(self._services, list(reads.values()))
+            is_enough = is_remote or wanted <= 0 or size_bytes >= min(min_bytes, limits.max_bytes)
+            must_poll = is_remote
+            for key, read in reads.items():
+                if read.error is ErrorCode.offset_out_of_range:
+                    must_poll = True  # Retention has passed the offset since it was chosen.
+                elif read.error:
+                    self.results[key] = {"error_code": read.error}
+                elif is_enough and read.size_bytes and self._remaining > 0:
+                    self._acquire(key, read)
+        return must_poll
+
+    def _target(self, key: PartitionKey, share: SharePartition, records: int) -> FetchTarget | None:
+        if share.is_stale:
+            self.results[key] = {"error_code": ErrorCode.not_leader_or_follower}
+            return None
+        log = share.hosted.log
+        share.window.fit(log.log_start_offset, log.log_end_offset)
+        offset = share.window.next_offset()
+        if offset is None or offset >= log.upper_bound(self._isolation):
+            return None
+        records = min(records, share.window.settings.max_locks)
+        return FetchTarget(
+            key=key,
+            topic=share.hosted.topic_id_partition,
+            partition=key[1],
+            fetch_offset=offset,
+            max_bytes=records * share.record_bytes + _READ_MARGIN_BYTES,
+        )
+
+    def _acquire(self, key: PartitionKey, read: PartitionRead) -> None:
+        share, session = self._shares[key], self._session
+        if share.is_stale or key not in session.fetching or session.client.hurried:
+            return
+        data = read.records
+        try:
+            batches = list(
+                iter_batches(b"".join(data.pieces) if isinstance(data, BufferChain) else data)
+            )
+        except CorruptRecordError:
+            self.results[key] = {"error_code": ErrorCode.corrupt_message}
+            return
+        acquired = share.window.acquire(
+            session.member_id,
+            read.target.fetch_offset,
+            _offsets(batches, read),
+            max_records=self._remaining,
+            now_ms=self._services.shares.now_ms(),
+            exact=self._limits.exact,
+        )
+        if not acquired:
+            if share.window.next_offset() != read.target.fetch_offset:
+                self._changed.set()
+            return
+        batches = [each for each in batches if _overlaps(each, acquired)]
+        # Copied, so that the response does not keep the rest of the read in memory.
+        records = b"".join([each.data for each in batches])
+        share.record_bytes = len(records) // sum(each.last_offset_delta + 1 for each in batches) + 1
+        self._remaining -= sum(each.last_offset - each.first_offset + 1 for each in acquired)
+        self.results[key] = {
+            "records": records,
+            "acquired_records": [each._asdict() for each in acquired],
+        }
+        del session.fetching[key]
+        session.fetching[key] = None
+        fetched(share.hosted.topic_id_partition.topic, len(records))
+
+
+def _offsets(batches: Sequence[RecordBatch], read: PartitionRead) -> Iterator[Batch]:
+    for batch in batches:
+        is_aborted = batch.is_transactional and any(
+            each.producer_id == batch.producer_id
+            and each.first_offset <= batch.base_offset <= each.last_offset
+            for each in read.aborted or ()
+        )
+        deliverable = batch.record_count > 0 and not (batch.is_control or is_aborted)
+        yield Batch(batch.base_offset, batch.last_offset, deliverable)
+
+
+def _overlaps(batch: RecordBatch, acquired: Sequence[Acquired]) -> bool:
+    index = bisect_left(acquired, batch.base_offset, key=lambda each: each.last_offset)
+    return index < len(acquired) and acquired[index].first_offset <= batch.last_offset

@@ -1,0 +1,128 @@
+"""DescribeProducers, DescribeTransactions and ListTransactions (KIP-664)."""
+
+from typing import Any, Final
+
+from aquifer_core.cluster_metadata.transactions import (
+    ProducerIdentity,
+    Transaction,
+    TransactionPhase,
+)
+from kio.schema.errors import ErrorCode
+
+from aquifer_broker.handlers.services import BrokerServices
+from aquifer_broker.protocol.dispatch import Answer, Call
+from aquifer_broker.transactions.errors import TransactionError
+from aquifer_broker.transactions.requests import by_topic
+
+_KAFKA_STATES: Final = frozenset({*TransactionPhase, "PrepareEpochFence", "Dead"})
+_BLANK: Final = Transaction(
+    transactional_id="", producer=ProducerIdentity(0, 0), timeout_ms=0, started_ms=0
+)
+
+
+class DescribeProducersHandler:
+    """Serves DescribeProducers v0, on any replica."""
+
+    def __init__(self, services: BrokerServices) -> None:
+        self._partitions = services.partitions
+
+    async def __call__(self, call: Call) -> Answer:
+        """Lists the producers of each partition."""
+        return {
+            "topics": [
+                {
+                    "name": each.name,
+                    "partitions": [
+                        self._describe(each.name, index) for index in each.partition_indexes
+                    ],
+                }
+                for each in call.body.topics
+            ]
+        }
+
+    def _describe(self, topic: str, index: int) -> dict[str, Any]:
+        partition = self._partitions.get(topic, index) or self._partitions.leader(topic, index)
+        if isinstance(partition, ErrorCode):
+            return {"partition_index": index, "error_code": partition, "active_producers": ()}
+        producers = [
+            {
+                "producer_id": each.producer_id,
+                "producer_epoch": each.producer_epoch,
+                "last_sequence": each.last_sequence,
+                "last_timestamp": each.last_timestamp_ms,
+                "coordinator_epoch": each.coordinator_epoch,
+                "current_txn_start_offset": each.current_txn_start_offset,
+            }
+            for each in partition.log.active_producers()
+        ]
+        return {
+            "partition_index": index,
+            "error_code": ErrorCode.none,
+            "active_producers": producers,
+        }
+
+
+class DescribeTransactionsHandler:
+    """Serves DescribeTransactions v0."""
+
+    def __init__(self, services: BrokerServices) -> None:
+        self._coordinator = services.transactions.coordinator
+
+    async def __call__(self, call: Call) -> Answer:
+        """Describes ids that this broker coordinates."""
+        return {
+            "transaction_states": [await self._describe(key) for key in call.body.transactional_ids]
+        }
+
+    async def _describe(self, key: str) -> dict[str, Any]:
+        try:
+            code, state = ErrorCode.none, await self._coordinator.describe(key)
+        except TransactionError as error:
+            code, state = error.kafka_error_code, _BLANK
+        return {
+            "error_code": code,
+            "transactional_id": key,
+            "transaction_state": "" if code else state.phase.value,
+            "transaction_timeout": state.timeout_ms,
+            "transaction_start_time": state.started_ms,
+            "producer_id": state.producer.producer_id,
+            "producer_epoch": state.producer.epoch,
+            "topics": [
+                {"topic": name, "partitions": indexes}
+                for name, indexes in by_topic(state.partitions)
+            ],
+        }
+
+
+class ListTransactionsHandler:
+    """Serves ListTransactions v0 and v1."""
+
+    def __init__(self, services: BrokerServices) -> None:
+        self._services = services
+
+    async def __call__(self, call: Call) -> Answer:
+        """Lists the ids that this broker coordinates and that pass every filter."""
+        try:
+            states = await self._services.transactions.coordinator.describe_all()
+        except TransactionError:
+            return {"error_code": ErrorCode.coordinator_load_in_progress, "transaction_states": ()}
+        phases, producer_ids = set(call.body.state_filters), set(call.body.producer_id_filters)
+        duration_ms, now_ms = (
+            getattr(call.body, "duration_filter", -1),
+            self._services.clock.now_ms(),
+        )
+        return {
+            "error_code": ErrorCode.none,
+            "unknown_state_filters": sorted(phases - _KAFKA_STATES),
+            "transaction_states": [
+                {
+                    "transactional_id": each.transactional_id,
+                    "producer_id": each.producer.producer_id,
+                    "transaction_state": each.phase.value,
+                }
+                for each in states
+                if (not phases or each.phase in phases)
+                and (not producer_ids or each.producer.producer_id in producer_ids)
+                and (duration_ms < 0 or now_ms - each.started_ms > duration_ms)
+            ],
+        }

@@ -1,0 +1,193 @@
+"""AddPartitionsToTxn, AddOffsetsToTxn, TxnOffsetCommit, EndTxn and WriteTxnMarkers."""
+
+from collections.abc import Sequence
+from typing import Any
+
+from aquifer_core.cluster_metadata.topology import GroupOffset
+from aquifer_core.cluster_metadata.transactions import NO_PRODUCER, ProducerIdentity
+from kio.schema.errors import ErrorCode
+
+from aquifer_broker.coordination.classic.values import MemberIdentity
+from aquifer_broker.handlers.groups.offsets import OffsetCommitHandler
+from aquifer_broker.handlers.services import BrokerServices
+from aquifer_broker.protocol.dispatch import Answer, Call
+from aquifer_broker.transactions.errors import TransactionError
+
+
+def client_error(error: TransactionError, *, knows_fenced: bool) -> ErrorCode:
+    """The error code for a request version that may predate PRODUCER_FENCED (KIP-588)."""
+    if error.kafka_error_code is ErrorCode.producer_fenced and not knows_fenced:
+        return ErrorCode.invalid_producer_epoch
+    return error.kafka_error_code
+
+
+class AddPartitionsToTxnHandler:
+    """Serves AddPartitionsToTxn: v0 to v3 for producers, v4 and v5 for partition leaders."""
+
+    def __init__(self, services: BrokerServices) -> None:
+        self._services = services
+
+    async def __call__(self, call: Call) -> Answer:
+        """Adds all partitions of a transaction or none."""
+        body = call.body
+        if call.version < 4:
+            producer = ProducerIdentity(
+                body.v3_and_below_producer_id, body.v3_and_below_producer_epoch
+            )
+            topics = await self._results(
+                call,
+                body.v3_and_below_transactional_id,
+                producer,
+                body.v3_and_below_topics,
+                add=True,
+            )
+            return {"results_by_topic_v3_and_below": topics}
+        results = [
+            {
+                "transactional_id": each.transactional_id,
+                "topic_results": await self._results(
+                    call,
+                    each.transactional_id,
+                    _producer(each),
+                    each.topics,
+                    add=not each.verify_only,
+                ),
+            }
+            for each in body.transactions
+        ]
+        return {"error_code": ErrorCode.none, "results_by_transaction": results}
+
+    async def _results(
+        self, call: Call, key: str, producer: ProducerIdentity, topics: Any, *, add: bool
+    ) -> list[dict[str, Any]]:
+        codes = {
+            (each.name, index): ErrorCode.unknown_topic_or_partition
+            for each in topics
+            for index in each.partitions
+        }
+        known = {
+            topic.id_of(index)
+            for name, index in codes
+            if (topic := self._services.view.topic(name)) and topic.partition(index)
+        }
+        results = dict.fromkeys(known, ErrorCode.operation_not_attempted)
+        if len(known) == len(codes):
+            try:
+                results = await self._services.transactions.coordinator.verify(
+                    key, producer, known, add=add
+                )
+            except TransactionError as error:
+                results = dict.fromkeys(known, client_error(error, knows_fenced=call.version >= 2))
+        codes |= {(each.topic, each.partition): code for each, code in results.items()}
+        return [
+            {
+                "name": each.name,
+                "results_by_partition": [
+                    {"partition_index": index, "partition_error_code": codes[each.name, index]}
+                    for index in each.partitions
+                ],
+            }
+            for each in topics
+        ]
+
+
+class AddOffsetsToTxnHandler:
+    """Serves AddOffsetsToTxn v0 to v4."""
+
+    def __init__(self, services: BrokerServices) -> None:
+        self._coordinator = services.transactions.coordinator
+
+    async def __call__(self, call: Call) -> Answer:
+        """Lets the transaction commit group offsets."""
+        try:
+            await self._coordinator.add(
+                call.body.transactional_id, _producer(call.body), offsets=True
+            )
+        except TransactionError as error:
+            return {"error_code": client_error(error, knows_fenced=call.version >= 2)}
+        return {"error_code": ErrorCode.none}
+
+
+class TxnOffsetCommitHandler(OffsetCommitHandler):
+    """Serves TxnOffsetCommit v0 to v5."""
+
+    async def _commit(self, body: Any, offsets: Sequence[GroupOffset]) -> ErrorCode:
+        identity = MemberIdentity(
+            member_id=getattr(body, "member_id", ""),
+            group_instance_id=getattr(body, "group_instance_id", None),
+        )
+        try:
+            await self._services.transactions.offsets.stage(
+                body.transactional_id,
+                _producer(body),
+                offsets,
+                group_id=body.group_id,
+                member=(identity, getattr(body, "generation_id", -1)),
+                add=body.__version__ >= 5,
+            )
+        except TransactionError as error:
+            if error.kafka_error_code is ErrorCode.transaction_abortable and body.__version__ < 4:
+                return ErrorCode.invalid_txn_state
+            if error.kafka_error_code is ErrorCode.concurrent_transactions:
+                return ErrorCode.coordinator_load_in_progress
+            return client_error(error, knows_fenced=False)
+        return ErrorCode.none
+
+
+class EndTxnHandler:
+    """Serves EndTxn v0 to v5."""
+
+    def __init__(self, services: BrokerServices) -> None:
+        self._coordinator = services.transactions.coordinator
+
+    async def __call__(self, call: Call) -> Answer:
+        """Responds once the decision is durable."""
+        body, code, producer = call.body, ErrorCode.none, NO_PRODUCER
+        try:
+            producer = await self._coordinator.end(
+                body.transactional_id,
+                _producer(body),
+                commit=body.committed,
+                bump_epoch=call.version >= 5,
+            )
+        except TransactionError as error:
+            code = client_error(error, knows_fenced=call.version >= 2)
+        return {
+            "error_code": code,
+            "producer_id": producer.producer_id,
+            "producer_epoch": producer.epoch,
+        }
+
+
+class WriteTxnMarkersHandler:
+    """Serves WriteTxnMarkers v1, for coordinators and `kafka-transactions abort`."""
+
+    def __init__(self, services: BrokerServices) -> None:
+        self._markers = services.transactions.markers
+
+    async def __call__(self, call: Call) -> Answer:
+        """Responds once the markers are replicated."""
+        return {"markers": [await self._write(each) for each in call.body.markers]}
+
+    async def _write(self, marker: Any) -> dict[str, Any]:
+        codes = await self._markers.write(
+            _producer(marker),
+            {(each.name, index) for each in marker.topics for index in each.partition_indexes},
+            commit=marker.transaction_result,
+            coordinator_epoch=marker.coordinator_epoch,
+        )
+        topics = [
+            {
+                "name": each.name,
+                "partitions": [
+                    {"partition_index": index, "error_code": codes[each.name, index]}
+                    for index in each.partition_indexes
+                ],
+            }
+            for each in marker.topics
+        ]
+        return {"producer_id": marker.producer_id, "topics": topics}
+
+
+def _producer(request: Any) -> ProducerIdentity:
+    return ProducerIdentity(request.producer_id, request.producer_epoch)

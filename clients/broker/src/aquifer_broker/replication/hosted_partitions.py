@@ -1,0 +1,426 @@
+"""Reconciles local logs with the cluster metadata and tracks partition leadership."""
+
+import asyncio
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass
+from typing import Final
+
+import structlog
+from aquifer_core.cluster_metadata.topology import NO_LEADER, PartitionInfo, TopicInfo
+from aquifer_core.ids import KafkaUuid, TopicIdPartition
+from aquifer_rpc.process.supervised import SupervisedLoop
+from kio.schema.errors import ErrorCode
+
+from aquifer_broker.cluster.view import ClusterChange, ClusterView
+from aquifer_broker.config.topic_config import effective_log_config
+from aquifer_broker.log.config import LogConfig
+from aquifer_broker.log.errors import LogStorageError
+from aquifer_broker.log.manager import LogManager
+from aquifer_broker.log.partition_log import PartitionLog
+from aquifer_broker.replication import metrics
+from aquifer_broker.replication.awaited_logs import AwaitedLog, AwaitedLogs
+from aquifer_broker.replication.partition import Partition, PartitionContext, Role, SubmitIsr
+
+logger = structlog.get_logger(__name__)
+
+_RETRY_S: Final = 1.0
+_INTERVAL_S: Final = 60.0
+_CONCURRENT_LOGS: Final = 16
+"""Opening a log mostly waits for fsync, and concurrent calls share journal commits."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LeadershipListener:
+    """Receives leadership changes; must not block."""
+
+    on_hosted: Callable[[Partition], None]
+    """The partition is new, has another leader, or its topic's configuration may have changed."""
+    on_stopped: Callable[[TopicIdPartition, bool], None]
+    """The flag says whether the topic was deleted."""
+
+
+class HostedPartitions:
+    """Follows a `ClusterView`; `loop`, entered by the owner, applies changes in order and retries what fails.
+
+    A recovering leader stays inactive until its log has been checked, `ReplicaReporter` has reported
+    where it resumes, and the view shows the recovery as complete.
+
+    Attributes:
+        awaited: Logs that are not hosted yet because remote storage may have records that they
+            lost.
+    """
+
+    def __init__(
+        self,
+        *,
+        node_id: int,
+        view: ClusterView,
+        logs: LogManager,
+        defaults: LogConfig,
+        remote_storage: bool = False,
+        submit_isr: SubmitIsr = lambda _change, _on_result: None,
+        max_lag_s: float = 30.0,
+    ) -> None:
+        """Initialize.
+
+        Args:
+            node_id: This broker.
+            view: The cluster.
+            logs: The local logs.
+            defaults: Defaults of topic configs.
+            remote_storage: Whether the logs in `awaited` are compared with remote storage; without, none is held back.
+            submit_isr: Sends ISR changes; needed once a partition has several replicas.
+            max_lag_s: `replica.lag.time.max.ms`.
+        """
+        self.awaited = AwaitedLogs()
+        self._remote_storage = remote_storage
+        self._node_id = node_id
+        self._view = view
+        self._logs = logs
+        self._defaults = defaults
+        self._hosted: dict[tuple[str, int], Partition] = {}
+        self._dirty: dict[str, None] = {}
+        self._deleted: list[TopicInfo] = []
+        self._listeners: list[LeadershipListener] = []
+        self._role_listeners: list[Callable[[Partition], None]] = []
+        self._checked_listeners: list[Callable[[], None]] = []
+        self._broker_epoch = view.broker_epoch
+        self._context = PartitionContext(
+            node_id=node_id,
+            max_lag_s=max_lag_s,
+            now_s=asyncio.get_running_loop().time,
+            live_epoch=self._live_epoch,
+            submit_isr=submit_isr,
+            on_role_changed=self._role_changed,
+            on_isr_changed=metrics.isr_changed,
+        )
+        self._settled = asyncio.Event()
+        self._known_at_start: frozenset[TopicIdPartition] = frozenset()
+        self.loop = SupervisedLoop(
+            "hosted partitions", self._apply, interval_s=_INTERVAL_S, backoff_max_s=_RETRY_S
+        )
+        view.on_change(self._changed)
+
+    def add_listener(self, listener: LeadershipListener) -> None:
+        """Notify the listener of the hosted partitions and of every later change."""
+        self._listeners.append(listener)
+        for hosted in self._hosted.values():
+            listener.on_hosted(hosted)
+
+    def on_role_changed(self, listener: Callable[[Partition], None]) -> None:
+        """Calls the listener in the same step as a partition starts or stops leading or following."""
+        self._role_listeners.append(listener)
+
+    def on_checked(self, listener: Callable[[], None]) -> None:
+        """Calls the listener when a recovering leader knows where its log resumes; it must not block."""
+        self._checked_listeners.append(listener)
+
+    def hosted(self) -> Iterable[Partition]:
+        """All partitions with a replica on this broker."""
+        return tuple(self._hosted.values())
+
+    def get(self, topic: str, partition: int) -> Partition | None:
+        """A partition with a replica here."""
+        return self._hosted.get((topic, partition))
+
+    def leader(self, topic: str, partition: int, expected_epoch: int = -1) -> Partition | ErrorCode:
+        """The partition if this broker leads it (in the epoch the client expects, -1: any),
+        otherwise an error code.
+        """
+        hosted = self._hosted.get((topic, partition))
+        if hosted is None or not hosted.is_leader:
+            return self._why_not(topic, partition)
+        return _in_epoch(hosted, expected_epoch)
+
+    def leader_by_id(
+        self, topic_id: KafkaUuid, partition: int, expected_epoch: int = -1
+    ) -> Partition | ErrorCode:
+        """As `leader`, by topic id."""
+        topic = self._view.topic_by_id(topic_id)
+        if topic is None:
+            return ErrorCode.unknown_topic_id
+        return self.leader(topic.name, partition, expected_epoch)
+
+    def readable(
+        self, topic: str, partition: int, expected_epoch: int = -1
+    ) -> Partition | ErrorCode:
+        """As `leader`, but an in-sync follower will do as well (KIP-392)."""
+        hosted = self._hosted.get((topic, partition))
+        if hosted is not None and hosted.is_in_sync_follower:
+            return _in_epoch(hosted, expected_epoch)
+        return self.leader(topic, partition, expected_epoch)
+
+    async def start(self) -> None:
+        """Opens the logs that the view assigns to this broker and puts all others aside."""
+        known = [
+            topic.id_of(each.partition)
+            for topic in self._view.topics.values()
+            for each in topic.partitions
+            if self._node_id in each.replicas
+        ]
+        self._known_at_start = frozenset(known)
+        await self._logs.delete_strays(known)
+        self._dirty.update(dict.fromkeys(self._view.topics))
+        await self._apply()
+
+    def update_defaults(self, defaults: LogConfig) -> None:
+        """Applies new topic config defaults."""
+        self._defaults = defaults
+        self._dirty.update(dict.fromkeys(self._view.topics))
+        self.loop.wake()
+
+    async def wait_settled(self, timeout_s: float) -> bool:
+        """Waits until the current view is applied, pending remote checks were attempted and checked logs lead; False on timeout."""
+        try:
+            async with asyncio.timeout(timeout_s):
+                await self._settled.wait()
+                while await self.awaited.wait_asked() or self._has_unreported_recovery():
+                    await self._view.wait_until(
+                        lambda: not self._has_unreported_recovery(), timeout_s
+                    )
+                    await self._settled.wait()
+        except TimeoutError:
+            return False
+        return True
+
+    async def confirm(self, awaited: AwaitedLog) -> None:
+        """Starts hosting a held-back log after its remote check. Idempotent.
+
+        Raises:
+            LogStorageError: Its log dir failed.
+        """
+        await awaited.log.confirm_records()
+        if awaited.is_leader:
+            awaited.log.checked_epoch = awaited.leader_epoch
+        tip = awaited.topic_id_partition
+        if tip in self.awaited:
+            self._settled.clear()
+            self.awaited.discard(tip)
+            self._dirty[tip.topic] = None
+            self.loop.wake()
+
+    async def write_checkpoints(self) -> None:
+        """Call after shortening a held-back log: a stale recovery point would exempt its next records from crash recovery."""
+        await self._logs.write_checkpoints()
+
+    def _has_unreported_recovery(self) -> bool:
+        return any(
+            self._is_recovering(each.info)
+            and each.log.checked_epoch == each.leader_epoch
+            and each.log.is_online
+            for each in self._hosted.values()
+        )
+
+    def _is_recovering(self, info: PartitionInfo) -> bool:
+        return info.leader_recovering and info.leader == self._node_id and self._may_act(info)
+
+    def _why_not(self, topic: str, partition: int) -> ErrorCode:
+        known = self._view.topic(topic)
+        if known is None or known.partition(partition) is None:
+            return ErrorCode.unknown_topic_or_partition
+        try:
+            self._logs.get(topic, partition)
+        except LogStorageError:
+            return ErrorCode.kafka_storage_error
+        return ErrorCode.not_leader_or_follower
+
+    def _changed(self, change: ClusterChange) -> None:
+        self._settled.clear()
+        self._deleted.extend(change.deleted_topics)
+        for topic in change.deleted_topics:
+            for each in topic.partitions:
+                self._forget(topic.id_of(each.partition))
+        topics = change.topics
+        if self._broker_epoch != self._view.broker_epoch:
+            self._broker_epoch = self._view.broker_epoch
+            topics = tuple(self._view.topics.values())
+        # Open logs change roles at once; only work on the disk is left to the loop.
+        for topic in topics:
+            self._dirty[topic.name] = None
+            for each in topic.partitions:
+                if (hosted := self._hosted.get((topic.name, each.partition))) is not None:
+                    hosted.update(each)
+                    self._start_if_ready(hosted)
+        if change.brokers_changed:
+            for hosted in self.hosted():
+                hosted.refresh()
+        self.loop.wake()
+
+    def _start_if_ready(self, hosted: Partition) -> None:
+        log, info = hosted.log, hosted.info
+        if not self._may_act(info):
+            hosted.stop()
+        elif not (
+            self._is_recovering(info) or self._must_await_remote(log, info) or log.is_restructuring
+        ):
+            hosted.start()
+
+    def _may_act(self, info: PartitionInfo) -> bool:
+        """Until the view has this process's registration, its roles are those of the previous process, whose log may be lost."""
+        if self._view.is_replaced:
+            return False
+        is_registered = self._view.broker_epoch >= 0
+        is_first = len(info.replicas) == 1 and self._node_id not in self._view.brokers
+        return self._node_id in info.replicas and (is_registered or is_first)
+
+    def _must_await_remote(self, log: PartitionLog, info: PartitionInfo) -> bool:
+        """A follower gets what its log lacks through its leader instead."""
+        follows = len(info.replicas) > 1 and info.leader not in (NO_LEADER, self._node_id)
+        is_unchecked = self._is_recovering(info) and log.checked_epoch != info.leader_epoch
+        may_lack_records = log.may_lack_records or (is_unchecked and log.tiering_enabled)
+        return self._remote_storage and may_lack_records and not follows
+
+    def _live_epoch(self, broker_id: int) -> int | None:
+        broker = self._view.brokers.get(broker_id)
+        return broker.broker_epoch if broker is not None and broker.alive else None
+
+    def _role_changed(self, hosted: Partition) -> None:
+        if hosted.role is not Role.INACTIVE:
+            self.awaited.discard(hosted.topic_id_partition)
+            logger.info(
+                "partition_hosted",
+                partition=str(hosted.topic_id_partition),
+                leader=hosted.info.leader,
+                leader_epoch=hosted.leader_epoch,
+            )
+        for listener in self._role_listeners:
+            listener(hosted)
+
+    async def _apply(self) -> None:
+        while self._deleted:
+            topic = self._deleted[0]
+            for each in topic.partitions:
+                await self._remove(topic.id_of(each.partition), deleted=True)
+            self._deleted.pop(0)
+        while self._dirty:
+            # A topic that changes while it is applied has to be applied again.
+            names, self._dirty = self._dirty, {}
+            try:
+                await self._apply_topics(names)
+            except BaseException:
+                self._dirty |= names
+                raise
+        self._settled.set()
+
+    async def _apply_topics(self, names: Iterable[str]) -> None:
+        pending = self._configured_partitions(names)
+
+        async def work() -> None:
+            for topic_id_partition, config in pending:
+                await self._apply_partition(topic_id_partition, config)
+
+        workers = (work() for _ in range(_CONCURRENT_LOGS))
+        for outcome in await asyncio.gather(*workers, return_exceptions=True):
+            if outcome is not None:
+                raise outcome
+
+    def _configured_partitions(
+        self, names: Iterable[str]
+    ) -> Iterator[tuple[TopicIdPartition, LogConfig]]:
+        for name in names:
+            if (topic := self._view.topic(name)) is not None:
+                config = effective_log_config(topic.configs, self._defaults)
+                self._logs.update_topic_config(name, config)
+                for each in topic.partitions:
+                    yield topic.id_of(each.partition), config
+
+    async def _apply_partition(
+        self, topic_id_partition: TopicIdPartition, config: LogConfig
+    ) -> None:
+        # The view moves on while logs are opened, and a replica must never be deleted on a stale assignment.
+        info = self._current(topic_id_partition)
+        if info is None:
+            return
+        if self._node_id not in info.replicas:
+            await self._remove(topic_id_partition, deleted=False)
+            return
+        try:
+            await self._host(topic_id_partition, info, config)
+        except LogStorageError as error:
+            logger.warning("partition_offline", partition=str(topic_id_partition), error=str(error))
+
+    async def _host(
+        self, topic_id_partition: TopicIdPartition, info: PartitionInfo, config: LogConfig
+    ) -> None:
+        key = (topic_id_partition.topic, topic_id_partition.partition)
+        if key in self._hosted:
+            log = self._hosted[key].log
+        else:
+            is_new = topic_id_partition not in self._known_at_start and info.leader_epoch == 0
+            log = await self._logs.open_log(
+                topic_id_partition, config, replicated=True, is_new=is_new
+            )
+        await log.wait_restructured()
+        if self._current(topic_id_partition) != info:
+            # It changed concurrently and will be applied again.
+            return
+        hosted = self._hosted.get(key)
+        if hosted is not None and hosted.is_leader:
+            # Metadata replicas of an older release do not pass on that a leader is recovering.
+            log.checked_epoch = info.leader_epoch
+        if self._must_await_remote(log, info):
+            self.awaited.add(
+                AwaitedLog(
+                    topic_id_partition=topic_id_partition,
+                    log=log,
+                    leader_epoch=info.leader_epoch,
+                    is_leader=info.leader == self._node_id and self._may_act(info),
+                )
+            )
+            return
+        self.awaited.discard(topic_id_partition)
+        if hosted is None:
+            hosted = self._hosted[key] = Partition(log, info, self._context)
+        if self._is_recovering(info):
+            log.checked_epoch = info.leader_epoch
+            for on_checked in self._checked_listeners:
+                on_checked()
+        self._start_if_ready(hosted)
+        hosted.refresh()
+        for listener in self._listeners:
+            listener.on_hosted(hosted)
+        if hosted.is_leader:
+            await log.save_leader_epochs()
+
+    def _current(self, topic_id_partition: TopicIdPartition) -> PartitionInfo | None:
+        topic = self._view.topic_by_id(topic_id_partition.topic_id)
+        return None if topic is None else topic.partition(topic_id_partition.partition)
+
+    async def _remove(self, topic_id_partition: TopicIdPartition, *, deleted: bool) -> None:
+        topic, partition = topic_id_partition.topic, topic_id_partition.partition
+        was_hosted = self._forget(topic_id_partition)
+        try:
+            log = self._logs.get(topic, partition)
+        except LogStorageError:
+            # If the log dir comes back, the log in it is a stray. Remote data must not wait for that.
+            self._notify_stopped(topic_id_partition, was_hosted=was_hosted, deleted=deleted)
+            return
+        if log is None or log.topic_id_partition != topic_id_partition:
+            return
+        await self._logs.delete_log(topic, partition)
+        self._notify_stopped(topic_id_partition, was_hosted=was_hosted, deleted=deleted)
+
+    def _notify_stopped(
+        self, topic_id_partition: TopicIdPartition, *, was_hosted: bool, deleted: bool
+    ) -> None:
+        if was_hosted or deleted:
+            for listener in self._listeners:
+                listener.on_stopped(topic_id_partition, deleted)
+
+    def _forget(self, topic_id_partition: TopicIdPartition) -> bool:
+        self.awaited.discard(topic_id_partition)
+        key = (topic_id_partition.topic, topic_id_partition.partition)
+        hosted = self._hosted.get(key)
+        if hosted is None or hosted.topic_id_partition != topic_id_partition:
+            return False
+        del self._hosted[key]
+        hosted.close()
+        return True
+
+
+def _in_epoch(hosted: Partition, expected_epoch: int) -> Partition | ErrorCode:
+    if expected_epoch in (-1, hosted.leader_epoch):
+        return hosted
+    if expected_epoch < hosted.leader_epoch:
+        return ErrorCode.fenced_leader_epoch
+    return ErrorCode.unknown_leader_epoch

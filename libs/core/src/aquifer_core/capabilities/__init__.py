@@ -1,0 +1,1 @@
+"""Optional capabilities of a RemoteLogMetadataManager."""

@@ -1,0 +1,83 @@
+"""Durable state of consumer groups (KIP-848) and share groups (KIP-932)."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Final, NamedTuple, Protocol
+
+from aquifer_core.cluster_metadata.topology import Coordination
+from aquifer_core.ids import KafkaUuid
+
+__all__ = [
+    "GROUP_CONFIG_PREFIX",
+    "DeliveryRange",
+    "GroupStateStore",
+    "ShareState",
+    "StoredGroup",
+]
+
+GROUP_CONFIG_PREFIX: Final = "group/"
+"""Group configs are dynamic broker configs named by this prefix and the percent-encoded group id."""
+
+
+class StoredGroup(NamedTuple):
+    """A group's members and assignments, as JSON from brokers. Version 0 means no such group."""
+
+    version: int = 0
+    document: str = ""
+
+
+class DeliveryRange(NamedTuple):
+    """Consecutive offsets, inclusive, with the same delivery history."""
+
+    first_offset: int
+    last_offset: int
+    delivery_count: int
+    complete: bool
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ShareState:
+    """A share group's progress in one partition.
+
+    Attributes:
+        start_offset: Delivery is complete below it; -1 until the first fetch.
+        ranges: Contiguous from `start_offset`.
+    """
+
+    topic_id: KafkaUuid
+    partition: int
+    start_offset: int = -1
+    ranges: tuple[DeliveryRange, ...] = ()
+
+
+class GroupStateStore(Protocol):
+    """The operations of GroupStateService, whose contract lists the errors. All are idempotent."""
+
+    async def group_ids(self) -> list[str]:
+        """Lists the stored groups."""
+
+    async def get(self, group_id: str) -> StoredGroup:
+        """Reads a group."""
+
+    async def put(
+        self, group_id: str, group: StoredGroup, expected_version: int, coordination: Coordination
+    ) -> None:
+        """Replaces a group; version 0 deletes it with its share state."""
+
+    async def shares(self, group_id: str) -> list[ShareState]:
+        """Lists a group's share state."""
+
+    async def reset_shares(
+        self, group_id: str, states: Sequence[ShareState], coordination: Coordination
+    ) -> None:
+        """Replaces share state and fences its writers; a start offset of -1 deletes it."""
+
+    async def claim_share(
+        self, group_id: str, topic_id: KafkaUuid, partition: int, leader_epoch: int, token: int
+    ) -> ShareState:
+        """Makes the holder of `token` the only writer of a share partition and returns its state."""
+
+    async def write_share(
+        self, group_id: str, state: ShareState, token: int, sequence: int
+    ) -> None:
+        """Stores share state, unless the claim has ended or a higher sequence is stored."""

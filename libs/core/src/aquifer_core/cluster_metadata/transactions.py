@@ -1,0 +1,108 @@
+"""The state of a transactional id, and the port of its store."""
+
+from collections.abc import AsyncIterator, Sequence
+from dataclasses import dataclass
+from enum import StrEnum
+from typing import Final, NamedTuple, Protocol
+
+from aquifer_core.cluster_metadata.topology import Coordination, GroupOffset
+from aquifer_core.ids import TopicIdPartition
+
+TRANSACTIONS_FEATURE: Final = "transactions"
+CHECKED_MARKERS_FEATURE: Final = "checked-markers"
+
+
+class TransactionPhase(StrEnum):
+    """The states of a transaction, under Kafka's names."""
+
+    EMPTY = "Empty"
+    ONGOING = "Ongoing"
+    PREPARE_COMMIT = "PrepareCommit"
+    PREPARE_ABORT = "PrepareAbort"
+    COMPLETE_COMMIT = "CompleteCommit"
+    COMPLETE_ABORT = "CompleteAbort"
+
+
+PREPARED: Final = (TransactionPhase.PREPARE_COMMIT, TransactionPhase.PREPARE_ABORT)
+UNFINISHED: Final = (TransactionPhase.ONGOING, *PREPARED)
+
+
+class ProducerIdentity(NamedTuple):
+    """A producer id and its epoch."""
+
+    producer_id: int
+    epoch: int
+
+
+NO_PRODUCER: Final = ProducerIdentity(-1, -1)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Transaction:
+    """A transactional id and its latest transaction.
+
+    Attributes:
+        producer: The identity that may use the id.
+        previous_producer: The same client's identity before the last epoch bump, accepted in retries. It equals `producer` while a
+            transaction is prepared without a bump.
+        marker_producer: The identity in the markers of a prepared transaction.
+        cluster_version: A version of the cluster metadata that is no older than any of `partitions`.
+        has_offsets: Whether the transaction may commit group offsets.
+        timed_out: Whether the coordinator aborted it for exceeding `timeout_ms`.
+        coordinator_epoch: Leaders reject markers with a lower epoch than they have seen.
+        version: Changes with every write; 0 before the first.
+        last_ended: Where the id's last completed transaction is in each partition, in an encoding that only brokers read.
+    """
+
+    transactional_id: str
+    producer: ProducerIdentity
+    timeout_ms: int
+    phase: TransactionPhase = TransactionPhase.EMPTY
+    previous_producer: ProducerIdentity = NO_PRODUCER
+    marker_producer: ProducerIdentity = NO_PRODUCER
+    partitions: frozenset[TopicIdPartition] = frozenset()
+    cluster_version: int = 0
+    has_offsets: bool = False
+    timed_out: bool = False
+    started_ms: int = -1
+    updated_ms: int = 0
+    coordinator_epoch: int = 0
+    version: int = 0
+    last_ended: bytes = b""
+
+
+class TransactionLog(Protocol):
+    """Durable coordinator state. The contract of TransactionService documents the errors."""
+
+    async def acquire(
+        self, transactional_id: str, coordination: Coordination
+    ) -> Transaction | None:
+        """Takes an id over by raising its coordinator epoch and version."""
+
+    async def get(self, transactional_id: str) -> Transaction | None:
+        """Reads an id without taking it over."""
+
+    async def put(self, transaction: Transaction) -> int:
+        """Replaces the state of the same version and returns the new version.
+
+        A prepared state publishes or discards the pending offsets atomically.
+        """
+
+    def scan(self, *, unfinished_only: bool) -> AsyncIterator[Sequence[Transaction]]:
+        """Lists transactional ids in pages."""
+
+    async def expire(self, updated_before_ms: int) -> None:
+        """Deletes idle ids that have no unfinished transaction."""
+
+    async def stage_offsets(
+        self,
+        transactional_id: str,
+        producer: ProducerIdentity,
+        group_id: str,
+        offsets: Sequence[GroupOffset],
+        coordination: Coordination,
+    ) -> bool:
+        """Stores pending offsets; False if the producer has no ongoing transaction with `has_offsets`."""
+
+    async def pending_offsets(self, group_id: str) -> set[tuple[str, int]]:
+        """The topics and partitions for which a group has pending offsets."""

@@ -1,0 +1,167 @@
+"""Values and ports of the write-ahead log (WAL) files that hold the records of diskless topics."""
+
+import re
+from collections.abc import AsyncIterator, Sequence
+from dataclasses import dataclass
+from enum import StrEnum
+from typing import Final, NamedTuple, Protocol
+
+from aquifer_core.errors import InvalidRequestError
+from aquifer_core.formats.batches.checksum import Buffer
+from aquifer_core.ids import TopicIdPartition
+
+MAX_WAL_FILE_BYTES: Final = 256 * 1024 * 1024
+
+_FILE_NAME: Final = re.compile(r"(\d{1,19})/(\d{1,10})-(-1|\d{1,19})-(\d{1,19})", re.ASCII)
+
+
+class WalFileId(NamedTuple):
+    """Names a WAL file within a cluster; never reused. `broker_id` has 31 bits, the others 63."""
+
+    epoch: int
+    broker_id: int
+    broker_epoch: int
+    sequence: int
+
+    def __str__(self) -> str:
+        return f"{self.epoch}/{self.broker_id}-{self.broker_epoch}-{self.sequence}"
+
+    @classmethod
+    def parse(cls, name: str) -> "WalFileId":
+        """The inverse of `str`; raises `InvalidRequestError`."""
+        if match := _FILE_NAME.fullmatch(name):
+            file = cls(*map(int, match.groups()))
+            if str(file) == name and max(file) < 2**63:
+                return file
+        raise InvalidRequestError(
+            f"invalid WAL file name {name[:100]!r}; expected EPOCH/BROKER-BROKER_EPOCH-SEQUENCE"
+        )
+
+
+class WalSection(NamedTuple):
+    """The record batches of one partition in a WAL file."""
+
+    topic_id_partition: TopicIdPartition
+    batches: Sequence[Buffer]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class WalReport:
+    """A leader's statement that its partition needs no file with an epoch up to `floor`, except `files`.
+
+    Attributes:
+        floor: The leader admits no more batches from files of this WAL epoch or an earlier one.
+        files: Every file that the log refers to, whatever its epoch.
+    """
+
+    topic_id_partition: TopicIdPartition
+    leader_epoch: int
+    floor: int
+    files: frozenset[WalFileId]
+
+
+def validated_floor(report: WalReport, *, floor: int, leader_epoch: int) -> int:
+    """The highest WAL epoch whose unlisted files a report releases; -1 if it proves nothing (rule W5).
+
+    Args:
+        report: From a broker that believes it is the leader.
+        floor: The cluster's floor.
+        leader_epoch: The partition's epoch, read together with `floor` or after it.
+    """
+    return min(floor, report.floor) if report.leader_epoch >= leader_epoch else -1
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class WalFile:
+    """A stored file. `created_ms` is 0 if unknown."""
+
+    id: WalFileId
+    size_bytes: int
+    created_ms: int = 0
+    partitions: tuple[TopicIdPartition, ...] = ()
+
+
+class PinReason(StrEnum):
+    """Why a partition still pins its oldest file."""
+
+    GRACE_PERIOD = "grace_period"
+    NOT_RELEASED = "not_released"
+    NO_LEADER = "no_leader"
+    EXPIRATION_PAUSED = "expiration_paused"
+    TOPIC_DELETING = "topic_deleting"
+    UNKNOWN_TOPIC = "unknown_topic"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class WalPins:
+    """The files that one partition keeps from being deleted."""
+
+    topic_id_partition: TopicIdPartition
+    leader: int
+    files: int
+    oldest_age_ms: int
+    reason: PinReason
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class WalSummary:
+    """A cluster's recorded files. Deletion is `suspended` while the database is outdated or being recovered."""
+
+    cluster_id: str
+    epoch: int
+    floor: int
+    files: int
+    size_bytes: int
+    oldest_age_ms: int
+    suspended: bool
+
+
+class WalCatalog(Protocol):
+    """The recorded WAL files. Each partition in a file pins it until released. All calls are idempotent."""
+
+    async def add(self, file: WalFile) -> None:
+        """Records a file, pinned by all its partitions, unless it is recorded already."""
+
+    async def summary(self) -> WalSummary:
+        """The epoch, the floor and totals."""
+
+    def files(self, *, deletable: bool = False, with_pins: bool = False) -> AsyncIterator[WalFile]:
+        """Lists files by epoch.
+
+        Args:
+            deletable: Only unpinned files at or below the floor.
+            with_pins: Set `partitions` to those that pin the file.
+        """
+
+    async def pins(self) -> list[WalPins]:
+        """The partitions that pin files."""
+
+    async def apply(self, report: WalReport) -> None:
+        """Releases pins up to `validated_floor`, unless the topic's expiration is paused."""
+
+    async def remove(self, files: Sequence[WalFileId]) -> None:
+        """Removes the records of unpinned files after their objects were deleted."""
+
+
+class WalStore(Protocol):
+    """A broker's access to the WAL files of its cluster.
+
+    A position counts bytes of the concatenated batches of all sections, from 0. Framing and
+    encryption of the stored object do not affect it.
+    """
+
+    async def put(self, file: WalFileId, sections: Sequence[WalSection]) -> None:
+        """Stores a file durably. Idempotent.
+
+        Raises:
+            AquiferError: The file may or may not exist.
+        """
+
+    async def read(self, file: WalFileId, position: int, size: int) -> Buffer:
+        """Returns exactly `size` bytes, which may span sections.
+
+        Raises:
+            RemoteResourceNotFoundError: The file does not exist.
+            CorruptDataError: The range fails its checksum.
+            UnavailableError: The store is unavailable.
+        """

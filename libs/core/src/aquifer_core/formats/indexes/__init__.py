@@ -1,0 +1,1 @@
+"""The indexes of a segment, local and remote."""

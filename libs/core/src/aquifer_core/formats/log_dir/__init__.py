@@ -1,0 +1,1 @@
+"""File names, checkpoints, snapshots and identity files of a log directory."""

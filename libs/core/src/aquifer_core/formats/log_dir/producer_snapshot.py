@@ -1,0 +1,166 @@
+"""Producer snapshots: the producer state before an offset (Kafka's ProducerStateManager).
+
+Kafka's entry holds one batch per producer. Aquifer stores more in supplementary entries, which have the same layout and precede the
+producer's own entry. Kafka loads entries into a map by producer id, so the last one replaces them. A reserved negative coordinator
+epoch tells their kind.
+"""
+
+import struct
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, fields
+from itertools import zip_longest
+from operator import attrgetter
+from typing import Final, NamedTuple
+
+from aquifer_core.errors import CorruptIndexError
+from aquifer_core.formats.batches.checksum import Buffer, crc32c
+
+__all__ = [
+    "ProducerSnapshotEntry",
+    "StoredBatch",
+    "StoredProducer",
+    "decode_producers",
+    "decode_snapshot",
+    "encode_producers",
+    "encode_snapshot",
+]
+
+_VERSION: Final = 1
+_HEADER: Final = struct.Struct(">hIi")
+_COUNT: Final = struct.Struct(">i")
+_ENTRY: Final = struct.Struct(">qhiqiqiq")
+_CRC_END: Final = 6
+_EARLIER_BATCH, _COMMITTED, _ABORTED = range(-1_000_001, -1_000_004, -1)
+
+
+@dataclass(frozen=True, slots=True)
+class ProducerSnapshotEntry:
+    """State of one producer id; fields in file order.
+
+    Attributes:
+        producer_id: The producer.
+        producer_epoch: Its latest epoch.
+        last_sequence: Sequence of its last record; -1 when only a marker was seen.
+        last_offset: Offset of its last record.
+        offset_delta: Offsets between the first and the last record of its last batch.
+        timestamp_ms: Timestamp of its last batch.
+        coordinator_epoch: Epoch of the coordinator that wrote the last marker; -1 for none.
+        current_txn_first_offset: First offset of the open transaction; -1 for none.
+    """
+
+    producer_id: int
+    producer_epoch: int
+    last_sequence: int
+    last_offset: int
+    offset_delta: int
+    timestamp_ms: int
+    coordinator_epoch: int = -1
+    current_txn_first_offset: int = -1
+
+
+_VALUES: Final = attrgetter(*(each.name for each in fields(ProducerSnapshotEntry)))
+
+
+class StoredBatch(NamedTuple):
+    """A batch before a producer's last one; the fields are those of `ProducerSnapshotEntry`."""
+
+    last_sequence: int
+    last_offset: int
+    offset_delta: int
+    timestamp_ms: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class StoredProducer:
+    """A producer's entry and its supplements.
+
+    Attributes:
+        earlier_batches: Oldest first.
+        committed: How the open transaction ends after the snapshot's offset; None if that is not known.
+    """
+
+    entry: ProducerSnapshotEntry
+    earlier_batches: tuple[StoredBatch, ...] = ()
+    committed: bool | None = None
+
+
+def decode_snapshot(data: Buffer) -> list[ProducerSnapshotEntry]:
+    """Parse a snapshot, without supplementary entries.
+
+    Raises:
+        CorruptIndexError: Version, checksum or size is wrong.
+    """
+    return [each.entry for each in decode_producers(data)]
+
+
+def decode_producers(data: Buffer) -> list[StoredProducer]:
+    """Parse a snapshot with its supplementary entries.
+
+    Raises:
+        CorruptIndexError: Version, checksum or size is wrong.
+    """
+    entries = _decode_entries(data)
+    producers: list[StoredProducer] = []
+    earlier: list[StoredBatch] = []
+    committed: bool | None = None
+    for entry, following in zip_longest(entries, entries[1:]):
+        is_last = following is None or following.producer_id != entry.producer_id
+        kind = None if is_last else entry.coordinator_epoch
+        if kind == _EARLIER_BATCH:
+            earlier.append(
+                StoredBatch(
+                    entry.last_sequence, entry.last_offset, entry.offset_delta, entry.timestamp_ms
+                )
+            )
+        elif kind in (_COMMITTED, _ABORTED):
+            committed = kind == _COMMITTED
+        else:
+            producers.append(
+                StoredProducer(entry=entry, earlier_batches=tuple(earlier), committed=committed)
+            )
+            earlier, committed = [], None
+    return producers
+
+
+def encode_producers(producers: Iterable[StoredProducer]) -> bytes:
+    """Encode a snapshot with supplementary entries."""
+    return encode_snapshot(entry for each in producers for entry in _entries_of(each))
+
+
+def _entries_of(producer: StoredProducer) -> Iterator[ProducerSnapshotEntry]:
+    own = producer.entry
+    identity = own.producer_id, own.producer_epoch
+    # Kafka drops expired entries one by one, so a supplement must not outlive the producer's own entry.
+    for sequence, offset, delta, timestamp_ms in producer.earlier_batches:
+        capped_ms = min(timestamp_ms, own.timestamp_ms)
+        yield ProducerSnapshotEntry(*identity, sequence, offset, delta, capped_ms, _EARLIER_BATCH)
+    if producer.committed is not None:
+        kind = _COMMITTED if producer.committed else _ABORTED
+        yield ProducerSnapshotEntry(*identity, -1, -1, 0, own.timestamp_ms, kind)
+    yield own
+
+
+def _decode_entries(data: Buffer) -> list[ProducerSnapshotEntry]:
+    if len(data) < _HEADER.size:
+        raise CorruptIndexError(f"producer snapshot of {len(data)} bytes is truncated")
+    version, stored_crc, count = _HEADER.unpack_from(data)
+    if version != _VERSION:
+        raise CorruptIndexError(f"producer snapshot: version {version} is not supported")
+    computed_crc = crc32c(memoryview(data)[_CRC_END:])
+    if computed_crc != stored_crc:
+        raise CorruptIndexError(
+            f"producer snapshot: stored crc {stored_crc:#010x}, computed {computed_crc:#010x}"
+        )
+    if len(data) != _HEADER.size + count * _ENTRY.size:
+        raise CorruptIndexError(
+            f"producer snapshot of {len(data)} bytes does not match its {count} entries"
+        )
+    entries = memoryview(data)[_HEADER.size :]
+    return [ProducerSnapshotEntry(*values) for values in _ENTRY.iter_unpack(entries)]
+
+
+def encode_snapshot(entries: Iterable[ProducerSnapshotEntry]) -> bytes:
+    """Encode a snapshot; no entries give a valid snapshot of 10 bytes."""
+    packed = [_ENTRY.pack(*_VALUES(entry)) for entry in entries]
+    body = _COUNT.pack(len(packed)) + b"".join(packed)
+    return struct.pack(">hI", _VERSION, crc32c(body)) + body

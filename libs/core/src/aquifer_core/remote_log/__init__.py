@@ -1,0 +1,1 @@
+"""Rules of the remote log: segment life cycle, leader epochs and retention."""

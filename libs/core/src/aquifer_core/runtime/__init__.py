@@ -1,0 +1,1 @@
+"""Clocks, backoff, rate limits and request batching."""

@@ -1,0 +1,187 @@
+"""All writes of a group's offsets are serialised."""
+
+import asyncio
+from collections.abc import Sequence
+
+from aquifer_broker.cluster.view import ClusterView
+from aquifer_broker.coordination.classic.coordinator import GroupCoordinator
+from aquifer_broker.coordination.classic.values import GroupSettings, JoinRequest, MemberIdentity
+from aquifer_broker.coordination.offsets.cleanup import OffsetCleanup
+from aquifer_core.cluster_metadata.topology import (
+    BrokerInfo,
+    ClusterUpdate,
+    Coordination,
+    GroupOffset,
+)
+from fixtures.broker.cluster_metadata import InMemoryClusterMetadata
+from fixtures.broker.logs import ManualClock
+from kio.schema.errors import ErrorCode
+
+ALONE = MemberIdentity(member_id="")
+JOIN = JoinRequest(
+    identity=ALONE,
+    client_id="c",
+    client_host="h",
+    session_timeout_ms=1_000_000,
+    rebalance_timeout_ms=10_000,
+    protocol_type="consumer",
+    protocols=(("range", b""),),
+)
+
+
+class HeldStore(InMemoryClusterMetadata):
+    """Delays offset writes until released, like calls stalled in the network."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.arrived = asyncio.Event()
+        self.go = asyncio.Event()
+        self.go.set()
+
+    async def commit_offsets(
+        self,
+        group_id: str,
+        offsets: Sequence[GroupOffset],
+        coordination: Coordination | None = None,
+    ) -> None:
+        await self._held()
+        await super().commit_offsets(group_id, offsets, coordination)
+
+    async def delete_offsets(
+        self,
+        group_id: str,
+        partitions: Sequence[tuple[str, int]] | None,
+        coordination: Coordination | None = None,
+    ) -> None:
+        await self._held()
+        await super().delete_offsets(group_id, partitions, coordination)
+
+    async def _held(self) -> None:
+        go = self.go
+        self.arrived.set()
+        await go.wait()
+
+    def hold_next(self) -> asyncio.Event:
+        """Holds only the next write, until the returned gate opens."""
+        self.arrived.clear()
+        self.go = asyncio.Event()
+        return self.go
+
+    async def held(self) -> None:
+        """Returns once the next write waits."""
+        async with asyncio.timeout(60):
+            await self.arrived.wait()
+        self.go = asyncio.Event()
+        self.go.set()
+
+
+class Groups:
+    """A coordinator over such a store."""
+
+    def __init__(self) -> None:
+        self.store = HeldStore()
+        self.view = ClusterView()
+        self.coordinator = GroupCoordinator(
+            node_id=1,
+            view=self.view,
+            offsets=self.store,
+            settings=GroupSettings(initial_rebalance_delay_ms=0),
+        )
+        broker = self.store.brokers[1] = BrokerInfo(broker_id=1, incarnation="i")
+        self.view.apply(ClusterUpdate(version=1, is_snapshot=True, brokers=(broker,)))
+
+    async def commit(
+        self,
+        offset: int,
+        member: MemberIdentity = ALONE,
+        generation: int = -1,
+        partition: int = 0,
+    ) -> ErrorCode:
+        value = GroupOffset(topic="t", partition=partition, offset=offset)
+        return await self.coordinator.commit("g", member, generation, [value])
+
+    async def committed(self) -> list[int]:
+        return [each.offset for each in await self.store.fetch_offsets("g", None)]
+
+    async def pass_loop(self) -> None:
+        """Runs the event loop until it is idle."""
+        for _ in range(20):
+            await asyncio.sleep(0)
+
+
+async def test_a_commit_that_hangs_does_not_overwrite_the_one_after_it() -> None:
+    groups = Groups()
+    go = groups.store.hold_next()
+    first = asyncio.create_task(groups.commit(10))
+    await groups.store.held()
+    second = asyncio.create_task(groups.commit(20))
+    await groups.pass_loop()
+    go.set()
+    assert [await first, await second] == [ErrorCode.none, ErrorCode.none]
+    assert await groups.committed() == [20]
+
+
+async def test_commits_of_other_partitions_do_not_wait_for_one_that_hangs() -> None:
+    groups = Groups()
+    go = groups.store.hold_next()
+    hanging = asyncio.create_task(groups.commit(10))
+    await groups.store.held()
+    assert await groups.commit(20, partition=1) is ErrorCode.none
+    assert not hanging.done()
+    go.set()
+    assert await hanging is ErrorCode.none
+    assert sorted(await groups.committed()) == [10, 20]
+
+
+async def test_a_member_that_was_replaced_while_its_commit_waited_does_not_commit() -> None:
+    groups = Groups()
+    coordinator = groups.coordinator
+    joined = await coordinator.join("g", JOIN)
+    member = MemberIdentity(member_id=joined.member_id)
+    assert await groups.commit(10, member, joined.generation_id) is ErrorCode.rebalance_in_progress
+    go = groups.store.hold_next()
+    coordinator.leave("g", [member])
+    first = asyncio.create_task(groups.commit(10))
+    await groups.store.held()
+    late = asyncio.create_task(groups.commit(5, member, joined.generation_id))
+    await groups.pass_loop()
+    go.set()
+    assert await first is ErrorCode.none
+    assert await late is ErrorCode.unknown_member_id
+    assert await groups.committed() == [10]
+
+
+async def test_group_deletion_spares_concurrently_joining_members() -> None:
+    groups = Groups()
+    coordinator = groups.coordinator
+    await groups.commit(10)
+    go = groups.store.hold_next()
+    deleting = asyncio.create_task(coordinator.delete("g"))
+    await groups.store.held()
+    joined = await coordinator.join("g", JOIN)
+    assert joined.error is ErrorCode.none
+    member = MemberIdentity(member_id=joined.member_id)
+    go.set()
+    assert await deleting is ErrorCode.none
+    assert coordinator.heartbeat("g", member, joined.generation_id) is ErrorCode.none
+    coordinator.close()
+
+
+async def test_commit_during_expiry_is_kept() -> None:
+    groups = Groups()
+    clock = ManualClock()
+    cleanup = OffsetCleanup(
+        groups=groups.coordinator, view=groups.view, clock=clock, retention_ms=1000
+    )
+    await groups.commit(10)
+    await cleanup.run()
+    clock.now += 2000
+    go = groups.store.hold_next()
+    expiring = asyncio.create_task(cleanup.run())
+    await groups.store.held()
+    committing = asyncio.create_task(groups.commit(20))
+    await groups.pass_loop()
+    go.set()
+    await expiring
+    assert await committing is ErrorCode.none
+    assert await groups.committed() == [20]
