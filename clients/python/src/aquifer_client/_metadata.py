@@ -68,7 +68,6 @@ class GrpcRemoteLogMetadataManager(RemoteLogMetadataManager):
     async def add_remote_log_segment_metadata(
         self, metadata: RemoteLogSegmentMetadata, *, leader_epoch: int | None = None
     ) -> None:
-        """See `RemoteLogMetadataManager`."""
         request = pb.AddRemoteLogSegmentMetadataRequest(
             metadata=convert.segment_metadata_to_pb(metadata), leader_epoch=leader_epoch
         )
@@ -77,7 +76,6 @@ class GrpcRemoteLogMetadataManager(RemoteLogMetadataManager):
     async def update_remote_log_segment_metadata(
         self, update: RemoteLogSegmentMetadataUpdate, *, leader_epoch: int | None = None
     ) -> None:
-        """See `RemoteLogMetadataManager`."""
         request = pb.UpdateRemoteLogSegmentMetadataRequest(
             update=convert.segment_update_to_pb(update), leader_epoch=leader_epoch
         )
@@ -86,7 +84,6 @@ class GrpcRemoteLogMetadataManager(RemoteLogMetadataManager):
     async def remote_log_segment_metadata(
         self, topic_id_partition: TopicIdPartition, leader_epoch: int, offset: int
     ) -> RemoteLogSegmentMetadata | None:
-        """See `RemoteLogMetadataManager`."""
         request = pb.GetRemoteLogSegmentMetadataRequest(
             topic_id_partition=convert.tip_to_pb(topic_id_partition),
             leader_epoch=leader_epoch,
@@ -100,7 +97,6 @@ class GrpcRemoteLogMetadataManager(RemoteLogMetadataManager):
     async def highest_offset_for_epoch(
         self, topic_id_partition: TopicIdPartition, leader_epoch: int
     ) -> int | None:
-        """See `RemoteLogMetadataManager`."""
         request = pb.GetHighestOffsetForEpochRequest(
             topic_id_partition=convert.tip_to_pb(topic_id_partition), leader_epoch=leader_epoch
         )
@@ -110,12 +106,10 @@ class GrpcRemoteLogMetadataManager(RemoteLogMetadataManager):
     async def put_remote_partition_delete_metadata(
         self, metadata: RemotePartitionDeleteMetadata
     ) -> None:
-        """See `RemoteLogMetadataManager`."""
         request = convert.partition_delete_to_pb(metadata)
         await call_unary(self._stub.PutRemotePartitionDeleteMetadata, request)
 
     async def list_partition_deletions(self) -> AsyncIterator[RemotePartitionDeleteMetadata]:
-        """See `RemoteLogMetadataManager`."""
         pages = call_stream(
             self._stub.ListPartitionDeletions,
             pb.ListPartitionDeletionsRequest(),
@@ -129,7 +123,6 @@ class GrpcRemoteLogMetadataManager(RemoteLogMetadataManager):
     def list_remote_log_segments(
         self, topic_id_partition: TopicIdPartition, leader_epoch: int | None = None
     ) -> AsyncIterator[RemoteLogSegmentMetadata]:
-        """See `RemoteLogMetadataManager`."""
         request = pb.ListRemoteLogSegmentsRequest(
             topic_id_partition=convert.tip_to_pb(topic_id_partition), leader_epoch=leader_epoch
         )
@@ -138,7 +131,6 @@ class GrpcRemoteLogMetadataManager(RemoteLogMetadataManager):
     async def list_remote_log_segments_from(
         self, topic_id_partition: TopicIdPartition, start_offset: int
     ) -> AsyncIterator[RemoteLogSegmentMetadata]:
-        """See `SegmentListings`."""
         request = pb.ListRemoteLogSegmentsRequest(
             topic_id_partition=convert.tip_to_pb(topic_id_partition), from_start_offset=start_offset
         )
@@ -161,7 +153,6 @@ class GrpcRemoteLogMetadataManager(RemoteLogMetadataManager):
                     yield convert.segment_metadata_from_pb(segment)
 
     async def remote_log_size(self, topic_id_partition: TopicIdPartition, leader_epoch: int) -> int:
-        """See `RemoteLogMetadataManager`."""
         request = pb.GetRemoteLogSizeRequest(
             topic_id_partition=convert.tip_to_pb(topic_id_partition), leader_epoch=leader_epoch
         )
@@ -170,7 +161,6 @@ class GrpcRemoteLogMetadataManager(RemoteLogMetadataManager):
     async def next_segment_with_txn_index(
         self, topic_id_partition: TopicIdPartition, leader_epoch: int, offset: int
     ) -> RemoteLogSegmentMetadata | None:
-        """See `RemoteLogMetadataManager`."""
         request = pb.GetNextSegmentWithTxnIndexRequest(
             topic_id_partition=convert.tip_to_pb(topic_id_partition),
             leader_epoch=leader_epoch,
@@ -184,7 +174,6 @@ class GrpcRemoteLogMetadataManager(RemoteLogMetadataManager):
     async def segment_run(
         self, topic_id_partition: TopicIdPartition, leader_epoch: int, offset: int, max_bytes: int
     ) -> SegmentRun:
-        """See `SegmentRuns`."""
         request = pb.GetSegmentRunRequest(
             topic_id_partition=convert.tip_to_pb(topic_id_partition),
             leader_epoch=leader_epoch,
@@ -211,7 +200,6 @@ class GrpcRemoteLogMetadataManager(RemoteLogMetadataManager):
         timestamp_ms: int,
         min_end_offset: int = 0,
     ) -> RemoteLogSegmentMetadata | None:
-        """See `RemoteLogMetadataManager`."""
         request = pb.FindSegmentForTimestampRequest(
             topic_id_partition=convert.tip_to_pb(topic_id_partition),
             lineage=convert.lineage_to_pb(lineage),
@@ -230,7 +218,6 @@ class GrpcRemoteLogMetadataManager(RemoteLogMetadataManager):
         policy: RetentionPolicy,
         now_ms: int,
     ) -> RetentionPlan:
-        """See `RemoteLogMetadataManager`."""
         request = pb.ListRetentionCandidatesRequest(
             topic_id_partition=convert.tip_to_pb(topic_id_partition),
             lineage=convert.lineage_to_pb(lineage),
@@ -243,7 +230,6 @@ class GrpcRemoteLogMetadataManager(RemoteLogMetadataManager):
     async def partition_summaries(
         self, partitions: Sequence[tuple[TopicIdPartition, int | None]]
     ) -> list[PartitionSummary | None]:
-        """See `PartitionSummaries`."""
         request = summaries_request(partitions)
         try:
             answer = await call_unary(self._stub.SummarizePartitions, request)
@@ -258,19 +244,15 @@ class GrpcRemoteLogMetadataManager(RemoteLogMetadataManager):
     async def pause_tasks(
         self, targets: Collection[PauseTarget], *, paused_by: str = "", reason: str = ""
     ) -> None:
-        """See `TaskPauses`."""
         await update_pauses(self._stub, targets, resume=False, paused_by=paused_by, reason=reason)
 
     async def resume_tasks(self, targets: Collection[PauseTarget]) -> None:
-        """See `TaskPauses`."""
         await update_pauses(self._stub, targets, resume=True)
 
     def list_task_pauses(self) -> AsyncIterator[TaskPause]:
-        """See `TaskPauses`."""
         return listed_pauses(self._stub, self._connection.config.deadline_s)
 
     async def earliest_log_offset(self, topic_id_partition: TopicIdPartition) -> int | None:
-        """See `RemoteLogMetadataManager`."""
         request = pb.GetEarliestLogOffsetRequest(
             topic_id_partition=convert.tip_to_pb(topic_id_partition)
         )
@@ -280,7 +262,6 @@ class GrpcRemoteLogMetadataManager(RemoteLogMetadataManager):
     async def recorded_log_start(
         self, topic_id_partition: TopicIdPartition
     ) -> RecordedLogStart | None:
-        """See `LogStarts`."""
         request = pb.GetEarliestLogOffsetRequest(
             topic_id_partition=convert.tip_to_pb(topic_id_partition), with_leader_epoch=True
         )
@@ -293,7 +274,6 @@ class GrpcRemoteLogMetadataManager(RemoteLogMetadataManager):
     async def replace_log_start(
         self, topic_id_partition: TopicIdPartition, recorded: int, offset: int, leader_epoch: int
     ) -> None:
-        """See `LogStarts`."""
         request = pb.UpdateEarliestLogOffsetRequest(
             topic_id_partition=convert.tip_to_pb(topic_id_partition),
             offset=offset,
@@ -305,7 +285,6 @@ class GrpcRemoteLogMetadataManager(RemoteLogMetadataManager):
     async def update_earliest_log_offset(
         self, topic_id_partition: TopicIdPartition, offset: int, leader_epoch: int
     ) -> None:
-        """See `RemoteLogMetadataManager`."""
         request = pb.UpdateEarliestLogOffsetRequest(
             topic_id_partition=convert.tip_to_pb(topic_id_partition),
             offset=offset,
@@ -316,17 +295,14 @@ class GrpcRemoteLogMetadataManager(RemoteLogMetadataManager):
     async def on_partition_leadership_changes(
         self, leaders: Mapping[TopicIdPartition, int], followers: Collection[TopicIdPartition]
     ) -> None:
-        """See `RemoteLogMetadataManager`."""
         for request in leadership_requests(leaders, followers):
             await call_unary(self._stub.OnPartitionLeadershipChanges, request)
 
     async def on_stop_partitions(self, partitions: Collection[TopicIdPartition]) -> None:
-        """See `RemoteLogMetadataManager`."""
         for request in stop_requests(partitions):
             await call_unary(self._stub.OnStopPartitions, request)
 
     async def is_ready(self, topic_id_partition: TopicIdPartition) -> bool:
-        """See `RemoteLogMetadataManager`."""
         request = pb.IsReadyRequest(topic_id_partition=convert.tip_to_pb(topic_id_partition))
         return (await call_unary(self._stub.IsReady, request)).ready
 
@@ -354,13 +330,11 @@ class GrpcRemoteLogMetadataManager(RemoteLogMetadataManager):
                 logger.info("watch_resumed", version=version, error=error.message)
 
     async def segment_history(self, segment_id: RemoteLogSegmentId) -> list[SegmentEvent]:
-        """See `RemoteLogMetadataManager`."""
         request = pb.GetSegmentHistoryRequest(segment_id=convert.segment_id_to_pb(segment_id))
         answer = await call_unary(self._stub.GetSegmentHistory, request)
         return [convert.segment_event_from_pb(event, segment_id) for event in answer.events]
 
     async def close(self) -> None:
-        """See `RemoteLogMetadataManager`."""
         await self._connection.close()
 
     @property

@@ -95,7 +95,6 @@ class GrpcRemoteStorageManager(RemoteStorageManager):
         start_position: int,
         end_position: int | None = None,
     ) -> AsyncIterator[bytes | memoryview]:
-        """See `RemoteStorageManager`."""
         request = pb.FetchLogSegmentRequest(
             metadata=convert.segment_metadata_to_pb(metadata),
             start_position=start_position,
@@ -116,7 +115,6 @@ class GrpcRemoteStorageManager(RemoteStorageManager):
         min_one_batch: bool = True,
         next_segment: RemoteLogSegmentMetadata | None = None,
     ) -> AsyncIterator[bytes | memoryview]:
-        """See `RemoteStorageManager`."""
         request = pb.FetchRecordsRequest(
             metadata=convert.segment_metadata_to_pb(metadata),
             fetch_offset=fetch_offset,
@@ -132,7 +130,6 @@ class GrpcRemoteStorageManager(RemoteStorageManager):
                 yield content
 
     async def fetch_index(self, metadata: RemoteLogSegmentMetadata, index_type: IndexType) -> bytes:
-        """See `RemoteStorageManager`."""
         request = pb.FetchIndexRequest(
             metadata=convert.segment_metadata_to_pb(metadata),
             index_type=convert.index_type_to_pb(index_type),
@@ -141,7 +138,6 @@ class GrpcRemoteStorageManager(RemoteStorageManager):
             return b"".join([content async for content in contents])
 
     async def delete_log_segment_data(self, metadata: RemoteLogSegmentMetadata) -> None:
-        """See `RemoteStorageManager`."""
         request = pb.DeleteLogSegmentDataRequest(metadata=convert.segment_metadata_to_pb(metadata))
         await call_unary(self._stub.DeleteLogSegmentData, request, affinity=_affinity(metadata))
 
@@ -196,7 +192,6 @@ class GrpcRemoteStorageManager(RemoteStorageManager):
         return previous, answer.key_id if answer.HasField("key_id") else None
 
     async def describe_segment(self, metadata: RemoteLogSegmentMetadata) -> StoredSegment:
-        """See `RemoteStorageManager`."""
         request = pb.DescribeSegmentRequest(metadata=convert.segment_metadata_to_pb(metadata))
         answer = await call_unary(self._stub.DescribeSegment, request, affinity=_affinity(metadata))
         return convert.stored_segment_from_pb(answer.segment)
@@ -204,7 +199,6 @@ class GrpcRemoteStorageManager(RemoteStorageManager):
     async def verify_segment(
         self, metadata: RemoteLogSegmentMetadata
     ) -> AsyncIterator[VerifyProgress]:
-        """See `RemoteStorageManager`."""
         request = pb.VerifySegmentRequest(metadata=convert.segment_metadata_to_pb(metadata))
         answers = call_stream(
             self._stub.VerifySegment,
@@ -217,7 +211,6 @@ class GrpcRemoteStorageManager(RemoteStorageManager):
                 yield storage_convert.verify_progress_from_pb(answer)
 
     async def list_stored_segments(self, prefix: str = "") -> AsyncIterator[StoredSegment]:
-        """See `RemoteStorageManager`."""
         answers = call_stream(
             self._stub.ListStoredSegments,
             pb.ListStoredSegmentsRequest(prefix=prefix),
@@ -228,7 +221,6 @@ class GrpcRemoteStorageManager(RemoteStorageManager):
                 yield convert.stored_segment_from_pb(answer.segment)
 
     async def close(self) -> None:
-        """See `RemoteStorageManager`."""
         await self._connection.close()
 
     def _pieces(

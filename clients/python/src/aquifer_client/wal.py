@@ -55,7 +55,6 @@ class GrpcWalStore:
                 return
 
     async def read(self, file: WalFileId, position: int, size: int) -> Buffer:
-        """See `WalStore.read`."""
         request = pb.ReadWalFileRequest(
             cluster_id=self._cluster_id, name=str(file), position=position, size_bytes=size
         )

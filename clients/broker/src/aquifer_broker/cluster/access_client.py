@@ -25,7 +25,6 @@ class GrpcAccessStore:
         self._stub: AccessControlServiceAsyncStub = AccessControlServiceStub(channel)
 
     async def sync(self, seen_version: int, *, cached: bool) -> AccessState | None:
-        """See `AccessStore.sync`."""
         request = pb.SyncAccessControlRequest(seen_version=seen_version, cached=cached)
         acls: list[Acl] = []
         credentials: list[ScramCredential] = []
@@ -49,7 +48,6 @@ class GrpcAccessStore:
         )
 
     async def alter(self, change: AccessChange) -> None:
-        """See `AccessStore.alter`."""
         request = pb.AlterAccessControlRequest(
             added_acls=map(acl_to_pb, change.added_acls),
             removed_acls=map(acl_to_pb, change.removed_acls),

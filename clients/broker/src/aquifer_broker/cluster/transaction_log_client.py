@@ -31,7 +31,6 @@ class GrpcTransactionLog:
     async def acquire(
         self, transactional_id: str, coordination: Coordination
     ) -> Transaction | None:
-        """See `TransactionLog.acquire`."""
         request = pb.AcquireTransactionRequest(
             transactional_id=transactional_id, coordinator=coordination_to_pb(coordination)
         )
@@ -39,19 +38,16 @@ class GrpcTransactionLog:
         return _found(response)
 
     async def get(self, transactional_id: str) -> Transaction | None:
-        """See `TransactionLog.get`."""
         request = pb.GetTransactionRequest(transactional_id=transactional_id)
         response = await call_unary(self._stub.GetTransaction, request, deadline_s=_DEADLINE_S)
         return _found(response)
 
     async def put(self, transaction: Transaction) -> int:
-        """See `TransactionLog.put`."""
         request = pb.PutTransactionRequest(transaction=transaction_to_pb(transaction))
         response = await call_unary(self._stub.PutTransaction, request, deadline_s=_DEADLINE_S)
         return response.version
 
     async def scan(self, *, unfinished_only: bool) -> AsyncIterator[Sequence[Transaction]]:
-        """See `TransactionLog.scan`."""
         request = pb.ListTransactionsRequest(unfinished_only=unfinished_only)
         pages = call_stream(self._stub.ListTransactions, request, deadline_s=_SCAN_DEADLINE_S)
         async with aclosing(pages):
@@ -59,7 +55,6 @@ class GrpcTransactionLog:
                 yield [transaction_from_pb(each) for each in page.transactions]
 
     async def expire(self, updated_before_ms: int) -> None:
-        """See `TransactionLog.expire`."""
         request = pb.ExpireTransactionsRequest(updated_before_ms=updated_before_ms)
         await call_unary(self._stub.ExpireTransactions, request, deadline_s=_SCAN_DEADLINE_S)
 
@@ -71,7 +66,6 @@ class GrpcTransactionLog:
         offsets: Sequence[GroupOffset],
         coordination: Coordination,
     ) -> bool:
-        """See `TransactionLog.stage_offsets`."""
         request = pb.StageOffsetsRequest(
             transactional_id=transactional_id,
             producer=producer_to_pb(producer),
@@ -82,7 +76,6 @@ class GrpcTransactionLog:
         return (await call_unary(self._stub.StageOffsets, request, deadline_s=_DEADLINE_S)).staged
 
     async def pending_offsets(self, group_id: str) -> set[tuple[str, int]]:
-        """See `TransactionLog.pending_offsets`."""
         request = pb.ListPendingOffsetsRequest(group_id=group_id)
         response = await call_unary(self._stub.ListPendingOffsets, request, deadline_s=_DEADLINE_S)
         return {(each.topic, each.partition) for each in response.partitions}

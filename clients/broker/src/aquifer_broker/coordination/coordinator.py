@@ -155,7 +155,6 @@ class UnifiedCoordinator(GroupCoordinator):
                     await self._cache.delete(entry)
 
     def retains_offsets(self, group_id: str) -> bool:
-        """See `GroupCoordinator.retains_offsets`."""
         return (
             super().retains_offsets(group_id)
             or self._is_loading(group_id)
@@ -178,7 +177,6 @@ class UnifiedCoordinator(GroupCoordinator):
         return await super().join(group_id, request)
 
     async def sync(self, group_id: str, request: SyncRequest) -> SyncResult:
-        """See `GroupCoordinator.sync`."""
         if code := await self.load(group_id):
             return SyncResult(error=code)
         if (group := self.loaded(group_id)) is None:
@@ -198,7 +196,6 @@ class UnifiedCoordinator(GroupCoordinator):
         )
 
     def heartbeat(self, group_id: str, identity: MemberIdentity, generation_id: int) -> ErrorCode:
-        """See `GroupCoordinator.heartbeat`."""
         if (group := self.loaded(group_id)) is None:
             return super().heartbeat(group_id, identity, generation_id)
         try:
@@ -229,7 +226,6 @@ class UnifiedCoordinator(GroupCoordinator):
         return codes
 
     async def delete(self, group_id: str) -> ErrorCode:
-        """See `GroupCoordinator.delete`."""
         if code := await self.load(group_id):
             return code
         if self.loaded(group_id) is None:

@@ -70,7 +70,6 @@ class LeaderCommitter:
         options: ProduceOptions,
         on_result: Callable[[CommitResult], None],
     ) -> None:
-        """See `Committer`."""
         stored = coordinates_of(placeholder)
         commit = Commit(
             partition.topic_id, partition.partition, -1, -1, placeholder, predecessor, options
@@ -79,7 +78,6 @@ class LeaderCommitter:
         self._send(stored)
 
     def abandon(self, stored: Coordinates) -> None:
-        """See `Committer`."""
         pending = self._pending.pop(stored, None)
         if pending is not None and pending.timer is not None:
             pending.timer.cancel()

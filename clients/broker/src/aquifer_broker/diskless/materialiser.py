@@ -68,7 +68,6 @@ class Materialiser:
     def prepare(
         self, segment: DisklessSegment, batches: range, reach_bytes: int = 0
     ) -> asyncio.Future[None] | None:
-        """See `RecordSource`."""
         gap = self._shared.cache.missing(segment, batches)
         is_needed = gap.start in segment.limited(batches, reach_bytes)
         if not is_needed or (segment, gap.start) in self._failures:
@@ -78,7 +77,6 @@ class Materialiser:
         return self._fills[segment]
 
     async def read(self, segment: DisklessSegment, batches: range, *, keep: bool = True) -> Buffer:
-        """See `RecordSource`."""
         while (data := await self._shared.cache.read(segment, batches)) is None:
             self._check_local(segment, batches.start)
             if not keep:

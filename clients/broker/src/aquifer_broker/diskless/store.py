@@ -31,11 +31,9 @@ class ZonePreferringStore:
         self._avoid_until_s = -inf
 
     async def put(self, file: WalFileId, sections: Sequence[WalSection]) -> None:
-        """See `WalStore`."""
         await self._call(lambda store: store.put(file, sections))
 
     async def read(self, file: WalFileId, position: int, size: int) -> Buffer:
-        """See `WalStore`."""
         return await self._call(lambda store: store.read(file, position, size))
 
     async def _call(self, operation: Callable[[WalStore], Awaitable[_T]]) -> _T:

@@ -58,7 +58,6 @@ class ConnectionState:
         return waits_for_rest and self._budget.waiting > 0
 
     def limit_requests(self, max_bytes: int, setting: str) -> None:
-        """See `FrameDecoder.limit`."""
         self._decoder.limit(max_bytes, setting)
 
     def buffer(self) -> memoryview:

@@ -25,12 +25,10 @@ class PeerPool:
     async def request(
         self, broker_id: int, api_key: ApiKey, version: int, values: Mapping[str, Any]
     ) -> Any:
-        """See `Peer.request`."""
         async with self._peer(broker_id) as peer:
             return await peer.request(api_key, version, values)
 
     async def call(self, broker_id: int, kind: RequestKind, payload: bytes) -> memoryview:
-        """See `Peer.call`."""
         async with self._peer(broker_id) as peer:
             return await peer.call(kind, payload)
 

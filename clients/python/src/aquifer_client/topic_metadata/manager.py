@@ -91,7 +91,6 @@ class TopicBasedRemoteLogMetadataManager(RemoteLogMetadataManager):
     async def add_remote_log_segment_metadata(
         self, metadata: RemoteLogSegmentMetadata, *, leader_epoch: int | None = None
     ) -> None:
-        """See `RemoteLogMetadataManager`."""
         lifecycle.check_new_segment(metadata)
         if metadata.segment_size_bytes >= 2**31:
             raise InvalidRequestError("Kafka's metadata record format limits a segment to 2 GiB")
@@ -102,14 +101,12 @@ class TopicBasedRemoteLogMetadataManager(RemoteLogMetadataManager):
     async def update_remote_log_segment_metadata(
         self, update: RemoteLogSegmentMetadataUpdate, *, leader_epoch: int | None = None
     ) -> None:
-        """See `RemoteLogMetadataManager`."""
         lifecycle.check_update_target(update)
         await self._write_segment(convert.segment_update_to_pb(update), leader_epoch, update.reason)
 
     async def remote_log_segment_metadata(
         self, topic_id_partition: TopicIdPartition, leader_epoch: int, offset: int
     ) -> RemoteLogSegmentMetadata | None:
-        """See `RemoteLogMetadataManager`."""
         return await self._read(
             topic_id_partition, lambda view: view.segment_at(leader_epoch, offset)
         )
@@ -117,26 +114,22 @@ class TopicBasedRemoteLogMetadataManager(RemoteLogMetadataManager):
     async def highest_offset_for_epoch(
         self, topic_id_partition: TopicIdPartition, leader_epoch: int
     ) -> int | None:
-        """See `RemoteLogMetadataManager`."""
         offsets = await self._read(topic_id_partition, PartitionView.highest_offsets)
         return offsets.get(leader_epoch)
 
     async def put_remote_partition_delete_metadata(
         self, metadata: RemotePartitionDeleteMetadata
     ) -> None:
-        """See `RemoteLogMetadataManager`."""
         await self._prepare(metadata.topic_id_partition)
         await self._service.put_remote_partition_delete_metadata(metadata)
         await self._copy_deletion(metadata.topic_id_partition)
 
     def list_partition_deletions(self) -> AsyncIterator[RemotePartitionDeleteMetadata]:
-        """See `RemoteLogMetadataManager`."""
         return self._service.list_partition_deletions()
 
     async def list_remote_log_segments(
         self, topic_id_partition: TopicIdPartition, leader_epoch: int | None = None
     ) -> AsyncIterator[RemoteLogSegmentMetadata]:
-        """See `RemoteLogMetadataManager`."""
         async for segment in self.list_remote_log_segments_from(topic_id_partition, 0):
             if leader_epoch is None or leader_epoch in segment.segment_leader_epochs:
                 yield segment
@@ -144,20 +137,17 @@ class TopicBasedRemoteLogMetadataManager(RemoteLogMetadataManager):
     async def list_remote_log_segments_from(
         self, topic_id_partition: TopicIdPartition, start_offset: int
     ) -> AsyncIterator[RemoteLogSegmentMetadata]:
-        """See `SegmentListings`."""
         async for page in self._log.pages(topic_id_partition, start_offset):
             for segment in page:
                 yield segment
 
     async def remote_log_size(self, topic_id_partition: TopicIdPartition, leader_epoch: int) -> int:
-        """See `RemoteLogMetadataManager`."""
         listing = self.list_remote_log_segments(topic_id_partition, leader_epoch)
         return sum([each.segment_size_bytes async for each in listing])
 
     async def next_segment_with_txn_index(
         self, topic_id_partition: TopicIdPartition, leader_epoch: int, offset: int
     ) -> RemoteLogSegmentMetadata | None:
-        """See `RemoteLogMetadataManager`."""
         return await self._read(
             topic_id_partition, lambda view: view.next_with_txn_index(leader_epoch, offset)
         )
@@ -165,7 +155,6 @@ class TopicBasedRemoteLogMetadataManager(RemoteLogMetadataManager):
     async def segment_run(
         self, topic_id_partition: TopicIdPartition, leader_epoch: int, offset: int, max_bytes: int
     ) -> SegmentRun:
-        """See `SegmentRuns`."""
         return await self._read(
             topic_id_partition, lambda view: view.run(leader_epoch, offset, max_bytes)
         )
@@ -177,7 +166,6 @@ class TopicBasedRemoteLogMetadataManager(RemoteLogMetadataManager):
         timestamp_ms: int,
         min_end_offset: int = 0,
     ) -> RemoteLogSegmentMetadata | None:
-        """See `RemoteLogMetadataManager`."""
         return await self._read(
             topic_id_partition,
             lambda view: view.by_timestamp(lineage, timestamp_ms, min_end_offset),
@@ -190,39 +178,33 @@ class TopicBasedRemoteLogMetadataManager(RemoteLogMetadataManager):
         policy: RetentionPolicy,
         now_ms: int,
     ) -> RetentionPlan:
-        """See `RemoteLogMetadataManager`."""
         encoded = await self._read(topic_id_partition, PartitionView.encoded_segments)
         segments = map(decode_segment, encoded)
         return await asyncio.to_thread(plan_retention, segments, lineage, policy, now_ms)
 
     async def earliest_log_offset(self, topic_id_partition: TopicIdPartition) -> int | None:
-        """See `RemoteLogMetadataManager`."""
         return await self._read(topic_id_partition, lambda view: view.earliest_log_offset)
 
     async def recorded_log_start(
         self, topic_id_partition: TopicIdPartition
     ) -> RecordedLogStart | None:
-        """See `LogStarts`."""
         return await self._read(topic_id_partition, lambda view: view.recorded_log_start())
 
     async def replace_log_start(
         self, topic_id_partition: TopicIdPartition, recorded: int, offset: int, leader_epoch: int
     ) -> None:
-        """See `LogStarts`."""
         await self._prepare(topic_id_partition)
         await self._write_offsets(topic_id_partition, leader_epoch, offset, replaces=recorded)
 
     async def update_earliest_log_offset(
         self, topic_id_partition: TopicIdPartition, offset: int, leader_epoch: int
     ) -> None:
-        """See `RemoteLogMetadataManager`."""
         await self._prepare(topic_id_partition)
         await self._write_offsets(topic_id_partition, leader_epoch, offset)
 
     async def partition_summaries(
         self, partitions: Sequence[tuple[TopicIdPartition, int | None]]
     ) -> list[PartitionSummary | None]:
-        """See `PartitionSummaries`."""
         if len(partitions) > MAX_SUMMARIES:
             raise InvalidRequestError(f"a request is limited to {MAX_SUMMARIES} partitions")
 
@@ -236,15 +218,12 @@ class TopicBasedRemoteLogMetadataManager(RemoteLogMetadataManager):
     async def pause_tasks(
         self, targets: Collection[PauseTarget], *, paused_by: str = "", reason: str = ""
     ) -> None:
-        """See `TaskPauses`."""
         await self._service.pause_tasks(targets, paused_by=paused_by, reason=reason)
 
     async def resume_tasks(self, targets: Collection[PauseTarget]) -> None:
-        """See `TaskPauses`."""
         await self._service.resume_tasks(targets)
 
     def list_task_pauses(self) -> AsyncIterator[TaskPause]:
-        """See `TaskPauses`."""
         return self._service.list_task_pauses()
 
     async def on_partition_leadership_changes(
@@ -272,7 +251,6 @@ class TopicBasedRemoteLogMetadataManager(RemoteLogMetadataManager):
     async def watch_partition(
         self, topic_id_partition: TopicIdPartition, from_version: int = 0
     ) -> AsyncIterator[PartitionChange]:
-        """See `RemoteLogMetadataManager`."""
         while True:
             query = partial(PartitionView.changes, after_version=from_version)
             changes, from_version = await self._read(topic_id_partition, query)
@@ -282,7 +260,6 @@ class TopicBasedRemoteLogMetadataManager(RemoteLogMetadataManager):
                 await asyncio.sleep(_WATCH_INTERVAL_S)
 
     async def segment_history(self, segment_id: RemoteLogSegmentId) -> list[SegmentEvent]:
-        """See `RemoteLogMetadataManager`."""
         return await self._read(
             segment_id.topic_id_partition, lambda view: view.history(segment_id)
         )

@@ -51,7 +51,6 @@ class InMemoryRemoteLogMetadataManager(RemoteLogMetadataManager):
     async def add_remote_log_segment_metadata(
         self, metadata: RemoteLogSegmentMetadata, *, leader_epoch: int | None = None
     ) -> None:
-        """See `RemoteLogMetadataManager`."""
         tip = metadata.topic_id_partition
         lifecycle.check_new_segment(metadata)
         partition = self._of(tip)
@@ -70,7 +69,6 @@ class InMemoryRemoteLogMetadataManager(RemoteLogMetadataManager):
     async def update_remote_log_segment_metadata(
         self, update: RemoteLogSegmentMetadataUpdate, *, leader_epoch: int | None = None
     ) -> None:
-        """See `RemoteLogMetadataManager`."""
         tip = update.segment_id.topic_id_partition
         lifecycle.check_update_target(update)
         partition = self._of(tip)
@@ -92,7 +90,6 @@ class InMemoryRemoteLogMetadataManager(RemoteLogMetadataManager):
     async def remote_log_segment_metadata(
         self, topic_id_partition: TopicIdPartition, leader_epoch: int, offset: int
     ) -> RemoteLogSegmentMetadata | None:
-        """See `RemoteLogMetadataManager`."""
         partition = self._of(topic_id_partition)
         if partition.forgotten:
             raise lifecycle.partition_gone(topic_id_partition)
@@ -106,13 +103,11 @@ class InMemoryRemoteLogMetadataManager(RemoteLogMetadataManager):
     async def highest_offset_for_epoch(
         self, topic_id_partition: TopicIdPartition, leader_epoch: int
     ) -> int | None:
-        """See `RemoteLogMetadataManager`."""
         return self._of(topic_id_partition).highest_offsets.get(leader_epoch)
 
     async def put_remote_partition_delete_metadata(
         self, metadata: RemotePartitionDeleteMetadata
     ) -> None:
-        """See `RemoteLogMetadataManager`."""
         tip = metadata.topic_id_partition
         partition = self._of(tip)
         lifecycle.check_partition_delete_transition(tip, partition.delete_state, metadata.state)
@@ -124,7 +119,6 @@ class InMemoryRemoteLogMetadataManager(RemoteLogMetadataManager):
             self._pauses.pop(tip, None)
 
     async def list_partition_deletions(self) -> AsyncIterator[RemotePartitionDeleteMetadata]:
-        """See `RemoteLogMetadataManager`."""
         for _, partition in sorted(self._partitions.items(), key=lambda item: item[0]):
             if partition.deletion is not None and not partition.forgotten:
                 yield partition.deletion
@@ -147,27 +141,23 @@ class InMemoryRemoteLogMetadataManager(RemoteLogMetadataManager):
     async def list_remote_log_segments(
         self, topic_id_partition: TopicIdPartition, leader_epoch: int | None = None
     ) -> AsyncIterator[RemoteLogSegmentMetadata]:
-        """See `RemoteLogMetadataManager`."""
         for metadata in self._of(topic_id_partition).listed(leader_epoch):
             yield metadata
 
     async def list_remote_log_segments_from(
         self, topic_id_partition: TopicIdPartition, start_offset: int
     ) -> AsyncIterator[RemoteLogSegmentMetadata]:
-        """See `SegmentListings`."""
         for metadata in self._of(topic_id_partition).listed():
             if metadata.start_offset >= start_offset:
                 yield metadata
 
     async def remote_log_size(self, topic_id_partition: TopicIdPartition, leader_epoch: int) -> int:
-        """See `RemoteLogMetadataManager`."""
         listed = self._of(topic_id_partition).listed(leader_epoch)
         return sum(metadata.segment_size_bytes for metadata in listed)
 
     async def next_segment_with_txn_index(
         self, topic_id_partition: TopicIdPartition, leader_epoch: int, offset: int
     ) -> RemoteLogSegmentMetadata | None:
-        """See `RemoteLogMetadataManager`."""
         entries = self._of(topic_id_partition).referenced(leader_epoch)
         first = bisect_right(entries, offset, key=lambda entry: entry[0]) - 1
         if first < 0 or entries[first][1] < offset:
@@ -184,7 +174,6 @@ class InMemoryRemoteLogMetadataManager(RemoteLogMetadataManager):
     async def segment_run(
         self, topic_id_partition: TopicIdPartition, leader_epoch: int, offset: int, max_bytes: int
     ) -> SegmentRun:
-        """See `SegmentRuns`."""
         partition = self._of(topic_id_partition)
         if partition.forgotten:
             raise lifecycle.partition_gone(topic_id_partition)
@@ -211,7 +200,6 @@ class InMemoryRemoteLogMetadataManager(RemoteLogMetadataManager):
         timestamp_ms: int,
         min_end_offset: int = 0,
     ) -> RemoteLogSegmentMetadata | None:
-        """See `RemoteLogMetadataManager`."""
         entries = lineage_entries(lineage)
         matching = (
             metadata
@@ -234,17 +222,14 @@ class InMemoryRemoteLogMetadataManager(RemoteLogMetadataManager):
         policy: RetentionPolicy,
         now_ms: int,
     ) -> RetentionPlan:
-        """See `RemoteLogMetadataManager`."""
         return plan_retention(self._of(topic_id_partition).listed(), lineage, policy, now_ms)
 
     async def earliest_log_offset(self, topic_id_partition: TopicIdPartition) -> int | None:
-        """See `RemoteLogMetadataManager`."""
         return self._of(topic_id_partition).earliest_log_offset
 
     async def recorded_log_start(
         self, topic_id_partition: TopicIdPartition
     ) -> RecordedLogStart | None:
-        """See `LogStarts`."""
         partition = self._of(topic_id_partition)
         if partition.earliest_log_offset is None:
             return None
@@ -255,13 +240,11 @@ class InMemoryRemoteLogMetadataManager(RemoteLogMetadataManager):
     async def replace_log_start(
         self, topic_id_partition: TopicIdPartition, recorded: int, offset: int, leader_epoch: int
     ) -> None:
-        """See `LogStarts`."""
         self._move_log_start(topic_id_partition, offset, leader_epoch, replaces=recorded)
 
     async def update_earliest_log_offset(
         self, topic_id_partition: TopicIdPartition, offset: int, leader_epoch: int
     ) -> None:
-        """See `RemoteLogMetadataManager`."""
         self._move_log_start(topic_id_partition, offset, leader_epoch, replaces=None)
 
     def _move_log_start(
@@ -279,7 +262,6 @@ class InMemoryRemoteLogMetadataManager(RemoteLogMetadataManager):
     async def partition_summaries(
         self, partitions: Sequence[tuple[TopicIdPartition, int | None]]
     ) -> list[PartitionSummary | None]:
-        """See `PartitionSummaries`."""
         if len(partitions) > MAX_SUMMARIES:
             raise InvalidRequestError(f"too many partitions in one request: {len(partitions)}")
         found = [self._of(tip).summary() for tip, _ in partitions]
@@ -291,7 +273,6 @@ class InMemoryRemoteLogMetadataManager(RemoteLogMetadataManager):
     async def pause_tasks(
         self, targets: Collection[PauseTarget], *, paused_by: str = "", reason: str = ""
     ) -> None:
-        """See `TaskPauses`."""
         check_new_pauses(targets, paused_by, reason)
         since_ms = self._clock.now_ms()
         for target in targets:
@@ -299,19 +280,16 @@ class InMemoryRemoteLogMetadataManager(RemoteLogMetadataManager):
             self._pauses.setdefault(target, pause)
 
     async def resume_tasks(self, targets: Collection[PauseTarget]) -> None:
-        """See `TaskPauses`."""
         for target in targets:
             self._pauses.pop(target, None)
 
     async def list_task_pauses(self) -> AsyncIterator[TaskPause]:
-        """See `TaskPauses`."""
         for pause in sorted(self._pauses.values(), key=lambda each: (each.topic, str(each.target))):
             yield pause
 
     async def on_partition_leadership_changes(
         self, leaders: Mapping[TopicIdPartition, int], followers: Collection[TopicIdPartition]
     ) -> None:
-        """See `RemoteLogMetadataManager`."""
         for tip, leader_epoch in leaders.items():
             self._of(tip).see_epoch(leader_epoch)
 
@@ -325,11 +303,9 @@ class InMemoryRemoteLogMetadataManager(RemoteLogMetadataManager):
     def watch_partition(
         self, topic_id_partition: TopicIdPartition, from_version: int = 0
     ) -> AsyncIterator[PartitionChange]:
-        """See `RemoteLogMetadataManager`."""
         return self._of(topic_id_partition).watch(from_version)
 
     async def segment_history(self, segment_id: RemoteLogSegmentId) -> list[SegmentEvent]:
-        """See `RemoteLogMetadataManager`."""
         return self._history.of(segment_id)
 
     async def close(self) -> None:

@@ -129,7 +129,6 @@ class Method:
     async def unary(
         self, request: Any, deadline_s: float | None, retry: bool, affinity: bytes | None
     ) -> Any:
-        """See `call_unary`."""
         with CallRecord(self.name) as record:
             attempts = self._attempts(deadline_s, retry, affinity, record)
             while True:
@@ -149,7 +148,6 @@ class Method:
     async def stream(
         self, request: Any, deadline_s: float | None, retry: bool, affinity: bytes | None
     ) -> AsyncGenerator[Any, None]:
-        """See `call_stream`."""
         with CallRecord(self.name) as record:
             attempts = self._attempts(deadline_s, retry, affinity, record)
             while True:
@@ -175,7 +173,6 @@ class Method:
     async def upload(
         self, requests: AsyncIterable[Any], deadline_s: float | None, affinity: bytes | None
     ) -> Any:
-        """See `call_upload`."""
         with CallRecord(self.name) as record:
             attempts = self._attempts(deadline_s, True, affinity, record)
             while True:

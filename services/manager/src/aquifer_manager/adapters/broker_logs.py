@@ -118,7 +118,6 @@ class GrpcBrokerLogs:
         highest_remote_offset: int | None = None,
         latest_epoch: int | None = None,
     ) -> int:
-        """See `BrokerLogs`."""
         request = pb.UpdateRemoteLogOffsetsRequest(
             topic_id_partition=convert.tip_to_pb(topic_id_partition),
             leader_epoch=leader_epoch,
@@ -132,7 +131,6 @@ class GrpcBrokerLogs:
         return answer.log_start_offset
 
     async def roll_segment(self, topic_id_partition: TopicIdPartition, leader_epoch: int) -> int:
-        """See `BrokerLogs`."""
         request = pb.RollSegmentRequest(
             topic_id_partition=convert.tip_to_pb(topic_id_partition), leader_epoch=leader_epoch
         )
@@ -207,7 +205,6 @@ class GrpcBrokerConnections:
         self._logs: dict[str, GrpcBrokerLogs] = {}
 
     def logs_at(self, address: str) -> GrpcBrokerLogs:
-        """See `BrokerConnections`."""
         logs = self._logs.get(address)
         if logs is None:
             settings = self._settings
@@ -222,7 +219,6 @@ class GrpcBrokerConnections:
         return logs
 
     async def forget(self, address: str) -> None:
-        """See `BrokerConnections`."""
         logs = self._logs.pop(address, None)
         if logs is not None:
             await logs.channel.close()

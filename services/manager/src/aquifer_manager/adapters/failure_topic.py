@@ -42,7 +42,6 @@ class KafkaFailureTopic:
             await producer.stop()
 
     async def publish(self, key: str, value: bytes | None) -> None:
-        """See `FailureTopic`."""
         if self._producer is None:
             self._producer = await self._connected()
         await self._producer.send_and_wait(self._topic, value, key=key.encode())

@@ -89,7 +89,6 @@ class DiskIndexCache:
         return len(self._sizes)
 
     async def index(self, metadata: RemoteLogSegmentMetadata, index_type: IndexType) -> bytes:
-        """See `IndexSource`."""
         suffix = _SUFFIXES[index_type]
         name = f"{metadata.start_offset:020d}_{metadata.segment_id.id}{suffix}"
         if name in self._sizes:

@@ -47,7 +47,6 @@ class OtelTelemetry:
     def span(
         self, name: str, topic_id_partition: TopicIdPartition, attributes: Mapping[str, int | str]
     ) -> Iterator[None]:
-        """See `Telemetry`."""
         named = {f"aquifer.{key}": value for key, value in attributes.items()}
         named |= {
             semconv.TOPIC.key: topic_id_partition.topic,
@@ -62,7 +61,6 @@ class OtelTelemetry:
                 raise
 
     def count(self, name: str, value: int, topic: str) -> None:
-        """See `Telemetry`."""
         self._counters[name].add(value, {semconv.TOPIC.key: topic})
 
 

@@ -22,18 +22,15 @@ class GrpcWalCatalog:
         self._stub = WalMetadataServiceStub(channel)
 
     async def add(self, file: WalFile) -> None:
-        """See `WalCatalog.add`."""
         await call_unary(self._stub.AddWalFile, pb.AddWalFileRequest(file=file_to_pb(file)))
 
     async def summary(self) -> WalSummary:
-        """See `WalCatalog.summary`."""
         response = await call_unary(self._stub.DescribeWal, pb.DescribeWalRequest())
         return WalSummary(**{f.name: getattr(response, f.name) for f in fields(WalSummary)})
 
     async def files(
         self, *, deletable: bool = False, with_pins: bool = False
     ) -> AsyncIterator[WalFile]:
-        """See `WalCatalog.files`."""
         request = pb.ListWalFilesRequest(deletable=deletable, with_pins=with_pins)
         responses = call_stream(self._stub.ListWalFiles, request, deadline_s=_LISTING_DEADLINE_S)
         async with aclosing(responses):
@@ -41,16 +38,13 @@ class GrpcWalCatalog:
                 yield file_from_pb(each.file)
 
     async def pins(self) -> list[WalPins]:
-        """See `WalCatalog.pins`."""
         responses = call_stream(self._stub.ListWalPins, pb.ListWalPinsRequest())
         async with aclosing(responses):
             return [pins_from_pb(each) async for each in responses]
 
     async def apply(self, report: WalReport) -> None:
-        """See `WalCatalog.apply`."""
         request = pb.ApplyWalReportRequest(report=report_to_pb(report))
         await call_unary(self._stub.ApplyWalReport, request)
 
     async def remove(self, files: Sequence[WalFileId]) -> None:
-        """See `WalCatalog.remove`."""
         await call_unary(self._stub.RemoveWalFiles, pb.RemoveWalFilesRequest(names=map(str, files)))

@@ -125,19 +125,15 @@ class Manager:
         await self._stack.aclose()
 
     def lag_by_topic(self) -> dict[str, CopyLag]:
-        """See `GaugeSource`."""
         return self.manager.lag_by_topic()
 
     def task_states(self) -> list[TaskState]:
-        """See `GaugeSource`."""
         return self.manager.task_states()
 
     def readers(self) -> tuple[int, int]:
-        """See `GaugeSource`."""
         return self.pool.active, self.pool.pending
 
     def indexes_behind(self) -> int:
-        """See `GaugeSource`."""
         return self._remote_indexes.behind
 
     async def _start(self, stack: AsyncExitStack) -> None:

@@ -58,7 +58,6 @@ class RemoteLogManagerServicer(pb_grpc.RemoteLogManagerServiceServicer):
     async def RegisterBroker(
         self, request: pb.RegisterBrokerRequest, context: Context
     ) -> pb.RegisterBrokerResponse:
-        """See the .proto file."""
         del context
         check_same_backend(
             broker_uses_topic=request.uses_metadata_topic,
@@ -76,7 +75,6 @@ class RemoteLogManagerServicer(pb_grpc.RemoteLogManagerServiceServicer):
     async def Heartbeat(
         self, request: pb.HeartbeatRequest, context: Context
     ) -> pb.HeartbeatResponse:
-        """See the .proto file."""
         del context
         rolled = [convert.tip_from_pb(tip) for tip in request.rolled]
         lease_ms = self._manager.heartbeat(request.broker_id, request.incarnation, rolled)
@@ -85,7 +83,6 @@ class RemoteLogManagerServicer(pb_grpc.RemoteLogManagerServiceServicer):
     async def OnLeadershipChange(
         self, request: pb.OnLeadershipChangeRequest, context: Context
     ) -> pb.OnLeadershipChangeResponse:
-        """See the .proto file."""
         del context
         self._manager.on_leadership_change(
             request.broker_id,
@@ -98,7 +95,6 @@ class RemoteLogManagerServicer(pb_grpc.RemoteLogManagerServiceServicer):
     async def OnTopicConfigChange(
         self, request: pb.OnTopicConfigChangeRequest, context: Context
     ) -> pb.OnTopicConfigChangeResponse:
-        """See the .proto file."""
         del context
         self._manager.on_topic_config_change(
             {
@@ -113,7 +109,6 @@ class RemoteLogManagerServicer(pb_grpc.RemoteLogManagerServiceServicer):
     async def StopPartitions(
         self, request: pb.StopPartitionsRequest, context: Context
     ) -> pb.StopPartitionsResponse:
-        """See the .proto file."""
         del context
         await self._manager.stop_partitions(
             request.broker_id,
@@ -125,7 +120,6 @@ class RemoteLogManagerServicer(pb_grpc.RemoteLogManagerServiceServicer):
     async def Fetch(
         self, request: pb.FetchRequest, context: Context
     ) -> AsyncIterator[pb.FetchResponse]:
-        """See the .proto file."""
         wanted = messages.fetch_request_from_pb(request)
         pieces = self._fetches.fetch(wanted, self._time_left_s(context))
         async with aclosing(pieces):
@@ -139,7 +133,6 @@ class RemoteLogManagerServicer(pb_grpc.RemoteLogManagerServiceServicer):
     async def PlanFetch(
         self, request: pb.PlanFetchRequest, context: Context
     ) -> pb.PlanFetchResponse:
-        """See the .proto file."""
         wanted = messages.plan_request_from_pb(request)
         plan = await self._fetches.plan(wanted, self._time_left_s(context))
         return pb.PlanFetchResponse(plan=messages.fetch_plan_to_pb(plan))
@@ -147,7 +140,6 @@ class RemoteLogManagerServicer(pb_grpc.RemoteLogManagerServiceServicer):
     async def FindOffsetForTimestamp(
         self, request: pb.FindOffsetForTimestampRequest, context: Context
     ) -> pb.FindOffsetForTimestampResponse:
-        """See the .proto file."""
         query = messages.timestamp_query_from_pb(request)
         found = await self._timestamps.find(query, self._time_left_s(context))
         return messages.found_offset_to_pb(found)
@@ -155,7 +147,6 @@ class RemoteLogManagerServicer(pb_grpc.RemoteLogManagerServiceServicer):
     async def DeleteRecords(
         self, request: pb.DeleteRecordsRequest, context: Context
     ) -> pb.DeleteRecordsResponse:
-        """See the .proto file."""
         del context
         self._manager.delete_records(messages.tip_of(request))
         return pb.DeleteRecordsResponse()
@@ -163,7 +154,6 @@ class RemoteLogManagerServicer(pb_grpc.RemoteLogManagerServiceServicer):
     async def DescribePartition(
         self, request: pb.DescribePartitionRequest, context: Context
     ) -> pb.DescribePartitionResponse:
-        """See the .proto file."""
         del context
         view = await self._manager.describe_partition(messages.tip_of(request))
         return pb.DescribePartitionResponse(partition=messages.view_to_pb(view))
@@ -171,7 +161,6 @@ class RemoteLogManagerServicer(pb_grpc.RemoteLogManagerServiceServicer):
     async def ListPartitions(
         self, request: pb.ListPartitionsRequest, context: Context
     ) -> AsyncIterator[pb.ListPartitionsResponse]:
-        """See the .proto file."""
         del context
         for page in messages.view_pages(self._manager.list_partitions(request.topic)):
             yield pb.ListPartitionsResponse(partitions=page)
@@ -179,7 +168,6 @@ class RemoteLogManagerServicer(pb_grpc.RemoteLogManagerServiceServicer):
     async def WatchPartitions(
         self, request: pb.WatchPartitionsRequest, context: Context
     ) -> AsyncIterator[pb.WatchPartitionsResponse]:
-        """See the .proto file."""
         del context
         changes = self._manager.watch_partitions(request.topic)
         async with aclosing(changes):
@@ -188,7 +176,6 @@ class RemoteLogManagerServicer(pb_grpc.RemoteLogManagerServiceServicer):
                     yield pb.WatchPartitionsResponse(partitions=page)
 
     async def RunTask(self, request: pb.RunTaskRequest, context: Context) -> pb.RunTaskResponse:
-        """See the .proto file."""
         del context
         tip, kind = messages.tip_of(request), messages.task_type_from_pb(request.type)
         if kind is TaskType.SCRUB:
@@ -202,7 +189,6 @@ class RemoteLogManagerServicer(pb_grpc.RemoteLogManagerServiceServicer):
         )
 
     async def Explain(self, request: pb.ExplainRequest, context: Context) -> pb.ExplainResponse:
-        """See the .proto file."""
         del context
         explanations = await self._manager.explain(
             messages.tip_of(request),
@@ -216,7 +202,6 @@ class RemoteLogManagerServicer(pb_grpc.RemoteLogManagerServiceServicer):
     async def PauseTasks(
         self, request: pb.PauseTasksRequest, context: Context
     ) -> pb.PauseTasksResponse:
-        """See the .proto file."""
         del context
         durable = await self._manager.pause_tasks(
             convert.pause_targets_from_pb(request.partitions, request.topics),
@@ -228,7 +213,6 @@ class RemoteLogManagerServicer(pb_grpc.RemoteLogManagerServiceServicer):
     async def ResumeTasks(
         self, request: pb.ResumeTasksRequest, context: Context
     ) -> pb.ResumeTasksResponse:
-        """See the .proto file."""
         del context
         durable = await self._manager.resume_tasks(
             convert.pause_targets_from_pb(request.partitions, request.topics)

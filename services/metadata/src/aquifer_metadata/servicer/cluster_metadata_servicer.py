@@ -46,7 +46,6 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
     async def ClaimBrokerId(
         self, request: pb.ClaimBrokerIdRequest, context: Context
     ) -> pb.ClaimBrokerIdResponse:
-        """See the .proto file."""
         _check_broker_id(request.broker_id)
         uuid_from_pb(request.incarnation, "incarnation")
         claim = BrokerClaim(
@@ -59,7 +58,6 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
     async def RegisterBroker(
         self, request: pb.RegisterBrokerRequest, context: Context
     ) -> pb.RegisterBrokerResponse:
-        """See the .proto file."""
         broker = _valid_broker(request.broker)
         if request.HasField("topic_defaults"):
             broker = replace(broker, topic_defaults=dict(request.topic_defaults.configs))
@@ -71,14 +69,12 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
     async def Heartbeat(
         self, request: pb.HeartbeatRequest, context: Context
     ) -> pb.HeartbeatResponse:
-        """See the .proto file."""
         lease = await self._stores.brokers.heartbeat(request.broker_id, request.broker_epoch)
         return pb.HeartbeatResponse(lease_ms=lease.lease_ms, version=lease.version)
 
     async def UnregisterBroker(
         self, request: pb.UnregisterBrokerRequest, context: Context
     ) -> pb.UnregisterBrokerResponse:
-        """See the .proto file."""
         await self._stores.brokers.unregister(request.broker_id, request.broker_epoch)
         return pb.UnregisterBrokerResponse()
 
@@ -92,7 +88,6 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
     async def DescribeClocks(
         self, request: pb.DescribeClocksRequest, context: Context
     ) -> pb.DescribeClocksResponse:
-        """See the .proto file."""
         readings = await self._stores.clocks.describe()
         return pb.DescribeClocksResponse(
             database_time_ms=readings.database_time_ms,
@@ -106,7 +101,6 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
     async def ReportClock(
         self, request: pb.ReportClockRequest, context: Context
     ) -> pb.ReportClockResponse:
-        """See the .proto file."""
         process = _valid_name(request.skew.process, "skew.process")
         await self._stores.clocks.report(process, request.skew.skew_ms)
         return pb.ReportClockResponse()
@@ -114,7 +108,6 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
     async def CreateTopics(
         self, request: pb.CreateTopicsRequest, context: Context
     ) -> pb.CreateTopicsResponse:
-        """See the .proto file."""
         created = await self._stores.topics.create(
             [convert.new_topic_from_pb(topic) for topic in request.topics],
             validate_only=request.validate_only,
@@ -127,7 +120,6 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
     async def DeleteTopics(
         self, request: pb.DeleteTopicsRequest, context: Context
     ) -> pb.DeleteTopicsResponse:
-        """See the .proto file."""
         deleted = await self._stores.topics.delete(
             request.names, [uuid_from_pb(text, "topic_ids") for text in request.topic_ids]
         )
@@ -139,7 +131,6 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
     async def CreatePartitions(
         self, request: pb.CreatePartitionsRequest, context: Context
     ) -> pb.CreatePartitionsResponse:
-        """See the .proto file."""
         grown = await self._stores.topics.add_partitions(
             [convert.new_partitions_from_pb(topic) for topic in request.topics],
             validate_only=request.validate_only,
@@ -152,7 +143,6 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
     async def AlterConfigs(
         self, request: pb.AlterConfigsRequest, context: Context
     ) -> pb.AlterConfigsResponse:
-        """See the .proto file."""
         configs, version = await self._stores.configs.alter(
             _config_resource(request.resource_type, request.resource_name),
             [convert.config_change_from_pb(change) for change in request.changes],
@@ -163,7 +153,6 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
     async def DescribeConfigs(
         self, request: pb.DescribeConfigsRequest, context: Context
     ) -> pb.DescribeConfigsResponse:
-        """See the .proto file."""
         configs = await self._stores.configs.describe(
             _config_resource(request.resource_type, request.resource_name)
         )
@@ -172,7 +161,6 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
     async def AlterPartition(
         self, request: pb.AlterPartitionRequest, context: Context
     ) -> pb.AlterPartitionResponse:
-        """See the .proto file."""
         [result] = await self._stores.partitions.change_isrs([convert.isr_change_from_pb(request)])
         if result.error is not None:
             raise result.error
@@ -181,7 +169,6 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
     async def AlterPartitions(
         self, request: pb.AlterPartitionsRequest, context: Context
     ) -> pb.AlterPartitionsResponse:
-        """See the .proto file."""
         results = await self._stores.partitions.change_isrs(
             [convert.isr_change_from_pb(each) for each in request.changes]
         )
@@ -190,7 +177,6 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
     async def ReportReplicas(
         self, request: pb.ReportReplicasRequest, context: Context
     ) -> pb.ReportReplicasResponse:
-        """See the .proto file."""
         await self._stores.partitions.report_replicas(
             request.broker_id,
             request.broker_epoch,
@@ -201,7 +187,6 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
     async def ElectLeaders(
         self, request: pb.ElectLeadersRequest, context: Context
     ) -> pb.ElectLeadersResponse:
-        """See the .proto file."""
         results, version = await self._stores.partitions.elect_leaders(
             convert.topic_partitions_from_pb(request.partitions),
             unclean=request.unclean,
@@ -215,7 +200,6 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
     async def ReassignPartitions(
         self, request: pb.ReassignPartitionsRequest, context: Context
     ) -> pb.ReassignPartitionsResponse:
-        """See the .proto file."""
         results, version = await self._stores.partitions.reassign(
             [
                 (TopicPartition(topic=each.topic, partition=each.partition), tuple(each.replicas))
@@ -231,7 +215,6 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
     async def WatchClusterMetadata(
         self, request: pb.WatchClusterMetadataRequest, context: Context
     ) -> AsyncIterator[pb.WatchClusterMetadataResponse]:
-        """See the .proto file."""
         async for change in self._stores.watch.changes(request.from_version):
             parts = change_parts(change) if request.accepts_parts else [change_to_pb(change)]
             for part in parts:
@@ -240,7 +223,6 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
     async def AllocateProducerIds(
         self, request: pb.AllocateProducerIdsRequest, context: Context
     ) -> pb.AllocateProducerIdsResponse:
-        """See the .proto file."""
         count = check_block_size(request.count)
         first = await self._stores.transactions.allocate_producer_ids(count)
         return pb.AllocateProducerIdsResponse(first_producer_id=first, count=count)
@@ -248,7 +230,6 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
     async def CommitOffsets(
         self, request: pb.CommitOffsetsRequest, context: Context
     ) -> pb.CommitOffsetsResponse:
-        """See the .proto file."""
         await self._stores.groups.commit(
             request.group_id,
             [convert.group_offset_from_pb(offset) for offset in request.offsets],
@@ -259,7 +240,6 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
     async def FetchOffsets(
         self, request: pb.FetchOffsetsRequest, context: Context
     ) -> pb.FetchOffsetsResponse:
-        """See the .proto file."""
         offsets = await self._stores.groups.fetch(
             request.group_id, convert.topic_partitions_from_pb(request.partitions)
         )
@@ -270,7 +250,6 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
     async def DeleteOffsets(
         self, request: pb.DeleteOffsetsRequest, context: Context
     ) -> pb.DeleteOffsetsResponse:
-        """See the .proto file."""
         await self._stores.groups.delete(
             request.group_id,
             convert.topic_partitions_from_pb(request.partitions),
@@ -281,13 +260,11 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
     async def ListGroups(
         self, request: pb.ListGroupsRequest, context: Context
     ) -> pb.ListGroupsResponse:
-        """See the .proto file."""
         return pb.ListGroupsResponse(group_ids=await self._stores.groups.group_ids())
 
     async def GetTransactionState(
         self, request: pb.GetTransactionStateRequest, context: Context
     ) -> pb.GetTransactionStateResponse:
-        """See the .proto file."""
         state = await self._stores.transactions.get(request.transactional_id)
         return pb.GetTransactionStateResponse(
             state=None if state is None else convert.transaction_state_to_pb(state)
@@ -296,7 +273,6 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
     async def PutTransactionState(
         self, request: pb.PutTransactionStateRequest, context: Context
     ) -> pb.PutTransactionStateResponse:
-        """See the .proto file."""
         version = await self._stores.transactions.put(
             convert.transaction_state_from_pb(request.state)
         )

@@ -49,7 +49,6 @@ class DatabaseGuard:
         self._detector = detector
 
     async def unary(self, call: GuardedCall, handle: Callable[[], Awaitable[T]]) -> T:
-        """See `CallGuard.unary`."""
         if not await self._admit(call):
             return await handle()
         try:
@@ -66,7 +65,6 @@ class DatabaseGuard:
     async def stream(
         self, call: GuardedCall, responses: AsyncGenerator[T, None]
     ) -> AsyncGenerator[T, None]:
-        """See `CallGuard.stream`."""
         async with aclosing(responses):
             if not await self._admit(call):
                 async for response in responses:

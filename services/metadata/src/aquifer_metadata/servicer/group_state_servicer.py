@@ -20,20 +20,17 @@ class GroupStateServicer(GroupStateServiceServicer):
     async def ListGroupStates(
         self, request: pb.ListGroupStatesRequest, context: Context
     ) -> pb.ListGroupStatesResponse:
-        """See the .proto file."""
         return pb.ListGroupStatesResponse(group_ids=await self._store.group_ids())
 
     async def GetGroupState(
         self, request: pb.GetGroupStateRequest, context: Context
     ) -> pb.GetGroupStateResponse:
-        """See the .proto file."""
         group = await self._store.get(request.group_id)
         return pb.GetGroupStateResponse(version=group.version, document=group.document)
 
     async def PutGroupState(
         self, request: pb.PutGroupStateRequest, context: Context
     ) -> pb.PutGroupStateResponse:
-        """See the .proto file."""
         group = StoredGroup(request.version, request.document)
         await self._store.put(
             request.group_id, group, request.expected_version, _coordination(request.coordinator)
@@ -43,14 +40,12 @@ class GroupStateServicer(GroupStateServiceServicer):
     async def ListShareStates(
         self, request: pb.ListShareStatesRequest, context: Context
     ) -> pb.ListShareStatesResponse:
-        """See the .proto file."""
         states = await self._store.shares(request.group_id)
         return pb.ListShareStatesResponse(states=map(share_state_to_pb, states))
 
     async def ResetShareStates(
         self, request: pb.ResetShareStatesRequest, context: Context
     ) -> pb.ResetShareStatesResponse:
-        """See the .proto file."""
         states = [share_state_from_pb(each) for each in request.states]
         await self._store.reset_shares(request.group_id, states, _coordination(request.coordinator))
         return pb.ResetShareStatesResponse()
@@ -58,7 +53,6 @@ class GroupStateServicer(GroupStateServiceServicer):
     async def ClaimShareState(
         self, request: pb.ClaimShareStateRequest, context: Context
     ) -> pb.ClaimShareStateResponse:
-        """See the .proto file."""
         topic_id = KafkaUuid.parse(request.topic_id)
         state = await self._store.claim_share(
             request.group_id, topic_id, request.partition, request.leader_epoch, request.token
@@ -68,7 +62,6 @@ class GroupStateServicer(GroupStateServiceServicer):
     async def WriteShareState(
         self, request: pb.WriteShareStateRequest, context: Context
     ) -> pb.WriteShareStateResponse:
-        """See the .proto file."""
         state = share_state_from_pb(request.state)
         await self._store.write_share(request.group_id, state, request.token, request.sequence)
         return pb.WriteShareStateResponse()

@@ -23,7 +23,6 @@ class MetadataTopicServicer(MetadataTopicServiceServicer):
     async def DescribeMetadataTopic(
         self, request: pb.DescribeMetadataTopicRequest, context: Context
     ) -> pb.DescribeMetadataTopicResponse:
-        """See the contract."""
         topic, brokers = await self._store.describe()
         return pb.DescribeMetadataTopicResponse(
             topic=topic_to_pb(topic) if topic else None,
@@ -36,7 +35,6 @@ class MetadataTopicServicer(MetadataTopicServiceServicer):
     async def CreateMetadataTopic(
         self, request: pb.CreateMetadataTopicRequest, context: Context
     ) -> pb.CreateMetadataTopicResponse:
-        """See the contract."""
         await self._store.create(
             new_topic_from_pb(request.topic), validate_only=request.validate_only
         )
@@ -45,7 +43,6 @@ class MetadataTopicServicer(MetadataTopicServiceServicer):
     async def ActivateMetadataTopic(
         self, request: pb.ActivateMetadataTopicRequest, context: Context
     ) -> pb.ActivateMetadataTopicResponse:
-        """See the contract."""
         topic_id = convert.uuid_from_pb(request.topic_id, "topic_id")
         await self._store.set_state(topic_id, TopicState.NEW, TopicState.ACTIVE, None)
         return pb.ActivateMetadataTopicResponse()
@@ -53,7 +50,6 @@ class MetadataTopicServicer(MetadataTopicServiceServicer):
     async def GetPartitionDeletion(
         self, request: pb.GetPartitionDeletionRequest, context: Context
     ) -> pb.GetPartitionDeletionResponse:
-        """See the contract."""
         state, version = await self._store.deletion(convert.tip_from_pb(request.topic_id_partition))
         return pb.GetPartitionDeletionResponse(
             state=None if state is None else convert.partition_delete_state_to_pb(state),
@@ -63,14 +59,12 @@ class MetadataTopicServicer(MetadataTopicServiceServicer):
     async def BeginMetadataExport(
         self, request: pb.BeginMetadataExportRequest, context: Context
     ) -> pb.BeginMetadataExportResponse:
-        """See the contract."""
         await self._store.begin_export(new_topic_from_pb(request.topic))
         return pb.BeginMetadataExportResponse()
 
     async def ListClusterPartitions(
         self, request: pb.ListClusterPartitionsRequest, context: Context
     ) -> AsyncIterator[pb.ListClusterPartitionsResponse]:
-        """See the contract."""
         for tip, version, leader_epoch in await self._store.partitions():
             yield pb.ListClusterPartitionsResponse(
                 topic_id_partition=convert.tip_to_pb(tip),
@@ -81,7 +75,6 @@ class MetadataTopicServicer(MetadataTopicServiceServicer):
     async def ReplacePartitionMetadata(
         self, request: pb.ReplacePartitionMetadataRequest, context: Context
     ) -> pb.ReplacePartitionMetadataResponse:
-        """See the contract."""
         has_start = request.HasField("earliest_log_offset")
         page = PartitionSnapshot(
             topic_id_partition=convert.tip_from_pb(request.topic_id_partition),
@@ -96,7 +89,6 @@ class MetadataTopicServicer(MetadataTopicServiceServicer):
     async def SetMetadataTopicState(
         self, request: pb.SetMetadataTopicStateRequest, context: Context
     ) -> pb.SetMetadataTopicStateResponse:
-        """See the contract."""
         await self._store.set_state(
             convert.uuid_from_pb(request.topic_id, "topic_id"),
             _state(request.expected_state),

@@ -30,7 +30,6 @@ class RemoteLogHistoryServicer(RemoteLogMetadataServicer):
     async def ListRemoteLogSegmentsAt(
         self, request: pb.ListRemoteLogSegmentsAtRequest, context: Context
     ) -> AsyncIterator[pb.ListRemoteLogSegmentsAtResponse]:
-        """See the .proto file."""
         tip = await self._owned(request.topic_id_partition)
         page = pb.ListRemoteLogSegmentsAtResponse()
         async for segment in self._history.segments_at(tip, request.timestamp_ms):

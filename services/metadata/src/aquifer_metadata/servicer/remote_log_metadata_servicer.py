@@ -53,7 +53,6 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
     async def AddRemoteLogSegmentMetadata(
         self, request: pb.AddRemoteLogSegmentMetadataRequest, context: Context
     ) -> pb.AddRemoteLogSegmentMetadataResponse:
-        """See the .proto file."""
         segment = convert.segment_metadata_from_pb(request.metadata)
         await self._check_owned(segment.topic_id_partition, write=True)
         await self._manager.add_remote_log_segment_metadata(
@@ -64,7 +63,6 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
     async def UpdateRemoteLogSegmentMetadata(
         self, request: pb.UpdateRemoteLogSegmentMetadataRequest, context: Context
     ) -> pb.UpdateRemoteLogSegmentMetadataResponse:
-        """See the .proto file."""
         update = convert.segment_update_from_pb(request.update)
         await self._check_owned(update.segment_id.topic_id_partition, write=True)
         await self._manager.update_remote_log_segment_metadata(
@@ -75,7 +73,6 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
     async def GetRemoteLogSegmentMetadata(
         self, request: pb.GetRemoteLogSegmentMetadataRequest, context: Context
     ) -> pb.GetRemoteLogSegmentMetadataResponse:
-        """See the .proto file."""
         found = await self._manager.remote_log_segment_metadata(
             await self._owned(request.topic_id_partition), request.leader_epoch, request.offset
         )
@@ -84,7 +81,6 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
     async def GetHighestOffsetForEpoch(
         self, request: pb.GetHighestOffsetForEpochRequest, context: Context
     ) -> pb.GetHighestOffsetForEpochResponse:
-        """See the .proto file."""
         offset = await self._manager.highest_offset_for_epoch(
             await self._owned(request.topic_id_partition), request.leader_epoch
         )
@@ -93,7 +89,6 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
     async def PutRemotePartitionDeleteMetadata(
         self, request: pb.PutRemotePartitionDeleteMetadataRequest, context: Context
     ) -> pb.PutRemotePartitionDeleteMetadataResponse:
-        """See the .proto file."""
         await self._manager.put_remote_partition_delete_metadata(
             convert.partition_delete_from_pb(request)
         )
@@ -102,7 +97,6 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
     async def ListPartitionDeletions(
         self, request: pb.ListPartitionDeletionsRequest, context: Context
     ) -> AsyncIterator[pb.ListPartitionDeletionsResponse]:
-        """See the .proto file."""
         page = pb.ListPartitionDeletionsResponse()
         async for deletion in self._manager.list_partition_deletions():
             page.partitions.append(convert.partition_deletion_to_pb(deletion))
@@ -115,7 +109,6 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
     async def ListRemoteLogSegments(
         self, request: pb.ListRemoteLogSegmentsRequest, context: Context
     ) -> AsyncIterator[pb.ListRemoteLogSegmentsResponse]:
-        """See the .proto file."""
         tip, leader_epoch = await self._owned(request.topic_id_partition), _leader_epoch(request)
         segments = (
             segments_from(self._manager, tip, request.from_start_offset)
@@ -134,7 +127,6 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
     async def GetRemoteLogSize(
         self, request: pb.GetRemoteLogSizeRequest, context: Context
     ) -> pb.GetRemoteLogSizeResponse:
-        """See the .proto file."""
         size_bytes = await self._manager.remote_log_size(
             await self._owned(request.topic_id_partition), request.leader_epoch
         )
@@ -143,7 +135,6 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
     async def GetNextSegmentWithTxnIndex(
         self, request: pb.GetNextSegmentWithTxnIndexRequest, context: Context
     ) -> pb.GetNextSegmentWithTxnIndexResponse:
-        """See the .proto file."""
         found = await self._manager.next_segment_with_txn_index(
             await self._owned(request.topic_id_partition), request.leader_epoch, request.offset
         )
@@ -152,7 +143,6 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
     async def GetSegmentRun(
         self, request: pb.GetSegmentRunRequest, context: Context
     ) -> pb.GetSegmentRunResponse:
-        """See the .proto file."""
         if not isinstance(self._manager, SegmentRuns):
             raise PreconditionError("the metadata backend does not support segment runs")
         found = await self._manager.segment_run(
@@ -169,7 +159,6 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
     async def FindSegmentForTimestamp(
         self, request: pb.FindSegmentForTimestampRequest, context: Context
     ) -> pb.FindSegmentForTimestampResponse:
-        """See the .proto file."""
         found = await self._manager.find_segment_for_timestamp(
             await self._owned(request.topic_id_partition),
             convert.lineage_from_pb(request.lineage),
@@ -181,7 +170,6 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
     async def OnPartitionLeadershipChanges(
         self, request: pb.OnPartitionLeadershipChangesRequest, context: Context
     ) -> pb.OnPartitionLeadershipChangesResponse:
-        """See the .proto file."""
         await self._manager.on_partition_leadership_changes(
             {
                 convert.tip_from_pb(lead.topic_id_partition): lead.leader_epoch
@@ -194,21 +182,18 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
     async def OnStopPartitions(
         self, request: pb.OnStopPartitionsRequest, context: Context
     ) -> pb.OnStopPartitionsResponse:
-        """See the .proto file."""
         await self._manager.on_stop_partitions(
             [convert.tip_from_pb(tip) for tip in request.partitions]
         )
         return pb.OnStopPartitionsResponse()
 
     async def IsReady(self, request: pb.IsReadyRequest, context: Context) -> pb.IsReadyResponse:
-        """See the .proto file."""
         tip = await self._owned(request.topic_id_partition)
         return pb.IsReadyResponse(ready=await self._manager.is_ready(tip))
 
     async def GetEarliestLogOffset(
         self, request: pb.GetEarliestLogOffsetRequest, context: Context
     ) -> pb.GetEarliestLogOffsetResponse:
-        """See the .proto file."""
         tip = await self._owned(request.topic_id_partition)
         if not request.with_leader_epoch:
             offset = await self._manager.earliest_log_offset(tip)
@@ -221,7 +206,6 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
     async def UpdateEarliestLogOffset(
         self, request: pb.UpdateEarliestLogOffsetRequest, context: Context
     ) -> pb.UpdateEarliestLogOffsetResponse:
-        """See the .proto file."""
         tip = await self._owned(request.topic_id_partition, write=True)
         offset, epoch = request.offset, request.leader_epoch
         if request.HasField("replaces") and isinstance(self._manager, LogStarts):
@@ -233,7 +217,6 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
     async def ListRetentionCandidates(
         self, request: pb.ListRetentionCandidatesRequest, context: Context
     ) -> pb.ListRetentionCandidatesResponse:
-        """See the .proto file."""
         plan = await self._manager.list_retention_candidates(
             await self._owned(request.topic_id_partition),
             convert.lineage_from_pb(request.lineage),
@@ -245,7 +228,6 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
     async def SummarizePartitions(
         self, request: pb.SummarizePartitionsRequest, context: Context
     ) -> pb.SummarizePartitionsResponse:
-        """See the .proto file."""
         if not isinstance(self._manager, PartitionSummaries):
             raise PreconditionError("the metadata backend does not support partition summaries")
         asked = summaries_from_request(request)
@@ -261,21 +243,18 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
     async def UpdateTaskPauses(
         self, request: pb.UpdateTaskPausesRequest, context: Context
     ) -> pb.UpdateTaskPausesResponse:
-        """See the .proto file."""
         await update_pauses(self._manager, request)
         return pb.UpdateTaskPausesResponse()
 
     async def ListTaskPauses(
         self, request: pb.ListTaskPausesRequest, context: Context
     ) -> AsyncIterator[pb.ListTaskPausesResponse]:
-        """See the .proto file."""
         async for page in pages_of_pauses(self._manager, PAGE_SIZE):
             yield page
 
     async def WatchPartition(
         self, request: pb.WatchPartitionRequest, context: Context
     ) -> AsyncIterator[pb.WatchPartitionResponse]:
-        """See the .proto file."""
         tip = await self._owned(request.topic_id_partition)
         async for change in self._manager.watch_partition(tip, request.from_version):
             yield convert.partition_change_to_pb(change)
@@ -283,7 +262,6 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
     async def GetSegmentHistory(
         self, request: pb.GetSegmentHistoryRequest, context: Context
     ) -> pb.GetSegmentHistoryResponse:
-        """See the .proto file."""
         segment_id = convert.segment_id_from_pb(request.segment_id)
         await self._check_owned(segment_id.topic_id_partition)
         events = await self._manager.segment_history(segment_id)

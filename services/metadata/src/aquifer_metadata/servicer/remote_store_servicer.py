@@ -21,7 +21,6 @@ class RemoteStoreServicer(RemoteStoreServiceServicer):
     async def GetStoreBinding(
         self, request: pb.GetStoreBindingRequest, context: Context
     ) -> pb.GetStoreBindingResponse:
-        """See the .proto file."""
         if request.new_location:
             binding, new_id = await self._store.new_store_id(request.new_location)
         else:
@@ -33,14 +32,12 @@ class RemoteStoreServicer(RemoteStoreServiceServicer):
     async def DescribeOwner(
         self, request: pb.DescribeOwnerRequest, context: Context
     ) -> pb.DescribeOwnerResponse:
-        """See the .proto file."""
         topic_id = convert.uuid_from_pb(request.topic_id, "topic_id") if request.topic_id else None
         return pb.DescribeOwnerResponse(**asdict(await self._store.owner(topic_id)))
 
     async def PutStoreBinding(
         self, request: pb.PutStoreBindingRequest, context: Context
     ) -> pb.PutStoreBindingResponse:
-        """See the .proto file."""
         expected = _binding(request.expected) if request.HasField("expected") else None
         await self._store.bind(_binding(request.binding), expected)
         return pb.PutStoreBindingResponse()
@@ -48,7 +45,6 @@ class RemoteStoreServicer(RemoteStoreServiceServicer):
     async def SampleSegments(
         self, request: pb.SampleSegmentsRequest, context: Context
     ) -> pb.SampleSegmentsResponse:
-        """See the .proto file."""
         segments = await self._store.sample_segments()
         cluster_id, wal_files = await self._store.sample_wal_files()
         return pb.SampleSegmentsResponse(
@@ -60,7 +56,6 @@ class RemoteStoreServicer(RemoteStoreServiceServicer):
     async def ListStalledDeletions(
         self, request: pb.ListStalledDeletionsRequest, context: Context
     ) -> AsyncIterator[pb.ListStalledDeletionsResponse]:
-        """See the .proto file."""
         async for page in self._store.stalled_deletions(request.min_age_ms):
             yield pb.ListStalledDeletionsResponse(
                 segments=map(convert.segment_metadata_to_pb, page)
@@ -69,7 +64,6 @@ class RemoteStoreServicer(RemoteStoreServiceServicer):
     async def ListRemotePartitions(
         self, request: pb.ListRemotePartitionsRequest, context: Context
     ) -> AsyncIterator[pb.ListRemotePartitionsResponse]:
-        """See the .proto file."""
         for tip, has_segments in await self._store.partitions(request.topic):
             yield pb.ListRemotePartitionsResponse(
                 partition=convert.tip_to_pb(tip), has_segments=has_segments

@@ -22,7 +22,6 @@ class TransactionServicer(TransactionServiceServicer):
     async def AcquireTransaction(
         self, request: pb.AcquireTransactionRequest, context: Context
     ) -> pb.AcquireTransactionResponse:
-        """See the .proto file."""
         found = await self._log.acquire(
             request.transactional_id, _coordination(request.coordinator)
         )
@@ -33,35 +32,30 @@ class TransactionServicer(TransactionServiceServicer):
     async def GetTransaction(
         self, request: pb.GetTransactionRequest, context: Context
     ) -> pb.GetTransactionResponse:
-        """See the .proto file."""
         found = await self._log.get(request.transactional_id)
         return pb.GetTransactionResponse(transaction=transaction_to_pb(found) if found else None)
 
     async def PutTransaction(
         self, request: pb.PutTransactionRequest, context: Context
     ) -> pb.PutTransactionResponse:
-        """See the .proto file."""
         version = await self._log.put(transaction_from_pb(request.transaction))
         return pb.PutTransactionResponse(version=version)
 
     async def ListTransactions(
         self, request: pb.ListTransactionsRequest, context: Context
     ) -> AsyncIterator[pb.ListTransactionsResponse]:
-        """See the .proto file."""
         async for page in self._log.scan(unfinished_only=request.unfinished_only):
             yield pb.ListTransactionsResponse(transactions=map(transaction_to_pb, page))
 
     async def ExpireTransactions(
         self, request: pb.ExpireTransactionsRequest, context: Context
     ) -> pb.ExpireTransactionsResponse:
-        """See the .proto file."""
         await self._log.expire(request.updated_before_ms)
         return pb.ExpireTransactionsResponse()
 
     async def StageOffsets(
         self, request: pb.StageOffsetsRequest, context: Context
     ) -> pb.StageOffsetsResponse:
-        """See the .proto file."""
         staged = await self._log.stage_offsets(
             request.transactional_id,
             producer_from_pb(request.producer),
@@ -74,7 +68,6 @@ class TransactionServicer(TransactionServiceServicer):
     async def ListPendingOffsets(
         self, request: pb.ListPendingOffsetsRequest, context: Context
     ) -> pb.ListPendingOffsetsResponse:
-        """See the .proto file."""
         pending = await self._log.pending_offsets(request.group_id)
         return pb.ListPendingOffsetsResponse(
             partitions=[TopicPartition(topic=topic, partition=index) for topic, index in pending]

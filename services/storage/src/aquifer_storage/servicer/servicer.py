@@ -173,7 +173,6 @@ class RemoteStorageServicer(RemoteStorageServiceServicer):
     async def ListKeyReferences(
         self, request: pb.ListKeyReferencesRequest, context: Context
     ) -> AsyncIterator[pb.ListKeyReferencesResponse]:
-        """See the .proto file."""
         async with aclosing(self._storage.key_references()) as references:
             async for each in references:
                 yield pb.ListKeyReferencesResponse(

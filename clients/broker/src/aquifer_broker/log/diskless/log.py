@@ -162,7 +162,6 @@ class DisklessLog:
     async def records(
         self, segment: DisklessSegment, batches: range, *, keep: bool = True
     ) -> Buffer:
-        """See `RecordSource.read`."""
         if self.source is None:
             raise UnavailableError(
                 f"{self._state.topic_id_partition} has diskless records, but this broker cannot reach"

@@ -24,7 +24,6 @@ class BrokerLogServicer(BrokerLogServiceServicer):
     async def DescribeLogs(
         self, request: pb.DescribeLogsRequest, context: Context
     ) -> pb.DescribeLogsResponse:
-        """See the .proto file."""
         del context
         queries = [
             LogQuery(
@@ -42,7 +41,6 @@ class BrokerLogServicer(BrokerLogServiceServicer):
     async def CopySegment(
         self, request: pb.CopySegmentRequest, context: Context
     ) -> AsyncIterator[pb.CopySegmentResponse]:
-        """See the .proto file."""
         del context
         metadata = convert.segment_metadata_from_pb(
             convert.required(request, "metadata", request.metadata)
@@ -55,7 +53,6 @@ class BrokerLogServicer(BrokerLogServiceServicer):
     async def UpdateRemoteLogOffsets(
         self, request: pb.UpdateRemoteLogOffsetsRequest, context: Context
     ) -> pb.UpdateRemoteLogOffsetsResponse:
-        """See the .proto file."""
         del context
         log_start_offset = await self._logs.update_remote_offsets(
             convert.tip_from_pb(request.topic_id_partition),
@@ -73,7 +70,6 @@ class BrokerLogServicer(BrokerLogServiceServicer):
     async def RollSegment(
         self, request: pb.RollSegmentRequest, context: Context
     ) -> pb.RollSegmentResponse:
-        """See the .proto file."""
         del context
         base_offset = await self._logs.roll_segment(
             convert.tip_from_pb(request.topic_id_partition), request.leader_epoch
@@ -83,7 +79,6 @@ class BrokerLogServicer(BrokerLogServiceServicer):
     async def ReportWalReferences(
         self, request: pb.ReportWalReferencesRequest, context: Context
     ) -> AsyncIterator[pb.ReportWalReferencesResponse]:
-        """See the .proto file."""
         del context
         partitions = [convert.tip_from_pb(each) for each in request.partitions]
         for report in await self._logs.wal_reports(partitions):

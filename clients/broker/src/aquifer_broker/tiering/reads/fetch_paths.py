@@ -61,7 +61,6 @@ class ManagerFetchPath:
         self._manager = manager
 
     async def fetch(self, request: RemoteFetch, deadline_s: float) -> FetchedRecords:
-        """See `FetchPath`."""
         plan: FetchPlan | None = None
         pieces: list[bytes | memoryview] = []
         async with aclosing(self._manager.fetch(request, deadline_s)) as answers:

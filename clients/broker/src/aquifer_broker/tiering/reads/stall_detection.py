@@ -79,7 +79,6 @@ class WatchedFetchPath:
         self._silence = silence
 
     async def fetch(self, request: RemoteFetch, deadline_s: float) -> FetchedRecords:
-        """See `FetchPath`."""
         tip = request.topic_id_partition
         self._silence.begun(tip)
         try:

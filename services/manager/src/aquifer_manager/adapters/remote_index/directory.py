@@ -75,7 +75,6 @@ class IndexDirectory:
 
     @property
     def start_offset(self) -> int | None:
-        """See `RemoteIndex`."""
         start = None
         for file in reversed(self._files):
             if start is not None and file.last_offset + 1 != start:
@@ -159,23 +158,19 @@ class IndexDirectory:
             self._files.pop(0).delete()
 
     def find_by_offset(self, offset: int) -> CoveredSegment | None:
-        """See `RemoteIndex`."""
         number = bisect_right(self._files, offset, key=lambda file: file.base_offset) - 1
         return self._files[number].find_by_offset(offset) if number >= 0 else None
 
     def segments_from(self, offset: int) -> Iterator[CoveredSegment]:
-        """See `RemoteIndex`."""
         number = bisect_right(self._files, offset, key=lambda file: file.base_offset) - 1
         for file in self._files[number:] if number >= 0 else ():
             yield from file.segments_from(max(offset, file.base_offset))
 
     @property
     def last_transactional_offset(self) -> int:
-        """See `RemoteIndex`."""
         return max((file.last_transactional_offset for file in self._files), default=-1)
 
     def find_by_timestamp(self, timestamp_ms: int, min_offset: int) -> CoveredSegment | None:
-        """See `RemoteIndex`."""
         for file in self._files:
             if file.last_offset >= min_offset and file.max_timestamp_ms >= timestamp_ms:
                 found = file.find_by_timestamp(timestamp_ms, min_offset)
@@ -184,7 +179,6 @@ class IndexDirectory:
         return None
 
     def next_with_transactions(self, offset: int) -> CoveredSegment | None:
-        """See `RemoteIndex`."""
         for file in self._files:
             if file.last_transactional_offset >= offset:
                 return file.next_with_transactions(offset)

@@ -191,12 +191,10 @@ class IndexFile:
             path.unlink(missing_ok=True)
 
     def find_by_offset(self, offset: int) -> CoveredSegment | None:
-        """See `RemoteIndex`."""
         found = next(self._from(bisect_right(self._first_offsets, offset) - 1), None)
         return found if found is not None and offset <= found.last_offset else None
 
     def find_by_timestamp(self, timestamp_ms: int, min_offset: int) -> CoveredSegment | None:
-        """See `RemoteIndex`."""
         times = TimeIndex(self._read(self._times), self.base_offset)
         offsets = OffsetIndex(self._read(self._offsets), self.base_offset)
         from_offset = max(times.lookup(timestamp_ms - 1).offset, min_offset)
@@ -210,7 +208,6 @@ class IndexFile:
         return None
 
     def next_with_transactions(self, offset: int) -> CoveredSegment | None:
-        """See `RemoteIndex`."""
         number = max(bisect_right(self._first_offsets, offset) - 1, 0)
         start = self._positions[number]
         data = self._read(self._segments, start, self._positions[-1] - start)

@@ -49,7 +49,6 @@ class MostOverdue:
         self._unfinished = self._finished = 0
 
     def __call__(self, segment: RemoteLogSegmentMetadata) -> bool:
-        """See `Choice`."""
         if segment.state is _FINISHED:
             self._finished += 1
             return self._finished == 1
@@ -64,7 +63,6 @@ class Holding:
     offset: int
 
     def __call__(self, segment: RemoteLogSegmentMetadata) -> bool:
-        """See `Choice`."""
         return segment.start_offset <= self.offset <= segment.end_offset
 
 
@@ -75,7 +73,6 @@ class OneSegment:
     segment_id: KafkaUuid
 
     def __call__(self, segment: RemoteLogSegmentMetadata) -> bool:
-        """See `Choice`."""
         return segment.segment_id.id == self.segment_id
 
 

@@ -90,7 +90,6 @@ class BatchedBrokers:
         self._expected = expected
 
     def logs_at(self, address: str) -> BrokerLogs:
-        """See `BrokerConnections`."""
         return _BatchedLogs(self, address, self._brokers.logs_at(address))
 
     def forget_answers(self, tip: TopicIdPartition) -> None:
@@ -230,7 +229,6 @@ class _BatchedLogs:
         self._logs = logs
 
     async def describe_logs(self, queries: Sequence[LogQuery]) -> list[LogDescription | None]:
-        """See `BrokerLogs`."""
         if len(queries) != 1:
             return await self._logs.describe_logs(queries)
         return [await self._batches.describe(self._address, queries[0])]
@@ -242,7 +240,6 @@ class _BatchedLogs:
         *,
         on_progress: Callable[[int], None] = lambda _: None,
     ) -> CopyResult:
-        """See `BrokerLogs`."""
         return await self._logs.copy_segment(metadata, leader_epoch, on_progress=on_progress)
 
     async def update_remote_log_offsets(
@@ -254,7 +251,6 @@ class _BatchedLogs:
         highest_remote_offset: int | None = None,
         latest_epoch: int | None = None,
     ) -> int:
-        """See `BrokerLogs`."""
         return await self._logs.update_remote_log_offsets(
             topic_id_partition,
             leader_epoch,
@@ -264,7 +260,6 @@ class _BatchedLogs:
         )
 
     async def roll_segment(self, topic_id_partition: TopicIdPartition, leader_epoch: int) -> int:
-        """See `BrokerLogs`."""
         return await self._logs.roll_segment(topic_id_partition, leader_epoch)
 
 

@@ -30,7 +30,6 @@ class SqlAccessStore:
         self._signal = signal
 
     async def sync(self, seen_version: int, *, cached: bool) -> AccessState | None:
-        """See `AccessStore.sync`."""
 
         async def suspend(connection: AsyncConnection) -> None:
             changes = await change_log.begin(connection)
@@ -46,7 +45,6 @@ class SqlAccessStore:
         return await self._database.snapshot(_state)
 
     async def alter(self, change: AccessChange) -> None:
-        """See `AccessStore.alter`."""
         for entry in (*change.added_acls, *change.removed_acls):
             entry.validate()
         for credential in change.added_credentials:
@@ -72,7 +70,6 @@ class SqlAccessStore:
             self._signal.changed(CLUSTER)
 
     async def describe(self) -> AccessSummary:
-        """See `ManagedAccessStore.describe`."""
 
         async def work(connection: AsyncConnection) -> AccessSummary:
             return AccessSummary(
@@ -84,7 +81,6 @@ class SqlAccessStore:
         return await self._database.read(work)
 
     async def confirm(self) -> None:
-        """See `ManagedAccessStore.confirm`."""
 
         async def work(connection: AsyncConnection) -> None:
             changes = await change_log.begin(connection)

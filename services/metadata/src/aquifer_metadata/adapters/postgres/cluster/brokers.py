@@ -49,7 +49,6 @@ class SqlBrokerStore:
         self._longest_lease = timedelta(milliseconds=lease_ms) + _OTHERS_LEASES
 
     async def claim(self, claim: BrokerClaim) -> int:
-        """See `BrokerStore.claim`."""
 
         async def work(connection: AsyncConnection) -> None:
             await cluster_log.begin(connection)
@@ -65,7 +64,6 @@ class SqlBrokerStore:
         return self._lease_ms
 
     async def register(self, broker_: BrokerInfo) -> Lease:
-        """See `BrokerStore.register`."""
 
         async def work(connection: AsyncConnection) -> Lease:
             changes = await cluster_log.begin(connection)
@@ -83,7 +81,6 @@ class SqlBrokerStore:
         return registration
 
     async def heartbeat(self, broker_id: int, broker_epoch: int) -> RenewedLease:
-        """See `BrokerStore.heartbeat`."""
 
         async def work(connection: AsyncConnection) -> RenewedLease:
             renewed = await connection.scalar(
@@ -105,7 +102,6 @@ class SqlBrokerStore:
         return await self._database.read(work)
 
     async def unregister(self, broker_id: int, broker_epoch: int) -> None:
-        """See `BrokerStore.unregister`."""
 
         async def work(connection: AsyncConnection) -> bool:
             changes = await cluster_log.begin(connection)
@@ -120,7 +116,6 @@ class SqlBrokerStore:
             self._signal.changed(CLUSTER)
 
     async def remove(self, broker_id: int) -> None:
-        """See `BrokerStore.remove`."""
 
         async def work(connection: AsyncConnection) -> None:
             changes = await cluster_log.begin(connection)
@@ -152,7 +147,6 @@ class SqlBrokerStore:
         self._signal.changed(CLUSTER)
 
     async def lease_clock_s(self) -> float:
-        """See `BrokerStore.lease_clock_s`."""
         query = select(func.extract("epoch", func.clock_timestamp()))
 
         async def work(connection: AsyncConnection) -> float:
@@ -161,14 +155,12 @@ class SqlBrokerStore:
         return await self._database.read(work)
 
     async def shortest_lease_s(self) -> float | None:
-        """See `BrokerStore.shortest_lease_s`."""
         remaining = func.extract("epoch", func.min(broker.c.lease_expires_at) - func.now())
         query = select(remaining).where(broker.c.alive)
         seconds = await self._database.read(lambda connection: connection.scalar(query))
         return None if seconds is None else float(seconds)
 
     async def expire_leases(self) -> Sequence[int]:
-        """See `BrokerStore.expire_leases`."""
         too_late = func.now() + self._longest_lease
         overdue = select(broker.c.broker_id).where(
             broker.c.alive,

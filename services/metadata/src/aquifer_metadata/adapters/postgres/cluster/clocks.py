@@ -32,7 +32,6 @@ class SqlClockStore:
         self._clock = clock
 
     async def describe(self) -> ClockReadings:
-        """See `ClockStore.describe`."""
 
         async def work(connection: AsyncConnection) -> ClockReadings:
             before_ms = self._clock.now_ms()
@@ -46,7 +45,6 @@ class SqlClockStore:
         return await self._database.read(work)
 
     async def report(self, process: str, skew_ms: int) -> None:
-        """See `ClockStore.report`."""
 
         async def work(connection: AsyncConnection) -> None:
             if not skew_ms:

@@ -56,7 +56,6 @@ class SqlConfigStore:
     async def alter(
         self, resource: ConfigResource, changes: Sequence[ConfigChange], *, validate_only: bool
     ) -> tuple[Mapping[str, str], int]:
-        """See `ConfigStore.alter`."""
 
         async def work(connection: AsyncConnection) -> tuple[Mapping[str, str], int]:
             transaction = await cluster_log.begin(connection)
@@ -118,7 +117,6 @@ class SqlConfigStore:
             )
 
     async def describe(self, resource: ConfigResource) -> Mapping[str, str]:
-        """See `ConfigStore.describe`."""
         return await self._database.read(lambda connection: _read(connection, resource))
 
 

@@ -34,7 +34,6 @@ class SqlGroupStateStore:
         )
 
     async def group_ids(self) -> list[str]:
-        """See `GroupStateStore.group_ids`."""
 
         async def work(connection: AsyncConnection) -> list[str]:
             return list(await connection.scalars(select(group_state.c.group_id)))
@@ -42,7 +41,6 @@ class SqlGroupStateStore:
         return await self._database.read(work)
 
     async def get(self, group_id: str) -> StoredGroup:
-        """See `GroupStateStore.get`."""
         query = select(group_state).where(group_state.c.group_id == group_id)
 
         async def work(connection: AsyncConnection) -> StoredGroup:
@@ -54,7 +52,6 @@ class SqlGroupStateStore:
     async def put(
         self, group_id: str, group: StoredGroup, expected_version: int, coordination: Coordination
     ) -> None:
-        """See `GroupStateStore.put`."""
         is_group = group_state.c.group_id == group_id
         # Locks the row even if the group is new.
         lock = (
@@ -79,7 +76,6 @@ class SqlGroupStateStore:
         await self._database.write(work)
 
     async def shares(self, group_id: str) -> list[ShareState]:
-        """See `GroupStateStore.shares`."""
         query = select(share_state).where(_SHARE.group_id == group_id)
 
         async def work(connection: AsyncConnection) -> list[ShareState]:
@@ -90,7 +86,6 @@ class SqlGroupStateStore:
     async def reset_shares(
         self, group_id: str, states: Sequence[ShareState], coordination: Coordination
     ) -> None:
-        """See `GroupStateStore.reset_shares`."""
         deleted = [_key(group_id, each, "key_") for each in states if each.start_offset < 0]
         rows = [_key(group_id, each) | _values(each) for each in states if each.start_offset >= 0]
         upsert = insert(share_state)
@@ -111,7 +106,6 @@ class SqlGroupStateStore:
     async def claim_share(
         self, group_id: str, topic_id: KafkaUuid, partition: int, leader_epoch: int, token: int
     ) -> ShareState:
-        """See `GroupStateStore.claim_share`."""
         new = ShareState(topic_id=topic_id, partition=partition)
         group = select(group_state.c.version).where(group_state.c.group_id == group_id)
         claim = (
@@ -138,7 +132,6 @@ class SqlGroupStateStore:
     async def write_share(
         self, group_id: str, state: ShareState, token: int, sequence: int
     ) -> None:
-        """See `GroupStateStore.write_share`."""
         row = _key(group_id, state) | _values(state) | {"token": token, "sequence": sequence}
         if not await self._share_updates.replace(row):
             raise ConcurrentUpdateError(f"the share state of {group_id!r} was reset or claimed")

@@ -77,7 +77,6 @@ class SqlGroupStore:
     async def fetch(
         self, group_id: str, partitions: Sequence[TopicPartition]
     ) -> Sequence[GroupOffset]:
-        """See `GroupStore.fetch`."""
         query = select(group_offset, _RESUMED_AT).where(group_offset.c.group_id == group_id)
         if partitions:
             query = query.where(_named(partitions))
@@ -104,7 +103,6 @@ class SqlGroupStore:
         partitions: Sequence[TopicPartition],
         coordinator: Coordination | None = None,
     ) -> None:
-        """See `GroupStore.delete`."""
         statement = delete(group_offset).where(group_offset.c.group_id == group_id)
         if partitions:
             statement = statement.where(_named(partitions))
@@ -116,7 +114,6 @@ class SqlGroupStore:
         await self._database.write(work)
 
     async def group_ids(self) -> Sequence[str]:
-        """See `GroupStore.group_ids`."""
         query = select(group_offset.c.group_id).distinct().order_by(group_offset.c.group_id)
 
         async def work(connection: AsyncConnection) -> Sequence[str]:

@@ -69,7 +69,6 @@ class SqlMetadataTopicStore:
         self.ownership = SqlSegmentOwnership(database)
 
     async def describe(self) -> tuple[TopicInfo | None, list[BrokerInfo]]:
-        """See `MetadataTopicStore`."""
 
         async def work(connection: AsyncConnection) -> tuple[TopicInfo | None, list[BrokerInfo]]:
             live = [each for each in await load_brokers(connection) if each.alive]
@@ -78,7 +77,6 @@ class SqlMetadataTopicStore:
         return await self._database.snapshot(work)
 
     async def create(self, new: NewTopic, *, validate_only: bool) -> None:
-        """See `MetadataTopicStore`."""
 
         async def work(connection: AsyncConnection) -> None:
             changes = await change_log.begin(connection)
@@ -97,7 +95,6 @@ class SqlMetadataTopicStore:
         await self._change(work)
 
     async def begin_export(self, new: NewTopic) -> None:
-        """See `MetadataTopicStore`."""
 
         async def work(connection: AsyncConnection) -> None:
             changes = await change_log.begin(connection)
@@ -116,7 +113,6 @@ class SqlMetadataTopicStore:
     async def set_state(
         self, topic_id: KafkaUuid, source: TopicState, target: TopicState, checksum: int | None
     ) -> None:
-        """See `MetadataTopicStore`."""
         check_transition(source, target)
 
         async def work(connection: AsyncConnection) -> None:
@@ -137,7 +133,6 @@ class SqlMetadataTopicStore:
     async def deletion(
         self, tip: TopicIdPartition
     ) -> tuple[RemotePartitionDeleteState | None, int]:
-        """See `MetadataTopicStore`."""
         columns = remote_log_partition.c
         query = select(columns.delete_state, columns.version).filter_by(**partition_key(tip).values)
         row = (await self._database.read(lambda each: each.execute(query))).one_or_none()
@@ -145,7 +140,6 @@ class SqlMetadataTopicStore:
         return None if state is None else RemotePartitionDeleteState(state), version
 
     async def partitions(self) -> list[tuple[TopicIdPartition, int, int]]:
-        """See `MetadataTopicStore`."""
         return [
             (
                 TopicIdPartition(from_uuid(row.topic_id), row.topic, row.partition),
@@ -158,7 +152,6 @@ class SqlMetadataTopicStore:
     async def replace(
         self, topic_id: KafkaUuid, state: TopicState, page: PartitionSnapshot
     ) -> None:
-        """See `MetadataTopicStore`."""
         tip = page.topic_id_partition
         if state not in (TopicState.ACTIVE, TopicState.IMPORTING):
             raise InvalidRequestError(f"metadata cannot be replaced in state {state}")

@@ -80,7 +80,6 @@ class SqlPartitionStore:
         self._max_replication_factor = max_replication_factor
 
     async def change_isrs(self, requests: Sequence[IsrChange]) -> list[PartitionResult]:
-        """See `PartitionStore.change_isrs`."""
 
         async def work(changes: ClusterTransaction) -> list[PartitionResult]:
             live = await live_broker_epochs(changes.connection)
@@ -131,7 +130,6 @@ class SqlPartitionStore:
     async def elect_leaders(
         self, partitions: Sequence[TopicPartition], *, unclean: bool, per_partition: bool = False
     ) -> tuple[list[PartitionResult], int]:
-        """See `PartitionStore.elect_leaders`."""
         elect = leadership.elected_by_type if per_partition else leadership.elected
 
         def elected(stored: StoredPartition, live: Mapping[int, BrokerInfo]) -> PartitionInfo:
@@ -168,7 +166,6 @@ class SqlPartitionStore:
         *,
         per_partition: bool = False,
     ) -> tuple[list[PartitionResult], int]:
-        """See `PartitionStore.reassign`."""
         most = self._max_replication_factor
         target_of = dict(targets)
 

@@ -70,7 +70,6 @@ class SqlTopicStore:
         self._trace_id = trace_id
 
     async def create(self, topics: Sequence[NewTopic], *, validate_only: bool) -> TopicResults:
-        """See `TopicStore.create`."""
 
         async def work(connection: AsyncConnection) -> TopicResults:
             changes = await cluster_log.begin(connection)
@@ -81,7 +80,6 @@ class SqlTopicStore:
         return await self._write(work)
 
     async def delete(self, names: Sequence[str], topic_ids: Sequence[KafkaUuid]) -> TopicResults:
-        """See `TopicStore.delete`."""
 
         async def work(connection: AsyncConnection) -> TopicResults:
             changes = await cluster_log.begin(connection)
@@ -94,7 +92,6 @@ class SqlTopicStore:
     async def add_partitions(
         self, topics: Sequence[NewPartitions], *, validate_only: bool
     ) -> TopicResults:
-        """See `TopicStore.add_partitions`."""
 
         async def work(connection: AsyncConnection) -> TopicResults:
             changes = await cluster_log.begin(connection)

@@ -83,7 +83,6 @@ class SqlTransactionLog:
     async def acquire(
         self, transactional_id: str, coordination: Coordination
     ) -> Transaction | None:
-        """See `TransactionLog.acquire`."""
         statement = (
             update(transaction_log)
             .where(_COLUMNS.transactional_id == transactional_id)
@@ -99,14 +98,12 @@ class SqlTransactionLog:
         return await self._database.write(work)
 
     async def get(self, transactional_id: str) -> Transaction | None:
-        """See `TransactionLog.get`."""
         rows = await self._read(
             select(transaction_log).where(_COLUMNS.transactional_id == transactional_id)
         )
         return _from_row(rows[0]) if rows else None
 
     async def put(self, transaction: Transaction) -> int:
-        """See `TransactionLog.put`."""
         expected, key = transaction.version, transaction.transactional_id
         resolves_offsets = transaction.has_offsets and transaction.phase in PREPARED
 
@@ -135,7 +132,6 @@ class SqlTransactionLog:
         return written
 
     async def scan(self, *, unfinished_only: bool) -> AsyncIterator[Sequence[Transaction]]:
-        """See `TransactionLog.scan`."""
         query = select(transaction_log).order_by(_COLUMNS.transactional_id).limit(_PAGE_SIZE)
         if unfinished_only:
             query = query.where(_IS_UNFINISHED)
@@ -145,7 +141,6 @@ class SqlTransactionLog:
             after = rows[-1].transactional_id
 
     async def expire(self, updated_before_ms: int) -> None:
-        """See `TransactionLog.expire`."""
         idle = (
             select(_COLUMNS.transactional_id)
             .where(~_IS_UNFINISHED, _COLUMNS.updated_ms < updated_before_ms)
@@ -168,7 +163,6 @@ class SqlTransactionLog:
         offsets: Sequence[GroupOffset],
         coordination: Coordination,
     ) -> bool:
-        """See `TransactionLog.stage_offsets`."""
         ongoing = (
             select(_COLUMNS.producer)
             .where(
@@ -191,7 +185,6 @@ class SqlTransactionLog:
         return await self._database.write(work)
 
     async def pending_offsets(self, group_id: str) -> set[tuple[str, int]]:
-        """See `TransactionLog.pending_offsets`."""
         pending = pending_group_offset.c
         query = select(topic.c.name, pending.partition).where(
             pending.group_id == group_id, pending.topic_id == topic.c.topic_id

@@ -19,7 +19,6 @@ class SqlTransactionStore:
         self._database = database
 
     async def allocate_producer_ids(self, count: int) -> int:
-        """See `TransactionStore.allocate_producer_ids`."""
         block = producer_id_block.c
         # Logs remember producer ids. With the clock as a floor, a new or rolled back database does not issue them again.
         micros = cast(func.extract("epoch", func.now()) * 1_000_000, BigInteger)
@@ -42,7 +41,6 @@ class SqlTransactionStore:
         return await self._database.write(work)
 
     async def get(self, transactional_id: str) -> TransactionState | None:
-        """See `TransactionStore.get`."""
         query = select(transaction_state).where(
             transaction_state.c.transactional_id == transactional_id
         )
@@ -61,7 +59,6 @@ class SqlTransactionStore:
         return await self._database.read(work)
 
     async def put(self, state: TransactionState) -> int:
-        """See `TransactionStore.put`."""
         version = state.version + 1
         values = {
             "producer_id": state.producer_id,

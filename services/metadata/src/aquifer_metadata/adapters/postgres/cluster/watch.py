@@ -47,7 +47,6 @@ class SqlClusterWatch:
         self._heartbeat_s = heartbeat_s
 
     async def changes(self, from_version: int) -> AsyncIterator[ClusterUpdate]:
-        """See `ClusterWatch.changes`."""
         version = from_version
         last_sent_s = self._clock.monotonic_s()
         with self._signal.subscribe(CLUSTER) as subscription:

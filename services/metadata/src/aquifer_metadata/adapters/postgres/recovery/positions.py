@@ -66,11 +66,9 @@ class SqlPositionStore:
 
     @property
     def connections(self) -> int | None:
-        """See `PositionStore.connections`."""
         return None if self._database.is_pooled else self._database.connections_opened
 
     async def history(self, writers: Collection[str]) -> History:
-        """See `PositionStore.history`."""
 
         async def work(connection: AsyncConnection) -> tuple[History, str, bool]:
             connections = self.connections
@@ -99,7 +97,6 @@ class SqlPositionStore:
         return history
 
     async def advance(self, writer: str, after: DatabasePosition | None) -> DatabasePosition | None:
-        """See `PositionStore.advance`."""
         values = {"writer": writer, **_seen(after)}
         rows = await self._database.write_once(lambda connection: _ADVANCE.rows(connection, values))
         if not rows:
@@ -118,7 +115,6 @@ class SqlPositionStore:
         await self._database.write(work)
 
     async def complete_segment_rebuild(self) -> None:
-        """See `PositionStore.complete_segment_rebuild`."""
 
         async def work(connection: AsyncConnection) -> None:
             await change_log.begin(connection)
@@ -132,7 +128,6 @@ class SqlPositionStore:
         await self._database.write(work)
 
     async def durability_warnings(self) -> Sequence[str]:
-        """See `PositionStore.durability_warnings`."""
         return await self._database.read(durability_warnings)
 
 

@@ -54,7 +54,6 @@ class SqlRecoveryStore:
         self._max_partitions = max_partitions
 
     async def status(self) -> RecoveryStatus:
-        """See `RecoveryStore.status`."""
 
         async def work(connection: AsyncConnection) -> RecoveryStatus:
             row = (await connection.execute(select(cluster))).one()
@@ -106,7 +105,6 @@ class SqlRecoveryStore:
         return state.manifest_sequence, await asyncio.to_thread(manifest.encode, found)
 
     async def restore(self, data: bytes, options: RestoreOptions) -> RestoreResult:
-        """See `RecoveryStore.restore`."""
         stored = await asyncio.to_thread(manifest.decode, data) if options.sequence else None
 
         async def work(connection: AsyncConnection) -> RestoreResult:
@@ -120,7 +118,6 @@ class SqlRecoveryStore:
         return result
 
     async def report(self, report: LogReport) -> ReportResult:
-        """See `RecoveryStore.report`."""
 
         async def work(connection: AsyncConnection) -> ReportResult | str:
             changes = await change_log.begin(connection)

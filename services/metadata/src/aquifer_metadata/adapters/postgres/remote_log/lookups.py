@@ -77,7 +77,6 @@ class RemoteLogLookups:
     async def find(
         self, tip: TopicIdPartition, leader_epoch: int, offset: int
     ) -> RemoteLogSegmentMetadata | None:
-        """See `RemoteLogMetadataManager.remote_log_segment_metadata`."""
         row = await self._gathered.answer(LookupRequest(tip, leader_epoch, offset))
         if row[0] == _FORGOTTEN:
             raise partition_gone(tip)

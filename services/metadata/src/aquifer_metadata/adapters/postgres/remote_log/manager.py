@@ -97,25 +97,21 @@ class PostgresRemoteLogMetadataManager(RemoteLogMetadataManager):
     async def add_remote_log_segment_metadata(
         self, metadata: RemoteLogSegmentMetadata, *, leader_epoch: int | None = None
     ) -> None:
-        """See `RemoteLogMetadataManager`."""
         await self._writes.add(metadata, leader_epoch)
 
     async def update_remote_log_segment_metadata(
         self, update: RemoteLogSegmentMetadataUpdate, *, leader_epoch: int | None = None
     ) -> None:
-        """See `RemoteLogMetadataManager`."""
         await self._writes.update(update, leader_epoch)
 
     async def remote_log_segment_metadata(
         self, topic_id_partition: TopicIdPartition, leader_epoch: int, offset: int
     ) -> RemoteLogSegmentMetadata | None:
-        """See `RemoteLogMetadataManager`."""
         return await self._lookups.find(topic_id_partition, leader_epoch, offset)
 
     async def highest_offset_for_epoch(
         self, topic_id_partition: TopicIdPartition, leader_epoch: int
     ) -> int | None:
-        """See `RemoteLogMetadataManager`."""
         return await self._reads.highest_offset(topic_id_partition, leader_epoch)
 
     async def put_remote_partition_delete_metadata(
@@ -128,35 +124,29 @@ class PostgresRemoteLogMetadataManager(RemoteLogMetadataManager):
             await self._pauses.resume([metadata.topic_id_partition])
 
     def list_partition_deletions(self) -> AsyncIterator[RemotePartitionDeleteMetadata]:
-        """See `RemoteLogMetadataManager`."""
         return self._deletions.unfinished()
 
     def list_remote_log_segments(
         self, topic_id_partition: TopicIdPartition, leader_epoch: int | None = None
     ) -> AsyncIterator[RemoteLogSegmentMetadata]:
-        """See `RemoteLogMetadataManager`."""
         return self._reads.segments(topic_id_partition, leader_epoch)
 
     def list_remote_log_segments_from(
         self, topic_id_partition: TopicIdPartition, start_offset: int
     ) -> AsyncIterator[RemoteLogSegmentMetadata]:
-        """See `SegmentListings`."""
         return self._reads.segments(topic_id_partition, from_offset=start_offset)
 
     async def remote_log_size(self, topic_id_partition: TopicIdPartition, leader_epoch: int) -> int:
-        """See `RemoteLogMetadataManager`."""
         return await self._reads.size(topic_id_partition, leader_epoch)
 
     async def next_segment_with_txn_index(
         self, topic_id_partition: TopicIdPartition, leader_epoch: int, offset: int
     ) -> RemoteLogSegmentMetadata | None:
-        """See `RemoteLogMetadataManager`."""
         return await self._reads.next_with_txn_index(topic_id_partition, leader_epoch, offset)
 
     async def segment_run(
         self, topic_id_partition: TopicIdPartition, leader_epoch: int, offset: int, max_bytes: int
     ) -> SegmentRun:
-        """See `SegmentRuns`."""
         return await self._runs.find(topic_id_partition, leader_epoch, offset, max_bytes)
 
     async def find_segment_for_timestamp(
@@ -166,7 +156,6 @@ class PostgresRemoteLogMetadataManager(RemoteLogMetadataManager):
         timestamp_ms: int,
         min_end_offset: int = 0,
     ) -> RemoteLogSegmentMetadata | None:
-        """See `RemoteLogMetadataManager`."""
         return await self._reads.by_timestamp(
             topic_id_partition, lineage, timestamp_ms, min_end_offset
         )
@@ -178,43 +167,35 @@ class PostgresRemoteLogMetadataManager(RemoteLogMetadataManager):
         policy: RetentionPolicy,
         now_ms: int,
     ) -> RetentionPlan:
-        """See `RemoteLogMetadataManager`."""
         return await self._retention.plan(topic_id_partition, lineage, policy, now_ms)
 
     async def partition_summaries(
         self, partitions: Sequence[tuple[TopicIdPartition, int | None]]
     ) -> list[PartitionSummary | None]:
-        """See `PartitionSummaries`."""
         return await self._summaries.of(partitions)
 
     async def pause_tasks(
         self, targets: Collection[PauseTarget], *, paused_by: str = "", reason: str = ""
     ) -> None:
-        """See `TaskPauses`."""
         await self._pauses.pause(targets, paused_by, reason)
 
     async def resume_tasks(self, targets: Collection[PauseTarget]) -> None:
-        """See `TaskPauses`."""
         await self._pauses.resume(targets)
 
     def list_task_pauses(self) -> AsyncIterator[TaskPause]:
-        """See `TaskPauses`."""
         return self._pauses.listed()
 
     async def earliest_log_offset(self, topic_id_partition: TopicIdPartition) -> int | None:
-        """See `RemoteLogMetadataManager`."""
         return await self._reads.earliest_log_offset(topic_id_partition)
 
     async def recorded_log_start(
         self, topic_id_partition: TopicIdPartition
     ) -> RecordedLogStart | None:
-        """See `LogStarts`."""
         return await self._reads.recorded_log_start(topic_id_partition)
 
     async def replace_log_start(
         self, topic_id_partition: TopicIdPartition, recorded: int, offset: int, leader_epoch: int
     ) -> None:
-        """See `LogStarts`."""
         await self._writes.raise_earliest(
             topic_id_partition, offset, leader_epoch, replaces=recorded
         )
@@ -222,7 +203,6 @@ class PostgresRemoteLogMetadataManager(RemoteLogMetadataManager):
     async def update_earliest_log_offset(
         self, topic_id_partition: TopicIdPartition, offset: int, leader_epoch: int
     ) -> None:
-        """See `RemoteLogMetadataManager`."""
         await self._writes.raise_earliest(topic_id_partition, offset, leader_epoch)
 
     async def on_partition_leadership_changes(
@@ -245,11 +225,9 @@ class PostgresRemoteLogMetadataManager(RemoteLogMetadataManager):
     def watch_partition(
         self, topic_id_partition: TopicIdPartition, from_version: int = 0
     ) -> AsyncIterator[PartitionChange]:
-        """See `RemoteLogMetadataManager`."""
         return self._watch.changes(topic_id_partition, from_version)
 
     async def segment_history(self, segment_id: RemoteLogSegmentId) -> list[SegmentEvent]:
-        """See `RemoteLogMetadataManager`."""
         return await self._reads.history(segment_id)
 
     async def close(self) -> None:

@@ -53,7 +53,6 @@ class SqlSegmentOwnership:
         return state
 
     async def check(self, partitions: Sequence[TopicIdPartition], *, write: bool) -> None:
-        """See `SegmentOwnership`."""
         if time.monotonic() < self._no_topic_until_s:
             return
         state = await self.refresh()

@@ -124,7 +124,6 @@ class RemoteLogReads:
         self._page_size = page_size
 
     async def highest_offset(self, tip: TopicIdPartition, leader_epoch: int) -> int | None:
-        """See `RemoteLogMetadataManager.highest_offset_for_epoch`."""
         rows = await self._rows(HIGHEST, tip, leader_epoch=leader_epoch)
         return rows[0]["highest_offset"] if rows else None
 
@@ -145,14 +144,12 @@ class RemoteLogReads:
                 yield segment_from_row(tip, row)
 
     async def size(self, tip: TopicIdPartition, leader_epoch: int) -> int:
-        """See `RemoteLogMetadataManager.remote_log_size`."""
         [row] = await self._rows(_SIZE, tip, leader_epoch=leader_epoch)
         return int(row["coalesce"])
 
     async def next_with_txn_index(
         self, tip: TopicIdPartition, leader_epoch: int, offset: int
     ) -> RemoteLogSegmentMetadata | None:
-        """See `RemoteLogMetadataManager.next_segment_with_txn_index`."""
         rows = await self._rows(_NEXT_WITH_TXN_INDEX, tip, leader_epoch=leader_epoch, offset=offset)
         return segment_from_row(tip, rows[0]) if rows else None
 
@@ -163,7 +160,6 @@ class RemoteLogReads:
         timestamp_ms: int,
         min_end_offset: int,
     ) -> RemoteLogSegmentMetadata | None:
-        """See `RemoteLogMetadataManager.find_segment_for_timestamp`."""
         entries = lineage_entries(lineage)
         after: dict[str, Any] = {"after_start": -1, "after_end": 0, "after_id": _FIRST_ID}
         while True:
@@ -189,12 +185,10 @@ class RemoteLogReads:
             }
 
     async def earliest_log_offset(self, tip: TopicIdPartition) -> int | None:
-        """See `RemoteLogMetadataManager.earliest_log_offset`."""
         rows = await self._rows(_EARLIEST, tip)
         return rows[0]["earliest_log_offset"] if rows else None
 
     async def recorded_log_start(self, tip: TopicIdPartition) -> RecordedLogStart | None:
-        """See `LogStarts.recorded_log_start`."""
         rows = await self._rows(_RECORDED_START, tip)
         if not rows:
             return None
@@ -203,7 +197,6 @@ class RemoteLogReads:
         )
 
     async def history(self, segment_id: RemoteLogSegmentId) -> list[SegmentEvent]:
-        """See `RemoteLogMetadataManager.segment_history`."""
         rows = await self._rows(
             _HISTORY, segment_id.topic_id_partition, segment_id=segment_uuid(segment_id)
         )

@@ -94,7 +94,6 @@ class RemoteLogRuns:
     async def find(
         self, tip: TopicIdPartition, leader_epoch: int, offset: int, max_bytes: int
     ) -> SegmentRun:
-        """See `SegmentRuns.segment_run`."""
         rows = await self._gathered.answer(RunRequest(tip, leader_epoch, offset, max_bytes))
         delete_state, has_transactions, first_offset = rows[0][1:4]
         if delete_state == _FORGOTTEN:

@@ -53,7 +53,6 @@ class RemoteLogSummaries:
     async def of(
         self, partitions: Sequence[tuple[TopicIdPartition, int | None]]
     ) -> list[PartitionSummary | None]:
-        """See `PartitionSummaries.partition_summaries`."""
         if len(partitions) > MAX_SUMMARIES:
             raise InvalidRequestError(
                 f"{len(partitions)} partitions in one request, at most {MAX_SUMMARIES} are allowed"

@@ -50,13 +50,11 @@ class SqlTaskPauses:
         self._page_size = page_size
 
     async def pause(self, targets: Collection[PauseTarget], paused_by: str, reason: str) -> None:
-        """See `TaskPauses.pause_tasks`."""
         check_new_pauses(targets, paused_by, reason)
         told = {"since_ms": self._clock.now_ms(), "paused_by": paused_by, "reason": reason}
         await self._change(_PAUSE, targets, told)
 
     async def resume(self, targets: Collection[PauseTarget]) -> None:
-        """See `TaskPauses.resume_tasks`."""
         await self._change(_RESUME, targets, {})
 
     async def listed(self) -> AsyncIterator[TaskPause]:

@@ -86,7 +86,6 @@ class RemoteLogWatch:
     async def changes(
         self, tip: TopicIdPartition, from_version: int
     ) -> AsyncIterator[PartitionChange]:
-        """See `RemoteLogMetadataManager.watch_partition`."""
         await self._poll.run()
         with self._signal.subscribe(partition_signal(tip), polled=True) as subscription:
             until, history_from = await self._versions(tip)

@@ -51,7 +51,6 @@ class RemoteLogWrites:
         self._turns: WeakValueDictionary[PartitionKey, asyncio.Lock] = WeakValueDictionary()
 
     async def add(self, metadata: RemoteLogSegmentMetadata, leader_epoch: int | None) -> None:
-        """See `RemoteLogMetadataManager.add_remote_log_segment_metadata`."""
         tip = metadata.topic_id_partition
         lifecycle.check_new_segment(metadata)
         if await self._is_done(plain.ADD, plain.add_values(metadata), tip, leader_epoch):
@@ -73,7 +72,6 @@ class RemoteLogWrites:
     async def update(
         self, update: RemoteLogSegmentMetadataUpdate, leader_epoch: int | None
     ) -> None:
-        """See `RemoteLogMetadataManager.update_remote_log_segment_metadata`."""
         segment_id = update.segment_id
         tip = segment_id.topic_id_partition
         lifecycle.check_update_target(update)

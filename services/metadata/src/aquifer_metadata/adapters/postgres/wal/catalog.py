@@ -99,7 +99,6 @@ class SqlWalCatalog:
         self._database = database
 
     async def add(self, file: WalFile) -> None:
-        """See `WalCatalog.add`."""
         if not file.partitions:
             raise InvalidRequestError(f"WAL file {file.id} must list its partitions")
         await self._write(
@@ -114,14 +113,12 @@ class SqlWalCatalog:
         )
 
     async def summary(self) -> WalSummary:
-        """See `WalCatalog.summary`."""
         (row,) = await self._read(_SUMMARY)
         return WalSummary(**row._asdict())
 
     async def files(
         self, *, deletable: bool = False, with_pins: bool = False
     ) -> AsyncIterator[WalFile]:
-        """See `WalCatalog.files`."""
         after = {"epoch": -1, "name": ""}
         while page := await self._read(_FILES, deletable=deletable, with_pins=with_pins, **after):
             for row in page:
@@ -136,7 +133,6 @@ class SqlWalCatalog:
             after = {"epoch": page[-1].epoch, "name": page[-1].name}
 
     async def pins(self) -> list[WalPins]:
-        """See `WalCatalog.pins`."""
         return [
             WalPins(
                 topic_id_partition=TopicIdPartition(
@@ -151,7 +147,6 @@ class SqlWalCatalog:
         ]
 
     async def apply(self, report: WalReport) -> None:
-        """See `WalCatalog.apply`."""
         tip = report.topic_id_partition
         key = {"topic_id": to_uuid(tip.topic_id), "partition": tip.partition}
 
@@ -167,11 +162,9 @@ class SqlWalCatalog:
         await self._database.write(work)
 
     async def remove(self, files: Sequence[WalFileId]) -> None:
-        """See `WalCatalog.remove`."""
         await self._write(_REMOVE, epochs=[f.epoch for f in files], names=list(map(str, files)))
 
     async def release_topic(self, topic_id: KafkaUuid) -> int:
-        """See `ManagedWalCatalog.release_topic`."""
         key = {"topic_id": to_uuid(topic_id)}
 
         async def work(connection: AsyncConnection) -> int:
