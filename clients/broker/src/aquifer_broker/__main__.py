@@ -43,13 +43,13 @@ def main(argv: Sequence[str] | None = None) -> NoReturn:
         check_plugins(config)
         configure_logging(
             LogSettings(
-                format=LogFormat(config.values["aquifer.log.format"]),
-                level=LogLevel(config.values["aquifer.log.level"]),
+                format=LogFormat(config.log_format),
+                level=LogLevel(config.log_level),
             ),
             _NAME,
         )
         settings = TelemetrySettings(
-            otlp_endpoint=config.values["aquifer.telemetry.endpoint"],
+            otlp_endpoint=config.telemetry_endpoint,
             instance_id=f"broker-{config.node_id}",
         )
         with (

@@ -4,7 +4,6 @@ from collections.abc import AsyncIterator, Callable
 
 import pytest
 from aquifer_broker.app import BrokerNode
-from aquifer_broker.handlers.hot_traffic import HotTraffic
 from fixtures.broker.logs import client_batch
 from fixtures.clients.wire_topic import WireTopic
 from fixtures.kafka_wire import KafkaWire
@@ -17,7 +16,7 @@ async def topic(broker: BrokerNode) -> AsyncIterator[WireTopic]:
 
 
 @pytest.fixture
-def is_hot(broker: BrokerNode) -> Callable[[], bool]:
+def is_hot(broker: BrokerNode, monkeypatch: pytest.MonkeyPatch) -> Callable[[], bool]:
     """Whether there was hot traffic since the last check."""
     now_s = 0.0
 
@@ -27,7 +26,7 @@ def is_hot(broker: BrokerNode) -> Callable[[], bool]:
         now_s += 10
         return seen
 
-    broker.services.hot = HotTraffic(lambda: now_s)
+    monkeypatch.setattr(broker.services.hot, "_now_s", lambda: now_s)
     return look
 
 

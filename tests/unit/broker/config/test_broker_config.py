@@ -3,11 +3,11 @@
 import socket
 
 import pytest
+from aquifer_broker.app.listening import advertised_endpoints
 from aquifer_broker.config.broker_config import BrokerConfig
 from aquifer_broker.config.broker_keys import BROKER_DEFINITIONS
 from aquifer_broker.config.plugins import check_plugins
 from aquifer_broker.config.suite_tls import client_tls, role_tls
-from aquifer_broker.listening import endpoints_told
 from aquifer_client import RemoteRoleConfig
 from aquifer_core.config.topic import TOPIC_DEFINITIONS
 from aquifer_core.errors import InvalidConfigurationError
@@ -231,7 +231,7 @@ async def test_wildcard_listener_advertises_the_host_name(
         listeners="PLAINTEXT://:9092,INTERNAL://127.0.0.1:0",
         listener_security_protocol_map="INTERNAL:PLAINTEXT",
     )
-    told = await endpoints_told(
+    told = await advertised_endpoints(
         config, {"PLAINTEXT": 9092, "INTERNAL": 40_001, "AQUIFER_INTER_BROKER": 40_002}
     )
     assert [(each.listener, each.host, each.port) for each in told] == [

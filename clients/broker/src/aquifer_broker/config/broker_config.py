@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Any, Final, Self
+from typing import Annotated, Any, Final, Self, TypeVar
 
 from aquifer_core.config.definitions import parse_all, refusal
 from aquifer_core.config.topic import DEFAULT_PROPERTIES
@@ -22,9 +22,11 @@ from aquifer_broker.config.listeners import (
 from aquifer_broker.config.remote_keys import METADATA_PREFIX, STORAGE_PREFIX
 from aquifer_broker.config.security import SecurityConfig, parse_security
 from aquifer_broker.config.security_keys import listener_of
+from aquifer_broker.config.settings import fields_from
 from aquifer_broker.config.suite_tls import check_tls
 from aquifer_broker.log.config import LogConfig, parse_server_defaults
 
+_Settings = TypeVar("_Settings")
 _EVERYWHERE: Final = ("0.0.0.0", "::")
 
 
@@ -33,7 +35,7 @@ class BrokerConfig:
     """The validated contents of `server.properties`.
 
     Attributes:
-        values: parsed value of every defined key, defaults included.
+        values: parsed value of every defined key, defaults included. Components use `read` instead.
         properties: every property as given in the file, without dynamic overrides.
         unknown_keys: unrecognised keys.
         keys_without_effect: keys that apply to another process, with the setting to use there.
@@ -43,7 +45,7 @@ class BrokerConfig:
         fallbacks: a warning for each key whose unsupported value was replaced, in `properties` too.
     """
 
-    node_id: int
+    node_id: Annotated[int, "node.id"]
     values: Mapping[str, Any] = field(repr=False)
     properties: Mapping[str, str] = field(repr=False)
     unknown_keys: tuple[str, ...]
@@ -55,23 +57,38 @@ class BrokerConfig:
     log_dirs: tuple[Path, ...]
     lost_log_dirs: frozenset[KafkaUuid]
     log_defaults: LogConfig
-    remote_storage_enabled: bool
-    metadata_endpoints: tuple[str, ...]
-    manager_endpoints: tuple[str, ...]
-    num_partitions: int
-    default_replication_factor: int
-    auto_create_topics: bool
-    delete_topics_allowed: bool
-    max_request_bytes: int
-    queued_request_bytes: int
-    response_budget_bytes: int
-    fetch_max_bytes: int
-    connections_max_idle_ms: int
-    max_connections: int
-    request_timeout_ms: int
-    remote_fetch_max_wait_ms: int
-    remote_list_offsets_timeout_ms: int
-    offset_metadata_max_bytes: int
+    remote_storage_enabled: Annotated[bool, "remote.log.storage.enable"]
+    metadata_endpoints: Annotated[tuple[str, ...], "aquifer.metadata.endpoints"]
+    manager_endpoints: Annotated[tuple[str, ...], "aquifer.manager.endpoints"]
+    num_partitions: Annotated[int, "num.partitions"]
+    default_replication_factor: Annotated[int, "default.replication.factor"]
+    auto_create_topics: Annotated[bool, "auto.create.topics.enable"]
+    delete_topics_allowed: Annotated[bool, "delete.topic.enable"]
+    max_request_bytes: Annotated[int, "socket.request.max.bytes"]
+    queued_request_bytes: Annotated[int, "queued.max.request.bytes"]
+    response_budget_bytes: Annotated[int, "aquifer.response.max.bytes"]
+    fetch_max_bytes: Annotated[int, "fetch.max.bytes"]
+    connections_max_idle_ms: Annotated[int, "connections.max.idle.ms"]
+    max_connections: Annotated[int, "max.connections"]
+    request_timeout_ms: Annotated[int, "request.timeout.ms"]
+    remote_fetch_max_wait_ms: Annotated[int, "remote.fetch.max.wait.ms"]
+    remote_list_offsets_timeout_ms: Annotated[int, "remote.list.offsets.request.timeout.ms"]
+    offset_metadata_max_bytes: Annotated[int, "offset.metadata.max.bytes"]
+    rack: Annotated[str | None, "broker.rack"]
+    max_described_partitions: Annotated[int, "max.request.partition.size.limit"]
+    replica_selector: Annotated[str | None, "replica.selector.class"]
+    log_move_max_bytes_per_s: Annotated[int, "replica.alter.log.dirs.io.max.bytes.per.second"]
+    auto_leader_rebalance: Annotated[bool, "auto.leader.rebalance.enable"]
+    leader_imbalance_check_interval_s: Annotated[int, "leader.imbalance.check.interval.seconds"]
+    offsets_retention_minutes: Annotated[int, "offsets.retention.minutes"]
+    offsets_retention_check_interval_ms: Annotated[int, "offsets.retention.check.interval.ms"]
+    max_share_sessions: Annotated[int, "group.share.max.share.sessions"]
+    allow_everyone_if_no_acl: Annotated[bool, "allow.everyone.if.no.acl.found"]
+    storage_manager_class: Annotated[str | None, "remote.log.storage.manager.class.name"]
+    metadata_manager_class: Annotated[str | None, "remote.log.metadata.manager.class.name"]
+    log_format: Annotated[str, "aquifer.log.format"]
+    log_level: Annotated[str, "aquifer.log.level"]
+    telemetry_endpoint: Annotated[str | None, "aquifer.telemetry.endpoint"]
     fallbacks: Mapping[str, str] = field(default_factory=dict)
 
     @classmethod
@@ -103,7 +120,7 @@ class BrokerConfig:
         protocols = parse_protocol_map(map_key, values[map_key], listeners)
         unknown = tuple(key for key in properties if not is_known_key(key))
         return cls(
-            node_id=values["node.id"],
+            **fields_from(cls, values),
             values=values,
             properties=dict(properties),
             unknown_keys=unknown,
@@ -120,24 +137,11 @@ class BrokerConfig:
             log_dirs=tuple(Path(text) for text in values["log.dirs"]),
             lost_log_dirs=_lost_log_dirs(values),
             log_defaults=parse_server_defaults(properties),
-            remote_storage_enabled=values["remote.log.storage.enable"],
-            metadata_endpoints=values["aquifer.metadata.endpoints"],
-            manager_endpoints=values["aquifer.manager.endpoints"],
-            num_partitions=values["num.partitions"],
-            default_replication_factor=values["default.replication.factor"],
-            auto_create_topics=values["auto.create.topics.enable"],
-            delete_topics_allowed=values["delete.topic.enable"],
-            max_request_bytes=values["socket.request.max.bytes"],
-            queued_request_bytes=values["queued.max.request.bytes"],
-            response_budget_bytes=values["aquifer.response.max.bytes"],
-            fetch_max_bytes=values["fetch.max.bytes"],
-            connections_max_idle_ms=values["connections.max.idle.ms"],
-            max_connections=values["max.connections"],
-            request_timeout_ms=values["request.timeout.ms"],
-            remote_fetch_max_wait_ms=values["remote.fetch.max.wait.ms"],
-            remote_list_offsets_timeout_ms=values["remote.list.offsets.request.timeout.ms"],
-            offset_metadata_max_bytes=values["offset.metadata.max.bytes"],
         )
+
+    def read(self, settings: type[_Settings]) -> _Settings:
+        """A component's settings, from the keys that its fields name."""
+        return settings(**fields_from(settings, self.values))
 
     def with_dynamic(self, dynamic: Mapping[str, str]) -> Self:
         """The configuration with dynamic settings over those of the file.
@@ -198,15 +202,15 @@ def _advertised(values: Mapping[str, Any], listeners: tuple[Listener, ...]) -> t
             ",".join(values[key]),
             f"{sorted(unknown)[0]} is not among the listeners; add it there",
         )
-    told = tuple(advertised.get(listener.name, listener) for listener in listeners)
-    for listener in told:
+    resolved = tuple(advertised.get(listener.name, listener) for listener in listeners)
+    for listener in resolved:
         if listener.host in _EVERYWHERE:
             raise refusal(
                 key,
                 f"{listener.name}://{listener.host}:{listener.port}",
                 "clients cannot connect to that address; use one at which they can reach this broker",
             )
-    return told
+    return resolved
 
 
 def _lost_log_dirs(values: Mapping[str, Any]) -> frozenset[KafkaUuid]:

@@ -19,8 +19,8 @@ def check_plugins(config: BrokerConfig) -> Plugins | None:
         return None
     storage_key = "remote.log.storage.manager.class.name"
     metadata_key = "remote.log.metadata.manager.class.name"
-    storage = load_plugin_class(config.values[storage_key], RemoteStorageManager, storage_key)
+    storage = load_plugin_class(config.storage_manager_class, RemoteStorageManager, storage_key)
     metadata = load_plugin_class(
-        config.values[metadata_key] or TOPIC_MANAGER, RemoteLogMetadataManager, metadata_key
+        config.metadata_manager_class or TOPIC_MANAGER, RemoteLogMetadataManager, metadata_key
     )
     return storage, metadata

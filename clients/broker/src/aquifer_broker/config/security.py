@@ -4,7 +4,7 @@ import difflib
 import re
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
-from typing import Any, Final
+from typing import Annotated, Any, Final
 
 from aquifer_core.config.definitions import refusal
 from aquifer_core.errors import InvalidConfigurationError
@@ -12,6 +12,7 @@ from aquifer_core.errors import InvalidConfigurationError
 from aquifer_broker.config.jaas import parse_jaas
 from aquifer_broker.config.principals import PrincipalMapper
 from aquifer_broker.config.security_keys import LISTENER_DEFINITIONS, MECHANISMS, listener_of
+from aquifer_broker.config.settings import fields_from
 
 _UNSUPPORTED: Final = re.compile(
     r"authorizer\.|principal\.builder|delegation\.token\.(secret|master)\.key|security\.providers"
@@ -38,6 +39,13 @@ class ListenerSecurity:
     values: Mapping[str, Any] = field(repr=False)
     jaas: Mapping[str, Mapping[str, str]] = field(repr=False)
     mapper: PrincipalMapper = field(compare=False)
+    client_auth: Annotated[str, "ssl.client.auth"]
+    users_file: Annotated[str | None, "aquifer.sasl.users.file"]
+    inter_broker_user: Annotated[str | None, "aquifer.sasl.inter.broker.user"]
+    max_login_bytes: Annotated[int, "sasl.server.max.receive.size"]
+    login_timeout_ms: Annotated[int, "aquifer.authentication.timeout.ms"]
+    failed_login_delay_ms: Annotated[int, "connection.failed.authentication.delay.ms"]
+    max_reauth_ms: Annotated[int, "connections.max.reauth.ms"]
 
     @property
     def has_tls(self) -> bool:
@@ -47,7 +55,7 @@ class ListenerSecurity:
     @property
     def authenticates(self) -> bool:
         """Whether every client must prove an identity."""
-        return bool(self.jaas) or (self.has_tls and self.values["ssl.client.auth"] == "required")
+        return bool(self.jaas) or (self.has_tls and self.client_auth == "required")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -57,6 +65,7 @@ class SecurityConfig:
     Attributes:
         enabled: There is an authorizer or a SASL listener.
         inter_broker: The listener whose settings apply between brokers.
+        client_auth: The broker-wide `ssl.client.auth`, which SASL listeners ignore.
         opens_extra_port: Brokers connect to a copy of that listener on a free port.
         mechanism: The SASL mechanism used towards other brokers, if any.
     """
@@ -66,6 +75,7 @@ class SecurityConfig:
     authorizes: bool
     super_users: frozenset[str]
     inter_broker: ListenerSecurity
+    client_auth: str
     opens_extra_port: bool
     mechanism: str | None
 
@@ -111,6 +121,7 @@ def parse_security(
         authorizes=authorizes,
         super_users=_super_users(values["super.users"]) if authorizes else frozenset(),
         inter_broker=candidates[0],
+        client_auth=values["ssl.client.auth"],
         opens_extra_port=not (enabled or values[key] or protocol),
         mechanism=_inter_broker_mechanism(candidates[0]),
     )
@@ -184,7 +195,14 @@ def _listener(
             raise invalid("sasl.enabled.mechanisms", f"give any of {', '.join(MECHANISMS)}")
         has_file = bool(values["aquifer.sasl.users.file"])
         jaas = {each: _jaas(prefix, each, properties, has_file=has_file) for each in mechanisms}
-    return ListenerSecurity(name=name, protocol=protocol, values=values, jaas=jaas, mapper=mapper)
+    return ListenerSecurity(
+        name=name,
+        protocol=protocol,
+        values=values,
+        jaas=jaas,
+        mapper=mapper,
+        **fields_from(ListenerSecurity, values),
+    )
 
 
 def _check_tls(

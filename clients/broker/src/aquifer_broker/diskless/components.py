@@ -2,12 +2,12 @@
 
 import asyncio
 import shutil
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import AsyncExitStack, suppress
 from functools import partial
 from itertools import accumulate
 from pathlib import Path
-from typing import Any, Final, Self
+from typing import Final, Self
 
 import structlog
 from aquifer_core.cluster_metadata.wal import WalFileId, WalReport, WalSection, WalStore
@@ -22,6 +22,7 @@ from aquifer_broker.diskless.committer import LeaderCommitter
 from aquifer_broker.diskless.leader import Append, CommitHandler
 from aquifer_broker.diskless.materialiser import Materialiser, MaterialiserResources
 from aquifer_broker.diskless.outbox import Outbox
+from aquifer_broker.diskless.settings import DisklessSettings
 from aquifer_broker.diskless.tasks import BackgroundTasks
 from aquifer_broker.diskless.wal_reader import WalReader
 from aquifer_broker.diskless.writer import WalWriter
@@ -56,7 +57,7 @@ class DisklessComponents:
 
     def __init__(
         self,
-        values: Mapping[str, Any],
+        settings: DisklessSettings,
         *,
         node_id: int,
         view: ClusterView,
@@ -69,8 +70,7 @@ class DisklessComponents:
         metadata: RemoteLogMetadataManager,
         register: Register,
     ) -> None:
-        """`values` are the broker's settings."""
-        self._segment_ms: int = values["diskless.segment.ms"]
+        self._segment_ms = settings.segment_ms
         self._node_id = node_id
         self._view = view
         self._logs = logs
@@ -81,9 +81,9 @@ class DisklessComponents:
         self._refreshes = asyncio.Semaphore(_MAX_REFRESHES)
         self._running = AsyncExitStack()
         tasks = BackgroundTasks()
-        self.cache = SegmentCache(self._cache_directories()[0], values["diskless.cache.bytes"])
+        self.cache = SegmentCache(self._cache_directories()[0], settings.cache_bytes)
         self._shared = MaterialiserResources(
-            reader=WalReader(store, tasks, values["diskless.wal.buffer.bytes"] // 2),
+            reader=WalReader(store, tasks, settings.buffer_bytes // 2),
             cache=self.cache,
             metadata=metadata,
             tasks=tasks,
@@ -99,7 +99,7 @@ class DisklessComponents:
             RequestKind.COMMIT_RESULTS: committer.receive,
         }
         self.writer = WalWriter(
-            values,
+            settings,
             node_id=node_id,
             view=view,
             store=store,

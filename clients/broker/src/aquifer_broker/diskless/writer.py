@@ -3,11 +3,11 @@
 import asyncio
 import itertools
 import secrets
-from collections.abc import Callable, Hashable, Mapping, Sequence
+from collections.abc import Callable, Hashable, Sequence
 from dataclasses import dataclass
 from functools import partial
 from math import inf
-from typing import Any, Final
+from typing import Final
 
 import structlog
 from aquifer_core.cluster_metadata.wal import WalFileId, WalSection, WalStore
@@ -24,6 +24,7 @@ from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.diskless import telemetry
 from aquifer_broker.diskless.committer import Committer
 from aquifer_broker.diskless.messages import CommitResult, ProduceOptions
+from aquifer_broker.diskless.settings import DisklessSettings
 from aquifer_broker.diskless.tasks import BackgroundTasks
 from aquifer_broker.log.diskless.placeholder import Coordinates, coordinates_of, make_placeholder
 
@@ -72,7 +73,7 @@ class WalWriter:
 
     def __init__(
         self,
-        values: Mapping[str, Any],
+        settings: DisklessSettings,
         *,
         node_id: int,
         view: ClusterView,
@@ -81,11 +82,11 @@ class WalWriter:
         tasks: BackgroundTasks,
         on_stored: Callable[[WalFileId, Sequence[WalSection]], None],
     ) -> None:
-        """`values` are the broker's settings; `on_stored` must not block."""
-        self.buffer = WeightedSemaphore(values["diskless.wal.buffer.bytes"])
-        self._file_bytes: int = values["diskless.wal.file.bytes"]
-        self._backlog_bytes: int = values["diskless.wal.buffer.bytes"] // 2
-        self._interval_s: float = 1 / values["diskless.wal.puts.per.second"]
+        """`on_stored` must not block."""
+        self.buffer = WeightedSemaphore(settings.buffer_bytes)
+        self._file_bytes = settings.file_bytes
+        self._backlog_bytes = settings.buffer_bytes // 2
+        self._interval_s = 1 / settings.puts_per_s
         self._node_id = node_id
         self._view = view
         self._store = store

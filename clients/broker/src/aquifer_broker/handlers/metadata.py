@@ -142,7 +142,7 @@ class DescribeTopicPartitionsHandler:
         )
         if first_index < 0 or (cursor and named and first_topic not in named):
             return {"topics": [_failed_topic(name, ErrorCode.invalid_request) for name in named]}
-        limit = self._services.config.values["max.request.partition.size.limit"]
+        limit = self._services.config.max_described_partitions
         room = max(1, min(call.body.response_partition_limit, limit))
         topics: list[dict[str, Any]] = []
         for name in sorted(each for each in named or view.topics if each >= first_topic):

@@ -1,6 +1,7 @@
 """Dependencies of the request handlers."""
 
-from dataclasses import dataclass, field
+from collections.abc import Callable
+from dataclasses import dataclass
 from typing import Any, Final
 
 from aquifer_core.cluster_metadata.topology import TopicInfo
@@ -17,7 +18,6 @@ from aquifer_broker.handlers.hot_traffic import HotTraffic
 from aquifer_broker.handlers.remote_log import RemoteLog
 from aquifer_broker.log.manager import LogManager
 from aquifer_broker.peers.client import PeerClient
-from aquifer_broker.peers.dispatch import PeerDispatcher
 from aquifer_broker.peers.identity import PeerIdentity
 from aquifer_broker.protocol.budget import ResponseBudget
 from aquifer_broker.protocol.dispatch import Call
@@ -39,11 +39,11 @@ def topic_key(requested: object) -> dict[str, Any]:
     return {name: getattr(requested, name) for name in names if hasattr(requested, name)}
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(frozen=True, slots=True, kw_only=True)
 class BrokerServices:
-    """The parts of a broker node; `remote` and `wal` are None when tiering is disabled."""
+    """What handlers use, built once all of it runs; `remote` and `wal` are None when tiering is disabled."""
 
-    config: BrokerConfig
+    current_config: Callable[[], BrokerConfig]
     clock: Clock
     view: ClusterView
     metadata: ClusterMetadata
@@ -56,12 +56,16 @@ class BrokerServices:
     security: Security
     identity: PeerIdentity
     peers: PeerClient
-    peer_requests: PeerDispatcher
     replication: ReplicaManager
-    transactions: Transactions = field(init=False)
-    remote: RemoteLog | None = None
-    wal: WalWriter | None = None
-    hot: HotTraffic = field(default_factory=HotTraffic)
+    transactions: Transactions
+    remote: RemoteLog | None
+    wal: WalWriter | None
+    hot: HotTraffic
+
+    @property
+    def config(self) -> BrokerConfig:
+        """The configuration with the dynamic settings in force."""
+        return self.current_config()
 
     def sender_of(self, call: Call) -> int | None:
         """The id of the broker that sent a request; None for any other client."""

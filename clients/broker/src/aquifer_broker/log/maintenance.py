@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Collection
 from contextlib import AsyncExitStack
 from dataclasses import dataclass, field
-from typing import Final, Self
+from typing import Annotated, Final, Self
 
 import structlog
 from aquifer_core.errors import AquiferError, NotLeaderError
@@ -32,19 +32,14 @@ _NO_FLUSH_INTERVAL_MS: Final = 2**63 - 1
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LogManagerSettings:
-    """Broker properties of the log manager, in Kafka's units and defaults.
+    """Broker properties of the log manager, with Kafka's defaults, which never flush by time."""
 
-    Attributes:
-        retention_check_interval_ms: `log.retention.check.interval.ms`.
-        checkpoint_interval_ms: `log.flush.offset.checkpoint.interval.ms`.
-        flush_scheduler_interval_ms: `log.flush.scheduler.interval.ms`; the default never flushes by time.
-        producer_id_expiration_ms: `producer.id.expiration.ms`.
-    """
-
-    retention_check_interval_ms: int = 300_000
-    checkpoint_interval_ms: int = 60_000
-    flush_scheduler_interval_ms: int = _NO_FLUSH_INTERVAL_MS
-    producer_id_expiration_ms: int = 86_400_000
+    retention_check_interval_ms: Annotated[int, "log.retention.check.interval.ms"] = 300_000
+    checkpoint_interval_ms: Annotated[int, "log.flush.offset.checkpoint.interval.ms"] = 60_000
+    flush_scheduler_interval_ms: Annotated[int, "log.flush.scheduler.interval.ms"] = (
+        _NO_FLUSH_INTERVAL_MS
+    )
+    producer_id_expiration_ms: Annotated[int, "producer.id.expiration.ms"] = 86_400_000
     cleaner: CleanerSettings = field(default_factory=CleanerSettings)
 
 
@@ -87,7 +82,9 @@ class LogMaintenance:
             SupervisedLoop("log_cleaner", cleaner.remove_due, interval_s=_CLEAN_INTERVAL_S),
         ]
         self._compaction_loop = SupervisedLoop(
-            "log_compaction", self.run_compaction, interval_s=settings.cleaner.backoff_ms / 1000
+            "log_compaction",
+            self.run_compaction,
+            interval_s=max(10, settings.cleaner.backoff_ms) / 1000,
         )
         if settings.cleaner.enable:
             self._loops.append(self._compaction_loop)

@@ -1,9 +1,10 @@
 """Runs replication for all partitions of a broker (Kafka's ReplicaManager)."""
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from contextlib import AsyncExitStack
-from typing import Any, Final, Self
+from dataclasses import dataclass
+from typing import Annotated, Final, Self
 
 from aquifer_rpc.process.supervised import SupervisedLoop
 
@@ -21,33 +22,48 @@ from aquifer_broker.replication.throttle import ReplicationThrottle
 _CHECK_INTERVAL_S: Final = 1.0
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ReplicationSettings:
+    """The broker's settings for replication; the throttled rates are dynamic."""
+
+    node_id: Annotated[int, "node.id"]
+    max_lag_ms: Annotated[int, "replica.lag.time.max.ms"]
+    max_wait_ms: Annotated[int, "replica.fetch.wait.max.ms"]
+    partition_max_bytes: Annotated[int, "replica.fetch.max.bytes"]
+    response_max_bytes: Annotated[int, "replica.fetch.response.max.bytes"]
+    backoff_ms: Annotated[int, "replica.fetch.backoff.ms"]
+    socket_timeout_ms: Annotated[int, "replica.socket.timeout.ms"]
+    leader_throttled_rate: Annotated[int, "leader.replication.throttled.rate"]
+    follower_throttled_rate: Annotated[int, "follower.replication.throttled.rate"]
+
+
 class ReplicaManager:
     """Assigns followed partitions to fetchers and checks the ISR of led ones, while the context is open.
 
     Attributes:
         sessions: Serves the followers of the partitions led here.
-        bootstrap: To be set before entering when tiering is enabled.
     """
 
     def __init__(
         self,
-        settings: Mapping[str, Any],
+        settings: ReplicationSettings,
         *,
         view: ClusterView,
         logs: LogManager,
         partitions: HostedPartitions,
         peer: Callable[[int, str], Peer],
+        bootstrap: RemoteBootstrap | None = None,
     ) -> None:
-        """`settings` are the broker's parsed properties; `peer` returns a named connection to a broker."""
+        """`peer` returns a named connection to a broker; `bootstrap` is None without tiering."""
         self._settings = settings
         self._view = view
         self._logs = logs
         self._partitions = partitions
         self._peer = peer
-        self._leader_throttle = ReplicationThrottle("leader", settings["node.id"], view)
-        self._follower_throttle = ReplicationThrottle("follower", settings["node.id"], view)
+        self._leader_throttle = ReplicationThrottle("leader", settings.node_id, view)
+        self._follower_throttle = ReplicationThrottle("follower", settings.node_id, view)
         self.sessions = FetchSessions(partitions, self._leader_throttle)
-        self.bootstrap: RemoteBootstrap | None = None
+        self._bootstrap = bootstrap
         self._fetchers: dict[int, ReplicaFetcher] = {}
         self._unstarted: list[ReplicaFetcher] = []
         self._assigned: dict[Partition, ReplicaFetcher] = {}
@@ -56,7 +72,7 @@ class ReplicaManager:
         self._loop = SupervisedLoop(
             "replica manager",
             self._check,
-            interval_s=min(_CHECK_INTERVAL_S, settings["replica.lag.time.max.ms"] / 2000),
+            interval_s=min(_CHECK_INTERVAL_S, settings.max_lag_ms / 2000),
         )
         self._fetching = AsyncExitStack()
         self._running = AsyncExitStack()
@@ -74,10 +90,10 @@ class ReplicaManager:
     async def __aexit__(self, *exc: object) -> None:
         await self._running.aclose()
 
-    def reconfigure(self, settings: Mapping[str, Any]) -> None:
+    def reconfigure(self, settings: ReplicationSettings) -> None:
         """Applies the dynamic settings."""
-        self._leader_throttle.set_rate(settings["leader.replication.throttled.rate"])
-        self._follower_throttle.set_rate(settings["follower.replication.throttled.rate"])
+        self._leader_throttle.set_rate(settings.leader_throttled_rate)
+        self._follower_throttle.set_rate(settings.follower_throttled_rate)
 
     async def interrupt_fetch(self, replica_id: int, _payload: memoryview) -> bytes:
         """Handles `RequestKind.INTERRUPT_FETCH`."""
@@ -122,15 +138,15 @@ class ReplicaManager:
     def _new_fetcher(self, leader_id: int) -> ReplicaFetcher:
         settings = self._settings
         context = FetcherContext(
-            node_id=settings["node.id"],
-            max_wait_ms=settings["replica.fetch.wait.max.ms"],
-            partition_max_bytes=settings["replica.fetch.max.bytes"],
-            response_max_bytes=settings["replica.fetch.response.max.bytes"],
-            backoff_s=settings["replica.fetch.backoff.ms"] / 1000,
+            node_id=settings.node_id,
+            max_wait_ms=settings.max_wait_ms,
+            partition_max_bytes=settings.partition_max_bytes,
+            response_max_bytes=settings.response_max_bytes,
+            backoff_s=settings.backoff_ms / 1000,
             throttle=self._follower_throttle,
             broker_epoch=lambda: self._view.broker_epoch,
             write_checkpoints=self._write_checkpoints,
-            bootstrap=self.bootstrap,
+            bootstrap=self._bootstrap,
         )
         fetcher = self._fetchers[leader_id] = ReplicaFetcher(
             leader_id,

@@ -102,15 +102,13 @@ class Authenticator:
         )
 
     async def _step(self, client: Client, token: bytes) -> bytes | None:
-        exchange, values = client.sasl, self._config.listeners[client.listener].values
+        exchange, listener = client.sasl, self._config.listeners[client.listener]
         assert exchange is not None
-        response = (
-            exchange.step(token) if len(token) <= values["sasl.server.max.receive.size"] else None
-        )
+        response = exchange.step(token) if len(token) <= listener.max_login_bytes else None
         principal = f"User:{exchange.user}"
         if response is None or client.principal not in (None, principal):
             _reject(client, principal, f"invalid {exchange.mechanism} credentials")
-            await asyncio.sleep(values["connection.failed.authentication.delay.ms"] / 1000)
+            await asyncio.sleep(listener.failed_login_delay_ms / 1000)
             return None
         if exchange.is_complete:
             client.principal, client.sasl = principal, None
@@ -119,10 +117,7 @@ class Authenticator:
         return response
 
     def _lifetime_ms(self, client: Client) -> int:
-        configured: int = self._config.listeners[client.listener].values[
-            "connections.max.reauth.ms"
-        ]
-        return min(configured, _MAX_LIFETIME_MS)
+        return min(self._config.listeners[client.listener].max_reauth_ms, _MAX_LIFETIME_MS)
 
 
 def _reject(client: Client, claimed: str, reason: str) -> None:

@@ -40,9 +40,7 @@ class Security:
             for each in listeners
             if each.jaas
         }
-        self.cache = AccessCache(
-            config.log_dirs, allow_by_default=config.values["allow.everyone.if.no.acl.found"]
-        )
+        self.cache = AccessCache(config.log_dirs, allow_by_default=config.allow_everyone_if_no_acl)
         self.authenticator = Authenticator(security, self.users, self.cache)
 
     async def start(self, starting: AsyncExitStack, store: AccessStore, view: ClusterView) -> None:
@@ -98,12 +96,12 @@ class Security:
         listener = self.config.inter_broker
         if listener.jaas:
             return f"User:{self.users[listener.name].login[0]}"
-        if listener.has_tls and listener.values["ssl.client.auth"] != "none":
+        if listener.has_tls and listener.client_auth != "none":
             return listener.mapper.principal(subject_of(self.tls[listener.name].certificate))
         return ANONYMOUS
 
     def _warn(self) -> None:
-        config, values = self.config, self._broker.values
+        config = self.config
         for address in self._broker.listeners:
             listener = config.listeners[address.name]
             layers = {
@@ -119,10 +117,7 @@ class Security:
                     remedy="see docs/kafka-security.md, or listen on loopback",
                 )
             key = f"listener.name.{address.name.lower()}.ssl.client.auth"
-            if (
-                listener.values["ssl.client.auth"] != values["ssl.client.auth"]
-                and key not in self._broker.properties
-            ):
+            if listener.client_auth != config.client_auth and key not in self._broker.properties:
                 logger.warning(
                     "key_without_effect",
                     key="ssl.client.auth",

@@ -115,7 +115,7 @@ class StaticUsers:
             self._last_error = str(error)
 
     def _load(self) -> bool:
-        jaas, path = self._listener.jaas, self._listener.values[_FILE_KEY]
+        jaas, path = self._listener.jaas, self._listener.users_file
         users = read_users(Path(path)) if path else {}
         passwords = {(name, each): password for name, password in users.items() for each in jaas}
         for option, password in jaas.get("PLAIN", {}).items():
@@ -123,7 +123,7 @@ class StaticUsers:
                 passwords.setdefault((option.removeprefix("user_"), "PLAIN"), password)
         login = self.login
         if mechanism := self._login_mechanism:
-            name = jaas[mechanism].get("username") or self._listener.values[_LOGIN_KEY]
+            name = jaas[mechanism].get("username") or self._listener.inter_broker_user or ""
             password = jaas[mechanism].get("password") or users.get(name, "")
             if not password:
                 raise invalid_setting(_LOGIN_KEY, f"add user {name!r} to {_FILE_KEY}")

@@ -2,13 +2,19 @@
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING
+from dataclasses import dataclass
+from typing import Annotated
 
-from aquifer_core.cluster_metadata.transactions import TRANSACTIONS_FEATURE
+from aquifer_core.cluster_metadata.transactions import TRANSACTIONS_FEATURE, TransactionLog
+from aquifer_core.ports import Clock
 from aquifer_core.runtime.checked_clock import expiry_time_ms
 from aquifer_rpc.process.supervised import SupervisedLoop
 
-from aquifer_broker.peers.messages import RequestKind
+from aquifer_broker.cluster.view import ClusterView
+from aquifer_broker.coordination.coordinator import UnifiedCoordinator
+from aquifer_broker.coordination.producer_ids import ProducerIdAllocator
+from aquifer_broker.peers.client import PeerClient
+from aquifer_broker.replication.hosted_partitions import HostedPartitions
 from aquifer_broker.replication.partition import Partition
 from aquifer_broker.transactions import metrics
 from aquifer_broker.transactions.appender import VerifyingAppender
@@ -19,66 +25,81 @@ from aquifer_broker.transactions.markers import MarkerSender, MarkerWriter
 from aquifer_broker.transactions.offsets import TransactionalOffsets
 from aquifer_broker.transactions.requests import PeerPool
 
-if TYPE_CHECKING:
-    from aquifer_broker.handlers.services import BrokerServices
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TransactionSettings:
+    """The broker's settings for transactions."""
+
+    max_timeout_ms: Annotated[int, "transaction.max.timeout.ms"]
+    sweep_interval_ms: Annotated[int, "transaction.abort.timed.out.transaction.cleanup.interval.ms"]
+    id_expiration_ms: Annotated[int, "transactional.id.expiration.ms"]
+    expiry_interval_ms: Annotated[int, "transaction.remove.expired.transaction.cleanup.interval.ms"]
 
 
 class Transactions:
     """A broker's roles in transactions: coordinator, partition leader and group coordinator."""
 
-    def __init__(self, services: "BrokerServices") -> None:
-        self._services = services
-        node_id, log = services.config.node_id, services.metadata.transactions
-        self.markers = MarkerWriter(services.partitions, services.clock)
+    def __init__(
+        self,
+        settings: TransactionSettings,
+        *,
+        node_id: int,
+        view: ClusterView,
+        log: TransactionLog,
+        partitions: HostedPartitions,
+        groups: UnifiedCoordinator,
+        producer_ids: ProducerIdAllocator,
+        peers: PeerClient,
+        clock: Clock,
+    ) -> None:
+        self.settings = settings
+        self._view = view
+        self._log = log
+        self._partitions = partitions
+        self._groups = groups
+        self._clock = clock
+        self.markers = MarkerWriter(partitions, clock)
         self.coordinator = TransactionCoordinator(
             log,
-            view=services.view,
-            placement=services.groups,
-            producer_ids=services.producer_ids,
-            markers=MarkerSender(
-                node_id, services.view, self.markers, PeerPool(services.peers, "markers")
-            ),
-            clock=services.clock,
+            view=view,
+            placement=groups,
+            producer_ids=producer_ids,
+            markers=MarkerSender(node_id, view, self.markers, PeerPool(peers, "markers")),
+            clock=clock,
         )
         client = CoordinatorClient(
-            node_id, services.groups, self.coordinator, PeerPool(services.peers, "verification")
+            node_id, groups, self.coordinator, PeerPool(peers, "verification")
         )
         self.appender = VerifyingAppender(client, self.markers, log)
-        self.offsets = TransactionalOffsets(log, services.groups, client)
-        self.hanging = HangingTransactions(services.partitions, log, self.markers)
-        services.peer_requests.register(RequestKind.WRITE_MARKERS, self.markers.receive)
+        self.offsets = TransactionalOffsets(log, groups, client)
+        self.hanging = HangingTransactions(partitions, log, self.markers)
 
     @property
     def has_log(self) -> bool:
         """Whether the metadata service stores transactions. An older one drops the features of a registration."""
-        return any(
-            TRANSACTIONS_FEATURE in each.features for each in self._services.view.brokers.values()
-        )
+        return any(TRANSACTIONS_FEATURE in each.features for each in self._view.brokers.values())
 
     @property
     def is_cluster_upgraded(self) -> bool:
         """Whether every live broker serves transactions."""
-        return all(
-            TRANSACTIONS_FEATURE in each.features for each in self._services.view.live_brokers()
-        )
+        return all(TRANSACTIONS_FEATURE in each.features for each in self._view.live_brokers())
 
     @asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
         """Runs timeouts, takeovers, expiry and the check for hanging transactions."""
-        values = self._services.config.values
-        interval_s = values["transaction.abort.timed.out.transaction.cleanup.interval.ms"] / 1000
-        expiry_s = values["transaction.remove.expired.transaction.cleanup.interval.ms"] / 1000
+        interval_s = self.settings.sweep_interval_ms / 1000
+        expiry_s = self.settings.expiry_interval_ms / 1000
         sweep = SupervisedLoop(
             "transaction sweep", self._sweep, interval_s=interval_s, backoff_max_s=5
         )
-        self._services.groups.on_moved(lambda _: sweep.wake())
+        self._groups.on_moved(lambda _: sweep.wake())
         hanging = SupervisedLoop("hanging transactions", self.hanging.check, interval_s=interval_s)
 
         def check_new_leader(partition: Partition) -> None:
             if is_held_back(partition):
                 hanging.wake()
 
-        self._services.partitions.on_role_changed(check_new_leader)
+        self._partitions.on_role_changed(check_new_leader)
         try:
             with metrics.observing(self.hanging):
                 async with (
@@ -91,11 +112,9 @@ class Transactions:
             await self.coordinator.close()
 
     async def _sweep(self) -> None:
-        if self.has_log and self._services.view.broker_epoch >= 0:
+        if self.has_log and self._view.broker_epoch >= 0:
             await self.coordinator.sweep()
 
     async def _expire(self) -> None:
         if self.has_log:
-            services = self._services
-            idle_ms = services.config.values["transactional.id.expiration.ms"]
-            await services.metadata.transactions.expire(expiry_time_ms(services.clock) - idle_ms)
+            await self._log.expire(expiry_time_ms(self._clock) - self.settings.id_expiration_ms)

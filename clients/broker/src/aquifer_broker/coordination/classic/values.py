@@ -3,6 +3,7 @@
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
+from typing import Annotated
 
 from kio.schema.errors import ErrorCode
 
@@ -23,10 +24,10 @@ class GroupState(StrEnum):
 class GroupSettings:
     """The broker's `group.*` settings."""
 
-    min_session_timeout_ms: int = 6_000
-    max_session_timeout_ms: int = 1_800_000
-    initial_rebalance_delay_ms: int = 3_000
-    max_size: int = 2**31 - 1
+    min_session_timeout_ms: Annotated[int, "group.min.session.timeout.ms"] = 6_000
+    max_session_timeout_ms: Annotated[int, "group.max.session.timeout.ms"] = 1_800_000
+    initial_rebalance_delay_ms: Annotated[int, "group.initial.rebalance.delay.ms"] = 3_000
+    max_size: Annotated[int, "group.max.size"] = 2**31 - 1
     new_member_join_timeout_ms: int = 300_000
 
 

@@ -48,7 +48,7 @@ class InitProducerIdHandler:
         if body.transactional_id is None:
             return ProducerIdentity(await services.producer_ids.allocate(), 0)
         timeout_ms = millis(body.transaction_timeout)
-        if not 0 < timeout_ms <= services.config.values["transaction.max.timeout.ms"]:
+        if not 0 < timeout_ms <= services.transactions.settings.max_timeout_ms:
             raise TransactionError(ErrorCode.invalid_transaction_timeout)
         return await services.transactions.coordinator.initialize(
             body.transactional_id, expected, timeout_ms

@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing
 from dataclasses import dataclass
-from typing import Final
+from typing import Annotated, Final
 
 import structlog
 from aquifer_core.config.definitions import INT_MAX, LONG_MAX
@@ -45,10 +45,10 @@ _MAX_GROUP_SEGMENTS: Final = 64
 class CleanerSettings:
     """The broker's `log.cleaner.*` properties."""
 
-    enable: bool = True
-    backoff_ms: int = 15_000
-    dedupe_buffer_size: int = 128 << 20
-    io_max_bytes_per_second: float | None = None
+    enable: Annotated[bool, "log.cleaner.enable"] = True
+    backoff_ms: Annotated[int, "log.cleaner.backoff.ms"] = 15_000
+    dedupe_buffer_size: Annotated[int, "log.cleaner.dedupe.buffer.size"] = 128 << 20
+    io_max_bytes_per_second: Annotated[float | None, "log.cleaner.io.max.bytes.per.second"] = None
 
 
 class _RoundAbortedError(Exception):

@@ -33,9 +33,6 @@ class LostLogs:
 
     An async context manager. A log that is new or lost nothing needs only metadata; restoration has its own
     loop, so that those do not wait for the store.
-
-    Attributes:
-        released_tails: Set by the owner if this broker can reach WAL files.
     """
 
     def __init__(
@@ -45,6 +42,7 @@ class LostLogs:
         storage: RemoteStorageManager,
         *,
         completed: Callable[[], None],
+        released_tails: ReleasedTails | None = None,
     ) -> None:
         """Initialize.
 
@@ -53,8 +51,9 @@ class LostLogs:
             metadata: Lists the remote segments.
             storage: Provides their leader epochs and producer snapshots.
             completed: Called when a hosted log has all its leader epochs; must not block.
+            released_tails: None if this broker cannot reach WAL files.
         """
-        self.released_tails: ReleasedTails | None = None
+        self._released_tails = released_tails
         self._partitions = partitions
         self._metadata = metadata
         self._restoration = LogRestoration(metadata, storage)
@@ -133,7 +132,7 @@ class LostLogs:
         self._restoring.wake()
 
     def _needs_nothing(self, log: PartitionLog, remote: RemotePart) -> bool:
-        tails = self.released_tails
+        tails = self._released_tails
         return continues(log, remote) and not (tails and tails.may_have_one(log, remote.end_offset))
 
     async def _restore(self) -> None:
@@ -163,8 +162,8 @@ class LostLogs:
         try:
             remote = await self._restoration.final_remote_part(awaited)
             await self._restoration.resume_after(remote, log, admit)
-            if self.released_tails is not None:
-                await self.released_tails.drop(log, remote.end_offset, admit)
+            if self._released_tails is not None:
+                await self._released_tails.drop(log, remote.end_offset, admit)
             if log.log_end_offset < end_offset:
                 await self._partitions.write_checkpoints()
             await self._partitions.confirm(awaited)

@@ -69,8 +69,8 @@ async def listen(
             max_connections=config.max_connections,
             ssl_context=security.tls[settings.name].context if settings.has_tls else None,
             identify=security.authenticator.identify,
-            max_login_bytes=settings.values["sasl.server.max.receive.size"],
-            login_timeout_s=settings.values["aquifer.authentication.timeout.ms"] / 1000,
+            max_login_bytes=settings.max_login_bytes,
+            login_timeout_s=settings.login_timeout_ms / 1000,
         )
         servers[listener.name] = await starting.enter_async_context(server)
         reaper = SupervisedLoop(
@@ -82,7 +82,9 @@ async def listen(
     return servers
 
 
-async def endpoints_told(config: BrokerConfig, ports: Mapping[str, int]) -> tuple[Endpoint, ...]:
+async def advertised_endpoints(
+    config: BrokerConfig, ports: Mapping[str, int]
+) -> tuple[Endpoint, ...]:
     """The advertised endpoints.
 
     As in Kafka, a wildcard listener advertises this machine's name, since `localhost` would misdirect remote

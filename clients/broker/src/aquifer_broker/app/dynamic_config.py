@@ -1,0 +1,48 @@
+"""The broker's configuration with the cluster's dynamic settings over those of its file."""
+
+from collections.abc import Callable
+
+import structlog
+from aquifer_core.errors import InvalidConfigurationError
+
+from aquifer_broker.cluster.view import ClusterChange, ClusterView
+from aquifer_broker.config.broker_config import BrokerConfig
+
+logger = structlog.get_logger(__name__)
+
+
+class DynamicConfig:
+    """Follows the view. A dynamic setting that this version rejects does not block the others."""
+
+    def __init__(self, static: BrokerConfig, view: ClusterView) -> None:
+        self._static = static
+        self._view = view
+        self._current = self._resolve()
+        self._listeners: list[Callable[[BrokerConfig], None]] = []
+        view.on_change(self._changed)
+
+    def current(self) -> BrokerConfig:
+        """The configuration in force."""
+        return self._current
+
+    def follow(self, apply: Callable[[BrokerConfig], None]) -> None:
+        """Calls `apply` now and after every change."""
+        self._listeners.append(apply)
+        apply(self._current)
+
+    def _changed(self, change: ClusterChange) -> None:
+        if change.configs_changed:
+            self._current = self._resolve()
+            for apply in self._listeners:
+                apply(self._current)
+
+    def _resolve(self) -> BrokerConfig:
+        taken: dict[str, str] = {}
+        config = self._static
+        for key, value in sorted(self._view.broker_configs(config.node_id).items()):
+            try:
+                config = self._static.with_dynamic({**taken, key: value})
+                taken[key] = value
+            except InvalidConfigurationError as error:
+                logger.warning("dynamic_config_ignored", key=key, error=str(error))
+        return config

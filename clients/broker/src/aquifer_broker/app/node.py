@@ -1,0 +1,388 @@
+"""The life cycle of a broker node."""
+
+import asyncio
+from contextlib import AsyncExitStack
+from typing import TYPE_CHECKING, Final
+
+import structlog
+from aquifer_core.cluster_metadata.topology import (
+    LEADER_RECOVERY_FEATURE,
+    REPLICATION_FEATURE,
+    BrokerInfo,
+)
+from aquifer_core.cluster_metadata.transactions import CHECKED_MARKERS_FEATURE, TRANSACTIONS_FEATURE
+from aquifer_core.errors import AquiferError, InvalidConfigurationError
+from aquifer_core.formats.log_dir.segment_files import META_PROPERTIES_NAME
+from aquifer_core.ids import KafkaUuid
+from aquifer_core.ports import Clock
+from aquifer_core.remote_log.metadata_topic import METADATA_TOPIC_FEATURE
+from aquifer_core.runtime.clock import SystemClock
+from aquifer_rpc.channel import connect
+from aquifer_rpc.client.witness import DatabaseWitness
+from aquifer_rpc.clock_check import ClockCheck
+
+from aquifer_broker.app import parts
+from aquifer_broker.app.dynamic_config import DynamicConfig
+from aquifer_broker.app.listening import (
+    advertised_endpoints,
+    inter_broker_listener,
+    listen,
+)
+from aquifer_broker.cluster.id_claim import BrokerIdClaim
+from aquifer_broker.cluster.metadata_client import GrpcClusterMetadata
+from aquifer_broker.cluster.metadata_link import BrokerLease, ClusterWatch
+from aquifer_broker.cluster.ports import ClusterMetadata
+from aquifer_broker.cluster.recovery import DATABASE_REPLACED, report_local_logs
+from aquifer_broker.cluster.view import ClusterView
+from aquifer_broker.config.broker_config import BrokerConfig
+from aquifer_broker.config.plugins import Plugins, check_plugins
+from aquifer_broker.config.suite_tls import client_settings
+from aquifer_broker.coordination.coordinator import UnifiedCoordinator
+from aquifer_broker.handlers.admin.topic_creation import TopicCreation
+from aquifer_broker.handlers.hot_traffic import HotTraffic
+from aquifer_broker.handlers.registry import build_handlers
+from aquifer_broker.handlers.services import BrokerServices
+from aquifer_broker.log.manager import LogManager
+from aquifer_broker.peers.dispatch import PeerDispatcher
+from aquifer_broker.peers.messages import RequestKind
+from aquifer_broker.protocol.budget import ResponseBudget
+from aquifer_broker.protocol.client import Client, Deferred, Reply
+from aquifer_broker.protocol.dispatch import Dispatcher
+from aquifer_broker.protocol.server import KafkaServer
+from aquifer_broker.replication.hosted_partitions import HostedPartitions
+from aquifer_broker.replication.isr_updater import IsrUpdater
+from aquifer_broker.replication.manager import ReplicaManager, ReplicationSettings
+from aquifer_broker.security.components import Security
+
+if TYPE_CHECKING:
+    from aquifer_broker.app.remote_storage import RemoteStorage
+    from aquifer_broker.tiering.metadata_topic import MetadataTopicKeeper
+
+logger = structlog.get_logger(__name__)
+
+_HANDOVER_WAIT_S: Final = 1.0
+_REGISTRATION_WAIT_S: Final = 10.0
+
+
+class BrokerNode:
+    """A broker, as an async context manager: entering waits until it serves, and exiting drains it.
+
+    `stopping` is set when it must shut down, `superseded` when another process has its id.
+
+    Shutdown order: unregister (which moves leadership), drain connections, close logs, close the
+    metadata link.
+    """
+
+    def __init__(
+        self,
+        config: BrokerConfig,
+        *,
+        metadata: ClusterMetadata | None = None,
+        clock: Clock | None = None,
+    ) -> None:
+        """`metadata` None: the service at `aquifer.metadata.endpoints`. `clock` None: the system's."""
+        self.config = config
+        self._clock = clock or SystemClock()
+        self._incarnation = str(KafkaUuid.random())
+        self.view = ClusterView(self._incarnation)
+        self.servers: dict[str, KafkaServer] = {}
+        self.stopping = asyncio.Event()
+        self.superseded = False
+        self.database_replaced = False
+        self._serving = asyncio.Event()
+        self._metadata = metadata
+        self._plugins: Plugins | None = None
+        self._security: Security
+        self._made_services: BrokerServices | None = None
+        self._start_up: asyncio.Timeout | None = None
+        self._running = AsyncExitStack()
+
+    async def __aenter__(self) -> "BrokerNode":
+        for key in self.config.unknown_keys:
+            logger.warning("unknown_key", key=key)
+        for key, instead in self.config.keys_without_effect.items():
+            logger.warning("key_without_effect", key=key, set_instead=instead)
+        for key, reason in self.config.fallbacks.items():
+            logger.warning("unsupported_value", key=key, reason=reason)
+        self._plugins = check_plugins(self.config)
+        self._security = Security(self.config)
+        async with AsyncExitStack() as starting:
+            try:
+                async with asyncio.timeout(None) as self._start_up:
+                    await self._start(starting)
+            except TimeoutError:
+                if not self.database_replaced:
+                    raise
+                raise InvalidConfigurationError(DATABASE_REPLACED) from None
+            finally:
+                self._start_up = None
+            self._running = starting.pop_all()
+        return self
+
+    async def __aexit__(self, *exc: object) -> None:
+        await self._running.aclose()
+        logger.info("broker_stopped")
+
+    @property
+    def services(self) -> BrokerServices:
+        """The parts of the running broker."""
+        assert self._made_services is not None, "the context is not open"
+        return self._made_services
+
+    @property
+    def groups(self) -> UnifiedCoordinator:
+        """Consumer groups coordinated here."""
+        return self.services.groups
+
+    def port(self, listener: str) -> int:
+        """The bound port of a listener."""
+        return self.servers[listener].port
+
+    async def _start(self, starting: AsyncExitStack) -> None:
+        enter = starting.enter_async_context
+        metadata = await self._connect(starting)
+        await enter(ClusterWatch(metadata, self.view, on_replaced=self._database_replaced))
+        # Retention runs while logs are being opened, so the dynamic settings must already apply.
+        dynamic = DynamicConfig(self.config, self.view)
+        logs = await enter(
+            parts.log_manager(dynamic.current(), self.view.cluster_id or "", self._clock)
+        )
+        claim = await enter(
+            BrokerIdClaim(
+                metadata, logs, broker_id=self.config.node_id, incarnation=self._incarnation
+            )
+        )
+        await self._security.start(starting, metadata.access, self.view)
+        base = await self._foundation(starting, dynamic, metadata, logs)
+        peer_requests, remote = await self._start_components(starting, base, dynamic)
+        services = self.services
+        await self._listen(starting, services, peer_requests)
+        starting.callback(self._serving.set)
+        # Before draining connections, so that none is blocked on a rebalance.
+        starting.callback(services.groups.close)
+        broker = await self._describe(logs, remote)
+        starting.push_async_callback(self._await_handover)
+        lease = await enter(
+            BrokerLease(
+                metadata, broker, on_registered=self._registered, on_superseded=self._superseded
+            )
+        )
+        await claim.release()
+        for loop in (*parts.election_loops(base), services.producer_ids.loop):
+            await enter(loop)
+        metadata_topic = remote.metadata_topic if remote else None
+        await self._await_registration(lease, base.partitions, metadata_topic)
+        if metadata_topic is not None:
+            await enter(metadata_topic.loop)
+        logger.info(
+            "broker_ready",
+            node_id=self.config.node_id,
+            listeners={each.name: self.port(each.name) for each in self.config.listeners},
+            inter_broker_port=self.port(inter_broker_listener(self.config)),
+        )
+
+    async def _connect(self, starting: AsyncExitStack) -> ClusterMetadata:
+        if self._metadata is not None:
+            return self._metadata
+        settings = client_settings(self.config.values)
+        witness = DatabaseWitness(
+            self.config.log_dirs,
+            only_beside=META_PROPERTIES_NAME,
+            on_refused=lambda _error: self._database_replaced(),
+        )
+        await starting.enter_async_context(witness)
+        channel = await starting.enter_async_context(
+            connect(self.config.metadata_endpoints, settings=settings, witness=witness)
+        )
+        await report_local_logs(channel, self.config.node_id, self.config.log_dirs)
+        check = ClockCheck(channel, self._clock, process=f"broker {self.config.node_id}")
+        await starting.enter_async_context(check)
+        self._clock = await check.compared()
+        return GrpcClusterMetadata(channel, deadline_s=self.config.request_timeout_ms / 1000)
+
+    async def _foundation(
+        self,
+        starting: AsyncExitStack,
+        dynamic: DynamicConfig,
+        metadata: ClusterMetadata,
+        logs: LogManager,
+    ) -> parts.Foundation:
+        config = dynamic.current()
+        isr_updater = IsrUpdater(metadata)
+        await starting.enter_async_context(isr_updater.loop)
+        partitions = HostedPartitions(
+            node_id=config.node_id,
+            view=self.view,
+            logs=logs,
+            defaults=config.log_defaults,
+            remote_storage=self._plugins is not None,
+            submit_isr=isr_updater.submit,
+            max_lag_s=config.read(ReplicationSettings).max_lag_ms / 1000,
+        )
+        dynamic.follow(lambda now: logs.limit_moves(now.log_move_max_bytes_per_s))
+        dynamic.follow(lambda now: partitions.update_defaults(now.log_defaults))
+        return parts.Foundation(
+            config=config,
+            clock=self._clock,
+            view=self.view,
+            metadata=metadata,
+            logs=logs,
+            partitions=partitions,
+        )
+
+    async def _start_components(
+        self, starting: AsyncExitStack, base: parts.Foundation, dynamic: DynamicConfig
+    ) -> "tuple[PeerDispatcher, RemoteStorage | None]":
+        """Starts everything that requests need, and then builds `services`."""
+        enter = starting.enter_async_context
+        identity, peers = parts.peer_network(
+            base.config, self.view, self._security, self._incarnation
+        )
+        coordinators = parts.coordinators(base, peers)
+        transactions, hot = coordinators.transactions, HotTraffic()
+        await base.partitions.start()
+        await enter(base.partitions.loop)
+        remote = wal = None
+        if self._plugins is not None:
+            from aquifer_broker.app.remote_storage import start_remote_storage  # noqa: PLC0415
+
+            remote = await start_remote_storage(starting, base, self._plugins, hot)
+        replication = ReplicaManager(
+            base.config.read(ReplicationSettings),
+            view=self.view,
+            logs=base.logs,
+            partitions=base.partitions,
+            peer=peers.peer,
+            bootstrap=remote.tiering.bootstrap if remote else None,
+        )
+        dynamic.follow(lambda now: replication.reconfigure(now.read(ReplicationSettings)))
+        peer_requests = PeerDispatcher(identity)
+        peer_requests.register(RequestKind.INTERRUPT_FETCH, replication.interrupt_fetch)
+        peer_requests.register(RequestKind.WRITE_MARKERS, transactions.markers.receive)
+        await enter(peers)
+        await enter(replication)
+        if remote is not None:
+            wal = await remote.start_diskless(
+                starting, base, transactions.appender, peers, peer_requests
+            )
+        for loop in parts.group_loops(base, coordinators):
+            await enter(loop)
+        await enter(transactions.running())
+        self._made_services = BrokerServices(
+            current_config=dynamic.current,
+            clock=base.clock,
+            view=self.view,
+            metadata=base.metadata,
+            logs=base.logs,
+            partitions=base.partitions,
+            groups=coordinators.groups,
+            shares=coordinators.shares,
+            producer_ids=coordinators.producer_ids,
+            transactions=transactions,
+            response_budget=ResponseBudget(self.config.response_budget_bytes),
+            security=self._security,
+            identity=identity,
+            peers=peers,
+            replication=replication,
+            remote=remote.tiering.remote_log if remote else None,
+            wal=wal,
+            hot=hot,
+        )
+        return peer_requests, remote
+
+    async def _await_handover(self) -> None:
+        """Controlled shutdown: serves until the new leaders are known, so that clients are sent to them."""
+
+        def handed_over() -> bool:
+            return self.view.broker_epoch < 0 or not any(
+                info.leader == self.config.node_id and len(info.isr) > 1
+                for _, info in self.view.partitions()
+            )
+
+        if await self.view.wait_until(handed_over, _HANDOVER_WAIT_S):
+            return
+        try:
+            # Thousands of elections can take longer than the lease waits when it ends.
+            await self.services.metadata.unregister_broker(
+                self.config.node_id, self.view.broker_epoch
+            )
+        except AquiferError as error:
+            logger.warning("leadership_not_handed_over", error=str(error))
+        else:
+            await self.view.wait_until(handed_over, _HANDOVER_WAIT_S)
+
+    def _registered(self, broker_epoch: int) -> None:
+        self.services.logs.registered_as(broker_epoch)
+        self.services.groups.registered_as(broker_epoch)
+
+    def _database_replaced(self) -> None:
+        if self._start_up is not None and not self.database_replaced:
+            self._start_up.reschedule(0)  # it would wait for the metadata service forever
+        self.database_replaced = True
+        self.stopping.set()
+
+    def _superseded(self) -> None:
+        self.superseded = True
+        self.stopping.set()
+
+    async def _await_registration(
+        self,
+        lease: BrokerLease,
+        partitions: HostedPartitions,
+        metadata_topic: "MetadataTopicKeeper | None",
+    ) -> None:
+        """Wait until this broker is in its own view, so that Metadata responses include it."""
+
+        def visible() -> bool:
+            known = self.view.brokers.get(self.config.node_id)
+            return known is not None and known.alive and known.broker_epoch >= lease.broker_epoch
+
+        while not await self.view.wait_until(visible, _REGISTRATION_WAIT_S):
+            logger.warning("waiting_for_registration", broker_epoch=lease.broker_epoch)
+        if metadata_topic is not None:
+            await metadata_topic.create()
+            self._serving.set()  # tiered logs wait for lookups in a topic that this broker may lead
+        await partitions.wait_settled(_REGISTRATION_WAIT_S)
+        self._serving.set()
+
+    async def _listen(
+        self, starting: AsyncExitStack, services: BrokerServices, peer_requests: PeerDispatcher
+    ) -> None:
+        creation = await starting.enter_async_context(TopicCreation(services))
+        dispatch = Dispatcher(
+            build_handlers(services, creation), response_budget=services.response_budget
+        )
+
+        async def dispatch_when_serving(
+            frame: memoryview, client: Client
+        ) -> Reply | Deferred[Reply] | None:
+            await self._serving.wait()
+            if not client.is_authenticated:
+                reply = await self._security.authenticator.admit(frame, client)
+                return reply or await dispatch(frame, client)
+            if peer_requests.handles(frame):
+                return await peer_requests(frame, client)
+            return await dispatch(frame, client)
+
+        self.servers = await listen(starting, dispatch_when_serving, self.config, self._security)
+
+    async def _describe(self, logs: LogManager, remote: "RemoteStorage | None") -> BrokerInfo:
+        return BrokerInfo(
+            broker_id=self.config.node_id,
+            incarnation=self._incarnation,
+            features=(
+                REPLICATION_FEATURE,
+                TRANSACTIONS_FEATURE,
+                LEADER_RECOVERY_FEATURE,
+                CHECKED_MARKERS_FEATURE,
+                *((METADATA_TOPIC_FEATURE,) if remote and remote.metadata_topic else ()),
+            ),
+            previous_broker_epoch=logs.previous_broker_epoch(),
+            topic_defaults=self.config.static_topic_defaults(),
+            endpoints=await advertised_endpoints(
+                self.config, {name: server.port for name, server in self.servers.items()}
+            ),
+            rack=self.config.rack or "",
+            broker_log_address=remote.tiering.broker_log_address if remote else "",
+            log_dirs=tuple(str(directory_id) for _, directory_id, _ in logs.log_dir_states()),
+        )

@@ -1,0 +1,162 @@
+"""Builds the components of every broker, whether or not it has tiered storage."""
+
+from collections.abc import Iterator
+from dataclasses import dataclass, replace
+from functools import partial
+
+from aquifer_core.ports import Clock
+from aquifer_rpc.process.supervised import SupervisedLoop
+
+from aquifer_broker.app.listening import inter_broker_listener, peer_endpoint
+from aquifer_broker.cluster.ports import ClusterMetadata
+from aquifer_broker.cluster.preferred_leaders import reclaim_leadership
+from aquifer_broker.cluster.replica_reporter import ReplicaReporter
+from aquifer_broker.cluster.view import ClusterView
+from aquifer_broker.config.broker_config import BrokerConfig
+from aquifer_broker.coordination.classic.values import GroupSettings
+from aquifer_broker.coordination.coordinator import UnifiedCoordinator
+from aquifer_broker.coordination.group_configs import GroupConfigs
+from aquifer_broker.coordination.offsets.cleanup import OffsetCleanup
+from aquifer_broker.coordination.producer_ids import ProducerIdAllocator
+from aquifer_broker.log.compaction.compactor import CleanerSettings
+from aquifer_broker.log.maintenance import LogManagerSettings
+from aquifer_broker.log.manager import LogManager
+from aquifer_broker.peers.client import PeerClient
+from aquifer_broker.peers.identity import PeerIdentity
+from aquifer_broker.replication.hosted_partitions import HostedPartitions
+from aquifer_broker.replication.manager import ReplicationSettings
+from aquifer_broker.security.components import Security
+from aquifer_broker.share.manager import ShareManager
+from aquifer_broker.transactions.components import Transactions, TransactionSettings
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Foundation:
+    """What exists once the log dirs are open, and all later components are built from."""
+
+    config: BrokerConfig
+    clock: Clock
+    view: ClusterView
+    metadata: ClusterMetadata
+    logs: LogManager
+    partitions: HostedPartitions
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Coordinators:
+    """The coordinators of groups, share partitions and transactions."""
+
+    groups: UnifiedCoordinator
+    shares: ShareManager
+    producer_ids: ProducerIdAllocator
+    transactions: Transactions
+
+
+def log_manager(config: BrokerConfig, cluster_id: str, clock: Clock) -> LogManager:
+    """The manager of the configured log dirs."""
+    return LogManager(
+        config.log_dirs,
+        broker_id=config.node_id,
+        cluster_id=cluster_id,
+        default_config=config.log_defaults,
+        settings=replace(config.read(LogManagerSettings), cleaner=config.read(CleanerSettings)),
+        clock=clock,
+        lost_log_dirs=config.lost_log_dirs,
+    )
+
+
+def peer_network(
+    config: BrokerConfig, view: ClusterView, security: Security, incarnation: str
+) -> tuple[PeerIdentity, PeerClient]:
+    """How this broker recognises other brokers, and how it calls them."""
+    settings = config.read(ReplicationSettings)
+    tls = security.tls.get(config.security.inter_broker.name)
+    identity = PeerIdentity(
+        view,
+        node_id=config.node_id,
+        incarnation=incarnation,
+        listeners=config.security.other_protocol_listeners | {inter_broker_listener(config)},
+        is_authorized=security.may_act_as_broker,
+    )
+    return identity, PeerClient(
+        view,
+        client_id=identity.client_id,
+        timeout_s=settings.socket_timeout_ms / 1000,
+        # A response exceeds its limit by at most one batch, which once fitted into a request.
+        max_response_bytes=settings.response_max_bytes + config.max_request_bytes,
+        tls=tls.client_context if tls is not None else None,
+        endpoint_of=partial(peer_endpoint, config),
+        log_in=security.log_in,
+    )
+
+
+def coordinators(base: Foundation, peers: PeerClient) -> Coordinators:
+    """Builds the coordinators, without starting them."""
+    config, metadata = base.config, base.metadata
+    configs = GroupConfigs(base.view, config.values)
+    groups = UnifiedCoordinator(
+        node_id=config.node_id,
+        view=base.view,
+        offsets=metadata,
+        states=metadata.group_states,
+        configs=configs,
+        clock=base.clock,
+        settings=config.read(GroupSettings),
+    )
+    producer_ids = ProducerIdAllocator(metadata, config.node_id)
+    return Coordinators(
+        groups=groups,
+        shares=ShareManager(
+            partitions=base.partitions,
+            store=metadata.group_states,
+            configs=configs,
+            clock=base.clock,
+            max_sessions=config.max_share_sessions,
+        ),
+        producer_ids=producer_ids,
+        transactions=Transactions(
+            config.read(TransactionSettings),
+            node_id=config.node_id,
+            view=base.view,
+            log=metadata.transactions,
+            partitions=base.partitions,
+            groups=groups,
+            producer_ids=producer_ids,
+            peers=peers,
+            clock=base.clock,
+        ),
+    )
+
+
+def group_loops(base: Foundation, coordinators: Coordinators) -> Iterator[SupervisedLoop]:
+    """The expiry of offsets, groups, members and share locks."""
+    groups = coordinators.groups
+    retention_ms = base.config.offsets_retention_minutes * 60_000
+    interval_s = base.config.offsets_retention_check_interval_ms / 1000
+    cleanup = OffsetCleanup(
+        groups=groups, view=base.view, clock=base.clock, retention_ms=retention_ms
+    )
+    loop = SupervisedLoop("offset cleanup", cleanup.run, interval_s=interval_s)
+    cleanup.on_deleted_topics(loop.wake)
+    yield loop
+    yield SupervisedLoop(
+        "group expiry", partial(groups.expire_groups, retention_ms), interval_s=interval_s
+    )
+    yield SupervisedLoop("member expiry", groups.expire_members, interval_s=0.5, backoff_max_s=2)
+    yield SupervisedLoop("share lock expiry", coordinators.shares.sweep, interval_s=0.5)
+
+
+def election_loops(base: Foundation) -> Iterator[SupervisedLoop]:
+    """Reports of the local replicas, and the return of leadership to preferred ones."""
+    config = base.config
+    reporter = ReplicaReporter(
+        node_id=config.node_id, view=base.view, logs=base.logs, metadata=base.metadata
+    )
+    base.partitions.on_checked(reporter.loop.wake)
+    yield reporter.loop
+    if config.auto_leader_rebalance:
+        yield SupervisedLoop(
+            "leader rebalance",
+            partial(reclaim_leadership, config.node_id, base.view, base.metadata),
+            interval_s=config.leader_imbalance_check_interval_s,
+        )

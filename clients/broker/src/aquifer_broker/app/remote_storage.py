@@ -1,0 +1,137 @@
+"""Starts tiering and diskless topics. A broker without remote storage does not import this module."""
+
+from contextlib import AsyncExitStack
+from dataclasses import dataclass
+from functools import partial
+
+from aquifer_client.topic_metadata.config import TopicManagerConfig
+from aquifer_core.cluster_metadata.wal import WalStore
+from aquifer_rpc.channel import Channel, connect
+
+from aquifer_broker.app.parts import Foundation
+from aquifer_broker.config.plugins import Plugins
+from aquifer_broker.config.suite_tls import client_settings
+from aquifer_broker.diskless.components import DisklessComponents
+from aquifer_broker.diskless.messages import Commit
+from aquifer_broker.diskless.settings import DisklessSettings
+from aquifer_broker.diskless.store import connect_store
+from aquifer_broker.diskless.writer import WalWriter
+from aquifer_broker.handlers.hot_traffic import HotTraffic
+from aquifer_broker.log.values import AppendInfo
+from aquifer_broker.peers.client import PeerClient
+from aquifer_broker.peers.dispatch import PeerDispatcher
+from aquifer_broker.replication.partition import Partition
+from aquifer_broker.tiering.metadata_topic import MetadataTopicKeeper, check_topic_unused
+from aquifer_broker.tiering.plugin_properties import metadata_properties, wal_store_properties
+from aquifer_broker.tiering.restore.released_tail import ReleasedTails
+from aquifer_broker.tiering.tiering import TieringComponents
+from aquifer_broker.transactions.appender import VerifyingAppender
+
+
+@dataclass(frozen=True, slots=True)
+class RemoteStorage:
+    """Running tiering, with the metadata topic's keeper and the store of WAL files if the broker has them."""
+
+    tiering: TieringComponents
+    metadata_topic: MetadataTopicKeeper | None
+    wal_store: WalStore | None
+
+    async def start_diskless(
+        self,
+        running: AsyncExitStack,
+        base: Foundation,
+        appender: VerifyingAppender,
+        peers: PeerClient,
+        peer_requests: PeerDispatcher,
+    ) -> WalWriter | None:
+        """Enables diskless topics if the broker can reach the storage service; `running` stops them."""
+        if self.wal_store is None:
+            return None
+        diskless = DisklessComponents(
+            base.config.read(DisklessSettings),
+            node_id=base.config.node_id,
+            view=base.view,
+            logs=base.logs,
+            partitions=base.partitions,
+            clock=base.clock,
+            peer=peers.peer,
+            append=partial(_append_placeholder, appender),
+            store=self.wal_store,
+            metadata=self.tiering.metadata,
+            register=self.tiering.manager.register_wal_file,
+        )
+        await running.enter_async_context(diskless)
+        self.tiering.broker_logs.wal_reports = diskless.reports
+        for kind, handler in diskless.peer_handlers.items():
+            peer_requests.register(kind, handler)
+        return diskless.writer
+
+
+async def start_remote_storage(
+    running: AsyncExitStack, base: Foundation, plugins: Plugins, hot: HotTraffic
+) -> RemoteStorage:
+    """Starts tiering; `running` stops it.
+
+    Raises:
+        InvalidConfigurationError: The cluster uses another metadata back end, or a plugin refuses its properties.
+    """
+    config, cluster_id = base.config, base.view.cluster_id or ""
+    storage_class, metadata_class = plugins
+    keeper = released_tails = None
+    if metadata_class.uses_metadata_topic:
+        keeper = await _checked_metadata_topic(base, await _connect_metadata(running, base))
+    else:
+        check_topic_unused(base.view)
+    store = await connect_store(
+        running,
+        cluster_id,
+        wal_store_properties(config, cluster_id),
+        config.read(DisklessSettings).storage_endpoints,
+    )
+    if store is not None:
+        released_tails = ReleasedTails(await _connect_metadata(running, base), store, base.view)
+    tiering = TieringComponents(
+        config=config,
+        cluster_id=cluster_id,
+        logs=base.logs,
+        partitions=base.partitions,
+        storage_class=storage_class,
+        metadata_class=metadata_class,
+        hot=hot,
+        released_tails=released_tails,
+    )
+    return RemoteStorage(await running.enter_async_context(tiering), keeper, store)
+
+
+async def _connect_metadata(running: AsyncExitStack, base: Foundation) -> Channel:
+    channel = connect(base.config.metadata_endpoints, settings=client_settings(base.config.values))
+    return await running.enter_async_context(channel)
+
+
+async def _checked_metadata_topic(base: Foundation, channel: Channel) -> MetadataTopicKeeper:
+    config = base.config
+    properties = TopicManagerConfig.parse(
+        metadata_properties(config, base.view.cluster_id or "", uses_metadata_topic=True)
+    )
+    keeper = MetadataTopicKeeper(
+        properties, channel, node_id=config.node_id, view=base.view, cluster=base.metadata
+    )
+    await keeper.check()
+    properties.check_listener(
+        {each.name: config.security_protocols[each.name] for each in config.advertised_listeners}
+    )
+    return keeper
+
+
+async def _append_placeholder(
+    appender: VerifyingAppender, partition: Partition, commit: Commit
+) -> AppendInfo:
+    """A diskless batch passes the same checks at its leader as a classic one."""
+    return await appender.append(
+        partition,
+        commit.placeholder,
+        transactional_id=commit.options.transactional_id,
+        produce_version=commit.options.version,
+        leader_epoch=commit.leader_epoch,
+        require_min_isr=commit.options.acks_all,
+    )
