@@ -2,7 +2,7 @@
 
 import asyncio
 from contextlib import AsyncExitStack
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import structlog
 from aquifer_core.cluster_metadata.topology import (
@@ -22,6 +22,7 @@ from aquifer_rpc.client.witness import DatabaseWitness
 from aquifer_rpc.clock_check import ClockCheck
 
 from aquifer_broker.app import parts
+from aquifer_broker.app.components import Components, start_components
 from aquifer_broker.app.dynamic_config import DynamicConfig
 from aquifer_broker.app.listening import (
     advertised_endpoints,
@@ -39,24 +40,13 @@ from aquifer_broker.config.plugins import Plugins, check_plugins
 from aquifer_broker.config.suite_tls import client_settings
 from aquifer_broker.coordination.coordinator import UnifiedCoordinator
 from aquifer_broker.handlers.admin.topic_creation import TopicCreation
-from aquifer_broker.handlers.hot_traffic import HotTraffic
 from aquifer_broker.handlers.registry import build_handlers
 from aquifer_broker.handlers.services import BrokerServices
-from aquifer_broker.log.manager import LogManager
 from aquifer_broker.peers.dispatch import PeerDispatcher
-from aquifer_broker.peers.messages import RequestKind
-from aquifer_broker.protocol.budget import ResponseBudget
 from aquifer_broker.protocol.client import Client, Deferred, Reply
 from aquifer_broker.protocol.dispatch import Dispatcher
 from aquifer_broker.protocol.server import KafkaServer
-from aquifer_broker.replication.hosted_partitions import HostedPartitions
-from aquifer_broker.replication.isr_updater import IsrUpdater
-from aquifer_broker.replication.manager import ReplicaManager, ReplicationSettings
 from aquifer_broker.security.components import Security
-
-if TYPE_CHECKING:
-    from aquifer_broker.app.remote_storage import RemoteStorage
-    from aquifer_broker.tiering.metadata_topic import MetadataTopicKeeper
 
 logger = structlog.get_logger(__name__)
 
@@ -153,14 +143,23 @@ class BrokerNode:
             )
         )
         await self._security.start(starting, metadata.access, self.view)
-        base = await self._foundation(starting, dynamic, metadata, logs)
-        peer_requests, remote = await self._start_components(starting, base, dynamic)
-        services = self.services
-        await self._listen(starting, services, peer_requests)
+        base = await parts.foundation(
+            starting, dynamic, clock=self._clock, view=self.view, metadata=metadata, logs=logs
+        )
+        components = await start_components(
+            starting,
+            base,
+            dynamic,
+            security=self._security,
+            plugins=self._plugins,
+            incarnation=self._incarnation,
+        )
+        services = self._made_services = components.services
+        await self._listen(starting, services, components.peer_requests)
         starting.callback(self._serving.set)
         # Before draining connections, so that none is blocked on a rebalance.
         starting.callback(services.groups.close)
-        broker = await self._describe(logs, remote)
+        broker = await self._describe(components)
         starting.push_async_callback(self._await_handover)
         lease = await enter(
             BrokerLease(
@@ -170,10 +169,9 @@ class BrokerNode:
         await claim.release()
         for loop in (*parts.election_loops(base), services.producer_ids.loop):
             await enter(loop)
-        metadata_topic = remote.metadata_topic if remote else None
-        await self._await_registration(lease, base.partitions, metadata_topic)
-        if metadata_topic is not None:
-            await enter(metadata_topic.loop)
+        await self._await_registration(lease, components)
+        if components.metadata_topic is not None:
+            await enter(components.metadata_topic.loop)
         logger.info(
             "broker_ready",
             node_id=self.config.node_id,
@@ -199,96 +197,6 @@ class BrokerNode:
         await starting.enter_async_context(check)
         self._clock = await check.compared()
         return GrpcClusterMetadata(channel, deadline_s=self.config.request_timeout_ms / 1000)
-
-    async def _foundation(
-        self,
-        starting: AsyncExitStack,
-        dynamic: DynamicConfig,
-        metadata: ClusterMetadata,
-        logs: LogManager,
-    ) -> parts.Foundation:
-        config = dynamic.current()
-        isr_updater = IsrUpdater(metadata)
-        await starting.enter_async_context(isr_updater.loop)
-        partitions = HostedPartitions(
-            node_id=config.node_id,
-            view=self.view,
-            logs=logs,
-            defaults=config.log_defaults,
-            remote_storage=self._plugins is not None,
-            submit_isr=isr_updater.submit,
-            max_lag_s=config.read(ReplicationSettings).max_lag_ms / 1000,
-        )
-        dynamic.follow(lambda now: logs.limit_moves(now.log_move_max_bytes_per_s))
-        dynamic.follow(lambda now: partitions.update_defaults(now.log_defaults))
-        return parts.Foundation(
-            config=config,
-            clock=self._clock,
-            view=self.view,
-            metadata=metadata,
-            logs=logs,
-            partitions=partitions,
-        )
-
-    async def _start_components(
-        self, starting: AsyncExitStack, base: parts.Foundation, dynamic: DynamicConfig
-    ) -> "tuple[PeerDispatcher, RemoteStorage | None]":
-        """Starts everything that requests need, and then builds `services`."""
-        enter = starting.enter_async_context
-        identity, peers = parts.peer_network(
-            base.config, self.view, self._security, self._incarnation
-        )
-        coordinators = parts.coordinators(base, peers)
-        transactions, hot = coordinators.transactions, HotTraffic()
-        await base.partitions.start()
-        await enter(base.partitions.loop)
-        remote = wal = None
-        if self._plugins is not None:
-            from aquifer_broker.app.remote_storage import start_remote_storage  # noqa: PLC0415
-
-            remote = await start_remote_storage(starting, base, self._plugins, hot)
-        replication = ReplicaManager(
-            base.config.read(ReplicationSettings),
-            view=self.view,
-            logs=base.logs,
-            partitions=base.partitions,
-            peer=peers.peer,
-            bootstrap=remote.tiering.bootstrap if remote else None,
-        )
-        dynamic.follow(lambda now: replication.reconfigure(now.read(ReplicationSettings)))
-        peer_requests = PeerDispatcher(identity)
-        peer_requests.register(RequestKind.INTERRUPT_FETCH, replication.interrupt_fetch)
-        peer_requests.register(RequestKind.WRITE_MARKERS, transactions.markers.receive)
-        await enter(peers)
-        await enter(replication)
-        if remote is not None:
-            wal = await remote.start_diskless(
-                starting, base, transactions.appender, peers, peer_requests
-            )
-        for loop in parts.group_loops(base, coordinators):
-            await enter(loop)
-        await enter(transactions.running())
-        self._made_services = BrokerServices(
-            current_config=dynamic.current,
-            clock=base.clock,
-            view=self.view,
-            metadata=base.metadata,
-            logs=base.logs,
-            partitions=base.partitions,
-            groups=coordinators.groups,
-            shares=coordinators.shares,
-            producer_ids=coordinators.producer_ids,
-            transactions=transactions,
-            response_budget=ResponseBudget(self.config.response_budget_bytes),
-            security=self._security,
-            identity=identity,
-            peers=peers,
-            replication=replication,
-            remote=remote.tiering.remote_log if remote else None,
-            wal=wal,
-            hot=hot,
-        )
-        return peer_requests, remote
 
     async def _await_handover(self) -> None:
         """Controlled shutdown: serves until the new leaders are known, so that clients are sent to them."""
@@ -325,12 +233,7 @@ class BrokerNode:
         self.superseded = True
         self.stopping.set()
 
-    async def _await_registration(
-        self,
-        lease: BrokerLease,
-        partitions: HostedPartitions,
-        metadata_topic: "MetadataTopicKeeper | None",
-    ) -> None:
+    async def _await_registration(self, lease: BrokerLease, components: Components) -> None:
         """Wait until this broker is in its own view, so that Metadata responses include it."""
 
         def visible() -> bool:
@@ -339,10 +242,10 @@ class BrokerNode:
 
         while not await self.view.wait_until(visible, _REGISTRATION_WAIT_S):
             logger.warning("waiting_for_registration", broker_epoch=lease.broker_epoch)
-        if metadata_topic is not None:
-            await metadata_topic.create()
+        if components.metadata_topic is not None:
+            await components.metadata_topic.create()
             self._serving.set()  # tiered logs wait for lookups in a topic that this broker may lead
-        await partitions.wait_settled(_REGISTRATION_WAIT_S)
+        await components.services.partitions.wait_settled(_REGISTRATION_WAIT_S)
         self._serving.set()
 
     async def _listen(
@@ -366,7 +269,8 @@ class BrokerNode:
 
         self.servers = await listen(starting, dispatch_when_serving, self.config, self._security)
 
-    async def _describe(self, logs: LogManager, remote: "RemoteStorage | None") -> BrokerInfo:
+    async def _describe(self, components: Components) -> BrokerInfo:
+        logs = components.services.logs
         return BrokerInfo(
             broker_id=self.config.node_id,
             incarnation=self._incarnation,
@@ -375,7 +279,7 @@ class BrokerNode:
                 TRANSACTIONS_FEATURE,
                 LEADER_RECOVERY_FEATURE,
                 CHECKED_MARKERS_FEATURE,
-                *((METADATA_TOPIC_FEATURE,) if remote and remote.metadata_topic else ()),
+                *((METADATA_TOPIC_FEATURE,) if components.metadata_topic else ()),
             ),
             previous_broker_epoch=logs.previous_broker_epoch(),
             topic_defaults=self.config.static_topic_defaults(),
@@ -383,6 +287,6 @@ class BrokerNode:
                 self.config, {name: server.port for name, server in self.servers.items()}
             ),
             rack=self.config.rack or "",
-            broker_log_address=remote.tiering.broker_log_address if remote else "",
+            broker_log_address=components.broker_log_address,
             log_dirs=tuple(str(directory_id) for _, directory_id, _ in logs.log_dir_states()),
         )

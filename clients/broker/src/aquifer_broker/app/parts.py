@@ -1,12 +1,14 @@
 """Builds the components of every broker, whether or not it has tiered storage."""
 
 from collections.abc import Iterator
+from contextlib import AsyncExitStack
 from dataclasses import dataclass, replace
 from functools import partial
 
 from aquifer_core.ports import Clock
 from aquifer_rpc.process.supervised import SupervisedLoop
 
+from aquifer_broker.app.dynamic_config import DynamicConfig
 from aquifer_broker.app.listening import inter_broker_listener, peer_endpoint
 from aquifer_broker.cluster.ports import ClusterMetadata
 from aquifer_broker.cluster.preferred_leaders import reclaim_leadership
@@ -24,6 +26,7 @@ from aquifer_broker.log.manager import LogManager
 from aquifer_broker.peers.client import PeerClient
 from aquifer_broker.peers.identity import PeerIdentity
 from aquifer_broker.replication.hosted_partitions import HostedPartitions
+from aquifer_broker.replication.isr_updater import IsrUpdater
 from aquifer_broker.replication.manager import ReplicationSettings
 from aquifer_broker.security.components import Security
 from aquifer_broker.share.manager import ShareManager
@@ -62,6 +65,34 @@ def log_manager(config: BrokerConfig, cluster_id: str, clock: Clock) -> LogManag
         settings=replace(config.read(LogManagerSettings), cleaner=config.read(CleanerSettings)),
         clock=clock,
         lost_log_dirs=config.lost_log_dirs,
+    )
+
+
+async def foundation(
+    starting: AsyncExitStack,
+    dynamic: DynamicConfig,
+    *,
+    clock: Clock,
+    view: ClusterView,
+    metadata: ClusterMetadata,
+    logs: LogManager,
+) -> Foundation:
+    """Adds the hosted partitions, which are not started yet."""
+    config, isr_updater = dynamic.current(), IsrUpdater(metadata)
+    await starting.enter_async_context(isr_updater.loop)
+    partitions = HostedPartitions(
+        node_id=config.node_id,
+        view=view,
+        logs=logs,
+        defaults=config.log_defaults,
+        remote_storage=config.remote_storage_enabled,
+        submit_isr=isr_updater.submit,
+        max_lag_s=config.read(ReplicationSettings).max_lag_ms / 1000,
+    )
+    dynamic.follow(lambda now: logs.limit_moves(now.log_move_max_bytes_per_s))
+    dynamic.follow(lambda now: partitions.update_defaults(now.log_defaults))
+    return Foundation(
+        config=config, clock=clock, view=view, metadata=metadata, logs=logs, partitions=partitions
     )
 
 

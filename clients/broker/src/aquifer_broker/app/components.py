@@ -1,0 +1,99 @@
+"""Starts the components that serve requests, from the lowest layer up."""
+
+from contextlib import AsyncExitStack
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+from aquifer_broker.app import parts
+from aquifer_broker.app.dynamic_config import DynamicConfig
+from aquifer_broker.config.plugins import Plugins
+from aquifer_broker.handlers.hot_traffic import HotTraffic
+from aquifer_broker.handlers.services import BrokerServices
+from aquifer_broker.peers.dispatch import PeerDispatcher
+from aquifer_broker.peers.messages import RequestKind
+from aquifer_broker.protocol.budget import ResponseBudget
+from aquifer_broker.replication.manager import ReplicaManager, ReplicationSettings
+from aquifer_broker.security.components import Security
+
+if TYPE_CHECKING:
+    from aquifer_broker.tiering.metadata_topic import MetadataTopicKeeper
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Components:
+    """What the listeners and the registration need."""
+
+    services: BrokerServices
+    peer_requests: PeerDispatcher
+    metadata_topic: "MetadataTopicKeeper | None"
+    broker_log_address: str
+
+
+async def start_components(
+    starting: AsyncExitStack,
+    base: parts.Foundation,
+    dynamic: DynamicConfig,
+    *,
+    security: Security,
+    plugins: Plugins | None,
+    incarnation: str,
+) -> Components:
+    """`starting` stops them in the opposite order. `plugins` is None without remote storage."""
+    enter = starting.enter_async_context
+    identity, peers = parts.peer_network(base.config, base.view, security, incarnation)
+    coordinators = parts.coordinators(base, peers)
+    transactions, hot = coordinators.transactions, HotTraffic()
+    await base.partitions.start()
+    await enter(base.partitions.loop)
+    remote = wal = None
+    if plugins is not None:
+        from aquifer_broker.app.remote_storage import start_remote_storage  # noqa: PLC0415
+
+        remote = await start_remote_storage(starting, base, plugins, hot)
+    replication = ReplicaManager(
+        base.config.read(ReplicationSettings),
+        view=base.view,
+        logs=base.logs,
+        partitions=base.partitions,
+        peer=peers.peer,
+        bootstrap=remote.tiering.bootstrap if remote else None,
+    )
+    dynamic.follow(lambda now: replication.reconfigure(now.read(ReplicationSettings)))
+    peer_requests = PeerDispatcher(identity)
+    peer_requests.register(RequestKind.INTERRUPT_FETCH, replication.interrupt_fetch)
+    peer_requests.register(RequestKind.WRITE_MARKERS, transactions.markers.receive)
+    await enter(peers)
+    await enter(replication)
+    if remote is not None:
+        wal = await remote.start_diskless(
+            starting, base, transactions.appender, peers, peer_requests
+        )
+    for loop in parts.group_loops(base, coordinators):
+        await enter(loop)
+    await enter(transactions.running())
+    services = BrokerServices(
+        current_config=dynamic.current,
+        clock=base.clock,
+        view=base.view,
+        metadata=base.metadata,
+        logs=base.logs,
+        partitions=base.partitions,
+        groups=coordinators.groups,
+        shares=coordinators.shares,
+        producer_ids=coordinators.producer_ids,
+        transactions=transactions,
+        response_budget=ResponseBudget(base.config.response_budget_bytes),
+        security=security,
+        identity=identity,
+        peers=peers,
+        replication=replication,
+        remote=remote.tiering.remote_log if remote else None,
+        wal=wal,
+        hot=hot,
+    )
+    return Components(
+        services=services,
+        peer_requests=peer_requests,
+        metadata_topic=remote.metadata_topic if remote else None,
+        broker_log_address=remote.tiering.broker_log_address if remote else "",
+    )
