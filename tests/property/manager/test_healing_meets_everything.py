@@ -12,9 +12,9 @@ from typing import Any, Final
 import pytest
 from aquifer_core.errors import AquiferError, RemoteStorageUnavailableError
 from aquifer_core.remote_log.leader_epoch import LeaderEpochCache, LeaderEpochEntry
+from aquifer_core.remote_log.partition_role import TopicConfig
 from aquifer_core.segment import CopyResult, RemoteLogSegmentMetadata
 from aquifer_core.state import RemoteLogSegmentState
-from aquifer_manager.domain.partitions.topic_config import TopicConfig
 from aquifer_manager.domain.ports import NoTelemetry
 from aquifer_manager.domain.scheduling.tasks import TaskKey, TaskOutcome, TaskType
 from aquifer_manager.domain.scrub.task import ScrubTask

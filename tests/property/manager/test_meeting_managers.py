@@ -13,7 +13,7 @@ import pytest
 from aquifer_core.errors import AquiferError, RemoteStorageUnavailableError
 from aquifer_core.ports import RemoteLogMetadataManager
 from aquifer_core.remote_log.leader_epoch import LeaderEpochEntry
-from aquifer_manager.domain.partitions.topic_config import TopicConfig
+from aquifer_core.remote_log.partition_role import TopicConfig
 from aquifer_manager.domain.scheduling.tasks import TaskKey, TaskOutcome, TaskType
 from fixtures.manager.tasks import ABANDONED_AFTER_MS, TIP, TaskWorld
 from fixtures.manager.world import START_MS, settle

@@ -5,14 +5,14 @@ import asyncio
 import pytest
 from aquifer_core.fakes.remote_log_metadata import InMemoryRemoteLogMetadataManager
 from aquifer_core.remote_log.leader_epoch import LeaderEpochEntry
+from aquifer_core.remote_log.local_log import LogQuery
+from aquifer_core.remote_log.partition_role import TopicConfig
 from aquifer_core.segment import RemoteLogSegmentMetadata, RemoteLogSegmentMetadataUpdate
 from aquifer_core.state import RemoteLogSegmentState
 from aquifer_manager.domain.partitions.leader_log import (
     find_highest_remote_offset,
     find_log_start_offset,
 )
-from aquifer_manager.domain.partitions.topic_config import TopicConfig
-from aquifer_manager.domain.ports import LogQuery
 from aquifer_manager.domain.scheduling.tasks import ActionKind, TaskKey, TaskType
 from fixtures.manager.segments import Segment, batch, put
 from fixtures.manager.tasks import TIP, TaskWorld

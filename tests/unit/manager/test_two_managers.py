@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 from aquifer_core.errors import AquiferError
+from aquifer_core.remote_log.partition_role import TopicConfig
 from aquifer_core.segment import CopyResult, RemoteLogSegmentMetadata
-from aquifer_manager.domain.partitions.topic_config import TopicConfig
 from aquifer_manager.domain.scheduling.tasks import TaskKey, TaskOutcome, TaskType
 from fixtures.manager.tasks import ABANDONED_AFTER_MS, TIP, TaskWorld
 from fixtures.manager.world import START_MS, settle

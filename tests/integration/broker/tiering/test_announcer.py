@@ -7,15 +7,16 @@ from dataclasses import replace
 from pathlib import Path
 
 from aquifer_broker.tiering.manager.announcer import Announcer
-from aquifer_broker.tiering.manager.client import ManagerClient, PartitionRole, TieringConfig
+from aquifer_broker.tiering.manager.client import ManagerClient
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
+from aquifer_core.remote_log.partition_role import PartitionRole, TopicConfig
 from aquifer_manager.domain.scheduling.tasks import TaskType
 from aquifer_rpc.channel import connect
 from fixtures.manager.service import ManagerBench, manager_bench
 from fixtures.manager.world import SimulatedLog, partition
 from fixtures.polling import eventually
 
-_CONFIG = TieringConfig(
+_CONFIG = TopicConfig(
     remote_storage_enable=True,
     retention_ms=-1,
     retention_bytes=-1,

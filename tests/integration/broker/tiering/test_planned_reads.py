@@ -6,11 +6,12 @@ from typing import Any
 import pytest
 from aquifer_broker.tiering.manager.client import ManagerClient
 from aquifer_broker.tiering.reads.fetch_paths import DirectFetchPath
-from aquifer_broker.tiering.reads.remote_fetch import AbortedRange, FetchPlan, RemoteFetch
+from aquifer_broker.tiering.reads.remote_fetch import RemoteFetch
 from aquifer_core.errors import RemoteResourceNotFoundError
 from aquifer_core.formats.batches.record_batch import iter_batches
 from aquifer_core.formats.indexes.transaction_index import AbortedTransaction
 from aquifer_core.ids import KafkaUuid
+from aquifer_core.remote_log.fetch_plan import FetchPlan
 from aquifer_core.segment import (
     IsolationLevel,
     RemoteLogSegmentMetadata,
@@ -68,7 +69,7 @@ class Reader:
 
     async def read(
         self, offset: int, **changes: Any
-    ) -> tuple[list[int], tuple[AbortedRange, ...], RemoteLogSegmentMetadata | None]:
+    ) -> tuple[list[int], tuple[tuple[int, int, int], ...], RemoteLogSegmentMetadata | None]:
         """Base offsets, aborted transactions and the segment of a committed read."""
         given: dict[str, Any] = {
             "topic_id_partition": TIP,
@@ -83,7 +84,10 @@ class Reader:
         }
         fetched = await self._path.fetch(RemoteFetch(**given), 60)
         offsets = [each.base_offset for each in iter_batches(b"".join(fetched.pieces))]
-        return offsets, fetched.plan.aborted, fetched.plan.segment
+        aborted = tuple(
+            (each.producer_id, each.first_offset, each.last_offset) for each in fetched.plan.aborted
+        )
+        return offsets, aborted, fetched.plan.segment
 
 
 @pytest.fixture
@@ -163,7 +167,7 @@ async def test_abort_beyond_plan_is_found_after_leaving_local_log(
     await reader.put(10, 19, aborted=(ended,))
     assert (await reader.read(4, local_log_start_offset=10))[1] == ()
     assert reader.plans == 1
-    assert (await reader.read(4, local_log_start_offset=20))[1] == (AbortedRange(7, 5, 12),)
+    assert (await reader.read(4, local_log_start_offset=20))[1] == ((7, 5, 12),)
     assert reader.plans == 2
 
 
@@ -172,8 +176,8 @@ async def test_uncommitted_plan_is_not_reused_for_committed_reads(reader: Reader
     await reader.put(0, 9, aborted=(ended,))
     uncommitted = IsolationLevel.READ_UNCOMMITTED
     assert (await reader.read(0, max_bytes=1, isolation=uncommitted))[1] == ()
-    assert (await reader.read(1))[1] == (AbortedRange(7, 5, 8),)
-    assert (await reader.read(2))[1] == (AbortedRange(7, 5, 8),)
+    assert (await reader.read(1))[1] == ((7, 5, 8),)
+    assert (await reader.read(2))[1] == ((7, 5, 8),)
     assert reader.plans == 3
 
 

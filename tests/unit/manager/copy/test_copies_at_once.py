@@ -13,10 +13,10 @@ from aquifer_core.errors import (
     StaleLeaderEpochError,
 )
 from aquifer_core.remote_log.leader_epoch import LeaderEpochEntry
+from aquifer_core.remote_log.partition_role import TopicConfig
 from aquifer_core.segment import RemoteLogSegmentMetadataUpdate
 from aquifer_core.state import RemoteLogSegmentState
 from aquifer_manager.domain.explain.reasons import WhyQuestion, WhyReason
-from aquifer_manager.domain.partitions.topic_config import TopicConfig
 from aquifer_manager.domain.scheduling.tasks import Deferral, TaskKey, TaskOutcome, TaskType
 from fixtures.broker.gated_uploads import GatedUploads
 from fixtures.manager.tasks import TIP, TaskWorld

@@ -2,10 +2,10 @@
 
 import pytest
 from aquifer_core.remote_log.leader_epoch import LeaderEpochEntry
+from aquifer_core.remote_log.local_log import RolledSegment
+from aquifer_core.remote_log.partition_role import TopicConfig
 from aquifer_core.state import RemoteLogSegmentState
 from aquifer_manager.domain.copy.candidates import select_candidates
-from aquifer_manager.domain.partitions.topic_config import TopicConfig
-from aquifer_manager.domain.ports import RolledSegment
 from fixtures.manager.segments import Segment, batch, put
 from fixtures.manager.tasks import TIP, TaskWorld
 

@@ -11,13 +11,13 @@ from aquifer_core.errors import (
     InvalidStateTransitionError,
     RemoteStorageUnavailableError,
 )
+from aquifer_core.remote_log.partition_role import TopicConfig
 from aquifer_core.segment import (
     CopyResult,
     RemoteLogSegmentMetadata,
     RemoteLogSegmentMetadataUpdate,
 )
 from aquifer_core.state import RemoteLogSegmentState
-from aquifer_manager.domain.partitions.topic_config import TopicConfig
 from fixtures.manager.tasks import TIP, TaskWorld
 from fixtures.manager.world import Fault, SimulatedLog
 

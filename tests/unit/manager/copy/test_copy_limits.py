@@ -5,10 +5,10 @@ from aquifer_core.errors import (
     ErrorReason,
     PreconditionError,
 )
+from aquifer_core.remote_log.partition_role import TopicConfig
 from aquifer_core.runtime.backoff import Backoff
 from aquifer_manager.domain.copy.throttle import CopyThrottle
 from aquifer_manager.domain.explain.reasons import WhyQuestion, WhyReason
-from aquifer_manager.domain.partitions.topic_config import TopicConfig
 from aquifer_manager.domain.quota import ByteQuota
 from aquifer_manager.domain.scheduling.lane import LaneSettings
 from aquifer_manager.domain.scheduling.scheduler import Scheduler

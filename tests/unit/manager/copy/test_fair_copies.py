@@ -9,12 +9,11 @@ import pytest
 from aquifer_core.fakes.remote_log_metadata import InMemoryRemoteLogMetadataManager
 from aquifer_core.fakes.remote_storage import InMemoryRemoteStorageManager
 from aquifer_core.ids import TopicIdPartition
+from aquifer_core.remote_log.partition_role import PartitionRole, TopicConfig
 from aquifer_core.segment import CopyResult, RemoteLogSegmentMetadata
 from aquifer_manager.app.parts import manager_parts
-from aquifer_manager.domain.partitions.assignment import PartitionRole
 from aquifer_manager.domain.partitions.batched_describes import BatchedBrokers
 from aquifer_manager.domain.partitions.summaries import SummaryLookup
-from aquifer_manager.domain.partitions.topic_config import TopicConfig
 from aquifer_manager.domain.ports import NoTelemetry
 from aquifer_manager.domain.retention.deletion_failures import DeletionFailures
 from aquifer_manager.settings import ManagerSettings

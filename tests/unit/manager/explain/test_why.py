@@ -15,10 +15,10 @@ from aquifer_core.errors import (
 )
 from aquifer_core.ids import KafkaUuid, RemoteLogSegmentId
 from aquifer_core.remote_log.leader_epoch import LeaderEpochEntry
+from aquifer_core.remote_log.partition_role import TopicConfig
 from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_core.state import RemoteLogSegmentState
 from aquifer_manager.domain.explain.reasons import Explanation, WhyQuestion, WhyReason
-from aquifer_manager.domain.partitions.topic_config import TopicConfig
 from aquifer_manager.domain.scheduling.tasks import TaskKey, TaskType
 from fixtures.manager.tasks import ABANDONED_AFTER_MS, TIP, TaskWorld
 from fixtures.manager.world import START_MS, Fault, Killed, SimulatedLog

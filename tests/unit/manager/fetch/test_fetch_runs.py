@@ -3,8 +3,9 @@
 import pytest
 from aquifer_core.capabilities.segment_run import RunsUnsupportedError, SegmentRun
 from aquifer_core.errors import OffsetOutOfRangeError, RemoteResourceNotFoundError
+from aquifer_core.remote_log.fetch_plan import FetchPlan
 from aquifer_core.remote_log.leader_epoch import LeaderEpochEntry
-from aquifer_manager.domain.fetch.plan import FetchPlan, FetchRequest
+from aquifer_manager.domain.fetch.plan import FetchRequest
 from fixtures.manager.fetches import CountingMetadata, Reads, aborted, committed, request
 from fixtures.manager.segments import batch
 

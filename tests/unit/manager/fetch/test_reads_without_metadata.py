@@ -11,9 +11,9 @@ from aquifer_core.errors import (
     RemoteResourceNotFoundError,
     RemoteStorageUnavailableError,
 )
+from aquifer_core.remote_log.fetch_plan import FetchPlan
 from aquifer_core.remote_log.leader_epoch import LeaderEpochEntry
 from aquifer_core.segment import RemoteLogSegmentMetadata
-from aquifer_manager.domain.fetch.plan import FetchPlan
 from aquifer_manager.domain.fetch.segment_finder import SegmentFinder
 from aquifer_manager.domain.ports import NoTelemetry
 from fixtures.manager.fetches import TIP, FailingMetadata, Reads, aborted, committed, request

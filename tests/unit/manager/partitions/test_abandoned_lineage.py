@@ -2,9 +2,8 @@
 
 import pytest
 from aquifer_core.remote_log.lineage import lineage_entries
+from aquifer_core.remote_log.partition_role import PartitionRole, TopicConfig
 from aquifer_manager.domain.explain.reasons import WhyQuestion, WhyReason
-from aquifer_manager.domain.partitions.assignment import PartitionRole
-from aquifer_manager.domain.partitions.topic_config import TopicConfig
 from aquifer_manager.domain.scheduling.tasks import TaskKey, TaskType
 from fixtures.manager.tasks import TIP, TaskWorld
 from fixtures.manager.world import SimulatedLog

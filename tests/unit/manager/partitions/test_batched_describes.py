@@ -5,8 +5,8 @@ from collections.abc import Sequence
 
 import pytest
 from aquifer_core.errors import UnavailableError
+from aquifer_core.remote_log.local_log import LogQuery
 from aquifer_manager.domain.partitions.batched_describes import BatchedBrokers
-from aquifer_manager.domain.ports import LogQuery
 from fixtures.manager.world import (
     Fault,
     SimulatedBroker,

@@ -7,11 +7,11 @@ import pytest
 from aquifer_core.fakes.remote_log_metadata import InMemoryRemoteLogMetadataManager
 from aquifer_core.fakes.remote_storage import InMemoryRemoteStorageManager
 from aquifer_core.ids import KafkaUuid, RemoteLogSegmentId, TopicIdPartition
+from aquifer_core.remote_log.partition_role import TopicConfig
 from aquifer_core.segment import RemoteLogSegmentMetadata, StoredSegment, VerifyProgress
 from aquifer_core.state import RemoteLogSegmentState
 from aquifer_manager.domain.explain.reasons import WhyQuestion, WhyReason
 from aquifer_manager.domain.partitions.segment_pages import segment_pages
-from aquifer_manager.domain.partitions.topic_config import TopicConfig
 from aquifer_manager.domain.ports import NoTelemetry
 from aquifer_manager.domain.scheduling.tasks import TaskKey, TaskOutcome, TaskType
 from aquifer_manager.domain.scrub import task as scrub_task

@@ -1,13 +1,13 @@
 """Copy lag and what operators see."""
 
 import pytest
-from aquifer_manager.domain.partitions.assignment import PartitionRole, RegisteredPartition
+from aquifer_core.remote_log.local_log import LogQuery, RolledSegment
+from aquifer_core.remote_log.partition_role import PartitionRole, TopicConfig
+from aquifer_manager.domain.partitions.assignment import RegisteredPartition
 from aquifer_manager.domain.partitions.log_observer import LogObserver
 from aquifer_manager.domain.partitions.registry import Registry
 from aquifer_manager.domain.partitions.state import PartitionWork
-from aquifer_manager.domain.partitions.topic_config import TopicConfig
 from aquifer_manager.domain.partitions.view import CopyLag, copy_lag, lag_of, view_of
-from aquifer_manager.domain.ports import LogQuery, RolledSegment
 from fixtures.manager.world import (
     START_MS,
     Fault,

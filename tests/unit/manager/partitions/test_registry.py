@@ -3,9 +3,8 @@
 import pytest
 from aquifer_core.errors import ErrorReason, RemoteResourceNotFoundError, StaleLeaderEpochError
 from aquifer_core.ids import TopicIdPartition
-from aquifer_manager.domain.partitions.assignment import PartitionRole
+from aquifer_core.remote_log.partition_role import PartitionRole, TopicConfig
 from aquifer_manager.domain.partitions.registry import Registry
-from aquifer_manager.domain.partitions.topic_config import TopicConfig
 from fixtures.manager.world import SteppedClock, partition
 
 TIP = partition()

@@ -3,8 +3,7 @@
 import pytest
 from aquifer_core.errors import NotLeaderError
 from aquifer_core.remote_log.leader_epoch import LeaderEpochEntry
-from aquifer_manager.domain.partitions.assignment import PartitionRole
-from aquifer_manager.domain.partitions.topic_config import TopicConfig
+from aquifer_core.remote_log.partition_role import PartitionRole, TopicConfig
 from aquifer_manager.domain.scheduling.tasks import TaskKey, TaskType
 from fixtures.manager.tasks import TIP, TaskWorld
 from fixtures.manager.world import SimulatedLog

@@ -6,9 +6,8 @@ from pathlib import Path
 
 import pytest
 from aquifer_core.remote_log.leader_epoch import LeaderEpochEntry
+from aquifer_core.remote_log.partition_role import PartitionRole, TopicConfig
 from aquifer_core.segment import RemoteLogSegmentMetadata
-from aquifer_manager.domain.partitions.assignment import PartitionRole
-from aquifer_manager.domain.partitions.topic_config import TopicConfig
 from aquifer_manager.domain.ports import NoTelemetry
 from aquifer_manager.domain.remote_index.ports import RemoteIndex
 from aquifer_manager.domain.retention.segment_deletion import SegmentDeletion

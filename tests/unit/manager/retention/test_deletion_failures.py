@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 from aquifer_core.errors import RemoteStorageUnavailableError
-from aquifer_manager.domain.partitions.topic_config import TopicConfig
+from aquifer_core.remote_log.partition_role import TopicConfig
 from aquifer_manager.domain.retention.deletion_failures import DeletionFailures
 from fixtures.manager.segments import Segment, batch
 from fixtures.manager.tasks import TIP, TaskWorld

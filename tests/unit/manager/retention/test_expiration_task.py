@@ -10,13 +10,10 @@ from aquifer_core.errors import (
     StaleLeaderEpochError,
 )
 from aquifer_core.remote_log.leader_epoch import LeaderEpochEntry
+from aquifer_core.remote_log.partition_role import TopicConfig
 from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_core.state import RemoteLogSegmentState
-from aquifer_manager.domain.partitions.topic_config import (
-    RetentionOverrides,
-    TopicConfig,
-    effective_retention,
-)
+from aquifer_manager.domain.partitions.topic_config import RetentionOverrides, effective_retention
 from aquifer_manager.domain.scheduling.tasks import TaskKey, TaskType
 from fixtures.manager.segments import Segment, batch, put
 from fixtures.manager.tasks import TIP, TaskWorld

@@ -1,7 +1,7 @@
 """Remote retention while the manager's clock or the reference is wrong."""
 
 import pytest
-from aquifer_manager.domain.partitions.topic_config import TopicConfig
+from aquifer_core.remote_log.partition_role import TopicConfig
 from fixtures.faults.wrong_clocks import DAY_MS, ONE_WRONG_CLOCK, ComparedClock
 from fixtures.manager.tasks import TaskWorld
 

@@ -7,9 +7,9 @@ from aquifer_core.capabilities.partition_summary import PartitionSummary, Summar
 from aquifer_core.errors import RemoteStorageUnavailableError
 from aquifer_core.fakes.remote_log_metadata import InMemoryRemoteLogMetadataManager
 from aquifer_core.ids import TopicIdPartition
+from aquifer_core.remote_log.partition_role import TopicConfig
 from aquifer_core.segment import RemoteLogSegmentMetadataUpdate
 from aquifer_core.state import RemoteLogSegmentState
-from aquifer_manager.domain.partitions.topic_config import TopicConfig
 from aquifer_manager.domain.scheduling.tasks import TaskKey, TaskType
 from fixtures.manager.segments import Segment, batch, put
 from fixtures.manager.tasks import TIP, TaskWorld

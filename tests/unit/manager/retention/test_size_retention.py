@@ -5,9 +5,9 @@ Kafka's RLMExpirationTask).
 import asyncio
 from dataclasses import dataclass
 
+from aquifer_core.remote_log.local_log import LogDescription, LogQuery
+from aquifer_core.remote_log.partition_role import TopicConfig
 from aquifer_core.segment import CopyResult, RemoteLogSegmentMetadata
-from aquifer_manager.domain.partitions.topic_config import TopicConfig
-from aquifer_manager.domain.ports import LogDescription, LogQuery
 from aquifer_manager.domain.scheduling.tasks import TaskKey, TaskType
 from fixtures.manager.tasks import TIP, TaskWorld
 from fixtures.manager.world import SimulatedLog

@@ -6,9 +6,9 @@ from typing import Any
 import pytest
 from aquifer_core.errors import RemoteStorageUnavailableError
 from aquifer_core.fakes.remote_storage import InMemoryRemoteStorageManager
+from aquifer_core.remote_log.partition_role import TopicConfig
 from aquifer_core.segment import RemoteLogSegmentMetadata, StoredSegment, VerifyProgress
 from aquifer_manager.domain.partitions import segment_pages
-from aquifer_manager.domain.partitions.topic_config import TopicConfig
 from aquifer_manager.domain.ports import NoTelemetry
 from aquifer_manager.domain.scheduling.tasks import TaskKey, TaskType
 from aquifer_manager.domain.scrub.task import ScrubTask

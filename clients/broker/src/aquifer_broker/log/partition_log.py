@@ -12,6 +12,7 @@ from aquifer_core.formats.batches.record_batch import RecordBatch
 from aquifer_core.formats.indexes.transaction_index import AbortedTransaction
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.remote_log.leader_epoch import LeaderEpochCache, LeaderEpochEntry
+from aquifer_core.remote_log.local_log import RetentionPreview, RolledSegment
 from aquifer_core.runtime.checked_clock import expiry_time_ms
 from aquifer_core.segment import LogSegmentData
 
@@ -40,11 +41,7 @@ from aquifer_broker.log.recovery.loader import LogCheckpoints, load_log
 from aquifer_broker.log.recovery.remote_check import remove_check
 from aquifer_broker.log.recovery.truncation import batch_start, restart_log, truncate_log
 from aquifer_broker.log.resources import LogResources
-from aquifer_broker.log.retention.enforcement import (
-    RetentionPreview,
-    delete_expired_segments,
-    preview_retention,
-)
+from aquifer_broker.log.retention.enforcement import delete_expired_segments, preview_retention
 from aquifer_broker.log.retention.policy import RetentionReason
 from aquifer_broker.log.segments.export import describe_rolled_segments, export_segment
 from aquifer_broker.log.segments.open_files import needs_free_file
@@ -57,7 +54,6 @@ from aquifer_broker.log.values import (
     FetchIsolation,
     LogOffsets,
     LogRead,
-    RolledSegment,
     TimestampAndOffset,
 )
 from aquifer_broker.log.waiters import LogWaiters

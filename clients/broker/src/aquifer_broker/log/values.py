@@ -101,25 +101,6 @@ class TimestampAndOffset:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class RolledSegment:
-    """A segment that gets no more records.
-
-    Attributes:
-        base_offset: first offset, inclusive; names the files.
-        end_offset: the next segment's base offset - 1, inclusive.
-        size_bytes: of the `.log` file.
-        max_timestamp_ms: largest record timestamp; the file's modification time when no record has one.
-        has_transactions: whether a transaction was aborted in it, so that it has a transaction index.
-    """
-
-    base_offset: int
-    end_offset: int
-    size_bytes: int
-    max_timestamp_ms: int
-    has_transactions: bool
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
 class ActiveProducer:
     """State of one producer, for DescribeProducers. Missing values are -1, as in Kafka."""
 

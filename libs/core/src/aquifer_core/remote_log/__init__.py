@@ -1,1 +1,1 @@
-"""Rules of the remote log: segment life cycle, leader epochs and retention."""
+"""Rules and values of the remote log: segment life cycle, leader epochs, retention and fetch plans."""

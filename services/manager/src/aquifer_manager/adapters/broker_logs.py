@@ -16,14 +16,13 @@ from aquifer_core.errors import (
     UnavailableError,
 )
 from aquifer_core.ids import TopicIdPartition
-from aquifer_core.remote_log.leader_epoch import LeaderEpochEntry
+from aquifer_core.remote_log.local_log import LogDescription, LogQuery
 from aquifer_core.segment import CopyResult, RemoteLogSegmentMetadata
 from aquifer_rpc import convert, wal_convert
 from aquifer_rpc.channel import Channel, check_credentials, connect
 from aquifer_rpc.client.calls import call_stream, call_unary
+from aquifer_rpc.convert.broker_log import log_description_from_pb, log_query_to_pb
 from aquifer_rpc.settings import GrpcClientSettings
-
-from aquifer_manager.domain.ports import LogDescription, LogQuery, RolledSegment
 
 if TYPE_CHECKING:
     # Generated stubs declare the asynchronous class for type checkers alone.
@@ -52,23 +51,14 @@ class GrpcBrokerLogs:
 
     async def describe_logs(self, queries: Sequence[LogQuery]) -> list[LogDescription | None]:
         """See `BrokerLogs`. A broker that just did not respond is not asked again for a moment (PEER_UNAVAILABLE)."""
-        request = pb.DescribeLogsRequest(
-            logs=[
-                pb.DescribeLog(
-                    topic_id_partition=convert.tip_to_pb(query.topic_id_partition),
-                    segments_from_offset=query.segments_from_offset,
-                    max_segments=query.max_segments,
-                )
-                for query in queries
-            ]
-        )
+        request = pb.DescribeLogsRequest(logs=map(log_query_to_pb, queries))
         with self._silence.watched():
             answer = await call_unary(
                 self._stub.DescribeLogs, request, deadline_s=self._call_timeout_s
             )
         if len(answer.logs) != len(queries):
             raise InternalError(f"requested {len(queries)} logs, received {len(answer.logs)}")
-        return [_log_from_pb(log) for log in answer.logs]
+        return [log_description_from_pb(log) for log in answer.logs]
 
     async def copy_segment(
         self,
@@ -227,38 +217,6 @@ class GrpcBrokerConnections:
         """Closes every channel; idempotent."""
         for address in list(self._logs):
             await self.forget(address)
-
-
-def _log_from_pb(log: pb.LogDescription) -> LogDescription | None:
-    if log.missing:
-        return None
-    return LogDescription(
-        topic_id_partition=convert.tip_from_pb(log.topic_id_partition),
-        leader=log.leader,
-        leader_epoch=log.leader_epoch,
-        log_start_offset=log.log_start_offset,
-        local_log_start_offset=log.local_log_start_offset,
-        last_stable_offset=log.last_stable_offset,
-        high_watermark=log.high_watermark,
-        log_end_offset=log.log_end_offset,
-        highest_remote_offset=log.highest_remote_offset,
-        leader_epochs=tuple(
-            LeaderEpochEntry(entry.epoch, entry.start_offset) for entry in log.leader_epochs
-        ),
-        segments=tuple(
-            RolledSegment(
-                base_offset=segment.base_offset,
-                end_offset=segment.end_offset,
-                size_bytes=segment.size_bytes,
-                max_timestamp_ms=segment.max_timestamp_ms,
-                has_aborted_transactions=segment.has_aborted_transactions,
-            )
-            for segment in log.segments
-        ),
-        local_only_bytes=log.local_only_bytes,
-        local_bytes=log.local_bytes,
-        local_segments=log.local_segments,
-    )
 
 
 def _copy_result_from_pb(result: pb.CopyResult) -> CopyResult:

@@ -2,73 +2,11 @@
 
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager
-from dataclasses import dataclass
 from typing import Protocol
 
 from aquifer_core.ids import TopicIdPartition
-from aquifer_core.remote_log.leader_epoch import LeaderEpochCache, LeaderEpochEntry
+from aquifer_core.remote_log.local_log import LogDescription, LogQuery
 from aquifer_core.segment import CopyResult, IndexType, RemoteLogSegmentMetadata
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class RolledSegment:
-    """A local segment that is no longer written to.
-
-    Attributes:
-        end_offset: the next segment's base offset - 1.
-        size_bytes: of the `.log` file.
-        max_timestamp_ms: -1 when unknown.
-    """
-
-    base_offset: int
-    end_offset: int
-    size_bytes: int
-    max_timestamp_ms: int
-    has_aborted_transactions: bool = False
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class LogQuery:
-    """Query for one log and up to `max_segments` rolled segments ending at or after `segments_from_offset`."""
-
-    topic_id_partition: TopicIdPartition
-    segments_from_offset: int = 0
-    max_segments: int = 0
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class LogDescription:
-    """State of one local log.
-
-    Attributes:
-        highest_remote_offset: the broker's view; -1 for none.
-        leader_epochs: the leader epoch checkpoint, ascending.
-        segments: rolled ones, oldest first.
-        local_only_bytes: bytes above `highest_remote_offset`, the active segment included.
-    """
-
-    topic_id_partition: TopicIdPartition
-    leader: bool
-    leader_epoch: int
-    log_start_offset: int
-    local_log_start_offset: int
-    last_stable_offset: int
-    high_watermark: int
-    log_end_offset: int
-    highest_remote_offset: int
-    leader_epochs: tuple[LeaderEpochEntry, ...]
-    segments: tuple[RolledSegment, ...] = ()
-    local_only_bytes: int = 0
-    local_bytes: int = 0
-    local_segments: int = 0
-
-    def epoch_cache(self) -> LeaderEpochCache:
-        """The lineage as a queryable cache."""
-        return LeaderEpochCache(self.leader_epochs)
-
-    def lineage(self) -> dict[int, int]:
-        """Leader epoch -> start offset, ascending."""
-        return {entry.epoch: entry.start_offset for entry in self.leader_epochs}
 
 
 class BrokerLogs(Protocol):

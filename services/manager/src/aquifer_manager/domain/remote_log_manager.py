@@ -10,13 +10,13 @@ from aquifer_core.capabilities.task_pauses import PauseTarget
 from aquifer_core.errors import InvalidRequestError
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.ports import Clock
+from aquifer_core.remote_log.partition_role import PartitionRole, TopicConfig
 
 from aquifer_manager.domain.explain.explainer import Explainer
 from aquifer_manager.domain.explain.reasons import Explanation
-from aquifer_manager.domain.partitions.assignment import PartitionRole, RegisteredPartition
+from aquifer_manager.domain.partitions.assignment import RegisteredPartition
 from aquifer_manager.domain.partitions.log_observer import LogObserver
 from aquifer_manager.domain.partitions.registry import Registry
-from aquifer_manager.domain.partitions.topic_config import TopicConfig
 from aquifer_manager.domain.partitions.view import CopyLag, PartitionView, lag_of, view_of
 from aquifer_manager.domain.ports import BrokerConnections
 from aquifer_manager.domain.retention.expiration_task import ExpirationTask

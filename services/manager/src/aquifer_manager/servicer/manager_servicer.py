@@ -7,13 +7,14 @@ from typing import Any, Final
 import grpc.aio
 from aquifer.manager.v1 import remote_log_manager_service_pb2 as pb
 from aquifer.manager.v1 import remote_log_manager_service_pb2_grpc as pb_grpc
+from aquifer_core.remote_log.fetch_plan import FetchPlan
 from aquifer_core.remote_log.metadata_topic import check_same_backend
 from aquifer_rpc import convert
+from aquifer_rpc.convert.manager import fetch_plan_to_pb, role_from_pb, topic_config_from_pb
 from aquifer_rpc.large_messages import encoded_data
 
 from aquifer_manager.domain.fetch.fetcher import FetchService
 from aquifer_manager.domain.fetch.offset_for_timestamp import OffsetForTimestamp
-from aquifer_manager.domain.fetch.plan import FetchPlan
 from aquifer_manager.domain.remote_log_manager import RemoteLogManager
 from aquifer_manager.domain.scheduling.tasks import TaskType
 from aquifer_manager.servicer import messages
@@ -87,8 +88,8 @@ class RemoteLogManagerServicer(pb_grpc.RemoteLogManagerServiceServicer):
         self._manager.on_leadership_change(
             request.broker_id,
             request.incarnation,
-            [messages.role_from_pb(role, "leaders") for role in request.leaders],
-            [messages.role_from_pb(role, "followers") for role in request.followers],
+            [role_from_pb(role, "leaders", is_leader=True) for role in request.leaders],
+            [role_from_pb(role, "followers", is_leader=False) for role in request.followers],
         )
         return pb.OnLeadershipChangeResponse()
 
@@ -98,7 +99,7 @@ class RemoteLogManagerServicer(pb_grpc.RemoteLogManagerServiceServicer):
         del context
         self._manager.on_topic_config_change(
             {
-                convert.uuid_from_pb(change.topic_id, "topic_id"): messages.topic_config_from_pb(
+                convert.uuid_from_pb(change.topic_id, "topic_id"): topic_config_from_pb(
                     change.config
                 )
                 for change in request.topics
@@ -125,7 +126,7 @@ class RemoteLogManagerServicer(pb_grpc.RemoteLogManagerServiceServicer):
         async with aclosing(pieces):
             async for piece in pieces:
                 if isinstance(piece, FetchPlan):
-                    yield pb.FetchResponse(plan=messages.fetch_plan_to_pb(piece))
+                    yield pb.FetchResponse(plan=fetch_plan_to_pb(piece))
                 else:
                     for message in encoded_data(pb.FetchResponse, _DATA, piece):
                         yield message
@@ -135,7 +136,7 @@ class RemoteLogManagerServicer(pb_grpc.RemoteLogManagerServiceServicer):
     ) -> pb.PlanFetchResponse:
         wanted = messages.plan_request_from_pb(request)
         plan = await self._fetches.plan(wanted, self._time_left_s(context))
-        return pb.PlanFetchResponse(plan=messages.fetch_plan_to_pb(plan))
+        return pb.PlanFetchResponse(plan=fetch_plan_to_pb(plan))
 
     async def FindOffsetForTimestamp(
         self, request: pb.FindOffsetForTimestampRequest, context: Context

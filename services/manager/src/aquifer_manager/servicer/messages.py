@@ -8,15 +8,13 @@ from typing import Final, Protocol
 from aquifer.common.v1 import partition_pb2 as common
 from aquifer.manager.v1 import remote_log_manager_service_pb2 as pb
 from aquifer_core.errors import InvalidRequestError
-from aquifer_core.formats.indexes.transaction_index import AbortedTransaction
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.remote_log.leader_epoch import LeaderEpochEntry
 from aquifer_rpc import convert
+from aquifer_rpc.convert.manager import topic_config_to_pb
 
 from aquifer_manager.domain.fetch.offset_for_timestamp import FoundOffset, TimestampQuery
-from aquifer_manager.domain.fetch.plan import FetchPlan, FetchRequest
-from aquifer_manager.domain.partitions.assignment import PartitionRole
-from aquifer_manager.domain.partitions.topic_config import TopicConfig
+from aquifer_manager.domain.fetch.plan import FetchRequest
 from aquifer_manager.domain.partitions.view import PartitionView
 from aquifer_manager.domain.scheduling.tasks import TaskAction, TaskState, TaskType
 
@@ -33,53 +31,6 @@ class _OfPartition(Protocol):
 def tip_of(request: _OfPartition) -> TopicIdPartition:
     """The partition of a request; refuses one without topic id."""
     return convert.tip_from_pb(request.topic_id_partition)
-
-
-def topic_config_from_pb(config: common.TopicConfig) -> TopicConfig:
-    """Settings of a topic from their message."""
-    minutes = config.HasField("remote_log_retention_minutes")
-    size_bytes = config.HasField("remote_log_retention_bytes")
-    return TopicConfig(
-        remote_storage_enable=config.remote_storage_enable,
-        retention_ms=config.retention_ms,
-        retention_bytes=config.retention_bytes,
-        local_retention_ms=config.local_retention_ms,
-        local_retention_bytes=config.local_retention_bytes,
-        remote_log_copy_disable=config.remote_log_copy_disable,
-        remote_log_retention_minutes=config.remote_log_retention_minutes if minutes else None,
-        remote_log_retention_bytes=config.remote_log_retention_bytes if size_bytes else None,
-        expiration_paused=config.expiration_paused,
-    )
-
-
-def topic_config_to_pb(config: TopicConfig) -> common.TopicConfig:
-    """Settings of a topic to their message."""
-    return common.TopicConfig(
-        remote_storage_enable=config.remote_storage_enable,
-        retention_ms=config.retention_ms,
-        retention_bytes=config.retention_bytes,
-        local_retention_ms=config.local_retention_ms,
-        local_retention_bytes=config.local_retention_bytes,
-        remote_log_copy_disable=config.remote_log_copy_disable,
-        remote_log_retention_minutes=config.remote_log_retention_minutes,
-        remote_log_retention_bytes=config.remote_log_retention_bytes,
-        expiration_paused=config.expiration_paused,
-    )
-
-
-def role_from_pb(message: pb.LeaderPartition, field: str) -> PartitionRole:
-    """An announced partition from its message.
-
-    Raises:
-        InvalidRequestError: partition or settings are missing.
-    """
-    tip = convert.required(message, "topic_id_partition", message.topic_id_partition, field)
-    config = convert.required(message, "config", message.config, field)
-    return PartitionRole(
-        topic_id_partition=convert.tip_from_pb(tip, f"{field}.topic_id_partition"),
-        leader_epoch=message.leader_epoch,
-        config=topic_config_from_pb(config),
-    )
 
 
 def fetch_request_from_pb(message: pb.FetchRequest | pb.PlanFetchRequest) -> FetchRequest:
@@ -105,22 +56,6 @@ def plan_request_from_pb(message: pb.PlanFetchRequest) -> FetchRequest:
     return replace(
         fetch_request_from_pb(message), reach_bytes=message.reach_bytes, fresh=message.fresh
     )
-
-
-def fetch_plan_to_pb(plan: FetchPlan) -> pb.FetchPlan:
-    """A plan to its message."""
-    message = pb.FetchPlan(
-        fetch_offset=plan.fetch_offset,
-        max_bytes=plan.max_bytes,
-        aborted_transactions=[_aborted_to_pb(entry) for entry in plan.aborted],
-        reusable=plan.reusable,
-        following=map(convert.segment_metadata_to_pb, plan.following),
-    )
-    if plan.segment is not None:
-        message.segment.CopyFrom(convert.segment_metadata_to_pb(plan.segment))
-    if plan.next_segment is not None:
-        message.next_segment.CopyFrom(convert.segment_metadata_to_pb(plan.next_segment))
-    return message
 
 
 def timestamp_query_from_pb(message: pb.FindOffsetForTimestampRequest) -> TimestampQuery:
@@ -222,12 +157,4 @@ def _task_to_pb(task: TaskState) -> pb.TaskState:
         last_error_reason=task.last_error_reason,
         last_error=task.last_error,
         runs=task.runs,
-    )
-
-
-def _aborted_to_pb(entry: AbortedTransaction) -> common.AbortedTransaction:
-    return common.AbortedTransaction(
-        producer_id=entry.producer_id,
-        first_offset=entry.first_offset,
-        last_offset=entry.last_offset,
     )

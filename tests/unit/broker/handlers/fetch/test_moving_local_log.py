@@ -12,11 +12,12 @@ from aquifer_broker.log.values import FetchIsolation
 from aquifer_broker.tiering.manager.client import ManagerClient
 from aquifer_broker.tiering.reads.fetch_paths import ManagerFetchPath
 from aquifer_broker.tiering.reads.purgatory import RemoteReads
-from aquifer_broker.tiering.reads.remote_fetch import FetchPlan, RemoteFetch
+from aquifer_broker.tiering.reads.remote_fetch import RemoteFetch
 from aquifer_broker.tiering.reads.remote_log import TieredRemoteLog
 from aquifer_broker.tiering.reads.stall_detection import StallDetector
 from aquifer_core.formats.batches.record_batch import iter_batches
 from aquifer_core.ids import KafkaUuid
+from aquifer_core.remote_log.fetch_plan import FetchPlan
 from aquifer_rpc.channel import connect
 from fixtures.broker.logs import LogWorkshop, client_batch
 from fixtures.manager.segments import Segment, batch, put

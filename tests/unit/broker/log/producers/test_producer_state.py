@@ -170,7 +170,7 @@ async def test_readers_of_committed_records_learn_of_aborted_transactions(
     assert (await log.read(0, 1 << 20)).aborted_transactions is None
     entries = list(decode_entries((log.directory / "00000000000000000000.txnindex").read_bytes()))
     assert [(each.last_offset, each.last_stable_offset) for each in entries] == [(4, 2)]
-    assert [each.has_transactions for each in log.rolled_segments()] == [True]
+    assert [each.has_aborted_transactions for each in log.rolled_segments()] == [True]
 
 
 async def test_recovery_rebuilds_transaction_indexes_and_open_transactions(

@@ -2,11 +2,11 @@ from dataclasses import replace
 
 from aquifer_broker.config.remote_keys import STORAGE_PREFIX
 from aquifer_broker.tiering.manager.announcement import difference
-from aquifer_broker.tiering.manager.client import PartitionRole, TieringConfig
 from aquifer_broker.tiering.plugin_properties import plugin_properties
+from aquifer_core.remote_log.partition_role import PartitionRole, TopicConfig
 from fixtures.broker.tiered_broker import partition_of
 
-_CONFIG = TieringConfig(
+_CONFIG = TopicConfig(
     remote_storage_enable=True,
     retention_ms=1,
     retention_bytes=-1,

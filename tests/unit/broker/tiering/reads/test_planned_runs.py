@@ -5,7 +5,8 @@ from dataclasses import replace
 import builders
 import pytest
 from aquifer_broker.tiering.reads.planned_runs import PlannedRuns
-from aquifer_broker.tiering.reads.remote_fetch import FetchPlan, RemoteFetch
+from aquifer_broker.tiering.reads.remote_fetch import RemoteFetch
+from aquifer_core.remote_log.fetch_plan import FetchPlan
 from aquifer_core.segment import IsolationLevel, RemoteLogSegmentMetadata
 
 TIP = builders.topic_id_partition()

@@ -8,7 +8,7 @@ from aquifer_broker.handlers.hot_traffic import HotTraffic
 from aquifer_broker.tiering.reads.backpressure import ReadBackpressure
 from aquifer_broker.tiering.reads.fetch_paths import FetchedRecords
 from aquifer_broker.tiering.reads.purgatory import ReadRecords, RemoteReads
-from aquifer_broker.tiering.reads.remote_fetch import FetchPlan, RemoteFetch
+from aquifer_broker.tiering.reads.remote_fetch import RemoteFetch
 from aquifer_core.errors import (
     DeadlineExceededError,
     ErrorReason,
@@ -16,6 +16,7 @@ from aquifer_core.errors import (
     RemoteStorageUnavailableError,
 )
 from aquifer_core.formats.batches.record_batch import iter_batches
+from aquifer_core.remote_log.fetch_plan import FetchPlan
 from aquifer_core.segment import IsolationLevel
 from fixtures.broker.tiered_broker import partition_of
 from fixtures.polling import eventually

@@ -9,12 +9,12 @@ from dataclasses import replace
 from typing import Final
 
 from aquifer_core.formats.indexes import offset_index, time_index, transaction_index
+from aquifer_core.remote_log.local_log import RolledSegment
 from aquifer_core.segment import LogSegmentData
 
 from aquifer_broker.log.disk_work import on_disk
 from aquifer_broker.log.diskless.log import DisklessLog
 from aquifer_broker.log.diskless.segment import DisklessSegment
-from aquifer_broker.log.values import RolledSegment
 
 _READ_BYTES: Final = 4 << 20
 _PIECE_BYTES: Final = 1 << 20
@@ -44,7 +44,7 @@ def describe_from(segment: DisklessSegment, offset: int, whole: RolledSegment) -
         whole,
         base_offset=segment.offsets[batches.start],
         size_bytes=segment.size_of(batches),
-        has_transactions=bool(_aborted(segment, batches)),
+        has_aborted_transactions=bool(_aborted(segment, batches)),
     )
 
 

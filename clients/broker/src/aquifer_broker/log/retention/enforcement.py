@@ -4,8 +4,8 @@ from collections.abc import Iterator
 from dataclasses import replace
 from functools import partial
 from itertools import chain, islice, pairwise, takewhile
-from typing import NamedTuple
 
+from aquifer_core.remote_log.local_log import RetentionPreview
 from aquifer_core.runtime.checked_clock import expiry_time_ms
 
 from aquifer_broker.log.append.roll import delete_segments, roll_log
@@ -18,16 +18,6 @@ from aquifer_broker.log.retention.policy import (
 )
 from aquifer_broker.log.segments.segment import LogSegment
 from aquifer_broker.log.state import LogState
-
-
-class RetentionPreview(NamedTuple):
-    """A log's retention limits and the segments that breach them. `end_offset` is inclusive, -1 for none."""
-
-    retention_ms: int
-    retention_bytes: int
-    segments: int
-    size_bytes: int
-    end_offset: int
 
 
 def delete_expired_segments(

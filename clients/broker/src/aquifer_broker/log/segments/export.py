@@ -10,6 +10,7 @@ import structlog
 from aquifer_core.errors import CorruptIndexError, RemoteResourceNotFoundError
 from aquifer_core.formats.log_dir.leader_epoch_checkpoint import format_leader_epochs
 from aquifer_core.formats.log_dir.producer_snapshot import decode_producers, encode_producers
+from aquifer_core.remote_log.local_log import RolledSegment
 from aquifer_core.segment import LogSegmentData
 
 from aquifer_broker.log.dirs.guard import LogGuard
@@ -20,7 +21,6 @@ from aquifer_broker.log.reader import local_aborted_transactions
 from aquifer_broker.log.segments.log_file import LogFile
 from aquifer_broker.log.segments.open_files import needs_free_file
 from aquifer_broker.log.state import LogState
-from aquifer_broker.log.values import RolledSegment
 
 logger = structlog.get_logger(__name__)
 
@@ -69,7 +69,7 @@ def describe_rolled_segments(
             end_offset=following.base_offset - 1,
             size_bytes=segment.size_bytes,
             max_timestamp_ms=segment.largest_timestamp_ms,
-            has_transactions=not segment.transaction_index.is_empty,
+            has_aborted_transactions=not segment.transaction_index.is_empty,
         )
         for segment, following in pairwise(segments)
     ]

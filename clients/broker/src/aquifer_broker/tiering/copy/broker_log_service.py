@@ -2,7 +2,6 @@
 
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import aclosing
-from dataclasses import dataclass
 
 import structlog
 from aquifer_core.cluster_metadata.wal import WalReport
@@ -16,41 +15,17 @@ from aquifer_core.errors import (
 )
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.ports import RemoteStorageManager
-from aquifer_core.remote_log.leader_epoch import LeaderEpochEntry
+from aquifer_core.remote_log.local_log import (
+    LogDescription,
+    LogQuery,
+    RolledSegment,
+)
 from aquifer_core.segment import CopyResult, RemoteLogSegmentMetadata
 
-from aquifer_broker.log.retention.enforcement import RetentionPreview
-from aquifer_broker.log.values import LogOffsets, RolledSegment
 from aquifer_broker.replication.partition import Partition
 from aquifer_broker.tiering.copy.segment_upload import upload_segment
 
 logger = structlog.get_logger(__name__)
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class LogQuery:
-    """Request for one log and a bounded list of its rolled segments that end at or after an offset."""
-
-    topic_id_partition: TopicIdPartition
-    segments_from_offset: int
-    max_segments: int
-    preview_retention: bool = False
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class LogDescription:
-    """State of one log."""
-
-    topic_id_partition: TopicIdPartition
-    is_leader: bool
-    leader_epoch: int
-    offsets: LogOffsets
-    leader_epochs: Sequence[LeaderEpochEntry]
-    segments: Sequence[RolledSegment]
-    local_only_bytes: int
-    local_bytes: int
-    local_segments: int
-    retention_preview: RetentionPreview | None = None
 
 
 WalReports = Callable[[Sequence[TopicIdPartition]], Awaitable[list[WalReport]]]
@@ -179,17 +154,22 @@ class BrokerLogs:
 
 
 def _describe(hosted: Partition, query: LogQuery) -> LogDescription:
-    log = hosted.log
+    log, offsets = hosted.log, hosted.log.offsets
     segments: Sequence[RolledSegment] = ()
     if query.max_segments > 0:
         segments = log.copyable_segments(query.segments_from_offset, limit=query.max_segments)
     return LogDescription(
         topic_id_partition=query.topic_id_partition,
-        is_leader=hosted.is_leader,
+        leader=hosted.is_leader,
         leader_epoch=hosted.leader_epoch,
-        offsets=log.offsets,
+        log_start_offset=offsets.log_start_offset,
+        local_log_start_offset=offsets.local_log_start_offset,
+        last_stable_offset=offsets.last_stable_offset,
+        high_watermark=offsets.high_watermark,
+        log_end_offset=offsets.log_end_offset,
+        highest_remote_offset=offsets.highest_offset_in_remote_storage,
         leader_epochs=log.leader_epochs.entries,
-        segments=segments,
+        segments=tuple(segments),
         local_only_bytes=log.local_only_bytes,
         local_bytes=log.logical_bytes,
         local_segments=log.segment_count,

@@ -9,8 +9,9 @@ from aquifer.broker.v1 import broker_log_service_pb2 as pb
 from aquifer.broker.v1.broker_log_service_pb2_grpc import BrokerLogServiceServicer
 from aquifer_core.segment import CopyResult
 from aquifer_rpc import convert, wal_convert
+from aquifer_rpc.convert.broker_log import log_description_to_pb, log_query_from_pb
 
-from aquifer_broker.tiering.copy.broker_log_service import BrokerLogs, LogDescription, LogQuery
+from aquifer_broker.tiering.copy.broker_log_service import BrokerLogs
 
 Context = grpc.aio.ServicerContext[Any, Any]
 
@@ -25,17 +26,12 @@ class BrokerLogServicer(BrokerLogServiceServicer):
         self, request: pb.DescribeLogsRequest, context: Context
     ) -> pb.DescribeLogsResponse:
         del context
-        queries = [
-            LogQuery(
-                topic_id_partition=convert.tip_from_pb(each.topic_id_partition),
-                segments_from_offset=each.segments_from_offset,
-                max_segments=each.max_segments,
-                preview_retention=each.preview_retention,
-            )
-            for each in request.logs
-        ]
+        queries = [log_query_from_pb(each) for each in request.logs]
         return pb.DescribeLogsResponse(
-            logs=[_description_to_pb(query, self._logs.describe(query)) for query in queries]
+            logs=[
+                log_description_to_pb(query.topic_id_partition, self._logs.describe(query))
+                for query in queries
+            ]
         )
 
     async def CopySegment(
@@ -95,39 +91,4 @@ def _step_to_pb(step: int | CopyResult, size_bytes: int) -> pb.CopySegmentRespon
             stored_bytes=step.stored_bytes,
             remote_log_index=step.remote_log_index,
         ),
-    )
-
-
-def _description_to_pb(query: LogQuery, log: LogDescription | None) -> pb.LogDescription:
-    tip = convert.tip_to_pb(query.topic_id_partition)
-    if log is None:
-        return pb.LogDescription(topic_id_partition=tip, missing=True)
-    offsets, preview = log.offsets, log.retention_preview
-    return pb.LogDescription(
-        topic_id_partition=tip,
-        leader=log.is_leader,
-        leader_epoch=log.leader_epoch,
-        log_start_offset=offsets.log_start_offset,
-        local_log_start_offset=offsets.local_log_start_offset,
-        last_stable_offset=offsets.last_stable_offset,
-        high_watermark=offsets.high_watermark,
-        log_end_offset=offsets.log_end_offset,
-        highest_remote_offset=offsets.highest_offset_in_remote_storage,
-        leader_epochs=convert.lineage_to_pb(
-            {entry.epoch: entry.start_offset for entry in log.leader_epochs}
-        ),
-        segments=[
-            pb.RolledSegment(
-                base_offset=segment.base_offset,
-                end_offset=segment.end_offset,
-                size_bytes=segment.size_bytes,
-                max_timestamp_ms=segment.max_timestamp_ms,
-                has_aborted_transactions=segment.has_transactions,
-            )
-            for segment in log.segments
-        ],
-        local_only_bytes=log.local_only_bytes,
-        local_bytes=log.local_bytes,
-        local_segments=log.local_segments,
-        retention_preview=None if preview is None else pb.RetentionPreview(**preview._asdict()),
     )

@@ -4,8 +4,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
-
-from aquifer_broker.tiering.manager.client import PartitionRole, TieringConfig
+from aquifer_core.remote_log.partition_role import PartitionRole, TopicConfig
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -20,7 +19,7 @@ class Announcement:
     """
 
     roles: tuple[PartitionRole, ...]
-    configs: Mapping[KafkaUuid, TieringConfig]
+    configs: Mapping[KafkaUuid, TopicConfig]
     configured: tuple[PartitionRole, ...]
     stopped: tuple[PartitionRole, ...]
 

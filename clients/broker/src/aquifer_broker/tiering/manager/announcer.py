@@ -7,10 +7,11 @@ from typing import Final
 import structlog
 from aquifer_core.errors import ErrorReason, RemoteResourceNotFoundError
 from aquifer_core.ids import TopicIdPartition
+from aquifer_core.remote_log.partition_role import PartitionRole
 from aquifer_rpc.process.supervised import SupervisedLoop
 
 from aquifer_broker.tiering.manager.announcement import difference
-from aquifer_broker.tiering.manager.client import ManagerClient, PartitionRole, Registration
+from aquifer_broker.tiering.manager.client import ManagerClient, Registration
 
 logger = structlog.get_logger(__name__)
 

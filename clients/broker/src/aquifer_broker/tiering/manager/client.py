@@ -5,7 +5,6 @@ from contextlib import aclosing
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from aquifer.common.v1 import partition_pb2
 from aquifer.manager.v1 import remote_log_manager_service_pb2 as pb
 from aquifer.manager.v1.remote_log_manager_service_pb2_grpc import RemoteLogManagerServiceStub
 from aquifer.manager.v1.wal_manager_service_pb2 import RegisterWalFileRequest
@@ -13,14 +12,17 @@ from aquifer.manager.v1.wal_manager_service_pb2_grpc import WalManagerServiceStu
 from aquifer_core.cluster_metadata.wal import WalFile, WalFileId
 from aquifer_core.errors import InternalError
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
+from aquifer_core.remote_log.fetch_plan import FetchPlan
 from aquifer_core.remote_log.metadata_topic import check_same_backend
+from aquifer_core.remote_log.partition_role import PartitionRole, TopicConfig
 from aquifer_rpc import convert, wal_convert
 from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.calls import call_stream, call_unary
+from aquifer_rpc.convert.manager import fetch_plan_from_pb, role_to_pb, topic_config_to_pb
 from aquifer_rpc.large_messages import large_bytes_or
 
 from aquifer_broker.log.values import TimestampAndOffset
-from aquifer_broker.tiering.reads.remote_fetch import AbortedRange, FetchPlan, RemoteFetch
+from aquifer_broker.tiering.reads.remote_fetch import RemoteFetch
 
 if TYPE_CHECKING:
     from aquifer.manager.v1.remote_log_manager_service_pb2_grpc import (
@@ -29,31 +31,6 @@ if TYPE_CHECKING:
 
 _CALL_DEADLINE_S: Final = 5.0
 _SERVICE: Final = pb.DESCRIPTOR.services_by_name["RemoteLogManagerService"].full_name
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class TieringConfig:
-    """The topic settings that the manager needs."""
-
-    remote_storage_enable: bool
-    retention_ms: int
-    retention_bytes: int
-    local_retention_ms: int
-    local_retention_bytes: int
-    remote_log_copy_disable: bool
-    remote_log_retention_minutes: int | None = None
-    remote_log_retention_bytes: int | None = None
-    expiration_paused: bool = False
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class PartitionRole:
-    """A tiered partition of this broker; `leader_epoch` is the current leader's."""
-
-    topic_id_partition: TopicIdPartition
-    is_leader: bool
-    leader_epoch: int
-    config: TieringConfig
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -146,21 +123,21 @@ class ManagerClient:
             pb.OnLeadershipChangeRequest(
                 broker_id=self._broker_id,
                 incarnation=self._incarnation,
-                leaders=[_role_to_pb(role) for role in roles if role.is_leader],
-                followers=[_role_to_pb(role) for role in roles if not role.is_leader],
+                leaders=[role_to_pb(role) for role in roles if role.is_leader],
+                followers=[role_to_pb(role) for role in roles if not role.is_leader],
             ),
             deadline_s=_CALL_DEADLINE_S,
             retry=False,
             affinity=self._affinity,
         )
 
-    async def change_configs(self, configs: dict[KafkaUuid, TieringConfig]) -> None:
+    async def change_configs(self, configs: dict[KafkaUuid, TopicConfig]) -> None:
         """Announce changed topic settings. Idempotent."""
         await call_unary(
             self._stub.OnTopicConfigChange,
             pb.OnTopicConfigChangeRequest(
                 topics=[
-                    pb.TopicConfigChange(topic_id=str(topic_id), config=_config_to_pb(config))
+                    pb.TopicConfigChange(topic_id=str(topic_id), config=topic_config_to_pb(config))
                     for topic_id, config in configs.items()
                 ]
             ),
@@ -242,7 +219,7 @@ class ManagerClient:
                 if isinstance(answer, memoryview):
                     yield answer
                 elif answer.WhichOneof("message") == "plan":
-                    yield _plan_from_pb(answer.plan)
+                    yield fetch_plan_from_pb(answer.plan)
                 else:
                     yield answer.data
 
@@ -280,7 +257,7 @@ class ManagerClient:
         )
         if not answer.HasField("plan"):
             raise InternalError("the manager's response has no plan")
-        return _plan_from_pb(answer.plan)
+        return fetch_plan_from_pb(answer.plan)
 
     async def find_offset(
         self,
@@ -316,50 +293,3 @@ class ManagerClient:
 
 def _affinity_of(topic_id_partition: TopicIdPartition) -> bytes:
     return str(topic_id_partition).encode()
-
-
-def _role_to_pb(role: PartitionRole) -> pb.LeaderPartition:
-    return pb.LeaderPartition(
-        topic_id_partition=convert.tip_to_pb(role.topic_id_partition),
-        leader_epoch=role.leader_epoch,
-        config=_config_to_pb(role.config),
-    )
-
-
-def _config_to_pb(config: TieringConfig) -> partition_pb2.TopicConfig:
-    return partition_pb2.TopicConfig(
-        remote_storage_enable=config.remote_storage_enable,
-        retention_ms=config.retention_ms,
-        retention_bytes=config.retention_bytes,
-        local_retention_ms=config.local_retention_ms,
-        local_retention_bytes=config.local_retention_bytes,
-        remote_log_copy_disable=config.remote_log_copy_disable,
-        expiration_paused=config.expiration_paused,
-        remote_log_retention_minutes=config.remote_log_retention_minutes,
-        remote_log_retention_bytes=config.remote_log_retention_bytes,
-    )
-
-
-def _plan_from_pb(plan: pb.FetchPlan) -> FetchPlan:
-    return FetchPlan(
-        segment=(
-            convert.segment_metadata_from_pb(plan.segment) if plan.HasField("segment") else None
-        ),
-        fetch_offset=plan.fetch_offset,
-        max_bytes=plan.max_bytes,
-        aborted=tuple(
-            AbortedRange(
-                producer_id=each.producer_id,
-                first_offset=each.first_offset,
-                last_offset=each.last_offset,
-            )
-            for each in plan.aborted_transactions
-        ),
-        next_segment=(
-            convert.segment_metadata_from_pb(plan.next_segment, "next_segment")
-            if plan.HasField("next_segment")
-            else None
-        ),
-        reusable=plan.reusable,
-        following=tuple(map(convert.segment_metadata_from_pb, plan.following)),
-    )

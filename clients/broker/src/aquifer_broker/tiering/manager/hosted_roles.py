@@ -3,11 +3,11 @@
 from collections.abc import Iterator
 
 from aquifer_core.ids import TopicIdPartition
+from aquifer_core.remote_log.partition_role import PartitionRole, TopicConfig
 
 from aquifer_broker.log.config import LogConfig
 from aquifer_broker.replication.hosted_partitions import HostedPartitions
 from aquifer_broker.replication.partition import Partition
-from aquifer_broker.tiering.manager.client import PartitionRole, TieringConfig
 
 
 class HostedRoles:
@@ -48,8 +48,8 @@ class HostedRoles:
             return None
         return hosted
 
-    def _config(self, config: LogConfig) -> TieringConfig:
-        return TieringConfig(
+    def _config(self, config: LogConfig) -> TopicConfig:
+        return TopicConfig(
             remote_storage_enable=config.tiered,
             retention_ms=config.retention_ms,
             retention_bytes=config.retention_bytes,

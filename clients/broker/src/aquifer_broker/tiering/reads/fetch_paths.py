@@ -8,6 +8,7 @@ from typing import Final, Protocol
 from aquifer_core.capabilities.segment_run import bytes_left
 from aquifer_core.errors import InternalError, RemoteResourceNotFoundError
 from aquifer_core.ports import RemoteStorageManager
+from aquifer_core.remote_log.fetch_plan import FetchPlan
 from aquifer_core.remote_log.lineage import batches_until
 from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_rpc.telemetry import semconv
@@ -15,7 +16,7 @@ from opentelemetry import metrics
 
 from aquifer_broker.tiering.manager.client import ManagerClient
 from aquifer_broker.tiering.reads.planned_runs import PlannedRuns
-from aquifer_broker.tiering.reads.remote_fetch import FetchPlan, RemoteFetch, following
+from aquifer_broker.tiering.reads.remote_fetch import RemoteFetch, following
 
 _FETCHED: Final = metrics.get_meter("aquifer_broker").create_counter(
     semconv.FETCH_BYTES.name,

@@ -8,10 +8,11 @@ from typing import Final, NamedTuple
 
 from aquifer_core.capabilities.segment_run import MAX_RUN_SEGMENTS, bytes_left
 from aquifer_core.ids import TopicIdPartition
+from aquifer_core.remote_log.fetch_plan import FetchPlan
 from aquifer_core.segment import IsolationLevel, RemoteLogSegmentMetadata
 from cachetools import LRUCache
 
-from aquifer_broker.tiering.reads.remote_fetch import FetchPlan, RemoteFetch
+from aquifer_broker.tiering.reads.remote_fetch import RemoteFetch
 
 _TTL_S: Final = 5.0
 _MAX_PARTITIONS: Final = 2000

@@ -7,6 +7,7 @@ from typing import Final
 
 import structlog
 from aquifer_core.errors import DeadlineExceededError, ErrorReason, QuotaExceededError
+from aquifer_core.remote_log.fetch_plan import FetchPlan
 from aquifer_rpc.telemetry import semconv
 from opentelemetry import trace
 
@@ -15,7 +16,7 @@ from aquifer_broker.tiering.reads.fetch_paths import FetchPath
 from aquifer_broker.tiering.reads.permits import Permit, ReadPermits
 from aquifer_broker.tiering.reads.read_size import ReaderPosition, ReadSizer
 from aquifer_broker.tiering.reads.record_run import RecordRun, RunPart
-from aquifer_broker.tiering.reads.remote_fetch import FetchPlan, RemoteFetch, following
+from aquifer_broker.tiering.reads.remote_fetch import RemoteFetch, following
 from aquifer_broker.tiering.reads.shares import ReadShares
 
 logger = structlog.get_logger(__name__)

@@ -1,7 +1,6 @@
-"""Request and plan types of a remote fetch."""
+"""The request of a remote fetch."""
 
 from dataclasses import dataclass, replace
-from typing import NamedTuple
 
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.remote_log.leader_epoch import LeaderEpochCache, LeaderEpochEntry
@@ -48,34 +47,3 @@ def following(request: RemoteFetch, offset: int) -> RemoteFetch | None:
     if offset >= request.local_log_start_offset or epoch is None:
         return None
     return replace(request, leader_epoch=epoch, fetch_offset=offset)
-
-
-class AbortedRange(NamedTuple):
-    """An aborted transaction, from its first offset to that of its marker."""
-
-    producer_id: int
-    first_offset: int
-    last_offset: int
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class FetchPlan:
-    """The metadata of a read, returned before its data.
-
-    Attributes:
-        segment: None when no batch at or after the offset is remote.
-        fetch_offset: Where to read the segment; differs from the request's after a gap.
-        aborted: aborted transactions in remote segments.
-        next_segment: the following segment, near the segment's end.
-        reusable: whether more reads of `segment` and `following` may use this plan, see
-            `PlannedRuns`.
-        following: the contiguous segments after this one.
-    """
-
-    segment: RemoteLogSegmentMetadata | None
-    fetch_offset: int
-    max_bytes: int
-    aborted: tuple[AbortedRange, ...]
-    next_segment: RemoteLogSegmentMetadata | None = None
-    reusable: bool = False
-    following: tuple[RemoteLogSegmentMetadata, ...] = ()

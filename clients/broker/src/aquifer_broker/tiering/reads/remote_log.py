@@ -1,6 +1,7 @@
 """Remote log access for request handlers."""
 
 from collections.abc import Sequence
+from dataclasses import replace
 from typing import Final
 
 from aquifer_core.formats.indexes.transaction_index import AbortedTransaction
@@ -14,7 +15,7 @@ from aquifer_broker.tiering.manager.announcer import Announcer
 from aquifer_broker.tiering.manager.client import ManagerClient
 from aquifer_broker.tiering.reads.fetch_paths import pieces_until
 from aquifer_broker.tiering.reads.purgatory import ReadRecords, RemoteReads
-from aquifer_broker.tiering.reads.remote_fetch import AbortedRange, RemoteFetch
+from aquifer_broker.tiering.reads.remote_fetch import RemoteFetch
 from aquifer_broker.tiering.reads.stall_detection import StallDetector
 
 _FIND_OFFSET_DEADLINE_S: Final = 30.0
@@ -146,21 +147,15 @@ def _aborted(request: RemoteReadRequest, read: ReadRecords) -> Sequence[AbortedT
     start, end = request.fetch_offset, read.part.end_offset
     if not read.part.size_bytes:
         return []
-    local = request.log.aborted_transactions(start, end)
-    ranges = [AbortedRange(each.producer_id, each.first_offset, each.last_offset) for each in local]
-    known = dict.fromkeys(
-        each
-        for each in (*read.plan.aborted, *ranges)
-        if each.last_offset >= start and each.first_offset < end
-    )
+    # As in a plan, so that a transaction found in both places counts once.
+    local = [
+        replace(each, last_stable_offset=-1)
+        for each in request.log.aborted_transactions(start, end)
+    ]
     return [
-        AbortedTransaction(
-            producer_id=each.producer_id,
-            first_offset=each.first_offset,
-            last_offset=each.last_offset,
-            last_stable_offset=-1,
-        )
-        for each in known
+        each
+        for each in dict.fromkeys((*read.plan.aborted, *local))
+        if each.last_offset >= start and each.first_offset < end
     ]
 
 

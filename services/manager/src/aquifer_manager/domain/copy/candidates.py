@@ -3,9 +3,8 @@
 from collections.abc import Sequence
 
 from aquifer_core.ids import RemoteLogSegmentId
+from aquifer_core.remote_log.local_log import LogDescription, RolledSegment
 from aquifer_core.segment import RemoteLogSegmentMetadata
-
-from aquifer_manager.domain.ports import LogDescription, RolledSegment
 
 
 def first_offset_to_copy(copied_offset: int, log_start_offset: int) -> int:

@@ -8,6 +8,7 @@ from typing import Final
 import structlog
 from aquifer_core.errors import AquiferError
 from aquifer_core.ports import Clock
+from aquifer_core.remote_log.local_log import LogDescription, RolledSegment
 from aquifer_core.segment import RemoteLogSegmentMetadata
 
 from aquifer_manager.domain.copy.candidates import copy_metadata
@@ -18,7 +19,7 @@ from aquifer_manager.domain.partitions.assignment import Assignment
 from aquifer_manager.domain.partitions.leader_log import LeaderLogs
 from aquifer_manager.domain.partitions.offset_constraints import TierOffsets, check_offsets
 from aquifer_manager.domain.partitions.registry import Registry
-from aquifer_manager.domain.ports import LogDescription, RolledSegment, Telemetry
+from aquifer_manager.domain.ports import Telemetry
 from aquifer_manager.domain.scheduling.tasks import (
     ActionKind,
     Deferral,

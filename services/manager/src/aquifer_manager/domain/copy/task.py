@@ -4,6 +4,7 @@ from dataclasses import replace
 
 from aquifer_core.errors import StaleLeaderEpochError
 from aquifer_core.ports import Clock
+from aquifer_core.remote_log.local_log import LogDescription, RolledSegment
 
 from aquifer_manager.domain.copy.candidates import first_offset_to_copy, select_candidates
 from aquifer_manager.domain.copy.run import CopyParts, CopyRun
@@ -13,7 +14,7 @@ from aquifer_manager.domain.copy.upload_slots import UploadSlots
 from aquifer_manager.domain.partitions.assignment import Assignment
 from aquifer_manager.domain.partitions.leader_log import LeaderLogs
 from aquifer_manager.domain.partitions.registry import Registry
-from aquifer_manager.domain.ports import LogDescription, RolledSegment, Telemetry
+from aquifer_manager.domain.ports import Telemetry
 from aquifer_manager.domain.scheduling.tasks import Deferral, TaskKey, TaskOutcome
 
 

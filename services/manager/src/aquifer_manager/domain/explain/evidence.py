@@ -9,13 +9,14 @@ from aquifer_core.capabilities.task_pauses import TaskPause
 from aquifer_core.errors import AquiferError, ErrorReason
 from aquifer_core.ids import KafkaUuid
 from aquifer_core.ports import RetentionPlan
+from aquifer_core.remote_log.local_log import LogDescription
+from aquifer_core.remote_log.partition_role import TopicConfig
 from aquifer_core.segment import RemoteLogSegmentMetadata
 
 from aquifer_manager.domain.explain.listing import Listing
 from aquifer_manager.domain.explain.reasons import WhyReason
 from aquifer_manager.domain.partitions.state import PartitionWork
-from aquifer_manager.domain.partitions.topic_config import EffectiveRetention, TopicConfig
-from aquifer_manager.domain.ports import LogDescription
+from aquifer_manager.domain.partitions.topic_config import EffectiveRetention
 from aquifer_manager.domain.retention.deletion_failures import FailedDeletion
 from aquifer_manager.domain.scheduling.tasks import TaskState, TaskType
 

@@ -10,6 +10,7 @@ from aquifer_core.errors import (
 )
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.ports import Clock, RemoteLogMetadataManager, RetentionPlan
+from aquifer_core.remote_log.local_log import LogDescription
 from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_core.state import RemoteLogSegmentState
 
@@ -31,7 +32,6 @@ from aquifer_manager.domain.partitions.leader_log import LeaderLogs
 from aquifer_manager.domain.partitions.registry import Registry
 from aquifer_manager.domain.partitions.state import PartitionWork
 from aquifer_manager.domain.partitions.topic_config import EffectiveRetention
-from aquifer_manager.domain.ports import LogDescription
 from aquifer_manager.domain.retention.deletion_failures import DeletionFailures
 from aquifer_manager.domain.retention.expiration_task import ExpirationTask
 from aquifer_manager.domain.scheduling.pauses import PausedTasks

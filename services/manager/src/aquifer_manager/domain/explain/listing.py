@@ -11,11 +11,11 @@ from aquifer_core.remote_log.leader_epoch import (
     build_filtered_leader_epoch_map,
     is_segment_within_leader_epochs,
 )
+from aquifer_core.remote_log.local_log import LogDescription
 from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_core.state import RemoteLogSegmentState
 
 from aquifer_manager.domain.partitions.state import PartitionWork
-from aquifer_manager.domain.ports import LogDescription
 from aquifer_manager.domain.streams import closing
 
 _MOST_CHOSEN: Final = 1000

@@ -4,6 +4,9 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Final
 
+from aquifer_core.remote_log.local_log import LogDescription
+from aquifer_core.remote_log.partition_role import TopicConfig
+
 from aquifer_manager.domain.explain.evidence import (
     Evidence,
     Unknown,
@@ -12,8 +15,6 @@ from aquifer_manager.domain.explain.evidence import (
     reason_of_error,
 )
 from aquifer_manager.domain.explain.reasons import Explanation, WhyQuestion, WhyReason
-from aquifer_manager.domain.partitions.topic_config import TopicConfig
-from aquifer_manager.domain.ports import LogDescription
 from aquifer_manager.domain.scheduling.tasks import Deferral, TaskType
 
 _AS_TOTAL: Final = -2

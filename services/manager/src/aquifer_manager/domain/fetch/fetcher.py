@@ -14,6 +14,7 @@ from aquifer_core.errors import (
     RemoteResourceNotFoundError,
 )
 from aquifer_core.ports import Clock, RemoteStorageManager
+from aquifer_core.remote_log.fetch_plan import FetchPlan
 from aquifer_core.remote_log.lineage import batches_until, readable_until
 from aquifer_core.runtime.backoff import Backoff
 from aquifer_core.segment import IsolationLevel, RemoteLogSegmentMetadata
@@ -21,7 +22,7 @@ from aquifer_core.segment import IsolationLevel, RemoteLogSegmentMetadata
 from aquifer_manager.domain.backoff import RETRIABLE, retry_until
 from aquifer_manager.domain.concurrency import together
 from aquifer_manager.domain.fetch.aborted_transactions import AbortedTransactions
-from aquifer_manager.domain.fetch.plan import FetchPlan, FetchRequest
+from aquifer_manager.domain.fetch.plan import FetchRequest
 from aquifer_manager.domain.fetch.progress import FetchProgress, Piece
 from aquifer_manager.domain.fetch.reader_pool import ReaderPool
 from aquifer_manager.domain.fetch.segment_lookup import SegmentLookup

@@ -1,11 +1,10 @@
-"""Request and plan types of a remote fetch."""
+"""The request of a remote fetch."""
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 
-from aquifer_core.formats.indexes.transaction_index import AbortedTransaction
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.remote_log.leader_epoch import LeaderEpochCache, LeaderEpochEntry
-from aquifer_core.segment import IsolationLevel, RemoteLogSegmentMetadata
+from aquifer_core.segment import IsolationLevel
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -37,25 +36,3 @@ class FetchRequest:
         return LeaderEpochCache(
             self.lineage or (LeaderEpochEntry(self.leader_epoch, self.fetch_offset),)
         )
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class FetchPlan:
-    """Plan to read at most `max_bytes` of `segment` from `fetch_offset`.
-
-    Attributes:
-        segment: None when no batch at or after the offset is remote.
-        fetch_offset: differs from the request's after a gap.
-        aborted: aborted transactions of remote segments in the range.
-        next_segment: for read-ahead, when the offset is near the segment's end.
-        reusable: whether `segment` and `following` may be read without another plan.
-        following: the contiguous segments after this one.
-    """
-
-    segment: RemoteLogSegmentMetadata | None
-    fetch_offset: int
-    max_bytes: int
-    aborted: tuple[AbortedTransaction, ...] = field(default=())
-    next_segment: RemoteLogSegmentMetadata | None = None
-    reusable: bool = False
-    following: tuple[RemoteLogSegmentMetadata, ...] = ()

@@ -2,7 +2,9 @@
 
 from collections.abc import AsyncGenerator, AsyncIterator
 
-from aquifer_manager.domain.fetch.plan import FetchPlan, FetchRequest
+from aquifer_core.remote_log.fetch_plan import FetchPlan
+
+from aquifer_manager.domain.fetch.plan import FetchRequest
 
 Piece = bytes | memoryview
 

@@ -3,9 +3,9 @@
 from dataclasses import dataclass, field
 
 from aquifer_core.ids import TopicIdPartition
+from aquifer_core.remote_log.partition_role import TopicConfig
 
 from aquifer_manager.domain.partitions.state import PartitionWork
-from aquifer_manager.domain.partitions.topic_config import TopicConfig
 from aquifer_manager.domain.scheduling.tasks import TaskKey, TaskType
 
 
@@ -17,15 +17,6 @@ class Broker:
     incarnation: str
     address: str
     lease_until_s: float
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class PartitionRole:
-    """A partition that a broker announces, with the leader's epoch."""
-
-    topic_id_partition: TopicIdPartition
-    leader_epoch: int
-    config: TopicConfig
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

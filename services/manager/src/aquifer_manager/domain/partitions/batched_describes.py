@@ -18,9 +18,10 @@ from typing import Final
 from aquifer_core.errors import ErrorReason, UnavailableError
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.ports import Clock
+from aquifer_core.remote_log.local_log import LogDescription, LogQuery
 from aquifer_core.segment import CopyResult, RemoteLogSegmentMetadata
 
-from aquifer_manager.domain.ports import BrokerConnections, BrokerLogs, LogDescription, LogQuery
+from aquifer_manager.domain.ports import BrokerConnections, BrokerLogs
 
 _CALLS_AHEAD: Final = 2
 """Maximum cached responses, as a number of full calls."""

@@ -5,9 +5,9 @@ from collections.abc import Callable, Iterator
 from typing import Final
 
 from aquifer_core.ports import Clock
+from aquifer_core.remote_log.local_log import LogQuery
 
 from aquifer_manager.domain.partitions.registry import Registry
-from aquifer_manager.domain.ports import LogQuery
 from aquifer_manager.domain.scheduling.tasks import TaskKey, TaskType
 
 _REFRESH_SHARE: Final = 0.5

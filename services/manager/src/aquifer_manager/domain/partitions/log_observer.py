@@ -9,10 +9,11 @@ import structlog
 from aquifer_core.errors import AquiferError
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.ports import Clock
+from aquifer_core.remote_log.local_log import LogDescription, LogQuery
 
 from aquifer_manager.domain.partitions.assignment import Assignment
 from aquifer_manager.domain.partitions.registry import Registry
-from aquifer_manager.domain.ports import BrokerConnections, LogDescription, LogQuery
+from aquifer_manager.domain.ports import BrokerConnections
 
 logger = structlog.get_logger(__name__)
 

@@ -5,9 +5,9 @@ from typing import Self
 
 import structlog
 from aquifer_core.errors import ErrorReason, PreconditionError
+from aquifer_core.remote_log.local_log import LogDescription
 
 from aquifer_manager.domain.partitions.state import PartitionWork
-from aquifer_manager.domain.ports import LogDescription
 
 logger = structlog.get_logger(__name__)
 

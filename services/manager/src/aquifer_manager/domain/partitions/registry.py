@@ -6,15 +6,10 @@ from dataclasses import replace
 from aquifer_core.errors import ErrorReason, RemoteResourceNotFoundError, StaleLeaderEpochError
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.ports import Clock
+from aquifer_core.remote_log.partition_role import PartitionRole, TopicConfig
 
-from aquifer_manager.domain.partitions.assignment import (
-    Assignment,
-    Broker,
-    PartitionRole,
-    RegisteredPartition,
-)
+from aquifer_manager.domain.partitions.assignment import Assignment, Broker, RegisteredPartition
 from aquifer_manager.domain.partitions.state import PartitionWork
-from aquifer_manager.domain.partitions.topic_config import TopicConfig
 from aquifer_manager.domain.scheduling.tasks import TaskKey
 
 

@@ -5,9 +5,8 @@ from dataclasses import dataclass, field
 
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.remote_log.leader_epoch import LeaderEpochEntry
+from aquifer_core.remote_log.local_log import LogDescription
 from aquifer_core.segment import RemoteLogSegmentMetadata, RemoteLogSegmentMetadataUpdate
-
-from aquifer_manager.domain.ports import LogDescription
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -1,26 +1,11 @@
-"""Tiering settings of a topic and its effective retention."""
+"""Effective retention of a topic's remote segments."""
 
 from dataclasses import dataclass
 from typing import Final
 
+from aquifer_core.remote_log.partition_role import TopicConfig
+
 _MS_PER_MINUTE: Final = 60_000
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class TopicConfig:
-    """Settings of a topic, resolved against the broker's defaults. Negative retention is unlimited;
-    a local retention of -2 uses the total.
-    """
-
-    remote_storage_enable: bool = True
-    retention_ms: int = -1
-    retention_bytes: int = -1
-    local_retention_ms: int = -2
-    local_retention_bytes: int = -2
-    remote_log_copy_disable: bool = False
-    remote_log_retention_minutes: int | None = None
-    remote_log_retention_bytes: int | None = None
-    expiration_paused: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -5,10 +5,10 @@ from dataclasses import dataclass, replace
 
 from aquifer_core.capabilities.task_pauses import TaskPause
 from aquifer_core.ids import TopicIdPartition
+from aquifer_core.remote_log.local_log import LogDescription, RolledSegment
+from aquifer_core.remote_log.partition_role import TopicConfig
 
 from aquifer_manager.domain.partitions.assignment import RegisteredPartition
-from aquifer_manager.domain.partitions.topic_config import TopicConfig
-from aquifer_manager.domain.ports import LogDescription, RolledSegment
 from aquifer_manager.domain.scheduling.tasks import TaskState
 
 

@@ -2,6 +2,7 @@
 
 from aquifer_core.errors import NotLeaderError
 from aquifer_core.ports import RemoteLogMetadataManager
+from aquifer_core.remote_log.local_log import LogQuery
 
 from aquifer_manager.domain.partitions.leader_log import (
     find_highest_remote_offset,
@@ -9,7 +10,7 @@ from aquifer_manager.domain.partitions.leader_log import (
 )
 from aquifer_manager.domain.partitions.registry import Registry
 from aquifer_manager.domain.partitions.summaries import SummaryLookup
-from aquifer_manager.domain.ports import BrokerConnections, LogQuery
+from aquifer_manager.domain.ports import BrokerConnections
 from aquifer_manager.domain.remote_index.indexes import RemoteIndexes
 from aquifer_manager.domain.scheduling.tasks import TaskKey, TaskOutcome
 

@@ -12,6 +12,8 @@ from aquifer_core.ports import (
     RetentionPolicy,
     RetentionReason,
 )
+from aquifer_core.remote_log.local_log import LogDescription
+from aquifer_core.remote_log.partition_role import TopicConfig
 from aquifer_core.runtime.checked_clock import expiry_time_ms
 
 from aquifer_manager.domain.copy.segment_copy import SegmentCopy
@@ -22,10 +24,9 @@ from aquifer_manager.domain.partitions.registry import Registry
 from aquifer_manager.domain.partitions.topic_config import (
     EffectiveRetention,
     RetentionOverrides,
-    TopicConfig,
     effective_retention,
 )
-from aquifer_manager.domain.ports import LogDescription, Telemetry
+from aquifer_manager.domain.ports import Telemetry
 from aquifer_manager.domain.retention.idle_partitions import IdlePartitions
 from aquifer_manager.domain.retention.segment_deletion import SegmentDeletion
 from aquifer_manager.domain.scheduling.tasks import ActionKind, TaskAction, TaskKey, TaskOutcome

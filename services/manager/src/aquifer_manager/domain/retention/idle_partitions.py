@@ -9,12 +9,12 @@ from dataclasses import replace
 
 from aquifer_core.capabilities.partition_summary import PartitionSummary
 from aquifer_core.ports import Clock, RetentionPlan, RetentionPolicy
+from aquifer_core.remote_log.local_log import LogDescription
 from aquifer_core.runtime.checked_clock import expiry_time_ms
 
 from aquifer_manager.domain.partitions.registry import Registry
 from aquifer_manager.domain.partitions.state import IdlePlan, PartitionWork
 from aquifer_manager.domain.partitions.summaries import SummaryLookup
-from aquifer_manager.domain.ports import LogDescription
 
 
 class IdlePartitions:

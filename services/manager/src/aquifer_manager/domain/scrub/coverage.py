@@ -4,10 +4,9 @@ from collections import deque
 from collections.abc import Iterable
 
 from aquifer_core.ids import KafkaUuid
+from aquifer_core.remote_log.local_log import LogDescription
 from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_core.state import RemoteLogSegmentState
-
-from aquifer_manager.domain.ports import LogDescription
 
 _Range = tuple[int, int]
 

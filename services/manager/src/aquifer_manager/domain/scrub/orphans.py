@@ -7,10 +7,10 @@ from enum import StrEnum
 from aquifer_core.errors import ErrorReason, RemoteResourceNotFoundError
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.ports import RemoteLogMetadataManager
+from aquifer_core.remote_log.local_log import LogDescription
 from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_core.state import RemoteLogSegmentState
 
-from aquifer_manager.domain.ports import LogDescription
 from aquifer_manager.domain.scrub.coverage import Coverage
 
 

@@ -7,6 +7,7 @@ import structlog
 from aquifer_core.errors import AquiferError, RemoteResourceNotFoundError
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.ports import Clock, RemoteLogMetadataManager, RemoteStorageManager
+from aquifer_core.remote_log.local_log import LogDescription, RolledSegment
 from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_core.state import RemoteLogSegmentState
 
@@ -16,7 +17,6 @@ from aquifer_manager.domain.partitions.assignment import Assignment
 from aquifer_manager.domain.partitions.leader_log import LeaderLogs
 from aquifer_manager.domain.partitions.registry import Registry
 from aquifer_manager.domain.partitions.segment_pages import listed_segments
-from aquifer_manager.domain.ports import LogDescription, RolledSegment
 from aquifer_manager.domain.quota import ByteQuota
 from aquifer_manager.domain.retention.segment_deletion import SegmentDeletion
 from aquifer_manager.domain.scheduling.tasks import ActionKind, Remedy, TaskAction

@@ -7,12 +7,13 @@ import structlog
 from aquifer_core.errors import AquiferError, CorruptDataError, RemoteResourceNotFoundError
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.ports import Clock, RemoteLogMetadataManager, RemoteStorageManager
+from aquifer_core.remote_log.local_log import LogDescription
 from aquifer_core.runtime.checked_clock import expiry_time_ms
 from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_core.state import RemoteLogSegmentState
 
 from aquifer_manager.domain.partitions.segment_pages import listed_segments, segment_pages
-from aquifer_manager.domain.ports import LogDescription, Telemetry
+from aquifer_manager.domain.ports import Telemetry
 from aquifer_manager.domain.scheduling.tasks import (
     ActionKind,
     Remedy,

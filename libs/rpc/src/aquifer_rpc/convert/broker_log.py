@@ -1,0 +1,94 @@
+"""Descriptions of local logs <-> messages of `aquifer.broker.v1`."""
+
+from aquifer.broker.v1 import broker_log_service_pb2 as pb
+from aquifer_core.ids import TopicIdPartition
+from aquifer_core.remote_log.leader_epoch import LeaderEpochEntry
+from aquifer_core.remote_log.local_log import LogDescription, LogQuery, RolledSegment
+
+from aquifer_rpc.convert._partition import lineage_to_pb, tip_from_pb, tip_to_pb
+
+
+def log_query_to_pb(query: LogQuery) -> pb.DescribeLog:
+    """A query to its message."""
+    return pb.DescribeLog(
+        topic_id_partition=tip_to_pb(query.topic_id_partition),
+        segments_from_offset=query.segments_from_offset,
+        max_segments=query.max_segments,
+        preview_retention=query.preview_retention,
+    )
+
+
+def log_query_from_pb(message: pb.DescribeLog) -> LogQuery:
+    """A query from its message."""
+    return LogQuery(
+        topic_id_partition=tip_from_pb(message.topic_id_partition),
+        segments_from_offset=message.segments_from_offset,
+        max_segments=message.max_segments,
+        preview_retention=message.preview_retention,
+    )
+
+
+def log_description_to_pb(tip: TopicIdPartition, log: LogDescription | None) -> pb.LogDescription:
+    """A description to its message; None: the broker does not host the log."""
+    if log is None:
+        return pb.LogDescription(topic_id_partition=tip_to_pb(tip), missing=True)
+    preview = log.retention_preview
+    return pb.LogDescription(
+        topic_id_partition=tip_to_pb(tip),
+        leader=log.leader,
+        leader_epoch=log.leader_epoch,
+        log_start_offset=log.log_start_offset,
+        local_log_start_offset=log.local_log_start_offset,
+        last_stable_offset=log.last_stable_offset,
+        high_watermark=log.high_watermark,
+        log_end_offset=log.log_end_offset,
+        highest_remote_offset=log.highest_remote_offset,
+        leader_epochs=lineage_to_pb(log.lineage()),
+        segments=[
+            pb.RolledSegment(
+                base_offset=segment.base_offset,
+                end_offset=segment.end_offset,
+                size_bytes=segment.size_bytes,
+                max_timestamp_ms=segment.max_timestamp_ms,
+                has_aborted_transactions=segment.has_aborted_transactions,
+            )
+            for segment in log.segments
+        ],
+        local_only_bytes=log.local_only_bytes,
+        local_bytes=log.local_bytes,
+        local_segments=log.local_segments,
+        retention_preview=None if preview is None else pb.RetentionPreview(**preview._asdict()),
+    )
+
+
+def log_description_from_pb(log: pb.LogDescription) -> LogDescription | None:
+    """A description from its message, without the retention preview, which only the CLI reads."""
+    if log.missing:
+        return None
+    return LogDescription(
+        topic_id_partition=tip_from_pb(log.topic_id_partition),
+        leader=log.leader,
+        leader_epoch=log.leader_epoch,
+        log_start_offset=log.log_start_offset,
+        local_log_start_offset=log.local_log_start_offset,
+        last_stable_offset=log.last_stable_offset,
+        high_watermark=log.high_watermark,
+        log_end_offset=log.log_end_offset,
+        highest_remote_offset=log.highest_remote_offset,
+        leader_epochs=tuple(
+            LeaderEpochEntry(entry.epoch, entry.start_offset) for entry in log.leader_epochs
+        ),
+        segments=tuple(
+            RolledSegment(
+                base_offset=segment.base_offset,
+                end_offset=segment.end_offset,
+                size_bytes=segment.size_bytes,
+                max_timestamp_ms=segment.max_timestamp_ms,
+                has_aborted_transactions=segment.has_aborted_transactions,
+            )
+            for segment in log.segments
+        ),
+        local_only_bytes=log.local_only_bytes,
+        local_bytes=log.local_bytes,
+        local_segments=log.local_segments,
+    )

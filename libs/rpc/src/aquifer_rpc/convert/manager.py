@@ -1,0 +1,116 @@
+"""Values that brokers and the manager share <-> messages of `aquifer.manager.v1`."""
+
+from aquifer.common.v1 import partition_pb2 as common
+from aquifer.manager.v1 import remote_log_manager_service_pb2 as pb
+from aquifer_core.formats.indexes.transaction_index import AbortedTransaction
+from aquifer_core.remote_log.fetch_plan import FetchPlan
+from aquifer_core.remote_log.partition_role import PartitionRole, TopicConfig
+
+from aquifer_rpc.convert._field import required
+from aquifer_rpc.convert._partition import tip_from_pb, tip_to_pb
+from aquifer_rpc.convert._segment import segment_metadata_from_pb, segment_metadata_to_pb
+
+
+def topic_config_to_pb(config: TopicConfig) -> common.TopicConfig:
+    """Settings of a topic to their message."""
+    return common.TopicConfig(
+        remote_storage_enable=config.remote_storage_enable,
+        retention_ms=config.retention_ms,
+        retention_bytes=config.retention_bytes,
+        local_retention_ms=config.local_retention_ms,
+        local_retention_bytes=config.local_retention_bytes,
+        remote_log_copy_disable=config.remote_log_copy_disable,
+        remote_log_retention_minutes=config.remote_log_retention_minutes,
+        remote_log_retention_bytes=config.remote_log_retention_bytes,
+        expiration_paused=config.expiration_paused,
+    )
+
+
+def topic_config_from_pb(config: common.TopicConfig) -> TopicConfig:
+    """Settings of a topic from their message."""
+    minutes = config.HasField("remote_log_retention_minutes")
+    size_bytes = config.HasField("remote_log_retention_bytes")
+    return TopicConfig(
+        remote_storage_enable=config.remote_storage_enable,
+        retention_ms=config.retention_ms,
+        retention_bytes=config.retention_bytes,
+        local_retention_ms=config.local_retention_ms,
+        local_retention_bytes=config.local_retention_bytes,
+        remote_log_copy_disable=config.remote_log_copy_disable,
+        remote_log_retention_minutes=config.remote_log_retention_minutes if minutes else None,
+        remote_log_retention_bytes=config.remote_log_retention_bytes if size_bytes else None,
+        expiration_paused=config.expiration_paused,
+    )
+
+
+def role_to_pb(role: PartitionRole) -> pb.LeaderPartition:
+    """An announced partition to its message; the list that holds it tells leaders from followers."""
+    return pb.LeaderPartition(
+        topic_id_partition=tip_to_pb(role.topic_id_partition),
+        leader_epoch=role.leader_epoch,
+        config=topic_config_to_pb(role.config),
+    )
+
+
+def role_from_pb(message: pb.LeaderPartition, field: str, *, is_leader: bool) -> PartitionRole:
+    """An announced partition from its message.
+
+    Raises:
+        InvalidRequestError: partition or settings are missing.
+    """
+    tip = required(message, "topic_id_partition", message.topic_id_partition, field)
+    config = required(message, "config", message.config, field)
+    return PartitionRole(
+        topic_id_partition=tip_from_pb(tip, f"{field}.topic_id_partition"),
+        leader_epoch=message.leader_epoch,
+        config=topic_config_from_pb(config),
+        is_leader=is_leader,
+    )
+
+
+def fetch_plan_to_pb(plan: FetchPlan) -> pb.FetchPlan:
+    """A plan to its message."""
+    message = pb.FetchPlan(
+        fetch_offset=plan.fetch_offset,
+        max_bytes=plan.max_bytes,
+        aborted_transactions=[
+            common.AbortedTransaction(
+                producer_id=entry.producer_id,
+                first_offset=entry.first_offset,
+                last_offset=entry.last_offset,
+            )
+            for entry in plan.aborted
+        ],
+        reusable=plan.reusable,
+        following=map(segment_metadata_to_pb, plan.following),
+    )
+    if plan.segment is not None:
+        message.segment.CopyFrom(segment_metadata_to_pb(plan.segment))
+    if plan.next_segment is not None:
+        message.next_segment.CopyFrom(segment_metadata_to_pb(plan.next_segment))
+    return message
+
+
+def fetch_plan_from_pb(plan: pb.FetchPlan) -> FetchPlan:
+    """A plan from its message."""
+    return FetchPlan(
+        segment=segment_metadata_from_pb(plan.segment) if plan.HasField("segment") else None,
+        fetch_offset=plan.fetch_offset,
+        max_bytes=plan.max_bytes,
+        aborted=tuple(
+            AbortedTransaction(
+                producer_id=each.producer_id,
+                first_offset=each.first_offset,
+                last_offset=each.last_offset,
+                last_stable_offset=-1,
+            )
+            for each in plan.aborted_transactions
+        ),
+        next_segment=(
+            segment_metadata_from_pb(plan.next_segment, "next_segment")
+            if plan.HasField("next_segment")
+            else None
+        ),
+        reusable=plan.reusable,
+        following=tuple(map(segment_metadata_from_pb, plan.following)),
+    )
