@@ -7,7 +7,6 @@ import pytest
 from aquifer.metadata.v1 import remote_log_metadata_service_pb2 as pb
 from aquifer.metadata.v1 import remote_log_metadata_service_pb2_grpc as pb_grpc
 from aquifer_client import GrpcRemoteLogMetadataManager
-from aquifer_core.capabilities.partition_summary import SummariesUnsupportedError
 from aquifer_core.errors import RemoteStorageUnavailableError, UnavailableError
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_rpc.server.lifecycle import GrpcServer
@@ -129,14 +128,3 @@ async def test_a_node_may_have_more_partitions_than_a_message_takes() -> None:
     numbers = set(range(20_000))
     assert servicer.leaders == dict.fromkeys(numbers, 3)
     assert servicer.followers == servicer.stopped == numbers
-
-
-async def test_unsupported_summaries_are_distinguished_from_failure() -> None:
-    manager = GrpcRemoteLogMetadataManager()
-    async with GrpcServer(GrpcServerSettings(drain_grace_s=0), name="older") as server:
-        await manager.configure({"endpoints": f"127.0.0.1:{server.port}"})
-        try:
-            with pytest.raises(SummariesUnsupportedError):
-                await manager.partition_summaries([(TIP, None)])
-        finally:
-            await manager.close()

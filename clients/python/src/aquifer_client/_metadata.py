@@ -10,12 +10,11 @@ import structlog
 from aquifer.metadata.v1 import remote_log_metadata_service_pb2 as pb
 from aquifer.metadata.v1.remote_log_metadata_service_pb2_grpc import RemoteLogMetadataServiceStub
 from aquifer_core.capabilities.log_start import RecordedLogStart
-from aquifer_core.capabilities.partition_summary import PartitionSummary, SummariesUnsupportedError
-from aquifer_core.capabilities.segment_run import RunsUnsupportedError, SegmentRun
+from aquifer_core.capabilities.partition_summary import PartitionSummary
+from aquifer_core.capabilities.segment_run import SegmentRun
 from aquifer_core.capabilities.task_pauses import PauseTarget, TaskPause
 from aquifer_core.errors import (
     ErrorReason,
-    InternalError,
     InvalidConfigurationError,
     RemoteStorageUnavailableError,
     UnavailableError,
@@ -35,12 +34,10 @@ from aquifer_core.segment import (
 )
 from aquifer_rpc import convert
 from aquifer_rpc.client.calls import FOREVER, call_stream, call_unary
-from aquifer_rpc.errors import is_unimplemented
 
 from aquifer_client._connected import Connection
 from aquifer_client._leadership import leadership_requests, stop_requests
 from aquifer_client._partition_summaries import summaries_from_pb, summaries_request
-from aquifer_client._task_pauses import listed_pauses, update_pauses
 
 if TYPE_CHECKING:
     from aquifer.metadata.v1.remote_log_metadata_service_pb2_grpc import (
@@ -180,14 +177,7 @@ class GrpcRemoteLogMetadataManager(RemoteLogMetadataManager):
             offset=offset,
             max_bytes=max_bytes,
         )
-        try:
-            answer = await call_unary(self._stub.GetSegmentRun, request)
-        except InternalError as error:
-            if not is_unimplemented(error):
-                raise
-            raise RunsUnsupportedError(
-                "the metadata service does not support segment runs"
-            ) from error
+        answer = await call_unary(self._stub.GetSegmentRun, request)
         return SegmentRun(
             segments=tuple(map(convert.segment_metadata_from_pb, answer.segments)),
             may_have_transactions=answer.may_have_transactions,
@@ -231,26 +221,33 @@ class GrpcRemoteLogMetadataManager(RemoteLogMetadataManager):
         self, partitions: Sequence[tuple[TopicIdPartition, int | None]]
     ) -> list[PartitionSummary | None]:
         request = summaries_request(partitions)
-        try:
-            answer = await call_unary(self._stub.SummarizePartitions, request)
-        except InternalError as error:
-            if not is_unimplemented(error):
-                raise
-            raise SummariesUnsupportedError(
-                "the metadata service does not support partition summaries"
-            ) from error
+        answer = await call_unary(self._stub.SummarizePartitions, request)
         return summaries_from_pb(answer, len(partitions))
 
     async def pause_tasks(
         self, targets: Collection[PauseTarget], *, paused_by: str = "", reason: str = ""
     ) -> None:
-        await update_pauses(self._stub, targets, resume=False, paused_by=paused_by, reason=reason)
+        partitions, topics = convert.pause_targets_to_pb(targets)
+        request = pb.UpdateTaskPausesRequest(
+            partitions=partitions, topics=topics, paused_by=paused_by, reason=reason
+        )
+        await call_unary(self._stub.UpdateTaskPauses, request)
 
     async def resume_tasks(self, targets: Collection[PauseTarget]) -> None:
-        await update_pauses(self._stub, targets, resume=True)
+        partitions, topics = convert.pause_targets_to_pb(targets)
+        request = pb.UpdateTaskPausesRequest(partitions=partitions, topics=topics, resume=True)
+        await call_unary(self._stub.UpdateTaskPauses, request)
 
-    def list_task_pauses(self) -> AsyncIterator[TaskPause]:
-        return listed_pauses(self._stub, self._connection.config.deadline_s)
+    async def list_task_pauses(self) -> AsyncIterator[TaskPause]:
+        pages = call_stream(
+            self._stub.ListTaskPauses,
+            pb.ListTaskPausesRequest(),
+            deadline_s=self._connection.config.deadline_s,
+        )
+        async with aclosing(pages):
+            async for page in pages:
+                for pause in page.pauses:
+                    yield convert.task_pause_from_pb(pause)
 
     async def earliest_log_offset(self, topic_id_partition: TopicIdPartition) -> int | None:
         request = pb.GetEarliestLogOffsetRequest(

@@ -1,7 +1,6 @@
 """Reusable fetch plans (SR-19, Kafka's RemoteLogReader, RemoteLogManager)."""
 
 import pytest
-from aquifer_core.capabilities.segment_run import RunsUnsupportedError, SegmentRun
 from aquifer_core.errors import OffsetOutOfRangeError, RemoteResourceNotFoundError
 from aquifer_core.remote_log.fetch_plan import FetchPlan
 from aquifer_core.remote_log.leader_epoch import LeaderEpochEntry
@@ -117,23 +116,15 @@ async def test_fresh_plan_bypasses_cache(reads: Reads) -> None:
         await plan(reads, request(0, fresh=True))
 
 
-class OldMetadata(CountingMetadata):
-    """A metadata version without segment runs."""
-
-    async def segment_run(self, *args: object) -> SegmentRun:
-        self.run_lookups += 1
-        raise RunsUnsupportedError("no runs yet")
+class WithoutRuns(CountingMetadata):
+    segment_run = None
 
 
-async def test_metadata_without_runs_falls_back_to_lookups() -> None:
-    reads = Reads(metadata=OldMetadata())
+async def test_a_plugin_without_runs_falls_back_to_lookups() -> None:
+    reads = Reads(metadata=WithoutRuns())
     await reads.put(*(batch(n) for n in range(10)))
     await reads.put(*(batch(10 + n) for n in range(10)), aborted=[aborted(3, 10, 11)])
     for _ in range(3):
         found = await plan(reads, committed(2, reach_bytes=FAR))
         assert not found.reusable
         assert [entry.first_offset for entry in found.aborted] == [3]
-    assert reads.metadata.run_lookups == 1
-    await reads.clock.sleep(61)
-    await plan(reads, committed(2, reach_bytes=FAR))
-    assert reads.metadata.run_lookups == 2

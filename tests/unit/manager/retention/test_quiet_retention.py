@@ -1,12 +1,8 @@
 """Retention is not planned while nothing can have expired (SR-10, SR-11, SR-17)."""
 
-from collections.abc import Sequence
-
 import pytest
-from aquifer_core.capabilities.partition_summary import PartitionSummary, SummariesUnsupportedError
 from aquifer_core.errors import RemoteStorageUnavailableError
 from aquifer_core.fakes.remote_log_metadata import InMemoryRemoteLogMetadataManager
-from aquifer_core.ids import TopicIdPartition
 from aquifer_core.remote_log.partition_role import TopicConfig
 from aquifer_core.segment import RemoteLogSegmentMetadataUpdate
 from aquifer_core.state import RemoteLogSegmentState
@@ -22,13 +18,6 @@ DELETING = RemoteLogSegmentState.DELETE_SEGMENT_STARTED
 
 class WithoutSummaries(InMemoryRemoteLogMetadataManager):
     partition_summaries = None  # type: ignore[assignment]
-
-
-class OlderService(InMemoryRemoteLogMetadataManager):
-    async def partition_summaries(
-        self, partitions: Sequence[tuple[TopicIdPartition, int | None]]
-    ) -> list[PartitionSummary | None]:
-        raise SummariesUnsupportedError("no such method")
 
 
 def plans(world: TaskWorld) -> int:
@@ -148,13 +137,10 @@ async def test_one_confirmation_keeps_it_quiet(world: TaskWorld) -> None:
     assert plans(world) == asked
 
 
-@pytest.mark.parametrize("role", [WithoutSummaries, OlderService])
-async def test_a_plugin_without_summaries_is_asked_each_time(
-    role: type[InMemoryRemoteLogMetadataManager], world: TaskWorld
-) -> None:
-    """SR-4: summaries are optional in plugins and missing in older services."""
+async def test_a_plugin_without_summaries_is_asked_each_time(world: TaskWorld) -> None:
+    """SR-4: summaries are optional in plugins."""
     methods = ["list_retention_candidates", "highest_offset_for_epoch"]
-    world.metadata = faulty(role, world.faults, methods, clock=world.clock)
+    world.metadata = faulty(WithoutSummaries, world.faults, methods, clock=world.clock)
     world.restart()
     await quiet(world)
     asked = plans(world)

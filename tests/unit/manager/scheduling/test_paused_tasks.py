@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator, Collection
 from contextlib import asynccontextmanager
 
 import pytest
-from aquifer_core.capabilities.task_pauses import PausesUnsupportedError, PauseTarget, TaskPause
+from aquifer_core.capabilities.task_pauses import PauseTarget, TaskPause
 from aquifer_core.errors import RemoteStorageUnavailableError
 from aquifer_core.fakes.remote_log_metadata import InMemoryRemoteLogMetadataManager
 from aquifer_core.runtime.backoff import Backoff
@@ -19,13 +19,12 @@ TIP = partition()
 KEY = TaskKey(TIP, TaskType.EXPIRATION)
 
 
-class Facts(InMemoryRemoteLogMetadataManager):
-    """Metadata that can be down, or too old to keep pauses, or slow to list them."""
+class FlakyMetadata(InMemoryRemoteLogMetadataManager):
+    """Metadata that can be down, or slow to list pauses."""
 
     def __init__(self) -> None:
         super().__init__()
         self.down = False
-        self.too_old = False
         self.listings = 0
         self.hold: asyncio.Event | None = None
 
@@ -51,14 +50,16 @@ class Facts(InMemoryRemoteLogMetadataManager):
     def _check(self) -> None:
         if self.down:
             raise RemoteStorageUnavailableError("metadata is down")
-        if self.too_old:
-            raise PausesUnsupportedError("too old")
+
+
+class WithoutPauses(FlakyMetadata):
+    pause_tasks = resume_tasks = list_task_pauses = None
 
 
 class OneManager:
     """A manager's scheduler over metadata; counts the runs of its tasks."""
 
-    def __init__(self, metadata: Facts, clock: SteppedClock, *tasks: TaskKey) -> None:
+    def __init__(self, metadata: FlakyMetadata, clock: SteppedClock, *tasks: TaskKey) -> None:
         self.pauses = PausedTasks(metadata, clock=clock, fresh_for_s=30.0)
         self.runs: list[TaskKey] = []
         settings = LaneSettings(
@@ -90,7 +91,7 @@ class OneManager:
 
 @asynccontextmanager
 async def managing(
-    metadata: Facts, clock: SteppedClock, *tasks: TaskKey
+    metadata: FlakyMetadata, clock: SteppedClock, *tasks: TaskKey
 ) -> AsyncIterator[OneManager]:
     manager = OneManager(metadata, clock, *tasks)
     async with manager.scheduler:
@@ -99,7 +100,7 @@ async def managing(
 
 @pytest.mark.parametrize("target", [TIP, TIP.topic])
 async def test_a_pause_holds_at_a_manager_that_starts_later(target: PauseTarget) -> None:
-    metadata, clock = Facts(), SteppedClock()
+    metadata, clock = FlakyMetadata(), SteppedClock()
     await metadata.pause_tasks([target], paused_by="ann", reason="a loss")
     async with managing(metadata, clock) as manager:
         await clock.advance(100)
@@ -109,7 +110,7 @@ async def test_a_pause_holds_at_a_manager_that_starts_later(target: PauseTarget)
 
 
 async def test_a_pause_reaches_other_managers_within_their_interval_and_so_does_its_end() -> None:
-    metadata, clock = Facts(), SteppedClock()
+    metadata, clock = FlakyMetadata(), SteppedClock()
     async with managing(metadata, clock) as told, managing(metadata, clock) as other:
         await clock.advance(1)
         assert (len(told.runs), len(other.runs)) == (1, 1)
@@ -123,7 +124,7 @@ async def test_a_pause_reaches_other_managers_within_their_interval_and_so_does_
 
 
 async def test_nothing_begins_before_metadata_has_been_asked() -> None:
-    metadata, clock = Facts(), SteppedClock()
+    metadata, clock = FlakyMetadata(), SteppedClock()
     metadata.down = True
     async with managing(metadata, clock) as manager:
         await clock.advance(10)
@@ -137,7 +138,7 @@ async def test_nothing_begins_before_metadata_has_been_asked() -> None:
 
 async def test_outage_keeps_pauses_and_blocks_runs_on_stale_cache() -> None:
     """A pause that was made during an outage of ours must not be missed after it."""
-    metadata, clock = Facts(), SteppedClock()
+    metadata, clock = FlakyMetadata(), SteppedClock()
     async with managing(metadata, clock) as manager:
         await clock.advance(1)
         await manager.pauses.pause(["other topic"])
@@ -156,7 +157,7 @@ async def test_outage_keeps_pauses_and_blocks_runs_on_stale_cache() -> None:
 
 
 async def test_tasks_share_one_request_per_interval() -> None:
-    metadata, clock = Facts(), SteppedClock()
+    metadata, clock = FlakyMetadata(), SteppedClock()
     keys = [
         TaskKey(partition(number=number), kind)
         for number in range(8)
@@ -169,7 +170,7 @@ async def test_tasks_share_one_request_per_interval() -> None:
 
 
 async def test_a_paused_task_runs_when_asked_and_continues_when_resumed() -> None:
-    metadata, clock = Facts(), SteppedClock()
+    metadata, clock = FlakyMetadata(), SteppedClock()
     async with managing(metadata, clock) as manager:
         await manager.pauses.pause([TIP.topic, TIP])
         await clock.advance(100)
@@ -186,7 +187,7 @@ async def test_a_paused_task_runs_when_asked_and_continues_when_resumed() -> Non
 
 
 async def test_requested_run_proceeds_during_pause_check() -> None:
-    metadata, clock = Facts(), SteppedClock()
+    metadata, clock = FlakyMetadata(), SteppedClock()
     await metadata.pause_tasks([TIP])
     metadata.hold = asyncio.Event()
     async with managing(metadata, clock) as manager:
@@ -202,7 +203,7 @@ async def test_requested_run_proceeds_during_pause_check() -> None:
 
 
 async def test_partition_deletions_are_never_paused() -> None:
-    metadata, clock = Facts(), SteppedClock()
+    metadata, clock = FlakyMetadata(), SteppedClock()
     deletion = TaskKey(TIP, TaskType.PARTITION_DELETION)
     async with managing(metadata, clock, deletion) as manager:
         await manager.pauses.pause([TIP, TIP.topic])
@@ -211,7 +212,7 @@ async def test_partition_deletions_are_never_paused() -> None:
 
 
 async def test_a_pause_is_not_undone_by_a_listing_that_began_before_it() -> None:
-    metadata, clock = Facts(), SteppedClock()
+    metadata, clock = FlakyMetadata(), SteppedClock()
     pauses = PausedTasks(metadata, clock=clock, fresh_for_s=30.0)
     metadata.hold = asyncio.Event()
     async with asyncio.TaskGroup() as group:
@@ -226,7 +227,7 @@ async def test_a_pause_is_not_undone_by_a_listing_that_began_before_it() -> None
 
 
 async def test_failed_pause_write_applies_locally_and_raises() -> None:
-    metadata, clock = Facts(), SteppedClock()
+    metadata, clock = FlakyMetadata(), SteppedClock()
     pauses = PausedTasks(metadata, clock=clock, fresh_for_s=30.0)
     metadata.down = True
     with pytest.raises(RemoteStorageUnavailableError, match="paused at this manager only"):
@@ -247,10 +248,9 @@ async def test_failed_pause_write_applies_locally_and_raises() -> None:
     assert not pauses.holds(TIP)
 
 
-async def test_metadata_of_an_older_version_leaves_pauses_in_memory_and_says_so() -> None:
-    """Mixed versions: tasks run, pauses work, and are reported as not durable."""
-    metadata, clock = Facts(), SteppedClock()
-    metadata.too_old = True
+async def test_a_plugin_without_pauses_leaves_them_in_memory_and_says_so() -> None:
+    """Tasks run, pauses work, and are reported as not durable."""
+    metadata, clock = WithoutPauses(), SteppedClock()
     async with managing(metadata, clock) as manager:
         await clock.advance(1)
         assert len(manager.runs) == 1
@@ -260,12 +260,3 @@ async def test_metadata_of_an_older_version_leaves_pauses_in_memory_and_says_so(
         assert not await manager.pauses.resume([TIP])
         await clock.advance(1)
         assert len(manager.runs) == 2
-
-
-async def test_older_metadata_replica_does_not_clear_known_pause() -> None:
-    metadata, clock = Facts(), SteppedClock()
-    pauses = PausedTasks(metadata, clock=clock, fresh_for_s=30.0)
-    assert await pauses.pause([TIP])
-    metadata.too_old = True
-    await pauses.look()
-    assert pauses.holds(TIP)

@@ -13,8 +13,7 @@ from aquifer.manager.v1 import remote_log_manager_service_pb2 as manager_pb2
 from aquifer.manager.v1.remote_log_manager_service_pb2_grpc import RemoteLogManagerServiceStub
 from aquifer.metadata.v1 import remote_log_metadata_service_pb2 as facts_pb2
 from aquifer.metadata.v1.remote_log_metadata_service_pb2_grpc import RemoteLogMetadataServiceStub
-from aquifer_core.errors import AquiferError, InternalError, RemoteResourceNotFoundError
-from aquifer_rpc.errors import is_unimplemented
+from aquifer_core.errors import AquiferError, RemoteResourceNotFoundError
 
 from aquifer_admin import documents
 from aquifer_admin.bounds import MAX_INT32
@@ -46,9 +45,8 @@ _UNTOLD = (
     Column(key="error", header="TEXT", wraps=True),
 )
 _IN_MEMORY = (
-    "NOT DURABLE: the metadata service or a manager is too old to store pauses. This"
-    " change is lost when these managers restart or others take over; upgrade them and"
-    " run the command again"
+    "NOT DURABLE: the metadata plugin of a manager does not store pauses. This change is"
+    " lost when these managers restart or others take over"
 )
 _WHOLE_TOPICS = "a pause without a partition covers the whole topic, even if it is recreated"
 
@@ -117,21 +115,8 @@ async def list_pauses(session: Session) -> Report:
 async def _pauses(session: Session) -> list[partition_pb2.TaskPause]:
     peer = session.peer(Role.METADATA)
     stub = RemoteLogMetadataServiceStub(peer.channel)
-    try:
-        async with aclosing(
-            peer.read(stub.ListTaskPauses, facts_pb2.ListTaskPausesRequest())
-        ) as pages:
-            return [pause async for page in pages for pause in page.pauses]
-    except InternalError as error:
-        known = error.__cause__
-        if not isinstance(known, AquiferError) or not is_unimplemented(known):
-            raise
-        raise peer.located(
-            InternalError(
-                "this service version does not store pauses; `aquifer partitions list` shows the"
-                " managers' in-memory pauses"
-            )
-        ) from error
+    async with aclosing(peer.read(stub.ListTaskPauses, facts_pb2.ListTaskPausesRequest())) as pages:
+        return [pause async for page in pages for pause in page.pauses]
 
 
 async def _named(

@@ -38,7 +38,7 @@ class PartitionSummary:
 
 
 class SummariesUnsupportedError(InternalError):
-    """The service version does not support summaries; use individual lookups."""
+    """Not raised by Aquifer; kept for callers that catch it."""
 
 
 @runtime_checkable
@@ -59,6 +59,5 @@ class PartitionSummaries(Protocol):
         Raises:
             InvalidRequestError: too many partitions.
             RemoteStorageUnavailableError: the metadata is unavailable.
-            SummariesUnsupportedError: the metadata service is too old.
         """
         ...

@@ -37,7 +37,7 @@ class SegmentRun:
 
 
 class RunsUnsupportedError(InternalError):
-    """The service version does not support runs; use individual lookups."""
+    """Not raised by Aquifer; kept for callers that catch it."""
 
 
 @runtime_checkable
@@ -60,7 +60,6 @@ class SegmentRuns(Protocol):
         Raises:
             RemoteResourceNotFoundError: the partition's deletion has finished.
             RemoteStorageUnavailableError: the metadata is unavailable.
-            RunsUnsupportedError: the metadata service is too old.
         """
         ...
 

@@ -44,7 +44,7 @@ class TaskPause:
 
 
 class PausesUnsupportedError(InternalError):
-    """The metadata service is too old to store pauses."""
+    """Not raised by Aquifer; kept for callers that catch it."""
 
 
 @runtime_checkable
@@ -59,7 +59,6 @@ class TaskPauses(Protocol):
         Raises:
             InvalidRequestError: see `check_new_pauses`.
             RemoteStorageUnavailableError: the outcome is unknown; retry.
-            PausesUnsupportedError: the metadata service is too old.
         """
         ...
 
@@ -68,7 +67,6 @@ class TaskPauses(Protocol):
 
         Raises:
             RemoteStorageUnavailableError: the outcome is unknown; retry.
-            PausesUnsupportedError: the metadata service is too old.
         """
         ...
 
@@ -77,7 +75,6 @@ class TaskPauses(Protocol):
 
         Raises:
             RemoteStorageUnavailableError: the metadata is unavailable.
-            PausesUnsupportedError: the metadata service is too old.
         """
         ...
 

@@ -293,7 +293,7 @@ class Manager:
             storage,
             SegmentLookup(finder, clock=clock, ttl_s=settings.segment_lookup_ttl_ms / 1000),
             AbortedTransactions(finder, indexes),
-            runs=RunLookup(metadata, finder, clock=clock),
+            runs=RunLookup(metadata, finder),
             indexes=remote_indexes,
             pool=pool,
             quota=ByteQuota(

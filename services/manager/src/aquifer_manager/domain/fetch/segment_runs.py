@@ -1,26 +1,18 @@
 """Looks up consecutive segments in one request where the metadata plugin supports it."""
 
-from typing import Final
-
-from aquifer_core.capabilities.segment_run import RunsUnsupportedError, SegmentRun, SegmentRuns
-from aquifer_core.ports import Clock, RemoteLogMetadataManager
+from aquifer_core.capabilities.segment_run import SegmentRun, SegmentRuns
+from aquifer_core.ports import RemoteLogMetadataManager
 
 from aquifer_manager.domain.fetch.plan import FetchRequest
 from aquifer_manager.domain.fetch.segment_finder import SegmentFinder
-
-_ASK_AGAIN_S: Final = 60.0
 
 
 class RunLookup:
     """Looks up runs. Nothing is cached, since the absence of a transaction index can go stale; see `AbortedTransactions`."""
 
-    def __init__(
-        self, metadata: RemoteLogMetadataManager, finder: SegmentFinder, *, clock: Clock
-    ) -> None:
+    def __init__(self, metadata: RemoteLogMetadataManager, finder: SegmentFinder) -> None:
         self._runs = metadata if isinstance(metadata, SegmentRuns) else None
         self._finder = finder
-        self._clock = clock
-        self._unsupported_until_s = 0.0
 
     async def find(self, request: FetchRequest) -> SegmentRun | None:
         """A reader's next segments; None if metadata is unavailable or does not support runs."""
@@ -28,15 +20,11 @@ class RunLookup:
         if run is not None:
             return run
         runs, tip = self._runs, request.topic_id_partition
-        if runs is None or self._clock.monotonic_s() < self._unsupported_until_s:
+        if runs is None:
             return None
-        try:
-            return await self._finder.hint(
-                tip,
-                lambda: runs.segment_run(
-                    tip, request.leader_epoch, request.fetch_offset, request.reach_bytes
-                ),
-            )
-        except RunsUnsupportedError:  # services are upgraded in any order
-            self._unsupported_until_s = self._clock.monotonic_s() + _ASK_AGAIN_S
-            return None
+        return await self._finder.hint(
+            tip,
+            lambda: runs.segment_run(
+                tip, request.leader_epoch, request.fetch_offset, request.reach_bytes
+            ),
+        )

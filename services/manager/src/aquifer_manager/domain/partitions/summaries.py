@@ -6,7 +6,6 @@ from typing import Final
 from aquifer_core.capabilities.partition_summary import (
     PartitionSummaries,
     PartitionSummary,
-    SummariesUnsupportedError,
 )
 from aquifer_core.errors import AquiferError
 from aquifer_core.ids import TopicIdPartition
@@ -51,10 +50,7 @@ class SummaryLookup:
         if self._summaries is None:
             return set(known)
         for some in _parts(list(known.items())):
-            try:
-                summaries = await self._summaries.partition_summaries(some)
-            except SummariesUnsupportedError:
-                return set(known)
+            summaries = await self._summaries.partition_summaries(some)
             found.update(
                 tip
                 for (tip, _), summary in zip(some, summaries, strict=True)
@@ -73,10 +69,7 @@ class SummaryLookup:
         self, partitions: Sequence[TopicIdPartition]
     ) -> list[PartitionSummary | None]:
         assert self._summaries is not None
-        try:
-            return await self._summaries.partition_summaries([(tip, None) for tip in partitions])
-        except SummariesUnsupportedError:  # services are upgraded in any order
-            return [None] * len(partitions)
+        return await self._summaries.partition_summaries([(tip, None) for tip in partitions])
 
 
 def _is_of_one(error: Exception) -> bool:

@@ -7,7 +7,6 @@ from typing import Final
 
 import structlog
 from aquifer_core.capabilities.task_pauses import (
-    PausesUnsupportedError,
     PauseTarget,
     TaskPause,
     TaskPauses,
@@ -30,7 +29,7 @@ _MOST_NAMES: Final = 20
 class PausedTasks:
     """Loads all pauses from metadata and caches them briefly.
 
-    Pauses are held in memory if metadata is unavailable or too old to store them.
+    Pauses are held in memory if metadata is unavailable or its plugin does not store them.
     """
 
     def __init__(
@@ -49,7 +48,6 @@ class PausedTasks:
         self._durable: dict[PauseTarget, TaskPause] = {}
         self._held: dict[PauseTarget, TaskPause] = {}
         self._asked_s = float("-inf")
-        self._told_unsupported = False
         self._on_resumed: Callable[[Collection[PauseTarget]], None] = lambda _: None
         # A listing started before a change would overwrite it in the cache.
         self._in_turn = asyncio.Lock()
@@ -116,9 +114,6 @@ class PausedTasks:
             async with self._in_turn:
                 await self._metadata.pause_tasks(targets, paused_by=paused_by, reason=reason)
                 self._durable = new | self._durable
-        except PausesUnsupportedError:
-            self._warn_unsupported()
-            return False
         except RETRIABLE as error:
             raise _untold("paused at this manager only", error) from error
         self._release(targets)
@@ -136,33 +131,25 @@ class PausedTasks:
         Raises:
             RemoteStorageUnavailableError: metadata could not be updated; the pause remains.
         """
-        durable = self._metadata is not None
         if self._metadata is not None:
             try:
                 async with self._in_turn:
                     await self._metadata.resume_tasks(targets)
                     self._durable = _without(self._durable, targets)
-            except PausesUnsupportedError:
-                self._warn_unsupported()
-                durable = False
             except RETRIABLE as error:
                 raise _untold("still paused", error) from error
         self._release(targets)
         _log("tasks_resumed", targets)
         self._on_resumed(targets)
-        return durable
+        return self._metadata is not None
 
     async def _refresh(self, asked: Sequence[None]) -> list[None]:
         assert self._metadata is not None
         async with self._in_turn:
             asked_s = self._clock.monotonic_s()
-            try:
-                async with closing(self._metadata.list_task_pauses()) as listing:
-                    found = {pause.target: pause async for pause in listing}
-            except PausesUnsupportedError:
-                self._warn_unsupported()
-            else:
-                self._take(found)
+            async with closing(self._metadata.list_task_pauses()) as listing:
+                found = {pause.target: pause async for pause in listing}
+            self._take(found)
             self._asked_s = asked_s
         return [None] * len(asked)
 
@@ -178,11 +165,6 @@ class PausedTasks:
 
     def _release(self, targets: Collection[PauseTarget]) -> None:
         self._held = _without(self._held, targets)
-
-    def _warn_unsupported(self) -> None:
-        if not self._told_unsupported:
-            self._told_unsupported = True
-            logger.warning("pauses_in_memory_only", remedy="upgrade the metadata service")
 
 
 def _without(
