@@ -1,4 +1,4 @@
-"""Writes docs/metadata-plans.md: how PostgreSQL executes the hot statements of the metadata service.
+"""Writes build/metadata-plans.md: how PostgreSQL executes the hot statements of the metadata service.
 
 python -m bench.metadata.plans [SEGMENTS]      over the table of so many segments that the bench keeps; ten million by default
 """
@@ -39,7 +39,7 @@ from bench.metadata.service import LARGE, PER_PARTITION
 from sqlalchemy import TextClause
 from sqlalchemy.dialects import postgresql
 
-PAGE = Path("docs/metadata-plans.md")
+PAGE = Path("build/metadata-plans.md")
 _EXPLAIN = "EXPLAIN (ANALYZE, COSTS OFF, TIMING OFF, SUMMARY OFF, BUFFERS OFF) "
 _EPOCH = 0
 _RUN_BYTES = 2 * SEGMENT_BYTES
@@ -157,4 +157,5 @@ def _short(line: str) -> str:
 
 
 if __name__ == "__main__":
+    PAGE.parent.mkdir(exist_ok=True)
     PAGE.write_text(asyncio.run(page(int(sys.argv[1]) if len(sys.argv) > 1 else LARGE)))
