@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 from aquifer.common.v1 import partition_pb2
 from aquifer.manager.v1 import remote_log_manager_service_pb2 as pb
 from aquifer.manager.v1.remote_log_manager_service_pb2_grpc import RemoteLogManagerServiceStub
-from aquifer.metadata.v1 import remote_log_metadata_service_pb2 as facts
+from aquifer.metadata.v1 import remote_log_metadata_service_pb2 as metadata_pb2
 from aquifer.metadata.v1.remote_log_metadata_service_pb2_grpc import RemoteLogMetadataServiceStub
 from aquifer_rpc.channel import connect
 from aquifer_rpc.client.calls import call_stream
@@ -136,7 +136,7 @@ async def _first_bytes(suite: Stack, topic: str) -> tuple[list[float], list[floa
 
 async def _reads(
     stub: "RemoteLogManagerServiceAsyncStub",
-    facts_stub: "RemoteLogMetadataServiceAsyncStub",
+    metadata_stub: "RemoteLogMetadataServiceAsyncStub",
     topic: str,
 ) -> list[tuple[pb.FetchRequest, int]]:
     """A read of the start of every remote segment, and an offset near its end."""
@@ -153,8 +153,10 @@ async def _reads(
                 for state in page.partitions
             ]
     for tip in tips:
-        wanted = facts.ListRemoteLogSegmentsRequest(topic_id_partition=tip)
-        async for page in call_stream(facts_stub.ListRemoteLogSegments, wanted, deadline_s=_CALL_S):
+        wanted = metadata_pb2.ListRemoteLogSegmentsRequest(topic_id_partition=tip)
+        async for page in call_stream(
+            metadata_stub.ListRemoteLogSegments, wanted, deadline_s=_CALL_S
+        ):
             for segment in page.segments:
                 epochs = sorted(segment.segment_leader_epochs.items())
                 request = pb.FetchRequest(

@@ -52,7 +52,7 @@ _COPIES: dict[str, tuple[tuple[str, ...], str]] = {
 
 
 @dataclass(frozen=True, slots=True)
-class Facts:
+class Dataset:
     """A database of finished segments, spread evenly over the partitions of one topic."""
 
     dsn: str
@@ -78,19 +78,19 @@ class Facts:
             yield self.partition(number), source.randrange(end)
 
 
-async def kept_facts(server_dsn: str, segments: int, partitions: int) -> Facts:
+async def cached_dataset(server_dsn: str, segments: int, partitions: int) -> Dataset:
     """The database of so many segments: loaded with COPY when the cache has none that fits the schema."""
     name = f"facts_{head_revision()}_{segments}_{partitions}"
     dsn = urlsplit(server_dsn)._replace(path=f"/{name}").geturl()
     topic_id = KafkaUuid(uuid.uuid5(uuid.NAMESPACE_DNS, name).bytes)
-    facts = Facts(dsn, topic_id, segments, partitions)
+    dataset = Dataset(dsn, topic_id, segments, partitions)
     with closing(psycopg.connect(server_dsn, autocommit=True)) as connection:
         if not _exists(connection, name):
             loading = f"{name}_loading"
-            _load(await empty_database(server_dsn, loading), facts)
+            _load(await empty_database(server_dsn, loading), dataset)
             rename = sql.SQL("ALTER DATABASE {} RENAME TO {}")
             connection.execute(rename.format(sql.Identifier(loading), sql.Identifier(name)))
-    return facts
+    return dataset
 
 
 async def empty_database(server_dsn: str, name: str) -> str:
@@ -102,9 +102,9 @@ async def empty_database(server_dsn: str, name: str) -> str:
     return dsn
 
 
-def bytes_of_facts(facts: Facts) -> int:
+def dataset_bytes(dataset: Dataset) -> int:
     """Bytes of the three tables of segments, with their indexes and history."""
-    with closing(psycopg.connect(facts.dsn, autocommit=True)) as connection:
+    with closing(psycopg.connect(dataset.dsn, autocommit=True)) as connection:
         row = connection.execute(
             "SELECT sum(pg_total_relation_size(name::regclass)) FROM unnest(%s::text[]) name",
             [list(_COPIES)],
@@ -124,28 +124,28 @@ def _recreate(connection: psycopg.Connection[Any], name: str) -> None:
         connection.execute(sql.SQL(statement).format(sql.Identifier(name)))
 
 
-def _load(dsn: str, facts: Facts) -> None:
+def _load(dsn: str, dataset: Dataset) -> None:
     with closing(psycopg.connect(dsn)) as connection:
         indexes = _without_indexes(connection)
         for table, (columns, line) in _COPIES.items():
             names = sql.SQL(", ").join(map(sql.Identifier, columns))
             statement = sql.SQL("COPY {} ({}) FROM STDIN").format(sql.Identifier(table), names)
             with connection.cursor() as cursor, cursor.copy(statement) as copy:
-                for part in _lines(facts, line):
+                for part in _lines(dataset, line):
                     copy.write(part)
         for definition in indexes:
             connection.execute(definition)
-        _partition_rows(connection, facts)
+        _partition_rows(connection, dataset)
         connection.commit()
         connection.autocommit = True
         connection.execute("VACUUM ANALYZE")
 
 
-def _lines(facts: Facts, line: str) -> Iterator[str]:
+def _lines(dataset: Dataset, line: str) -> Iterator[str]:
     """The rows of a table, a partition at a time."""
     now_ms = int(time.time() * 1000)
-    topic_id = uuid.UUID(bytes=facts.topic_id.raw)
-    for partition in range(facts.partitions):
+    topic_id = uuid.UUID(bytes=dataset.topic_id.raw)
+    for partition in range(dataset.partitions):
         source = random.Random(partition)
         yield "".join(
             line.format(
@@ -159,7 +159,7 @@ def _lines(facts: Facts, line: str) -> Iterator[str]:
                 added=2 * number + 1,
                 version=2 * number + 2,
             )
-            for number in range(facts.per_partition)
+            for number in range(dataset.per_partition)
         )
 
 
@@ -174,12 +174,12 @@ def _without_indexes(connection: psycopg.Connection[Any]) -> Sequence[str]:
     return [definition for _, definition in found]
 
 
-def _partition_rows(connection: psycopg.Connection[Any], facts: Facts) -> None:
+def _partition_rows(connection: psycopg.Connection[Any], dataset: Dataset) -> None:
     values = {
-        "topic_id": uuid.UUID(bytes=facts.topic_id.raw),
-        "partitions": facts.partitions,
-        "version": 2 * facts.per_partition,
-        "highest": facts.per_partition * OFFSETS_PER_SEGMENT - 1,
+        "topic_id": uuid.UUID(bytes=dataset.topic_id.raw),
+        "partitions": dataset.partitions,
+        "version": 2 * dataset.per_partition,
+        "highest": dataset.per_partition * OFFSETS_PER_SEGMENT - 1,
     }
     connection.execute(
         f"""INSERT INTO remote_log_partition (topic_id, partition, topic, highest_leader_epoch, version)

@@ -33,7 +33,13 @@ from aquifer_metadata.adapters.postgres.remote_log.runs import RUNS, RunRequest,
 from aquifer_standalone.ports import hold_port
 from aquifer_standalone.postgres import EmbeddedPostgres
 from aquifer_standalone.supervisor import Supervisor
-from bench.metadata.databases import CACHE, OFFSETS_PER_SEGMENT, SEGMENT_BYTES, Facts, kept_facts
+from bench.metadata.databases import (
+    CACHE,
+    OFFSETS_PER_SEGMENT,
+    SEGMENT_BYTES,
+    Dataset,
+    cached_dataset,
+)
 from bench.metadata.retention_plans import retention_statements
 from bench.metadata.service import LARGE, PER_PARTITION
 from sqlalchemy import TextClause
@@ -54,37 +60,37 @@ Statement = tuple[str, str, Mapping[str, Any]]
 async def page(segments: int) -> str:
     postgres = EmbeddedPostgres(CACHE, hold_port())
     async with Supervisor([postgres.spec()], data_dir=CACHE):
-        facts = await kept_facts(postgres.dsn, segments, max(1, segments // PER_PARTITION))
-        return _page(facts)
+        dataset = await cached_dataset(postgres.dsn, segments, max(1, segments // PER_PARTITION))
+        return _page(dataset)
 
 
-def _page(facts: Facts) -> str:
+def _page(dataset: Dataset) -> str:
     parts = [
         "# Query plans of the metadata service",
         "",
-        f"`PYTHONPATH=tests python -m bench.metadata.plans` wrote this over {facts.segments:,} segments in {facts.partitions:,}"
-        f" partitions of {facts.per_partition:,}: each statement was run once, and changes were rolled back. The plans show that"
+        f"`PYTHONPATH=tests python -m bench.metadata.plans` wrote this over {dataset.segments:,} segments in {dataset.partitions:,}"
+        f" partitions of {dataset.per_partition:,}: each statement was run once, and changes were rolled back. The plans show that"
         " lookups and writes touch a fixed number of rows by index, whatever the size of the tables; retention reads the segments"
         " of its one partition, by index and without a sort.",
         "",
     ]
-    with closing(psycopg.connect(facts.dsn)) as connection:
-        for title, text, values in _statements(facts):
+    with closing(psycopg.connect(dataset.dsn)) as connection:
+        for title, text, values in _statements(dataset):
             plan = [row[0] for row in connection.execute(_EXPLAIN + text, values)]
             connection.rollback()
             parts += [f"## {title}", "", "```", *map(_short, _telling(plan)), "```", ""]
     return "\n".join(parts)
 
 
-def _statements(facts: Facts) -> Iterator[Statement]:
-    tip = facts.partition(facts.partitions // 2)
-    end = facts.per_partition * OFFSETS_PER_SEGMENT
+def _statements(dataset: Dataset) -> Iterator[Statement]:
+    tip = dataset.partition(dataset.partitions // 2)
+    end = dataset.per_partition * OFFSETS_PER_SEGMENT
     yield from _questions(tip, end)
     yield from _changes(tip, end)
-    yield from retention_statements(facts)
+    yield from retention_statements(dataset)
     unfinished = FIRST_PAGE | {"page_size": 500}
     yield "Unfinished partition deletions", _driver_text(UNFINISHED), unfinished
-    pruned = {"after": facts.segments, "before_ms": int(time.time() * 1000), "batch_size": 1000}
+    pruned = {"after": dataset.segments, "before_ms": int(time.time() * 1000), "batch_size": 1000}
     yield "One batch of history pruning", _driver_text(PRUNE), pruned
 
 

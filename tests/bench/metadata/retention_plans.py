@@ -11,23 +11,23 @@ from aquifer_metadata.adapters.postgres.remote_log.retention_statements import (
     PLAN,
     SURVEY,
 )
-from bench.metadata.databases import OFFSETS_PER_SEGMENT, SEGMENT_BYTES, Facts
+from bench.metadata.databases import OFFSETS_PER_SEGMENT, SEGMENT_BYTES, Dataset
 
 _EPOCH = 0
 _EXPIRED = 10
 
 
-def retention_statements(facts: Facts) -> Iterator[tuple[str, str, Mapping[str, Any]]]:
+def retention_statements(dataset: Dataset) -> Iterator[tuple[str, str, Mapping[str, Any]]]:
     """Title, driver SQL and parameters, for a log ten segments over its limit."""
     policy = RetentionPolicy(
         retention_ms=-1,
-        retention_bytes=(facts.per_partition - _EXPIRED) * SEGMENT_BYTES,
+        retention_bytes=(dataset.per_partition - _EXPIRED) * SEGMENT_BYTES,
         log_start_offset=0,
-        log_end_offset=facts.per_partition * OFFSETS_PER_SEGMENT,
+        log_end_offset=dataset.per_partition * OFFSETS_PER_SEGMENT,
     )
-    tip = facts.partition(facts.partitions // 2)
+    tip = dataset.partition(dataset.partitions // 2)
     values = plan_values(tip, {_EPOCH: 0}, policy, int(time.time() * 1000))
-    total = {"total_bytes": facts.per_partition * SEGMENT_BYTES}
+    total = {"total_bytes": dataset.per_partition * SEGMENT_BYTES}
     yield "Retention candidates of a partition", PLAN.text, values
     yield (
         "Retention on a large partition: sizing one page",

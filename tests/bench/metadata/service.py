@@ -37,10 +37,10 @@ from bench.metadata.databases import (
     CACHE,
     OFFSETS_PER_SEGMENT,
     SEGMENT_BYTES,
-    Facts,
-    bytes_of_facts,
+    Dataset,
+    cached_dataset,
+    dataset_bytes,
     empty_database,
-    kept_facts,
 )
 from bench.metadata.deletion import copied, lookups_beside_deletion
 
@@ -100,20 +100,20 @@ async def measure() -> dict[str, float]:
     postgres = EmbeddedPostgres(CACHE, hold_port())
     async with Supervisor([postgres.spec()], data_dir=CACHE):
         dsn = postgres.dsn
-        small = await kept_facts(dsn, SMALL, 1)
-        large = await kept_facts(dsn, LARGE, max(1, LARGE // PER_PARTITION))
-        long = await kept_facts(dsn, LONG_LOG, 1)
+        small = await cached_dataset(dsn, SMALL, 1)
+        large = await cached_dataset(dsn, LARGE, max(1, LARGE // PER_PARTITION))
+        long = await cached_dataset(dsn, LONG_LOG, 1)
         figures = await _lookups(small, large)
         figures["retention_candidates_ms_1e5"] = await _retention(long)
         figures["add_finish_per_s"] = await _writes(await empty_database(dsn, "bench_writes"))
-        figures["bytes_per_segment"] = bytes_of_facts(large) / large.segments
+        figures["bytes_per_segment"] = dataset_bytes(large) / large.segments
         figures["segments"] = large.segments
-        both = await kept_facts(dsn, 2 * LONG_LOG, 2)
+        both = await cached_dataset(dsn, 2 * LONG_LOG, 2)
         figures |= await _deletion(copied(dsn, both))
         return figures
 
 
-async def _lookups(small: Facts, large: Facts) -> dict[str, float]:
+async def _lookups(small: Dataset, large: Dataset) -> dict[str, float]:
     seconds = _Seconds()
     async with (
         _running("small", small.dsn) as few,
@@ -143,21 +143,21 @@ async def _lookups(small: Facts, large: Facts) -> dict[str, float]:
         }
 
 
-async def _alone(channel: grpc.aio.Channel, facts: Facts, seed: int) -> list[float]:
+async def _alone(channel: grpc.aio.Channel, dataset: Dataset, seed: int) -> list[float]:
     """Durations of sequential lookups, in seconds."""
     stub: RemoteLogMetadataServiceAsyncStub = RemoteLogMetadataServiceStub(channel)
     seconds = []
-    for request in _requests(facts, ALONE, seed):
+    for request in _requests(dataset, ALONE, seed):
         started = time.perf_counter()
         await _found(stub, request)
         seconds.append(time.perf_counter() - started)
     return seconds
 
 
-async def _together_per_s(channel: grpc.aio.Channel, facts: Facts, seed: int) -> float:
+async def _together_per_s(channel: grpc.aio.Channel, dataset: Dataset, seed: int) -> float:
     """Lookups per second with concurrent callers."""
     stub: RemoteLogMetadataServiceAsyncStub = RemoteLogMetadataServiceStub(channel)
-    left = iter(list(_requests(facts, TOGETHER, seed)))
+    left = iter(list(_requests(dataset, TOGETHER, seed)))
 
     async def caller() -> None:
         for request in left:
@@ -171,9 +171,9 @@ async def _together_per_s(channel: grpc.aio.Channel, facts: Facts, seed: int) ->
 
 
 def _requests(
-    facts: Facts, count: int, seed: int
+    dataset: Dataset, count: int, seed: int
 ) -> Iterator[pb.GetRemoteLogSegmentMetadataRequest]:
-    for tip, offset in facts.questions(count, seed):
+    for tip, offset in dataset.questions(count, seed):
         yield pb.GetRemoteLogSegmentMetadataRequest(
             topic_id_partition=tip_to_pb(tip), leader_epoch=0, offset=offset
         )
@@ -187,12 +187,12 @@ async def _found(
         raise RuntimeError(f"{request} found {answer}")
 
 
-def _raw_selects_per_s(facts: Facts, seed: int) -> float:
+def _raw_selects_per_s(dataset: Dataset, seed: int) -> float:
     questions = [
         (uuid.UUID(bytes=tip.topic_id.raw), tip.partition, offset)
-        for tip, offset in facts.questions(TOGETHER, seed)
+        for tip, offset in dataset.questions(TOGETHER, seed)
     ]
-    with closing(psycopg.connect(facts.dsn, autocommit=True)) as connection:
+    with closing(psycopg.connect(dataset.dsn, autocommit=True)) as connection:
         started = time.perf_counter()
         for question in questions:
             if connection.execute(_RAW, question).fetchone() is None:
@@ -200,20 +200,20 @@ def _raw_selects_per_s(facts: Facts, seed: int) -> float:
         return TOGETHER / (time.perf_counter() - started)
 
 
-async def _retention(facts: Facts) -> float:
+async def _retention(dataset: Dataset) -> float:
     """Milliseconds to plan retention for a log that is a hundred segments over its limit."""
     policy = RetentionPolicy(
         retention_ms=-1,
-        retention_bytes=(facts.segments - 100) * SEGMENT_BYTES,
+        retention_bytes=(dataset.segments - 100) * SEGMENT_BYTES,
         log_start_offset=0,
-        log_end_offset=facts.segments * OFFSETS_PER_SEGMENT,
+        log_end_offset=dataset.segments * OFFSETS_PER_SEGMENT,
     )
-    async with _running("retention", facts.dsn) as service, _client(service) as client:
+    async with _running("retention", dataset.dsn) as service, _client(service) as client:
         seconds = []
         for _ in range(ROUNDS):
             started = time.perf_counter()
             plan = await client.list_retention_candidates(
-                facts.partition(0), {0: 0}, policy, int(time.time() * 1000)
+                dataset.partition(0), {0: 0}, policy, int(time.time() * 1000)
             )
             seconds.append(time.perf_counter() - started)
             if len(plan.candidates) != 100:
@@ -221,10 +221,10 @@ async def _retention(facts: Facts) -> float:
         return statistics.median(seconds) * 1000
 
 
-async def _deletion(facts: Facts) -> dict[str, float]:
+async def _deletion(dataset: Dataset) -> dict[str, float]:
     """Effect on lookups of deleting another partition with 10^5 segments."""
-    async with _running("deletion", facts.dsn) as service, _client(service) as client:
-        before, beside, took_s = await lookups_beside_deletion(client, facts)
+    async with _running("deletion", dataset.dsn) as service, _client(service) as client:
+        before, beside, took_s = await lookups_beside_deletion(client, dataset)
     return {
         "forget_1e5_s": took_s,
         "lookup_p99_ms_beside_deletion": _quantile(beside, 99) * 1000,

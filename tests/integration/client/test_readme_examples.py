@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from aquifer.metadata.v1 import remote_log_metadata_service_pb2 as facts_pb2
+from aquifer.metadata.v1 import remote_log_metadata_service_pb2 as metadata_pb2
 from aquifer.metadata.v1.remote_log_metadata_service_pb2_grpc import RemoteLogMetadataServiceStub
 from aquifer_core.segment import RemoteLogSegmentState
 from aquifer_rpc import convert
@@ -52,7 +52,7 @@ async def test_reading_a_segment(admin_suite: AdminSuite) -> None:
         stub = RemoteLogMetadataServiceStub(channel)
 
         async def copied() -> Any:
-            request = facts_pb2.ListRemoteLogSegmentsRequest(
+            request = metadata_pb2.ListRemoteLogSegmentsRequest(
                 topic_id_partition=convert.tip_to_pb(tip)
             )
             async for page in call_stream(stub.ListRemoteLogSegments, request):

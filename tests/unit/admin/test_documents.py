@@ -5,7 +5,7 @@ from typing import Any
 from aquifer.common.v1 import partition_pb2, segment_pb2
 from aquifer.manager.v1 import remote_log_manager_service_pb2 as manager_pb2
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as cluster_pb2
-from aquifer.metadata.v1 import remote_log_metadata_service_pb2 as facts_pb2
+from aquifer.metadata.v1 import remote_log_metadata_service_pb2 as metadata_pb2
 from aquifer.storage.v1 import remote_storage_service_pb2 as storage_pb2
 from aquifer_admin import documents
 from aquifer_admin.commands.why import explanation
@@ -154,7 +154,7 @@ def test_a_topic_counts_partitions_without_leader() -> None:
 def test_optional_fields_of_findings_and_events_are_null() -> None:
     finding = documents.finding(storage_pb2.VerifyFinding(part="log", chunk=0, message="bad"))
     assert finding == {"part": "log", "chunk": 0, "position": None, "message": "bad"}
-    event = documents.segment_event(facts_pb2.SegmentEvent(leader_epoch=0))
+    event = documents.segment_event(metadata_pb2.SegmentEvent(leader_epoch=0))
     assert event["from_state"] is None
     assert event["leader_epoch"] == 0
     assert event["trace_id"] is None

@@ -16,7 +16,7 @@ from fixtures.manager.tasks import TaskWorld
 from fixtures.manager.world import SteppedClock, settle
 
 _MAX_BYTES = 1000
-_PLACES = 8
+_SLOTS = 8
 
 
 class WaitingStorage(InMemoryRemoteStorageManager):
@@ -114,11 +114,11 @@ def _world() -> TaskWorld:
     return world
 
 
-def _free_places(world: TaskWorld) -> int:
+def _free_slots(world: TaskWorld) -> int:
     with ExitStack() as taken:
         count = 0
-        while (place := world.uploads.extra_slot("leader")) is not None:
-            taken.callback(place.leave)
+        while (slot := world.uploads.extra_slot("leader")) is not None:
+            taken.callback(slot.leave)
             count += 1
         return count
 
@@ -126,7 +126,7 @@ def _free_places(world: TaskWorld) -> int:
 async def test_cancelled_copy_releases_slots_and_next_run_cleans_up() -> None:
     turns = 0
     while await _is_cancelled((world := _world()).copy(), turns):
-        assert _free_places(world) == _PLACES
+        assert _free_slots(world) == _SLOTS
         assert (world.uploads.stalled(), world.uploads.lent()) == (0, 0)
         for run in (world.copy, world.expire, world.copy):
             await run()

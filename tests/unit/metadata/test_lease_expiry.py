@@ -21,45 +21,45 @@ class HandClock:
         self.seconds += seconds
 
 
-def rounds(watchman: LeaseExpiryGuard, clock: HandClock, count: int) -> list[bool]:
+def rounds(guard: LeaseExpiryGuard, clock: HandClock, count: int) -> list[bool]:
     """One round a second."""
     answers = []
     for _ in range(count):
-        answers.append(watchman.may_expire(clock.seconds + clock.leases_ahead_s))
+        answers.append(guard.may_expire(clock.seconds + clock.leases_ahead_s))
         clock.seconds += 1
     return answers
 
 
 def test_no_lease_expires_within_first_lease_period() -> None:
     clock = HandClock()
-    watchman = LeaseExpiryGuard(clock, lease_ms=4_000)
-    assert rounds(watchman, clock, 6) == [False] * 4 + [True] * 2
+    guard = LeaseExpiryGuard(clock, lease_ms=4_000)
+    assert rounds(guard, clock, 6) == [False] * 4 + [True] * 2
 
 
 def test_a_round_that_failed_or_came_late_begins_the_wait_again() -> None:
     clock = HandClock()
-    watchman = LeaseExpiryGuard(clock, lease_ms=4_000)
-    rounds(watchman, clock, 6)
-    watchman.interrupted()
-    assert rounds(watchman, clock, 5) == [False] * 4 + [True]
+    guard = LeaseExpiryGuard(clock, lease_ms=4_000)
+    rounds(guard, clock, 6)
+    guard.interrupted()
+    assert rounds(guard, clock, 5) == [False] * 4 + [True]
     clock.seconds += 3
-    assert rounds(watchman, clock, 5) == [False] * 4 + [True]
+    assert rounds(guard, clock, 5) == [False] * 4 + [True]
 
 
 @pytest.mark.parametrize("set_by_s", [3600, -3600])
 def test_clock_jump_expires_no_lease_at_once(set_by_s: int) -> None:
     """Otherwise the leases of live brokers would all expire."""
     clock = HandClock()
-    watchman = LeaseExpiryGuard(clock, lease_ms=4_000)
-    rounds(watchman, clock, 6)
+    guard = LeaseExpiryGuard(clock, lease_ms=4_000)
+    rounds(guard, clock, 6)
     clock.leases_ahead_s += set_by_s
-    assert rounds(watchman, clock, 5) == [False] * 4 + [True]
+    assert rounds(guard, clock, 5) == [False] * 4 + [True]
 
 
 def test_small_clock_drift_is_tolerated() -> None:
     clock = HandClock()
-    watchman = LeaseExpiryGuard(clock, lease_ms=4_000)
-    rounds(watchman, clock, 6)
+    guard = LeaseExpiryGuard(clock, lease_ms=4_000)
+    rounds(guard, clock, 6)
     for _ in range(10):
         clock.leases_ahead_s += 0.5
-        assert rounds(watchman, clock, 1) == [True]
+        assert rounds(guard, clock, 1) == [True]

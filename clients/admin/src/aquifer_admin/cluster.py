@@ -7,7 +7,7 @@ from typing import Any, TypeVar
 
 from aquifer.common.v1 import partition_pb2, segment_pb2
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as cluster_pb2
-from aquifer.metadata.v1 import remote_log_metadata_service_pb2 as facts_pb2
+from aquifer.metadata.v1 import remote_log_metadata_service_pb2 as metadata_pb2
 from aquifer.metadata.v1 import remote_store_service_pb2 as store_pb2
 from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadataServiceStub
 from aquifer.metadata.v1.remote_log_metadata_service_pb2_grpc import RemoteLogMetadataServiceStub
@@ -144,7 +144,7 @@ async def read_segments(
 ) -> list[segment_pb2.RemoteLogSegmentMetadata]:
     """Every segment of a partition that metadata knows, by start offset."""
     stub = RemoteLogMetadataServiceStub(peer.channel)
-    request = facts_pb2.ListRemoteLogSegmentsRequest(topic_id_partition=partition)
+    request = metadata_pb2.ListRemoteLogSegmentsRequest(topic_id_partition=partition)
     async with aclosing(peer.read(stub.ListRemoteLogSegments, request)) as pages:
         return [segment async for page in pages for segment in page.segments]
 
@@ -165,7 +165,7 @@ async def read_segments_at(
         OffsetOutOfRangeError: the history does not reach back that far.
     """
     stub = RemoteLogMetadataServiceStub(peer.channel)
-    request = facts_pb2.ListRemoteLogSegmentsAtRequest(
+    request = metadata_pb2.ListRemoteLogSegmentsAtRequest(
         topic_id_partition=partition, timestamp_ms=at_ms
     )
     async with aclosing(peer.read(stub.ListRemoteLogSegmentsAt, request)) as pages:

@@ -6,7 +6,7 @@ from typing import Any
 from aquifer.common.v1 import partition_pb2, segment_pb2
 from aquifer.manager.v1 import remote_log_manager_service_pb2 as manager_pb2
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as cluster_pb2
-from aquifer.metadata.v1 import remote_log_metadata_service_pb2 as facts_pb2
+from aquifer.metadata.v1 import remote_log_metadata_service_pb2 as metadata_pb2
 from aquifer.storage.v1 import remote_storage_service_pb2 as storage_pb2
 
 Document = dict[str, Any]
@@ -51,7 +51,7 @@ def stored_segment(stored: segment_pb2.StoredSegment) -> Document:
     }
 
 
-def segment_event(event: facts_pb2.SegmentEvent) -> Document:
+def segment_event(event: metadata_pb2.SegmentEvent) -> Document:
     """One line of a segment's history."""
     return {
         "sequence": event.sequence,

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from aquifer.common.v1 import segment_pb2
-from aquifer.metadata.v1 import remote_log_metadata_service_pb2 as facts_pb2
+from aquifer.metadata.v1 import remote_log_metadata_service_pb2 as metadata_pb2
 from aquifer.metadata.v1.remote_log_metadata_service_pb2_grpc import RemoteLogMetadataServiceStub
 from aquifer_core.errors import RemoteResourceNotFoundError
 from rich.console import RenderableType
@@ -100,6 +100,6 @@ async def each_segment(
 async def _is_deleted(session: Session, metadata: segment_pb2.RemoteLogSegmentMetadata) -> bool:
     peer = session.peer(Role.METADATA)
     stub = RemoteLogMetadataServiceStub(peer.channel)
-    request = facts_pb2.GetSegmentHistoryRequest(segment_id=metadata.segment_id)
+    request = metadata_pb2.GetSegmentHistoryRequest(segment_id=metadata.segment_id)
     events = (await peer.ask(stub.GetSegmentHistory, request)).events
     return bool(events) and events[-1].to_state in _DELETED

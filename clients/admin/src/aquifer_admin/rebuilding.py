@@ -8,7 +8,7 @@ from contextlib import aclosing
 from dataclasses import dataclass, field
 
 from aquifer.common.v1 import partition_pb2, segment_pb2
-from aquifer.metadata.v1 import remote_log_metadata_service_pb2 as facts_pb2
+from aquifer.metadata.v1 import remote_log_metadata_service_pb2 as metadata_pb2
 from aquifer.metadata.v1.remote_log_metadata_service_pb2_grpc import RemoteLogMetadataServiceStub
 from aquifer.storage.v1 import remote_storage_service_pb2 as storage_pb2
 from aquifer.storage.v1.remote_storage_service_pb2_grpc import RemoteStorageServiceStub
@@ -135,7 +135,7 @@ async def _write(peer: Peer, segment: PlannedSegment) -> None:
         started.CopyFrom(metadata)
         started.state = STARTED
         started.ClearField("custom_metadata")
-        request = facts_pb2.AddRemoteLogSegmentMetadataRequest(metadata=started)
+        request = metadata_pb2.AddRemoteLogSegmentMetadataRequest(metadata=started)
         await peer.ask(stub.AddRemoteLogSegmentMetadata, request)
     stored = segment.stored
     update = segment_pb2.RemoteLogSegmentMetadataUpdate(
@@ -146,7 +146,7 @@ async def _write(peer: Peer, segment: PlannedSegment) -> None:
         broker_id=metadata.broker_id,
         reason=_REASON,
     )
-    finish = facts_pb2.UpdateRemoteLogSegmentMetadataRequest(update=update)
+    finish = metadata_pb2.UpdateRemoteLogSegmentMetadataRequest(update=update)
     await peer.ask(stub.UpdateRemoteLogSegmentMetadata, finish)
 
 

@@ -40,6 +40,6 @@ def stop_requests(partitions: Collection[TopicIdPartition]) -> Iterator[pb.OnSto
         yield pb.OnStopPartitionsRequest(partitions=list(map(convert.tip_to_pb, stopped)))
 
 
-def _parts(things: Sequence[T]) -> Iterator[Sequence[T]]:
-    for start in range(0, len(things), _PER_MESSAGE):
-        yield things[start : start + _PER_MESSAGE]
+def _parts(items: Sequence[T]) -> Iterator[Sequence[T]]:
+    for start in range(0, len(items), _PER_MESSAGE):
+        yield items[start : start + _PER_MESSAGE]

@@ -106,8 +106,8 @@ def _chunk(part: pb.SegmentPart.ValueType, position: int, data: bytes | memoryvi
     return WireChunk(part, position, data, crc32c(data))
 
 
-def _corrupt(segment_id: str, piece: Piece, complaint: str) -> CorruptSegmentError:
+def _corrupt(segment_id: str, piece: Piece, problem: str) -> CorruptSegmentError:
     return CorruptSegmentError(
-        f"segment {segment_id}: piece at {piece.position} was corrupted in transit: {complaint}",
+        f"segment {segment_id}: piece at {piece.position} was corrupted in transit: {problem}",
         metadata={"segmentId": segment_id, "position": str(piece.position)},
     )

@@ -64,11 +64,13 @@ class ClockCheck:
 
     async def _compare(self) -> None:
         asked_s = self.clock.monotonic_s()
-        told = await call_unary(
+        response = await call_unary(
             self._stub.DescribeClocks, pb.DescribeClocksRequest(), deadline_s=_DEADLINE_S
         )
         # With the earlier one, either of them can be wrong without changing any timestamp.
-        self.clock.compare(min(told.database_time_ms, told.service_time_ms), asked_s=asked_s)
+        self.clock.compare(
+            min(response.database_time_ms, response.service_time_ms), asked_s=asked_s
+        )
 
     async def _report(self, skew_ms: int) -> None:
         if skew_ms and not self._is_skewed:

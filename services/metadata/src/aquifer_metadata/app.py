@@ -282,16 +282,16 @@ def _wal_loops(
 
 
 def _lease_loop(settings: MetadataSettings, brokers: BrokerStore) -> SupervisedLoop:
-    watchman = LeaseExpiryGuard(SystemClock(), lease_ms=settings.cluster.broker_lease_ms)
+    guard = LeaseExpiryGuard(SystemClock(), lease_ms=settings.cluster.broker_lease_ms)
 
     async def round_() -> None:
         try:
-            if not watchman.may_expire(await brokers.lease_clock_s()):
+            if not guard.may_expire(await brokers.lease_clock_s()):
                 return
             gone = await brokers.expire_leases()
             remaining_s = await brokers.shortest_lease_s()
         except BaseException:
-            watchman.interrupted()
+            guard.interrupted()
             raise
         if gone:
             logger.warning("broker_leases_expired", broker_ids=list(gone))

@@ -198,7 +198,7 @@ class MetadataLinkSettings(Group):
 
 
 class StorageSettings(ServiceSettings):
-    """Settings of the metadata service."""
+    """Settings of the storage service."""
 
     workers: int = Field(default=1, ge=1, le=64)
     """Worker processes sharing the port and the disk cache. Memory budgets and connection limits apply per worker."""

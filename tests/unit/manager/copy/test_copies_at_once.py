@@ -334,10 +334,10 @@ async def test_run_has_one_upload_without_spare_broker_slots(
 ) -> None:
     rolled(world, 6)
     uploads = GatedUploads(world.broker)
-    with ExitStack() as places:
+    with ExitStack() as slots:
         for number in range(10, 17):
             key = TaskKey(partition(number=number), TaskType.COPY)
-            assert places.enter_context(world.uploads.run_at("leader", key))
+            assert slots.enter_context(world.uploads.run_at("leader", key))
         run = copying(world)
         await uploads.until(0)
         await uploads.end(0)

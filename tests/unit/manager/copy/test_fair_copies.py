@@ -50,7 +50,7 @@ class Rounds:
             self.metadata,
             brokers,
             DeletionFailures(storage, None, clock=self.clock),
-            facts=SummaryLookup(self.metadata),
+            summaries=SummaryLookup(self.metadata),
             indexes=remote_indexes(self.metadata, storage, self.clock),
             clock=self.clock,
             telemetry=NoTelemetry(),
@@ -102,31 +102,31 @@ async def until(condition: Callable[[], bool]) -> None:
 
 
 @pytest.mark.parametrize(
-    ("slots", "per_broker"), [(10, 8), (6, 8)], ids=["places of the broker", "slots of the lane"]
+    ("slots", "per_broker"), [(10, 8), (6, 8)], ids=["slots of the broker", "slots of the lane"]
 )
 async def test_a_partition_far_behind_does_not_starve_twenty_others(
     slots: int, per_broker: int
 ) -> None:
     """It gets several uploads only while no other partition is waiting."""
-    places = min(slots, per_broker)
+    at_most = min(slots, per_broker)
     async with rounds(thread_pool_size=slots, copy_runs_per_broker=per_broker) as world:
         world.announce(BEHIND, 100)
         await until(lambda: world.under_way()[BEHIND] == AT_ONCE)
         for tip in OTHERS:
             world.announce(tip, 3)
-        await until(lambda: len(world.open) == places)
+        await until(lambda: len(world.open) == at_most)
         assert world.under_way()[BEHIND] == AT_ONCE, "an upload that was begun goes on"
         begun = world.done[BEHIND] + AT_ONCE
         number = 0
-        while sum(not world.is_remote(tip) for tip in OTHERS) > places:
+        while sum(not world.is_remote(tip) for tip in OTHERS) > at_most:
             world.end_all()
             number += 1
             await until(lambda: not any(gate.done() for gate in world.open.values()))
-            await until(lambda: len(world.open) == places)
+            await until(lambda: len(world.open) == at_most)
             under_way = world.under_way()
             assert max(under_way.values()) == 1, "somebody waits, so nobody has two"
         assert world.done[BEHIND] <= begun + number
-        assert sum(world.done[tip] for tip in OTHERS) >= number * (places - 1) - AT_ONCE
+        assert sum(world.done[tip] for tip in OTHERS) >= number * (at_most - 1) - AT_ONCE
         while world.under_way()[BEHIND] < AT_ONCE or not all(map(world.is_remote, OTHERS)):
             world.end_all()
             await until(lambda: not any(gate.done() for gate in world.open.values()))

@@ -34,7 +34,7 @@ class Uploads:
         broker = key.topic_id_partition.topic
         with self.slots.run_at(broker, key) as may_run:
             if not may_run:
-                return TaskOutcome(deferred=Deferral.BROKER_PLACES)
+                return TaskOutcome(deferred=Deferral.BROKER_SLOTS)
             self.running[broker] += 1
             self.most[broker] = max(self.most[broker], self.running[broker])
             try:
@@ -172,14 +172,14 @@ async def test_extra_slot_is_granted_only_without_waiters() -> None:
         assert may_run
         further = slots.extra_slot("broker")
         assert further is not None
-        assert slots.extra_slot("broker") is None, "three places, three taken"
+        assert slots.extra_slot("broker") is None, "three slots, three taken"
         assert slots.lent() == -1
         with slots.run_at("broker", third) as third_may_run:
             assert not third_may_run
         further.leave()
         further.leave()
         assert (slots.lent(), called) == (0, [third])
-        assert slots.extra_slot("broker") is None, "the third is on its way to its place"
+        assert slots.extra_slot("broker") is None, "the third is on its way to its slot"
         with slots.run_at("broker", third) as third_may_run:
             assert third_may_run
             with slots.run_at("broker", late) as late_may_run:
@@ -190,7 +190,7 @@ async def test_extra_slot_is_granted_only_without_waiters() -> None:
         room[0] = False
         assert slots.extra_slot("broker") is None, "a task waits for a slot of the lane"
         room[0] = True
-        place = slots.extra_slot("broker")
-        assert place is not None, "a task that did not come, paused or gone, holds nothing up"
-        place.leave()
+        slot = slots.extra_slot("broker")
+        assert slot is not None, "a task that did not come, paused or gone, holds nothing up"
+        slot.leave()
     assert slots.lent() == 0

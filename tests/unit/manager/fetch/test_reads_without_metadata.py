@@ -35,7 +35,7 @@ class Reading(Reads):
             self.indexes,
             clock=self.clock,
             telemetry=NoTelemetry(),
-            patience_s=0.05,
+            metadata_wait_s=0.05,
         )
 
     async def fill(self, **kwargs: Any) -> list[RemoteLogSegmentMetadata]:

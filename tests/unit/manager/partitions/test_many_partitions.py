@@ -70,7 +70,7 @@ class Thousand:
             self.metadata,
             brokers,
             DeletionFailures(self.storage, None, clock=self.clock),
-            facts=SummaryLookup(self.metadata),
+            summaries=SummaryLookup(self.metadata),
             indexes=remote_indexes(self.metadata, self.storage, self.clock),
             clock=self.clock,
             telemetry=NoTelemetry(),

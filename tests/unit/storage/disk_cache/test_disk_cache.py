@@ -187,7 +187,7 @@ async def test_hanging_disk_does_not_block(tmp_path: Path) -> None:
     first = DiskCache(tmp_path, 1_000)
     stuck, other = await put(first, 0), await put(first, 1)
     await first.close()
-    cache = DiskCache(tmp_path, 1_000, patience_s=0.5)
+    cache = DiskCache(tmp_path, 1_000, timeout_s=0.5)
     path = tmp_path / "chunks" / ONE.raw.hex()[:2] / f"{ONE.raw.hex()}-0"
     part = tmp_path / "chunks" / f"{ONE.raw.hex()}-2.{os.getpid()}.part"
     path.unlink()

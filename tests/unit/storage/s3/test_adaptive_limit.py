@@ -9,7 +9,7 @@ from aquifer_storage.adapters.s3.adaptive_limit import AdaptiveLimit
 from aquifer_storage.adapters.s3.retries import Retries
 
 SLOW_DOWN = RemoteStorageUnavailableError("SlowDown")
-PATIENCE_S = 20.0
+STALL_TIMEOUT_S = 20.0
 
 
 class QuickClock:
@@ -36,7 +36,7 @@ def clock() -> QuickClock:
 
 @pytest.fixture
 async def limit(clock: QuickClock) -> AsyncIterator[AdaptiveLimit]:
-    limit = AdaptiveLimit("s3", "get", most=16, patience_s=PATIENCE_S, clock=clock)
+    limit = AdaptiveLimit("s3", "get", most=16, stall_timeout_s=STALL_TIMEOUT_S, clock=clock)
     yield limit
     await limit.close()
 
@@ -138,7 +138,7 @@ async def test_minutes_of_nothing_but_refusals_are_survived_with_few_requests(
 
     async def call() -> int:
         nonlocal asked
-        retries = Retries(PATIENCE_S, clock)
+        retries = Retries(STALL_TIMEOUT_S, clock)
         while True:
             try:
                 async with limit.slot():
@@ -167,7 +167,7 @@ async def test_waiters_keep_waiting_while_store_makes_progress(
     for _ in range(8):
         await refuse(limit, clock)
     waiting = [asyncio.create_task(request(limit)) for _ in range(3)]
-    clock.now_s += PATIENCE_S / 2
+    clock.now_s += STALL_TIMEOUT_S / 2
     await asyncio.gather(*waiting)
 
 

@@ -11,7 +11,7 @@ import typer
 from aquifer.common.v1 import partition_pb2
 from aquifer.manager.v1 import remote_log_manager_service_pb2 as manager_pb2
 from aquifer.manager.v1.remote_log_manager_service_pb2_grpc import RemoteLogManagerServiceStub
-from aquifer.metadata.v1 import remote_log_metadata_service_pb2 as facts_pb2
+from aquifer.metadata.v1 import remote_log_metadata_service_pb2 as metadata_pb2
 from aquifer.metadata.v1.remote_log_metadata_service_pb2_grpc import RemoteLogMetadataServiceStub
 from aquifer_core.errors import AquiferError, RemoteResourceNotFoundError
 
@@ -115,7 +115,9 @@ async def list_pauses(session: Session) -> Report:
 async def _pauses(session: Session) -> list[partition_pb2.TaskPause]:
     peer = session.peer(Role.METADATA)
     stub = RemoteLogMetadataServiceStub(peer.channel)
-    async with aclosing(peer.read(stub.ListTaskPauses, facts_pb2.ListTaskPausesRequest())) as pages:
+    async with aclosing(
+        peer.read(stub.ListTaskPauses, metadata_pb2.ListTaskPausesRequest())
+    ) as pages:
         return [pause async for page in pages for pause in page.pauses]
 
 

@@ -4,7 +4,7 @@ from typing import Annotated
 
 import typer
 from aquifer.common.v1 import segment_pb2
-from aquifer.metadata.v1 import remote_log_metadata_service_pb2 as facts_pb2
+from aquifer.metadata.v1 import remote_log_metadata_service_pb2 as metadata_pb2
 from aquifer.metadata.v1.remote_log_metadata_service_pb2_grpc import RemoteLogMetadataServiceStub
 from aquifer.storage.v1 import remote_storage_service_pb2 as storage_pb2
 from aquifer.storage.v1.remote_storage_service_pb2_grpc import RemoteStorageServiceStub
@@ -175,7 +175,7 @@ async def history(
     )
     for where in searched:
         named = segment_pb2.RemoteLogSegmentId(topic_id_partition=where, id=segment_id)
-        request = facts_pb2.GetSegmentHistoryRequest(segment_id=named)
+        request = metadata_pb2.GetSegmentHistoryRequest(segment_id=named)
         events = (await peer.ask(stub.GetSegmentHistory, request)).events
         if events:
             rows = [documents.segment_event(each) for each in events]

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterable, Mapping, Sequence
 
 from aquifer.common.v1 import partition_pb2
-from aquifer.metadata.v1 import remote_log_metadata_service_pb2 as facts_pb2
+from aquifer.metadata.v1 import remote_log_metadata_service_pb2 as metadata_pb2
 from aquifer.metadata.v1.remote_log_metadata_service_pb2_grpc import RemoteLogMetadataServiceStub
 from aquifer_client.topic_metadata.records import Segment, Update
 from aquifer_core.errors import InvalidRequestError, PreconditionError
@@ -40,7 +40,7 @@ async def deleted_segments(peer: Peer, segments: Sequence[Segment]) -> dict[Segm
     stub = RemoteLogMetadataServiceStub(peer.channel)
 
     async def deleted(segment: Segment) -> Segment | None:
-        request = facts_pb2.GetSegmentHistoryRequest(segment_id=segment.segment_id)
+        request = metadata_pb2.GetSegmentHistoryRequest(segment_id=segment.segment_id)
         events = (await peer.ask(stub.GetSegmentHistory, request)).events
         if not events or events[-1].to_state != DELETED:
             return None
@@ -58,7 +58,7 @@ async def higher_peaks(peer: Peer, peaks: Sequence[EpochHighestOffset]) -> set[S
     stub = RemoteLogMetadataServiceStub(peer.channel)
 
     async def is_higher(peak: EpochHighestOffset) -> bool:
-        request = facts_pb2.GetHighestOffsetForEpochRequest(
+        request = metadata_pb2.GetHighestOffsetForEpochRequest(
             topic_id_partition=peak.segment.segment_id.topic_id_partition,
             leader_epoch=peak.leader_epoch,
         )
@@ -94,9 +94,9 @@ async def _write(peer: Peer, record: Segment | Update) -> None:
     """Writes as an importer, without a leader epoch."""
     stub = RemoteLogMetadataServiceStub(peer.channel)
     if isinstance(record, Segment):
-        added = facts_pb2.AddRemoteLogSegmentMetadataRequest(metadata=record)
+        added = metadata_pb2.AddRemoteLogSegmentMetadataRequest(metadata=record)
         await peer.ask(stub.AddRemoteLogSegmentMetadata, added)
         return
     record.reason = _REASON
-    changed = facts_pb2.UpdateRemoteLogSegmentMetadataRequest(update=record)
+    changed = metadata_pb2.UpdateRemoteLogSegmentMetadataRequest(update=record)
     await peer.ask(stub.UpdateRemoteLogSegmentMetadata, changed)

@@ -56,11 +56,11 @@ class CheckedClock:
         own_ms = self._own.now_ms()
         if self._reference is None:
             return own_ms, own_ms
-        told_ms, asked_s, answered_s = self._reference
+        reference_ms, asked_s, answered_s = self._reference
         now_s = self._own.monotonic_s()
         # The reference was read at an unknown moment between the request and the response.
-        low_ms = told_ms + round((now_s - answered_s) * 1000)
-        high_ms = told_ms + round((now_s - asked_s) * 1000)
+        low_ms = reference_ms + round((now_s - answered_s) * 1000)
+        high_ms = reference_ms + round((now_s - asked_s) * 1000)
         agree = low_ms - CLOCK_TOLERANCE_MS <= own_ms <= high_ms + CLOCK_TOLERANCE_MS
         return own_ms, own_ms if agree else low_ms
 

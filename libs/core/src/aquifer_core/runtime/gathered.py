@@ -52,7 +52,7 @@ class RequestBatcher(Generic[Q, A]):
         self._most_together = most_together
         self._is_of_one = is_of_one
         self._leaders = 0
-        self._crowd = 0
+        self._recent_batch_size = 0
         self._waiting: deque[tuple[Q, _Turn]] = deque()
 
     async def answer(self, question: Q) -> A:
@@ -83,7 +83,7 @@ class RequestBatcher(Generic[Q, A]):
     async def _lead(self, question: Q) -> A:
         await self._let_others_come()
         group = self._group()
-        self._crowd = max(len(group), self._crowd // 2)
+        self._recent_batch_size = max(len(group), self._recent_batch_size // 2)
         if not group:
             return (await self._ask([question]))[0]
         own: _Turn = asyncio.get_running_loop().create_future()
@@ -98,7 +98,7 @@ class RequestBatcher(Generic[Q, A]):
 
     async def _let_others_come(self) -> None:
         """Wait for more requests: longer after large batches, one iteration after a lone request."""
-        patience = most = 1 + min(self._crowd, _MOST_PATIENCE)
+        patience = most = 1 + min(self._recent_batch_size, _MOST_PATIENCE)
         for _ in range(_MOST_TURNS):
             waiting = len(self._waiting)
             await asyncio.sleep(0)

@@ -290,6 +290,6 @@ def _deadline_error(
     method: str, budget_s: float | None, error: TimeoutError
 ) -> DeadlineExceededError:
     """Names the innermost Aquifer function that was waiting when the deadline expired."""
-    place = innermost_frame(error.__cause__ or error)
+    location = innermost_frame(error.__cause__ or error)
     waited = "" if budget_s is None else f" after {budget_s * 1000:.0f} ms"
-    return DeadlineExceededError(f"{method}: deadline exceeded{waited} while in {place}")
+    return DeadlineExceededError(f"{method}: deadline exceeded{waited} while in {location}")

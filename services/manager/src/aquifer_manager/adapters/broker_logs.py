@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     # Generated stubs declare the asynchronous class for type checkers alone.
     from aquifer.broker.v1.broker_log_service_pb2_grpc import BrokerLogServiceAsyncStub
 
-_SILENCE_S: Final = 2.0
+_PROBE_INTERVAL_S: Final = 2.0
 
 
 class GrpcBrokerLogs:
@@ -47,12 +47,12 @@ class GrpcBrokerLogs:
         self._call_timeout_s = call_timeout_s
         self._copy_timeout_s = copy_timeout_s
         self._copy_stall_timeout_s = copy_stall_timeout_s
-        self._silence = _UnresponsiveBroker()
+        self._unresponsive = _UnresponsiveBroker()
 
     async def describe_logs(self, queries: Sequence[LogQuery]) -> list[LogDescription | None]:
         """See `BrokerLogs`. A broker that just did not respond is not asked again for a moment (PEER_UNAVAILABLE)."""
         request = pb.DescribeLogsRequest(logs=map(log_query_to_pb, queries))
-        with self._silence.watched():
+        with self._unresponsive.watched():
             answer = await call_unary(
                 self._stub.DescribeLogs, request, deadline_s=self._call_timeout_s
             )
@@ -146,7 +146,7 @@ class _UnresponsiveBroker:
     """
 
     def __init__(self) -> None:
-        self._silent = False
+        self._timed_out = False
         self._until_s = 0.0
 
     @contextmanager
@@ -157,21 +157,21 @@ class _UnresponsiveBroker:
             UnavailableError: the broker was recently unreachable.
         """
         now_s = time.monotonic()
-        if self._silent:
+        if self._timed_out:
             if now_s < self._until_s:
                 raise UnavailableError(
                     "the broker was recently unreachable",
                     reason=ErrorReason.PEER_UNAVAILABLE,
                     retry_after_ms=round((self._until_s - now_s) * 1000),
                 )
-            self._until_s = now_s + _SILENCE_S
+            self._until_s = now_s + _PROBE_INTERVAL_S
         try:
             yield
         except (UnavailableError, DeadlineExceededError):
-            self._silent = True
-            self._until_s = time.monotonic() + _SILENCE_S
+            self._timed_out = True
+            self._until_s = time.monotonic() + _PROBE_INTERVAL_S
             raise
-        self._silent = False
+        self._timed_out = False
 
 
 class GrpcBrokerConnections:

@@ -154,7 +154,7 @@ class Manager:
         stack.push_async_callback(brokers.close)
         batched = BatchedBrokers(brokers, clock=clock)
         stack.push_async_callback(batched.close)
-        facts = SummaryLookup(metadata)
+        summaries = SummaryLookup(metadata)
         indexes = await stack.enter_async_context(
             DiskIndexCache(
                 storage,
@@ -184,7 +184,7 @@ class Manager:
             metadata,
             batched,
             failures,
-            facts=facts,
+            summaries=summaries,
             indexes=remote_indexes,
             clock=clock,
             telemetry=self._telemetry,
@@ -208,7 +208,7 @@ class Manager:
             self._loop("partition deletions", parts.deletions.look, deletions_s)
         )
         await stack.enter_async_context(
-            self._loop("retention", parts.quiet.confirm, settings.task_interval_ms / 1000)
+            self._loop("retention", parts.idle_partitions.confirm, settings.task_interval_ms / 1000)
         )
         # Refresh before the cached pauses become too stale for runs to start.
         pauses_s = deletions_s * _BEFORE_PAUSES_AGE

@@ -52,7 +52,7 @@ def manager_parts(
     brokers: BatchedBrokers,
     failures: DeletionFailures,
     *,
-    facts: SummaryLookup,
+    summaries: SummaryLookup,
     indexes: RemoteIndexes,
     clock: Clock,
     telemetry: Telemetry,
@@ -66,7 +66,7 @@ def manager_parts(
         metadata: configured.
         brokers: broker connections, configured here with the expected requests.
         failures: tracks failing deletions.
-        facts: looks up partition summaries.
+        summaries: looks up partition summaries.
         indexes: local remote indexes.
         clock: the time source.
         telemetry: spans and counters.
@@ -78,7 +78,7 @@ def manager_parts(
         metadata,
         brokers,
         failures,
-        facts=facts,
+        summaries=summaries,
         indexes=indexes,
         clock=clock,
         telemetry=telemetry,
@@ -92,7 +92,7 @@ def manager_parts(
         brokers=brokers,
         deletions=PartitionDeletions(metadata, scheduler.add, clock=clock),
         expiration=expiration,
-        quiet=made.quiet,
+        idle_partitions=made.idle_partitions,
         scrub=made.scrub(),
         observer=LogObserver(made.registry, brokers, clock=clock),
         explainer=Explainer(
@@ -122,7 +122,7 @@ class _PartsFactory:
         brokers: BatchedBrokers,
         failures: DeletionFailures,
         *,
-        facts: SummaryLookup,
+        summaries: SummaryLookup,
         indexes: RemoteIndexes,
         clock: Clock,
         telemetry: Telemetry,
@@ -132,15 +132,15 @@ class _PartsFactory:
         self._storage = storage
         self._metadata = metadata
         self._brokers = brokers
-        self._facts = facts
+        self._summaries = summaries
         self._indexes = indexes
         self._clock = clock
         self._telemetry = telemetry
         self.registry = Registry(lease_ms=settings.lease_ms, clock=clock)
-        self.logs = LeaderLogs(self.registry, brokers, metadata, facts, indexes)
-        self.quiet = IdlePartitions(
+        self.logs = LeaderLogs(self.registry, brokers, metadata, summaries, indexes)
+        self.idle_partitions = IdlePartitions(
             self.registry,
-            facts,
+            summaries,
             clock=clock,
             confirmed_for_s=max(
                 _CONFIRMED_INTERVALS * settings.task_interval_ms / 1000, _CONFIRMED_FOR_S
@@ -189,7 +189,7 @@ class _PartsFactory:
             self._metadata,
             self._deletion,
             self._copies,
-            quiet=self.quiet,
+            idle_partitions=self.idle_partitions,
             clock=self._clock,
             telemetry=self._telemetry,
             overrides=RetentionOverrides(
@@ -204,7 +204,7 @@ class _PartsFactory:
             TaskType.COPY: self._copy().run,
             TaskType.EXPIRATION: expiration.run,
             TaskType.FOLLOWER: FollowerTask(
-                self.registry, self._brokers, self._metadata, self._facts, self._indexes
+                self.registry, self._brokers, self._metadata, self._summaries, self._indexes
             ).run,
             TaskType.PARTITION_DELETION: self._partition_deletion().run,
         }
@@ -234,7 +234,7 @@ class _PartsFactory:
 
     def scrub(self) -> ScrubTask:
         """Build the scrub task."""
-        healing = ScrubRepair(
+        repair = ScrubRepair(
             self.registry,
             self.logs,
             self._storage,
@@ -247,7 +247,7 @@ class _PartsFactory:
         return ScrubTask(
             self._storage,
             self._metadata,
-            healing,
+            repair,
             clock=self._clock,
             telemetry=self._telemetry,
             grace_ms=self._settings.scrub_grace_ms,

@@ -49,7 +49,7 @@ class ByteQuota:
         self._bucket.take(size_bytes)
         return Reservation(self, size_bytes)
 
-    def book(self, size_bytes: int) -> float:
+    def charge(self, size_bytes: int) -> float:
         """Charge the bytes now and return the seconds until they may be used."""
         wait_s = self._bucket.delay_s()
         self._bucket.take(size_bytes)
@@ -57,7 +57,7 @@ class ByteQuota:
 
     async def reserve(self, size_bytes: int) -> "Reservation":
         """Takes bytes out of the bucket and waits until they may be used."""
-        wait_s = self.book(size_bytes)
+        wait_s = self.charge(size_bytes)
         try:
             if wait_s > 0:
                 await self._clock.sleep(wait_s)

@@ -42,7 +42,7 @@ class ManagerParts:
     brokers: BrokerConnections
     deletions: PartitionDeletions
     expiration: ExpirationTask
-    quiet: IdlePartitions
+    idle_partitions: IdlePartitions
     scrub: ScrubTask
     observer: LogObserver
     explainer: Explainer

@@ -9,11 +9,13 @@ from aquifer_core.cluster_metadata.topology import Coordination
 from aquifer_core.errors import ConcurrentUpdateError, ErrorReason, PreconditionError
 
 
-def check_coordinator(said: Coordination, live_epoch: int | None, newest_epoch: int) -> None:
+def check_coordinator(
+    coordination: Coordination, live_epoch: int | None, newest_epoch: int
+) -> None:
     """Rejects a coordinator that may have been replaced.
 
     Args:
-        said: the identity that the coordinator sent.
+        coordination: the identity that the coordinator sent.
         live_epoch: of the broker's registration, None when it has no lease.
         newest_epoch: the highest broker epoch ever issued; an epoch is the cluster version of its
             registration.
@@ -22,16 +24,16 @@ def check_coordinator(said: Coordination, live_epoch: int | None, newest_epoch: 
         PreconditionError: the registration has ended (STALE_BROKER_EPOCH).
         ConcurrentUpdateError: brokers have registered since the coordinator's cluster version.
     """
-    if live_epoch != said.broker_epoch:
+    if live_epoch != coordination.broker_epoch:
         raise PreconditionError(
-            f"broker {said.broker_id} no longer holds its lease of epoch {said.broker_epoch};"
+            f"broker {coordination.broker_id} no longer holds its lease of epoch {coordination.broker_epoch};"
             " its groups have moved or must rejoin",
             reason=ErrorReason.STALE_BROKER_EPOCH,
-            metadata={"brokerId": str(said.broker_id)},
+            metadata={"brokerId": str(coordination.broker_id)},
         )
-    if newest_epoch > said.cluster_version:
+    if newest_epoch > coordination.cluster_version:
         raise ConcurrentUpdateError(
-            f"broker {said.broker_id} coordinates the group based on stale cluster version"
-            f" {said.cluster_version}; refresh to version {newest_epoch}",
+            f"broker {coordination.broker_id} coordinates the group based on stale cluster version"
+            f" {coordination.cluster_version}; refresh to version {newest_epoch}",
             metadata={"clusterVersion": str(newest_epoch)},
         )

@@ -31,21 +31,21 @@ def test_only_what_changed_is_announced() -> None:
     }
     newer = replace(newer, leader_epoch=1)
 
-    news = difference([same, promoted, newer, fresh], known)
+    changes = difference([same, promoted, newer, fresh], known)
 
-    assert set(news.roles) == {promoted, newer, fresh}
-    assert news.stopped == (gone,)
-    assert news.configs == {}
+    assert set(changes.roles) == {promoted, newer, fresh}
+    assert changes.stopped == (gone,)
+    assert changes.configs == {}
 
 
 def test_settings_that_changed_alone_are_announced_by_topic() -> None:
     before = _role("a")
     after = replace(before, config=replace(_CONFIG, retention_ms=2))
 
-    news = difference([after], {before.topic_id_partition: before})
+    changes = difference([after], {before.topic_id_partition: before})
 
-    assert news.roles == ()
-    assert news.configs == {before.topic_id_partition.topic_id: after.config}
+    assert changes.roles == ()
+    assert changes.configs == {before.topic_id_partition.topic_id: after.config}
 
 
 def test_plugins_get_their_properties_without_the_prefix_and_without_the_brokers_own() -> None:

@@ -8,13 +8,13 @@ _MUCH = 64 << 20
 
 
 def _window(
-    late_ms: float = 0.0, *, reads: int = 8, brought_bytes: int = _MUCH, samples: int = 40
+    late_ms: float = 0.0, *, reads: int = 8, read_bytes: int = _MUCH, samples: int = 40
 ) -> Window:
     return Window(
         seconds=_WINDOW_S,
-        late_s=[late_ms / 1000] * samples,
+        delays_s=[late_ms / 1000] * samples,
         most_reads=reads,
-        brought_bytes=brought_bytes,
+        read_bytes=read_bytes,
     )
 
 
@@ -70,15 +70,15 @@ def test_delay_restarts_the_increase_timer(limit: ReadLimit) -> None:
 def test_one_wake_up_of_ten_may_be_late(limit: ReadLimit) -> None:
     few = Window(
         seconds=_WINDOW_S,
-        late_s=[0.05] * 3 + [0.0] * 37,
+        delays_s=[0.05] * 3 + [0.0] * 37,
         most_reads=8,
-        brought_bytes=_MUCH,
+        read_bytes=_MUCH,
     )
     more = Window(
         seconds=_WINDOW_S,
-        late_s=[0.05] * 4 + [0.0] * 36,
+        delays_s=[0.05] * 4 + [0.0] * 36,
         most_reads=8,
-        brought_bytes=_MUCH,
+        read_bytes=_MUCH,
     )
     assert few.delay_s == 0
     assert more.delay_s == 0.05
@@ -100,22 +100,22 @@ def test_low_throughput_reads_are_not_throttled(limit: ReadLimit) -> None:
     """Readers of a distant or slow store would be throttled needlessly."""
     little = int(_WINDOW_S * (4 << 20))
     for _ in range(20):
-        limit.seen(_window(20, brought_bytes=little))
+        limit.seen(_window(20, read_bytes=little))
     assert not limit.lowered
 
     _lower(limit)
     assert limit.value == 1
     for _ in range(40):
-        limit.seen(_window(20, brought_bytes=0))
+        limit.seen(_window(20, read_bytes=0))
     assert limit.value > 8
 
 
 def test_a_lowered_limit_is_kept_for_a_minute_without_hot_traffic(limit: ReadLimit) -> None:
     _lower(limit)
-    limit.quiet(59)
+    limit.idle(59)
     assert limit.value == 1
     limit.seen(_window(5))
-    limit.quiet(59)
+    limit.idle(59)
     assert limit.value == 1
-    limit.quiet(1)
+    limit.idle(1)
     assert limit.value == 100

@@ -43,7 +43,7 @@ def test_greedy_readers_converge_to_equal_shares(readers: int) -> None:
     under_way = ["reader 0"] * _fill(shares, "reader 0")
     seen: Counter[str] = Counter()
     for step in range(5000):
-        shares.give_back(under_way.pop(chance.randrange(len(under_way))), 1)
+        shares.release(under_way.pop(chance.randrange(len(under_way))), 1)
         for name in chance.sample(names, readers):
             under_way += [name] * _fill(shares, name)
         if step >= 1000:
@@ -68,5 +68,5 @@ def test_single_read_may_exceed_total_capacity() -> None:
     assert not shares.is_full(1000)
     shares.take("a", 1000)
     assert shares.is_full(1)
-    shares.give_back("a", 1000)
+    shares.release("a", 1000)
     assert (shares.reads, shares.reserved_bytes) == (0, 0)

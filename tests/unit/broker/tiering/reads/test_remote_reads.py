@@ -348,7 +348,7 @@ def _one_at_a_time() -> ReadBackpressure:
     hot = HotTraffic(lambda: 0.0)
     hot.seen()
     one = ReadBackpressure(target_s=1.0, most_reads=1, hot=hot)
-    one.places.linger_s = 600.0
+    one.permits.linger_s = 600.0
     return one
 
 
@@ -357,29 +357,29 @@ async def test_a_read_that_waits_for_a_permit_outlives_its_caller_and_serves_the
 ) -> None:
     """SR-19"""
     one = _one_at_a_time()
-    reads = make(read_yield=one)
+    reads = make(backpressure=one)
     await _give_up(reads.read(_fetch(1), "a"))
     await _give_up(reads.read(_fetch(5), "b"))
     await _give_up(reads.read(_fetch(5), "b"))
     assert path.started == [1]
-    assert one.places.waiting == 1
+    assert one.permits.waiting == 1
 
     path.go.set()
     assert _offsets(await reads.read(_fetch(1), "a")) == [1]
     assert _offsets(await reads.read(_fetch(5), "b")) == [5]
     assert path.started == [1, 5]
-    assert one.places.used == 0
+    assert one.permits.used == 0
 
 
 async def test_a_permit_is_kept_until_the_last_part_is_taken(path: _Path, make: Make) -> None:
     one = _one_at_a_time()
-    reads = make(read_yield=one, read_ahead_bytes=4 * _SIZE)
+    reads = make(backpressure=one, read_ahead_bytes=4 * _SIZE)
     path.go.set()
     assert _offsets(await reads.read(_fetch(0), "a")) == [0]
     assert _offsets(await reads.read(_fetch(1), "a")) == [1]
     async with asyncio.TaskGroup() as group:
         other = group.create_task(reads.read(_fetch(100), "b"))
-        await eventually(lambda: one.places.waiting == 1)
+        await eventually(lambda: one.permits.waiting == 1)
         for offset in (2, 3):
             assert _offsets(await reads.read(_fetch(offset), "a")) == [offset]
             assert path.started == [0, 1]
@@ -392,7 +392,7 @@ async def test_a_permit_is_kept_until_the_last_part_is_taken(path: _Path, make: 
 async def test_a_reader_of_several_partitions_does_not_wait_for_itself(
     path: _Path, make: Make
 ) -> None:
-    reads = make(read_yield=_one_at_a_time(), read_ahead_bytes=4 * _SIZE)
+    reads = make(backpressure=_one_at_a_time(), read_ahead_bytes=4 * _SIZE)
     path.go.set()
     await reads.read(_fetch(0), "a")
     async with asyncio.timeout(60):
@@ -402,18 +402,18 @@ async def test_a_reader_of_several_partitions_does_not_wait_for_itself(
 
 async def test_failure_releases_permit_and_close_wakes_waiters(path: _Path, make: Make) -> None:
     one = _one_at_a_time()
-    reads = make(read_yield=one)
+    reads = make(backpressure=one)
     path.error = RemoteStorageUnavailableError("away")
     path.go.set()
     with pytest.raises(RemoteStorageUnavailableError):
         await reads.read(_fetch(1), "a")
-    assert one.places.used == 0
+    assert one.permits.used == 0
 
     path.go.clear()
     await _give_up(reads.read(_fetch(1), "a"))
     await _give_up(reads.read(_fetch(5), "b"))
     await reads.close()
-    assert (one.places.used, one.places.waiting) == (0, 0)
+    assert (one.permits.used, one.permits.waiting) == (0, 0)
 
 
 async def _outcome(reading: Awaitable[ReadRecords]) -> ReadRecords | None:

@@ -10,11 +10,11 @@ _WAIT_S: Final = 5.0
 
 
 @dataclass(slots=True, eq=False)
-class _Turn:
+class _Write:
     partitions: frozenset[tuple[str, int]] | None
     done: asyncio.Event = field(default_factory=asyncio.Event)
 
-    def meets(self, other: "_Turn") -> bool:
+    def conflicts_with(self, other: "_Write") -> bool:
         if self.partitions is None or other.partitions is None:
             return True
         return not self.partitions.isdisjoint(other.partitions)
@@ -27,7 +27,7 @@ class OffsetWriteLocks:
     """
 
     def __init__(self) -> None:
-        self._turns: dict[str, list[_Turn]] = {}
+        self._writes: dict[str, list[_Write]] = {}
 
     @asynccontextmanager
     async def of(
@@ -38,17 +38,17 @@ class OffsetWriteLocks:
         Raises:
             TimeoutError: they took longer than a call may take.
         """
-        turns = self._turns.setdefault(group_id, [])
-        mine = _Turn(None if partitions is None else frozenset(partitions))
-        before = [turn for turn in turns if turn.meets(mine)]
-        turns.append(mine)
+        writes = self._writes.setdefault(group_id, [])
+        mine = _Write(None if partitions is None else frozenset(partitions))
+        before = [write for write in writes if write.conflicts_with(mine)]
+        writes.append(mine)
         try:
             async with asyncio.timeout(_WAIT_S):
-                for turn in before:
-                    await turn.done.wait()
+                for write in before:
+                    await write.done.wait()
             yield
         finally:
             mine.done.set()
-            turns.remove(mine)
-            if not turns:
-                del self._turns[group_id]
+            writes.remove(mine)
+            if not writes:
+                del self._writes[group_id]

@@ -145,15 +145,15 @@ class Announcer:
             raise
 
     async def _send_pending(self) -> None:
-        news = difference(self._hosted(), self._announced)
-        await self._stop(news.stopped)
-        for start in range(0, len(news.roles), _ROLES_A_CALL):
-            roles = news.roles[start : start + _ROLES_A_CALL]
+        changes = difference(self._hosted(), self._announced)
+        await self._stop(changes.stopped)
+        for start in range(0, len(changes.roles), _ROLES_A_CALL):
+            roles = changes.roles[start : start + _ROLES_A_CALL]
             await self._manager.announce(roles)
             self._note(roles)
-        if news.configs:
-            await self._manager.change_configs(dict(news.configs))
-            self._note(news.configured)
+        if changes.configs:
+            await self._manager.change_configs(dict(changes.configs))
+            self._note(changes.configured)
         # Last, because it fails while metadata is unavailable and must not block the rest.
         await self._delete()
 

@@ -49,7 +49,7 @@ class ReadBackpressure:
     Lag is measured only while there are both local traffic and remote reads.
 
     Attributes:
-        places: The read permits.
+        permits: The read permits.
         loop: The monitor, which the owner must enter.
     """
 
@@ -76,9 +76,9 @@ class ReadBackpressure:
         self._limit = ReadLimit(
             most=most_reads, target_s=target_s, cheap_bytes_per_s=cheap_bytes_per_s
         )
-        self._brought_bytes = 0
-        self._said_lowered = False
-        self.places = ReadPermits(lambda: self.limit, on_used=self._woken)
+        self._read_bytes = 0
+        self._logged_lowered = False
+        self.permits = ReadPermits(lambda: self.limit, on_used=self._woken)
         self.loop = SupervisedLoop("remote read yield", self._watch, interval_s=_IDLE_S)
 
     @property
@@ -86,51 +86,51 @@ class ReadBackpressure:
         """Reads that may be in progress now; infinite without hot traffic."""
         return self._limit.value if self._hot.is_within(_HOT_FOR_S) else math.inf
 
-    def brought(self, size_bytes: int) -> None:
+    def count_bytes(self, size_bytes: int) -> None:
         """Count the bytes of a remote read."""
-        self._brought_bytes += size_bytes
+        self._read_bytes += size_bytes
 
     def _woken(self) -> None:
         self.loop.wake()
 
     async def _watch(self) -> None:
         """Samples one window; repeated while there are reads."""
-        if not self.places.most_used:
-            self._limit.quiet(_IDLE_S)
+        if not self.permits.most_used:
+            self._limit.idle(_IDLE_S)
             self._publish_limit()
             return
         hot = self._hot.is_within(_HOT_FOR_S)
         began_s = time.perf_counter()
-        late_s = await self._delays_s() if hot else await asyncio.sleep(_WINDOW_S, ())
+        delays_s = await self._delays_s() if hot else await asyncio.sleep(_WINDOW_S, ())
         took_s = time.perf_counter() - began_s
-        brought_bytes, self._brought_bytes = self._brought_bytes, 0
+        read_bytes, self._read_bytes = self._read_bytes, 0
         if hot:
             window = Window(
                 seconds=took_s,
-                late_s=late_s,
-                most_reads=self.places.most_used,
-                brought_bytes=brought_bytes,
+                delays_s=delays_s,
+                most_reads=self.permits.most_used,
+                read_bytes=read_bytes,
             )
             _DELAY.set(window.delay_s)
             self._limit.seen(window)
         else:
-            self._limit.quiet(took_s)
+            self._limit.idle(took_s)
         self._publish_limit()
-        self.places.reset_most_used()
-        self.places.wake()
+        self.permits.reset_most_used()
+        self.permits.wake()
         self.loop.wake()
 
     async def _delays_s(self) -> list[float]:
         until_s = time.perf_counter() + _WINDOW_S
-        late_s: list[float] = []
+        delays_s: list[float] = []
         while time.perf_counter() < until_s:
-            late_s.append(await self._delay_s())
-        return late_s
+            delays_s.append(await self._delay_s())
+        return delays_s
 
     def _publish_limit(self) -> None:
         """Publishes the limit, and logs when throttling starts or ends."""
         _LIMIT.set(self._limit.value)
-        if self._limit.lowered != self._said_lowered:
-            self._said_lowered = self._limit.lowered
-            event = "remote_reads_give_way" if self._said_lowered else "remote_reads_unlimited"
-            logger.info(event, limit=self._limit.value, waiting=self.places.waiting)
+        if self._limit.lowered != self._logged_lowered:
+            self._logged_lowered = self._limit.lowered
+            event = "remote_reads_give_way" if self._logged_lowered else "remote_reads_unlimited"
+            logger.info(event, limit=self._limit.value, waiting=self.permits.waiting)

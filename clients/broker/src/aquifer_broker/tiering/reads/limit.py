@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from typing import Final
 
 _PERCENT: Final = 90
-_CALM_WINDOWS: Final = 5
+_ON_TIME_WINDOWS: Final = 5
 _FORGET_AFTER_S: Final = 60.0
 CHEAP_BYTES_PER_S: Final = 16 << 20
 """Cold throughput below this costs negligible CPU time."""
@@ -19,20 +19,20 @@ class Window:
 
     Attributes:
         seconds: Length of the window.
-        late_s: Samples of the event loop's delay.
+        delays_s: Samples of the event loop's delay.
         most_reads: Peak number of read permits in use.
-        brought_bytes: Bytes returned by remote reads.
+        read_bytes: Bytes returned by remote reads.
     """
 
     seconds: float
-    late_s: Sequence[float]
+    delays_s: Sequence[float]
     most_reads: int
-    brought_bytes: int
+    read_bytes: int
 
     @property
     def delay_s(self) -> float:
         """90th percentile of the event loop lag."""
-        ordered = sorted(self.late_s)
+        ordered = sorted(self.delays_s)
         return ordered[len(ordered) * _PERCENT // 100] if ordered else 0.0
 
 
@@ -61,8 +61,8 @@ class ReadLimit:
         self.value = most
         self._most = most
         self._target_s = target_s
-        self._calm_windows = 0
-        self._quiet_s = 0.0
+        self._on_time_windows = 0
+        self._idle_s = 0.0
         self._bytes_per_s = 0.0
 
     @property
@@ -72,21 +72,21 @@ class ReadLimit:
 
     def seen(self, window: Window) -> None:
         """Record a window with both remote reads and local traffic."""
-        self._quiet_s = 0.0
-        rate = window.brought_bytes / window.seconds
+        self._idle_s = 0.0
+        rate = window.read_bytes / window.seconds
         self._bytes_per_s += _SMOOTHING * (rate - self._bytes_per_s)
         cheap = self._bytes_per_s < self._cheap_bytes_per_s
         if window.delay_s > self._target_s and window.most_reads and not cheap:
             self.value = max(1, min(self.value, window.most_reads) // 2)
-            self._calm_windows = 0
+            self._on_time_windows = 0
             return
-        self._calm_windows += 1
-        if cheap or self._calm_windows >= _CALM_WINDOWS:
+        self._on_time_windows += 1
+        if cheap or self._on_time_windows >= _ON_TIME_WINDOWS:
             self.value = min(self._most, self.value + 1)
-            self._calm_windows = 0
+            self._on_time_windows = 0
 
-    def quiet(self, seconds: float) -> None:
+    def idle(self, seconds: float) -> None:
         """Record time without local traffic or without remote reads."""
-        self._quiet_s += seconds
-        if self._quiet_s >= _FORGET_AFTER_S:
+        self._idle_s += seconds
+        if self._idle_s >= _FORGET_AFTER_S:
             self.value = self._most

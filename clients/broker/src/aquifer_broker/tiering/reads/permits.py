@@ -17,47 +17,47 @@ class Permit:
     It is released if the reader does not fetch the next part within 20 ms.
     """
 
-    __slots__ = ("_expiry", "_last_taken_s", "_places", "held", "reader")
+    __slots__ = ("_expiry", "_last_used_s", "_permits", "held", "reader")
 
-    def __init__(self, places: "ReadPermits", reader: Hashable) -> None:
+    def __init__(self, permits: "ReadPermits", reader: Hashable) -> None:
         self.reader = reader
         self.held = False
-        self._places = places
+        self._permits = permits
         self._expiry: asyncio.TimerHandle | None = None
-        self._last_taken_s = 0.0
+        self._last_used_s = 0.0
 
     async def take(self) -> None:
         """Acquire the permit. A cancelled call holds nothing."""
-        await self._places.acquire(key=self.reader)
+        await self._permits.acquire(key=self.reader)
         self.held = True
 
-    def taken_from(self) -> None:
+    def renew(self) -> None:
         """Extend the permit after data arrived or was returned to the reader."""
         if not self.held:
             return
-        self._last_taken_s = asyncio.get_running_loop().time()
+        self._last_used_s = asyncio.get_running_loop().time()
         if self._expiry is None:
-            self._expire_at(self._last_taken_s + self._places.linger_s)
+            self._expire_at(self._last_used_s + self._permits.linger_s)
 
-    def give_back(self) -> None:
+    def release(self) -> None:
         """Release the permit; idempotent."""
         if self._expiry is not None:
             self._expiry.cancel()
             self._expiry = None
         if self.held:
             self.held = False
-            self._places.release()
+            self._permits.release()
 
     def _expire_at(self, at_s: float) -> None:
         self._expiry = asyncio.get_running_loop().call_at(at_s, self._expire)
 
     def _expire(self) -> None:
         self._expiry = None
-        until_s = self._last_taken_s + self._places.linger_s
+        until_s = self._last_used_s + self._permits.linger_s
         if until_s > asyncio.get_running_loop().time():
             self._expire_at(until_s)
         else:
-            self.give_back()
+            self.release()
 
 
 class ReadPermits(WeightedSemaphore):
@@ -90,7 +90,7 @@ class ReadPermits(WeightedSemaphore):
         self._limit = limit
         self._on_used = on_used
 
-    def place(self, reader: Hashable) -> Permit:
+    def new_permit(self, reader: Hashable) -> Permit:
         """Create a single-use permit, not yet acquired."""
         return Permit(self, reader)
 

@@ -35,7 +35,7 @@ class ReadRecords:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class _Brought:
+class _ReadResult:
     plan: FetchPlan
     run: RecordRun
     took_s: float
@@ -45,9 +45,9 @@ class _Brought:
 class _Read:
     request: RemoteFetch
     reader: object | None
-    task: asyncio.Task[_Brought]
+    task: asyncio.Task[_ReadResult]
     reserved_bytes: int
-    place: Permit
+    permit: Permit
     waiting: int = field(default=0)
 
     def serves(self, request: RemoteFetch) -> bool:
@@ -93,15 +93,15 @@ class RemoteReads:
         budget_bytes: int,
         deadline_s: float,
         read_ahead_bytes: int = 0,
-        read_yield: ReadBackpressure | None = None,
+        backpressure: ReadBackpressure | None = None,
     ) -> None:
         self._path = path
-        self._yield = read_yield
-        self._places = ReadPermits() if read_yield is None else read_yield.places
+        self._backpressure = backpressure
+        self._permits = ReadPermits() if backpressure is None else backpressure.permits
         self._shares = ReadShares(max_reads=max_reads, budget_bytes=budget_bytes)
         self._deadline_s = deadline_s
         self._read_ahead_bytes = read_ahead_bytes
-        self._pace = ReadSizer(read_ahead_bytes)
+        self._sizer = ReadSizer(read_ahead_bytes)
         # Ordered by start or completion; a partition has few.
         self._reads: OrderedDict[_Read, None] = OrderedDict()
         self._closed = False
@@ -118,26 +118,26 @@ class RemoteReads:
             QuotaExceededError: (READER_QUEUE_FULL) too many reads or bytes; also what the read raises.
         """
         read = self._serving(request) or self._start_demanded(request, reader)
-        if not read.place.held and not read.task.done():
+        if not read.permit.held and not read.task.done():
             self._prioritize(read)
         read.waiting += 1
         try:
-            brought = await asyncio.shield(read.task)
+            result = await asyncio.shield(read.task)
         except BaseException:
             read.waiting -= 1
             if read.task.done():
                 self._forget(read)
             raise
         read.waiting -= 1
-        part = brought.run.part(
+        part = result.run.part(
             request.fetch_offset, request.max_bytes, min_one_batch=request.min_one_batch
         )
-        read.place.taken_from()
-        if not read.waiting and (not part.size_bytes or part.end_offset >= brought.run.end_offset):
+        read.permit.renew()
+        if not read.waiting and (not part.size_bytes or part.end_offset >= result.run.end_offset):
             self._forget(read)
         if part.size_bytes:
-            self._advance_reader(request, reader, part, brought)
-        return ReadRecords(plan=brought.plan, part=part)
+            self._advance_reader(request, reader, part, result)
+        return ReadRecords(plan=result.plan, part=part)
 
     async def close(self) -> None:
         """Cancels every read and waits for them."""
@@ -154,30 +154,31 @@ class RemoteReads:
 
     def _start_demanded(self, request: RemoteFetch, reader: object | None) -> _Read:
         """Start a read for a waiting fetch, enlarged to the reader's window if the budget allows."""
-        window = self._pace.window_bytes(_place(request, request.fetch_offset))
-        if window > request.max_bytes and self._has_plenty(reader, window):
+        window = self._sizer.window_bytes(_position(request, request.fetch_offset))
+        if window > request.max_bytes and self._has_spare_capacity(reader, window):
             return self._start(replace(request, max_bytes=window), reader)
         self._make_room(reader, request.max_bytes)
         return self._start(request, reader)
 
     def _start(self, request: RemoteFetch, reader: object | None) -> _Read:
-        request = self._with_the_rest(request, reader)
-        place = self._places.place(reader)
+        request = self._with_segment_rest(request, reader)
+        permit = self._permits.new_permit(reader)
         task = asyncio.create_task(
-            self._fetch_in_turn(request, place), name=f"remote read {request.topic_id_partition}"
+            self._fetch_with_permit(request, permit),
+            name=f"remote read {request.topic_id_partition}",
         )
-        read = _Read(request, reader, task, request.most_bytes, place)
+        read = _Read(request, reader, task, request.most_bytes, permit)
         self._reads[read] = None
         self._shares.take(reader, read.reserved_bytes)
         task.add_done_callback(lambda _: self._done(read))
         return read
 
-    def _with_the_rest(self, request: RemoteFetch, reader: object | None) -> RemoteFetch:
+    def _with_segment_rest(self, request: RemoteFetch, reader: object | None) -> RemoteFetch:
         rest_bytes = min(2 * request.max_bytes, self._read_ahead_bytes)
         if (
             rest_bytes <= request.max_bytes
-            or self._pace.is_slow(_place(request, request.fetch_offset))
-            or not self._has_plenty(reader, rest_bytes)
+            or self._sizer.is_slow(_position(request, request.fetch_offset))
+            or not self._has_spare_capacity(reader, rest_bytes)
         ):
             return request
         return replace(request, rest_bytes=rest_bytes)
@@ -186,21 +187,21 @@ class RemoteReads:
         """A reader that waits for this read will not collect its completed reads until this one is done."""
         for read in self._reads:
             if read.reader is wanted.reader and read.task.done():
-                read.place.give_back()
+                read.permit.release()
 
-    async def _fetch_in_turn(self, request: RemoteFetch, place: Permit) -> _Brought:
-        await place.take()
+    async def _fetch_with_permit(self, request: RemoteFetch, permit: Permit) -> _ReadResult:
+        await permit.take()
         try:
-            brought = await self._fetch(request)
+            result = await self._fetch(request)
         except BaseException:
-            place.give_back()
+            permit.release()
             raise
-        if self._yield is not None:
-            self._yield.brought(brought.run.size_bytes)
-        place.taken_from()
-        return brought
+        if self._backpressure is not None:
+            self._backpressure.count_bytes(result.run.size_bytes)
+        permit.renew()
+        return result
 
-    async def _fetch(self, request: RemoteFetch) -> _Brought:
+    async def _fetch(self, request: RemoteFetch) -> _ReadResult:
         loop = asyncio.get_running_loop()
         began_s = loop.time()
         with _TRACER.start_as_current_span("remote read", attributes=_attributes(request)) as span:
@@ -213,21 +214,21 @@ class RemoteReads:
                 ) from error
             run = RecordRun(request.fetch_offset, fetched.pieces)
             span.set_attribute(semconv.BYTES.key, run.size_bytes)
-        return _Brought(plan=fetched.plan, run=run, took_s=loop.time() - began_s)
+        return _ReadResult(plan=fetched.plan, run=run, took_s=loop.time() - began_s)
 
     def _advance_reader(
-        self, request: RemoteFetch, reader: object | None, part: RunPart, brought: _Brought
+        self, request: RemoteFetch, reader: object | None, part: RunPart, result: _ReadResult
     ) -> None:
         """Records a reader's next offset, and reads ahead once it has consumed half of the buffer."""
-        place = _place(request, part.end_offset)
-        before = _place(request, request.fetch_offset)
-        self._pace.went_on(before, place, part.size_bytes, brought.took_s)
-        window = self._pace.window_bytes(place)
-        ahead = following(request, brought.run.end_offset)
+        position = _position(request, part.end_offset)
+        before = _position(request, request.fetch_offset)
+        self._sizer.advanced(before, position, part.size_bytes, result.took_s)
+        window = self._sizer.window_bytes(position)
+        ahead = following(request, result.run.end_offset)
         if not window or ahead is None:
             return
-        left = brought.run.part(part.end_offset, window, min_one_batch=False).size_bytes
-        if 2 * left > window or not self._has_plenty(reader, window):
+        left = result.run.part(part.end_offset, window, min_one_batch=False).size_bytes
+        if 2 * left > window or not self._has_spare_capacity(reader, window):
             return
         if self._serving(ahead) is None:
             self._start(replace(ahead, max_bytes=window, min_one_batch=True), reader)
@@ -238,7 +239,7 @@ class RemoteReads:
             return
         error = None if read.task.cancelled() else read.task.exception()
         if read.task.cancelled() or error is not None:
-            self._pace.failed(_place(read.request, read.request.fetch_offset))
+            self._sizer.failed(_position(read.request, read.request.fetch_offset))
             if not read.waiting:
                 logger.warning(
                     "abandoned_remote_read_failed",
@@ -276,15 +277,15 @@ class RemoteReads:
                 retry_after_ms=_RETRY_AFTER_MS,
             )
 
-    def _has_plenty(self, reader: object | None, wanted_bytes: int) -> bool:
+    def _has_spare_capacity(self, reader: object | None, wanted_bytes: int) -> bool:
         """Whether read-ahead leaves enough budget for waiting fetches."""
-        return not self._closed and self._shares.has_plenty(reader, wanted_bytes)
+        return not self._closed and self._shares.has_spare_capacity(reader, wanted_bytes)
 
     def _forget(self, read: _Read) -> None:
         if read in self._reads:
             del self._reads[read]
-            read.place.give_back()
-            self._shares.give_back(read.reader, read.reserved_bytes)
+            read.permit.release()
+            self._shares.release(read.reader, read.reserved_bytes)
 
 
 def _attributes(request: RemoteFetch) -> dict[str, str | int]:
@@ -295,5 +296,5 @@ def _attributes(request: RemoteFetch) -> dict[str, str | int]:
     }
 
 
-def _place(request: RemoteFetch, offset: int) -> ReaderPosition:
+def _position(request: RemoteFetch, offset: int) -> ReaderPosition:
     return ReaderPosition(request.topic_id_partition, request.isolation, offset)

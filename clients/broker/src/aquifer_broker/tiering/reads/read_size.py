@@ -31,16 +31,16 @@ class ReadSizer:
         self._max_window_bytes = max_window_bytes
         self._windows: LRUCache[ReaderPosition, int] = LRUCache(_MAX_READERS)
 
-    def window_bytes(self, place: ReaderPosition) -> int:
+    def window_bytes(self, position: ReaderPosition) -> int:
         """Read size for a position; 0 means only the requested bytes."""
-        return self._windows.get(place, 0)
+        return self._windows.get(position, 0)
 
-    def is_slow(self, place: ReaderPosition) -> bool:
+    def is_slow(self, position: ReaderPosition) -> bool:
         """Whether the last read for this position was slow or failed."""
-        return self._windows.get(place) == 0
+        return self._windows.get(position) == 0
 
-    def went_on(
-        self, before: ReaderPosition, place: ReaderPosition, size_bytes: int, took_s: float
+    def advanced(
+        self, before: ReaderPosition, position: ReaderPosition, size_bytes: int, took_s: float
     ) -> None:
         """Record a completed read and the reader's next position."""
         window = self._windows.pop(before, 0)
@@ -48,8 +48,8 @@ class ReadSizer:
             window = min(_GROWTH * max(window, size_bytes), self._max_window_bytes)
         elif took_s > _SLOW_S:
             window = 0
-        self._windows[place] = window
+        self._windows[position] = window
 
-    def failed(self, place: ReaderPosition) -> None:
+    def failed(self, position: ReaderPosition) -> None:
         """Resets the read size to the minimum after a failure."""
-        self._windows[place] = 0
+        self._windows[position] = 0

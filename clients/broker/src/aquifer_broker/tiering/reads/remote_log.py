@@ -29,11 +29,11 @@ class TieredRemoteLog:
         manager: ManagerClient,
         reads: RemoteReads,
         announcer: Announcer,
-        silence: StallDetector,
+        stall_detector: StallDetector,
     ) -> None:
         self._manager = manager
         self._reads = reads
-        self._silence = silence
+        self._stall_detector = stall_detector
         self._announcer = announcer
 
     async def read(self, request: RemoteReadRequest) -> RemoteRead:
@@ -61,7 +61,7 @@ class TieredRemoteLog:
 
     def is_stalled(self, request: RemoteReadRequest) -> bool:
         """Whether reads have stalled for so long that a timed-out read should return an error."""
-        return self._silence.is_stalled(request.log.topic_id_partition)
+        return self._stall_detector.is_stalled(request.log.topic_id_partition)
 
     async def _read_settled(self, request: RemoteReadRequest) -> ReadRecords:
         """Reads until the remote result and the local log together are complete.

@@ -33,7 +33,7 @@ class ReadShares:
         self._held[reader][1] += grown_bytes
         self.reserved_bytes += grown_bytes
 
-    def give_back(self, reader: Hashable, size_bytes: int) -> None:
+    def release(self, reader: Hashable, size_bytes: int) -> None:
         """Releases one of a reader's reads."""
         held = self._held[reader]
         held[0] -= 1
@@ -56,7 +56,7 @@ class ReadShares:
             or held_bytes >= _ALPHA * (self._budget_bytes - self.reserved_bytes)
         )
 
-    def has_plenty(self, reader: Hashable, size_bytes: int) -> bool:
+    def has_spare_capacity(self, reader: Hashable, size_bytes: int) -> bool:
         """Whether read-ahead leaves half the capacity for waiting fetches and fits the reader's share."""
         return (
             2 * self.reads < self._max_reads

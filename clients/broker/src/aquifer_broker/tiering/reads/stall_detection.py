@@ -74,17 +74,17 @@ class StallDetector:
 class WatchedFetchPath:
     """A fetch path with stall detection."""
 
-    def __init__(self, path: FetchPath, silence: StallDetector) -> None:
+    def __init__(self, path: FetchPath, stall_detector: StallDetector) -> None:
         self._path = path
-        self._silence = silence
+        self._stall_detector = stall_detector
 
     async def fetch(self, request: RemoteFetch, deadline_s: float) -> FetchedRecords:
         tip = request.topic_id_partition
-        self._silence.begun(tip)
+        self._stall_detector.begun(tip)
         try:
             fetched = await self._path.fetch(request, deadline_s)
         except BaseException as error:
-            self._silence.ended(tip, error)
+            self._stall_detector.ended(tip, error)
             raise
-        self._silence.ended(tip, None)
+        self._stall_detector.ended(tip, None)
         return fetched

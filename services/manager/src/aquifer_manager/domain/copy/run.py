@@ -32,7 +32,7 @@ from aquifer_manager.domain.scheduling.tasks import (
 logger = structlog.get_logger(__name__)
 
 _SHORT_WAIT_S: Final = 0.1
-_TELL_INTERVAL_S: Final = 5.0
+_REPORT_INTERVAL_S: Final = 5.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -64,11 +64,11 @@ class _Flight:
     """A copy in flight: uploaded, then committed after its predecessor."""
 
     def __init__(
-        self, segment: RemoteLogSegmentMetadata, before: "_Flight | None", place: UploadSlot
+        self, segment: RemoteLogSegmentMetadata, before: "_Flight | None", slot: UploadSlot
     ) -> None:
         self.segment = segment
         self.before = before
-        self.place = place
+        self.slot = slot
         self.uploading = True
         self.committed = False
         self.unknown = False
@@ -79,7 +79,7 @@ class _Flight:
     def landed(self) -> None:
         """Mark the upload as finished and free its slot."""
         self.uploading = False
-        self.place.leave()
+        self.slot.leave()
 
     async def wait(self) -> None:
         """Waits for the previous copy to end."""
@@ -112,8 +112,8 @@ class CopyRun:
         self._changed = asyncio.Event()
         self._failure: Exception | None = None
         self._turn_at_s: float | None = None
-        self._told = float("-inf")
-        self._is_own_place_taken = False
+        self._reported_offset = float("-inf")
+        self._is_own_slot_taken = False
 
     async def copy(self, candidates: Sequence[RolledSegment]) -> TaskOutcome:
         """Copies the eligible segments; the run is deferred if the quota is exhausted.
@@ -124,8 +124,8 @@ class CopyRun:
         try:
             async with asyncio.TaskGroup() as group:
                 for candidate in candidates:
-                    place = await self._slot_for(candidate)
-                    if place is None or not self._try_start(group, candidate, place):
+                    slot = await self._slot_for(candidate)
+                    if slot is None or not self._try_start(group, candidate, slot):
                         break
         except BaseExceptionGroup as failures:
             raise failures.exceptions[0] from None
@@ -142,9 +142,9 @@ class CopyRun:
             self._changed.clear()
             if self._failure or not self._parts.registry.is_current(self._assignment):
                 return None
-            place = self._place() if self._is_window_open() else None
-            if place is not None:
-                return place if await self._is_turn(candidate, place) else None
+            slot = self._free_slot() if self._is_window_open() else None
+            if slot is not None:
+                return slot if await self._quota_allows(candidate, slot) else None
             await self._changed.wait()
 
     def _is_window_open(self) -> bool:
@@ -156,17 +156,17 @@ class CopyRun:
         at_once = self._parts.at_once
         return uploading < at_once and open_flights < 2 * at_once
 
-    def _place(self) -> UploadSlot | None:
+    def _free_slot(self) -> UploadSlot | None:
         """The run's own slot, or an extra one if available."""
-        if self._is_own_place_taken:
+        if self._is_own_slot_taken:
             return self._parts.uploads.extra_slot(self._assignment.address)
-        self._is_own_place_taken = True
+        self._is_own_slot_taken = True
         return UploadSlot(self._release_own_slot)
 
     def _release_own_slot(self) -> None:
-        self._is_own_place_taken = False
+        self._is_own_slot_taken = False
 
-    async def _is_turn(self, candidate: RolledSegment, place: UploadSlot) -> bool:
+    async def _quota_allows(self, candidate: RolledSegment, slot: UploadSlot) -> bool:
         """Whether the quota lets the copy start. Long waits are deferred, to free this run's slots."""
         key = TaskKey(self._assignment.topic_id_partition, TaskType.COPY)
         turns, clock = self._parts.turns, self._parts.clock
@@ -174,27 +174,27 @@ class CopyRun:
             while 0 < (wait_s := turns.wait_s(key, candidate.size_bytes)) <= _SHORT_WAIT_S:
                 await clock.sleep(wait_s)
         except BaseException:
-            place.leave()
+            slot.leave()
             raise
         if wait_s <= 0:
             return True
-        place.leave()
+        slot.leave()
         self._turn_at_s = clock.monotonic_s() + wait_s
         return False
 
     def _try_start(
-        self, group: asyncio.TaskGroup, candidate: RolledSegment, place: UploadSlot
+        self, group: asyncio.TaskGroup, candidate: RolledSegment, slot: UploadSlot
     ) -> bool:
         """Starts a copy; False if it would violate the offset constraints."""
         try:
             segment = self._checked(candidate)
         except Exception as error:
-            place.leave()
+            slot.leave()
             self._failure = self._failure or error
             return False
         before = self._flights[-1] if self._flights else None
-        flight = _Flight(segment, before, place)
-        task = group.create_task(self._fly(flight), name=f"copy {segment.segment_id.id}")
+        flight = _Flight(segment, before, slot)
+        task = group.create_task(self._copy_one(flight), name=f"copy {segment.segment_id.id}")
         # A task that is cancelled before it starts runs no code, not even cleanup.
         task.add_done_callback(lambda _: self._has_ended(flight))
         self._flights.append(flight)
@@ -210,7 +210,7 @@ class CopyRun:
         broker_id, now_ms = self._assignment.broker_id, self._parts.clock.now_ms()
         return copy_metadata(self._log, candidate, broker_id=broker_id, now_ms=now_ms)
 
-    async def _fly(self, flight: _Flight) -> None:
+    async def _copy_one(self, flight: _Flight) -> None:
         segment, tip = flight.segment, self._assignment.topic_id_partition
         attributes: dict[str, int | str] = {
             "segment_id": str(segment.segment_id.id),
@@ -248,7 +248,7 @@ class CopyRun:
         self._has_ended(flight)
         topic = self._assignment.topic_id_partition.topic
         parts.telemetry.count("copy.bytes", flight.segment.segment_size_bytes, topic)
-        if parts.clock.monotonic_s() - work.told_s >= _TELL_INTERVAL_S:
+        if parts.clock.monotonic_s() - work.reported_s >= _REPORT_INTERVAL_S:
             await self._notify_broker()
 
     def _has_ended(self, flight: _Flight) -> None:
@@ -265,10 +265,10 @@ class CopyRun:
     async def _notify_broker(self) -> None:
         """Report the highest remote offset to the broker."""
         copied = max(each.segment.end_offset for each in self._flights if each.committed)
-        if copied > self._told and self._parts.registry.is_current(self._assignment):
-            self._work.told_s = self._parts.clock.monotonic_s()
-            await self._parts.logs.tell_highest(self._assignment, copied)
-            self._told = max(self._told, copied)
+        if copied > self._reported_offset and self._parts.registry.is_current(self._assignment):
+            self._work.reported_s = self._parts.clock.monotonic_s()
+            await self._parts.logs.report_highest_offset(self._assignment, copied)
+            self._reported_offset = max(self._reported_offset, copied)
 
     async def _end(self) -> None:
         """Report the committed offset to the broker.

@@ -313,7 +313,7 @@ class SegmentCopy:
         )
         self._forget(work, segment)
         work.copied_offset = None
-        work.quiet = None
+        work.idle_plan = None
 
     def _left_over(self, segment: RemoteLogSegmentMetadata, error: Exception) -> None:
         logger.warning(

@@ -78,7 +78,7 @@ class CopyTask:
             return TaskOutcome()
         with self._uploads.run_at(assignment.address, key) as may_run:
             if not may_run:
-                return TaskOutcome(deferred=Deferral.BROKER_PLACES)
+                return TaskOutcome(deferred=Deferral.BROKER_SLOTS)
             return await self._traced(assignment)
 
     async def _traced(self, assignment: Assignment) -> TaskOutcome:
@@ -121,6 +121,6 @@ class CopyTask:
         try:
             outcome = await run.copy(candidates[: self._segments_per_run])
         finally:
-            self._logs.tell_index(assignment, log)
+            self._logs.update_index(assignment, log)
         more = len(candidates) > self._segments_per_run and outcome.deferred is None
         return replace(outcome, more_work=more and self._registry.is_current(assignment))

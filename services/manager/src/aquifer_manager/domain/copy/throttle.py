@@ -37,7 +37,7 @@ class CopyThrottle:
         self._drop_unused(now_s)
         turn = self._turns.get(key)
         if turn is None:
-            turn = _Turn(at_s=now_s + self._quota.book(size_bytes), size_bytes=size_bytes)
+            turn = _Turn(at_s=now_s + self._quota.charge(size_bytes), size_bytes=size_bytes)
             self._turns[key] = turn
         if turn.at_s > now_s:
             return turn.at_s - now_s

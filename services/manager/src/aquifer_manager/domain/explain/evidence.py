@@ -44,10 +44,10 @@ def next_run(task: TaskState) -> str:
 
 def paused_text(pauses: tuple[TaskPause, ...]) -> str:
     """Describe a pause: scope, author, start time and reason."""
-    return "copies and expirations are paused: " + "; ".join(map(_said_of_pause, pauses))
+    return "copies and expirations are paused: " + "; ".join(map(_pause_text, pauses))
 
 
-def _said_of_pause(pause: TaskPause) -> str:
+def _pause_text(pause: TaskPause) -> str:
     since = datetime.fromtimestamp(pause.since_ms / 1000, UTC).isoformat(timespec="seconds")
     what = "the whole topic" if isinstance(pause.target, str) else "this partition"
     by = f" by {pause.paused_by}" if pause.paused_by else ""
@@ -94,6 +94,6 @@ class Evidence:
 
     def highest_remote_offset(self) -> int:
         """The highest remote offset known to this manager or the broker, or -1."""
-        heard = -1 if isinstance(self.log, Unknown) else self.log.highest_remote_offset
+        reported = -1 if isinstance(self.log, Unknown) else self.log.highest_remote_offset
         copied = self.work.copied_offset if self.work is not None else None
-        return heard if copied is None else max(heard, copied)
+        return reported if copied is None else max(reported, copied)

@@ -83,25 +83,25 @@ class Explainer:
 
     async def explain_partition(self, tip: TopicIdPartition) -> list[Explanation]:
         """Explain the oldest local and remote segments, unfinished ones, and the first cold offset."""
-        facts = await self._collect_evidence(tip, MostOverdue())
-        local = _oldest_local(facts)
-        unfinished = [each for each in facts.chosen() if each.state is not _FINISHED]
-        oldest = [each for each in facts.chosen() if each.state is _FINISHED]
-        answers = _local_explanations(facts, lambda segment: segment in local)
-        answers += _remote_explanations(facts, [*unfinished, *oldest])
-        log = facts.log
+        evidence = await self._collect_evidence(tip, MostOverdue())
+        local = _oldest_local(evidence)
+        unfinished = [each for each in evidence.chosen() if each.state is not _FINISHED]
+        oldest = [each for each in evidence.chosen() if each.state is _FINISHED]
+        answers = _local_explanations(evidence, lambda segment: segment in local)
+        answers += _remote_explanations(evidence, [*unfinished, *oldest])
+        log = evidence.log
         if not isinstance(log, Unknown) and log.log_start_offset < log.local_log_start_offset:
-            answers.append(await self._reading.explain(tip, facts, log.log_start_offset))
+            answers.append(await self._reading.explain(tip, evidence, log.log_start_offset))
         return answers
 
     async def explain_offset(self, tip: TopicIdPartition, offset: int) -> list[Explanation]:
         """The segments that hold an offset."""
-        facts = await self._collect_evidence(tip, Holding(offset), to_offset=offset)
+        evidence = await self._collect_evidence(tip, Holding(offset), to_offset=offset)
         answers = _local_explanations(
-            facts, lambda segment: segment.start_offset <= offset <= segment.end_offset
+            evidence, lambda segment: segment.start_offset <= offset <= segment.end_offset
         )
-        answers += _remote_explanations(facts, facts.chosen())
-        answers.append(await self._reading.explain(tip, facts, offset))
+        answers += _remote_explanations(evidence, evidence.chosen())
+        answers.append(await self._reading.explain(tip, evidence, offset))
         return answers
 
     async def explain_segment(
@@ -113,23 +113,23 @@ class Explainer:
             RemoteResourceNotFoundError: metadata does not have it (SEGMENT_NOT_FOUND).
             AquiferError: the metadata request failed.
         """
-        facts = await self._collect_evidence(tip, OneSegment(segment_id))
-        if isinstance(facts.listing, Unknown) and facts.listing.error is not None:
-            raise facts.listing.error
-        found = facts.chosen()
+        evidence = await self._collect_evidence(tip, OneSegment(segment_id))
+        if isinstance(evidence.listing, Unknown) and evidence.listing.error is not None:
+            raise evidence.listing.error
+        found = evidence.chosen()
         if not found:
             raise RemoteResourceNotFoundError(
                 f"metadata has no segment {segment_id} of {tip}",
                 metadata={"segmentId": str(segment_id)},
             )
         start = found[0].start_offset
-        if not isinstance(facts.log, Unknown):
-            start = min(max(start, facts.log.log_start_offset), found[0].end_offset)
+        if not isinstance(evidence.log, Unknown):
+            start = min(max(start, evidence.log.log_start_offset), found[0].end_offset)
         answers = _local_explanations(
-            facts, lambda segment: segment.start_offset <= start <= segment.end_offset
+            evidence, lambda segment: segment.start_offset <= start <= segment.end_offset
         )
-        answers += _remote_explanations(facts, found)
-        answers.append(await self._reading.explain(tip, facts, start))
+        answers += _remote_explanations(evidence, found)
+        answers.append(await self._reading.explain(tip, evidence, start))
         return answers
 
     async def _collect_evidence(
@@ -225,33 +225,33 @@ def _kept_from_ms(retention: EffectiveRetention | None, now_ms: int) -> int | No
     )
 
 
-def _oldest_local(facts: Evidence) -> list[LocalSegment]:
+def _oldest_local(evidence: Evidence) -> list[LocalSegment]:
     """The oldest local segment and the oldest uncopied one, which may be the same."""
-    if isinstance(facts.log, Unknown):
+    if isinstance(evidence.log, Unknown):
         return []
-    highest = facts.highest_remote_offset()
-    segments = list(local_segments(facts.log))
+    highest = evidence.highest_remote_offset()
+    segments = list(local_segments(evidence.log))
     alone = [each for each in segments if each.active or each.end_offset > highest]
     return [segments[0], alone[0]]
 
 
 def _local_explanations(
-    facts: Evidence, wanted: Callable[[LocalSegment], bool]
+    evidence: Evidence, wanted: Callable[[LocalSegment], bool]
 ) -> list[Explanation]:
-    log = facts.log
+    log = evidence.log
     if isinstance(log, Unknown):
         return [_unknown(WhyQuestion.STILL_LOCAL, log)]
     return [
-        explain_local(facts, log, segment) for segment in local_segments(log) if wanted(segment)
+        explain_local(evidence, log, segment) for segment in local_segments(log) if wanted(segment)
     ]
 
 
 def _remote_explanations(
-    facts: Evidence, segments: list[RemoteLogSegmentMetadata]
+    evidence: Evidence, segments: list[RemoteLogSegmentMetadata]
 ) -> list[Explanation]:
-    if isinstance(facts.listing, Unknown):
-        return [_unknown(WhyQuestion.NOT_DELETED, facts.listing)]
-    return [explain_not_deleted(facts, segment) for segment in segments]
+    if isinstance(evidence.listing, Unknown):
+        return [_unknown(WhyQuestion.NOT_DELETED, evidence.listing)]
+    return [explain_not_deleted(evidence, segment) for segment in segments]
 
 
 def _unknown(question: WhyQuestion, unknown: Unknown) -> Explanation:

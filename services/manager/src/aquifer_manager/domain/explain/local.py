@@ -58,16 +58,16 @@ def local_segments(log: LogDescription) -> Iterator[LocalSegment]:
     )
 
 
-def explain_local(facts: Evidence, log: LogDescription, segment: LocalSegment) -> Explanation:
+def explain_local(evidence: Evidence, log: LogDescription, segment: LocalSegment) -> Explanation:
     """Explains why a segment is still local: it is uncopied, or within local retention."""
     for answer in _ANSWERS:
-        found = answer(facts, log, segment)
+        found = answer(evidence, log, segment)
         if found is not None:
             return found
-    return _waiting(facts, segment)
+    return _waiting(evidence, segment)
 
 
-def _said(segment: LocalSegment, reason: WhyReason, text: str) -> Explanation:
+def _explanation(segment: LocalSegment, reason: WhyReason, text: str) -> Explanation:
     return Explanation(
         question=WhyQuestion.STILL_LOCAL,
         reason=reason,
@@ -77,28 +77,30 @@ def _said(segment: LocalSegment, reason: WhyReason, text: str) -> Explanation:
     )
 
 
-def _not_tiered(facts: Evidence, log: LogDescription, segment: LocalSegment) -> Explanation | None:
+def _not_tiered(
+    evidence: Evidence, log: LogDescription, segment: LocalSegment
+) -> Explanation | None:
     del log
-    config = facts.config
+    config = evidence.config
     if config is None or config.remote_storage_enable:
         return None
-    return _said(segment, WhyReason.TIERING_DISABLED, "remote.storage.enable is false")
+    return _explanation(segment, WhyReason.TIERING_DISABLED, "remote.storage.enable is false")
 
 
-def _remote(facts: Evidence, log: LogDescription, segment: LocalSegment) -> Explanation | None:
-    if segment.active or segment.end_offset > facts.highest_remote_offset():
+def _remote(evidence: Evidence, log: LogDescription, segment: LocalSegment) -> Explanation | None:
+    if segment.active or segment.end_offset > evidence.highest_remote_offset():
         return None
     if segment.end_offset > log.highest_remote_offset:
         text = (
-            f"copied up to offset {facts.highest_remote_offset()}, but the broker's highest"
+            f"copied up to offset {evidence.highest_remote_offset()}, but the broker's highest"
             f" remote offset is {log.highest_remote_offset}"
         )
-        return _said(segment, WhyReason.BROKER_NOT_TOLD, text)
-    kept = None if facts.config is None else _kept_by(facts.config, segment, facts.now_ms)
+        return _explanation(segment, WhyReason.BROKER_NOT_TOLD, text)
+    kept = None if evidence.config is None else _kept_by(evidence.config, segment, evidence.now_ms)
     if kept is None:
         text = "it is past local retention; the broker's next check deletes it"
-        return _said(segment, WhyReason.LOCAL_RETENTION_DUE, text)
-    return _said(segment, WhyReason.LOCAL_RETENTION_NOT_REACHED, f"it is remote, and {kept}")
+        return _explanation(segment, WhyReason.LOCAL_RETENTION_DUE, text)
+    return _explanation(segment, WhyReason.LOCAL_RETENTION_NOT_REACHED, f"it is remote, and {kept}")
 
 
 def _kept_by(config: TopicConfig, segment: LocalSegment, now_ms: int) -> str | None:
@@ -125,61 +127,63 @@ def _local(local: int, total: int) -> int:
 
 
 def _not_to_be_copied(
-    facts: Evidence, log: LogDescription, segment: LocalSegment
+    evidence: Evidence, log: LogDescription, segment: LocalSegment
 ) -> Explanation | None:
-    config = facts.config
+    config = evidence.config
     if segment.active:
         text = "it is the active segment; only rolled segments are copied"
-        return _said(segment, WhyReason.ACTIVE_SEGMENT, text)
+        return _explanation(segment, WhyReason.ACTIVE_SEGMENT, text)
     if config is not None and config.remote_log_copy_disable:
-        return _said(segment, WhyReason.COPY_DISABLED, "remote.log.copy.disable is true")
+        return _explanation(segment, WhyReason.COPY_DISABLED, "remote.log.copy.disable is true")
     if segment.end_offset < log.log_start_offset:
         text = f"the log starts at {log.log_start_offset}"
-        return _said(segment, WhyReason.BELOW_LOG_START, text)
+        return _explanation(segment, WhyReason.BELOW_LOG_START, text)
     if segment.end_offset + 1 > log.last_stable_offset:
         text = f"the last stable offset is {log.last_stable_offset}, high watermark {log.high_watermark}"
-        return _said(segment, WhyReason.NOT_STABLE, text)
+        return _explanation(segment, WhyReason.NOT_STABLE, text)
     return None
 
 
-def _fenced(facts: Evidence, log: LogDescription, segment: LocalSegment) -> Explanation | None:
+def _fenced(evidence: Evidence, log: LogDescription, segment: LocalSegment) -> Explanation | None:
     del log
-    work = facts.work
+    work = evidence.work
     if work is not None and work.fenced:
         text = "metadata has a newer leader; waiting for that leader to register"
-        return _said(segment, WhyReason.LEADER_FENCED, text)
+        return _explanation(segment, WhyReason.LEADER_FENCED, text)
     return None
 
 
-def _paused(facts: Evidence, log: LogDescription, segment: LocalSegment) -> Explanation | None:
+def _paused(evidence: Evidence, log: LogDescription, segment: LocalSegment) -> Explanation | None:
     del log
-    if facts.pauses:
-        return _said(segment, WhyReason.PAUSED, paused_text(facts.pauses))
+    if evidence.pauses:
+        return _explanation(segment, WhyReason.PAUSED, paused_text(evidence.pauses))
     return None
 
 
-def _on_its_way(facts: Evidence, log: LogDescription, segment: LocalSegment) -> Explanation | None:
+def _on_its_way(
+    evidence: Evidence, log: LogDescription, segment: LocalSegment
+) -> Explanation | None:
     del log
-    work = facts.work
+    work = evidence.work
     if work is None:
         return None
     stored = [each.metadata.start_offset for each in work.uncommitted.values()]
     if segment.start_offset in stored:
         text = "it is uploaded, but not yet committed in metadata"
-        return _said(segment, WhyReason.COPY_UNCONFIRMED, text)
+        return _explanation(segment, WhyReason.COPY_UNCONFIRMED, text)
     if segment.start_offset in (each.start_offset for each in work.stored.values()):
         text = "it is uploaded, and will be committed after all older segments"
-        return _said(segment, WhyReason.BEHIND_OLDER_SEGMENTS, text)
+        return _explanation(segment, WhyReason.BEHIND_OLDER_SEGMENTS, text)
     under_way = work.in_progress - work.failed.keys()
     uploads = [each.start_offset for key, each in work.begun.items() if key in under_way]
     if segment.start_offset in uploads:
-        return _said(segment, WhyReason.COPYING, "it is being uploaded")
+        return _explanation(segment, WhyReason.COPYING, "it is being uploaded")
     return None
 
 
-def _failing(facts: Evidence, log: LogDescription, segment: LocalSegment) -> Explanation | None:
+def _failing(evidence: Evidence, log: LogDescription, segment: LocalSegment) -> Explanation | None:
     del log
-    task = facts.tasks.get(TaskType.COPY)
+    task = evidence.tasks.get(TaskType.COPY)
     if task is None or not task.last_error_reason:
         return None
     return Explanation(
@@ -206,24 +210,24 @@ _ANSWERS: Final[tuple[_Answer, ...]] = (
 )
 
 
-def _waiting(facts: Evidence, segment: LocalSegment) -> Explanation:
-    task = facts.tasks.get(TaskType.COPY)
+def _waiting(evidence: Evidence, segment: LocalSegment) -> Explanation:
+    task = evidence.tasks.get(TaskType.COPY)
     if task is None:
         text = "this manager has no copy task for it until the leader announces the partition"
-        return _said(segment, WhyReason.LEADER_UNKNOWN, text)
-    first = facts.highest_remote_offset() + 1
-    if segment.start_offset > first and not isinstance(facts.log, Unknown):
-        first = max(first, facts.log.log_start_offset, facts.log.local_log_start_offset)
+        return _explanation(segment, WhyReason.LEADER_UNKNOWN, text)
+    first = evidence.highest_remote_offset() + 1
+    if segment.start_offset > first and not isinstance(evidence.log, Unknown):
+        first = max(first, evidence.log.log_start_offset, evidence.log.local_log_start_offset)
     if segment.start_offset > first:
         text = f"copying resumes at offset {first}; the copy task is {next_run(task)}"
-        return _said(segment, WhyReason.BEHIND_OLDER_SEGMENTS, text)
+        return _explanation(segment, WhyReason.BEHIND_OLDER_SEGMENTS, text)
     if task.deferred is Deferral.COPY_QUOTA and not task.running:
         text = f"the copy quota is exhausted; the copy is {next_run(task)}"
-        return _said(segment, WhyReason.WAITING_FOR_COPY_QUOTA, text)
+        return _explanation(segment, WhyReason.WAITING_FOR_COPY_QUOTA, text)
     if task.running or task.deferred or task.next_run_in_ms == 0:
         text = "its copy is due and queued"
         if task.deferred:
             text = "its broker is at the limit of concurrent uploads"
-        return _said(segment, WhyReason.WAITING_FOR_COPY_SLOT, text)
+        return _explanation(segment, WhyReason.WAITING_FOR_COPY_SLOT, text)
     text = f"the copy task is {next_run(task)}"
-    return _said(segment, WhyReason.WAITING_FOR_NEXT_RUN, text)
+    return _explanation(segment, WhyReason.WAITING_FOR_NEXT_RUN, text)

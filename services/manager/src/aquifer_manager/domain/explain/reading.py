@@ -35,33 +35,35 @@ class ReadExplainer:
         self._storage = storage
         self._metadata = metadata
 
-    async def explain(self, tip: TopicIdPartition, facts: Evidence, offset: int) -> Explanation:
+    async def explain(self, tip: TopicIdPartition, evidence: Evidence, offset: int) -> Explanation:
         """Why an offset can or cannot be read."""
-        log = facts.log
+        log = evidence.log
         if isinstance(log, Unknown):
-            return _said(offset, log.reason, log.text, error=log.error)
+            return _explanation(offset, log.reason, log.text, error=log.error)
         if offset < log.log_start_offset:
             text = f"the log starts at {log.log_start_offset}"
-            return _said(offset, WhyReason.BELOW_LOG_START, text)
+            return _explanation(offset, WhyReason.BELOW_LOG_START, text)
         if offset >= log.log_end_offset:
-            return _said(offset, WhyReason.ABOVE_LOG_END, f"the log ends at {log.log_end_offset}")
+            return _explanation(
+                offset, WhyReason.ABOVE_LOG_END, f"the log ends at {log.log_end_offset}"
+            )
         if offset >= log.local_log_start_offset:
             text = f"the local log starts at {log.local_log_start_offset}"
-            return _said(offset, WhyReason.READ_LOCALLY, text)
+            return _explanation(offset, WhyReason.READ_LOCALLY, text)
         epoch = log.epoch_cache().epoch_for_offset(offset)
         if epoch is None:
             text = f"the leader's epochs are {log.lineage()}"
-            return _said(offset, WhyReason.NO_LEADER_EPOCH, text)
+            return _explanation(offset, WhyReason.NO_LEADER_EPOCH, text)
         return await self._looked_up(tip, offset, epoch)
 
     async def _looked_up(self, tip: TopicIdPartition, offset: int, epoch: int) -> Explanation:
         try:
             segment = await self._metadata.remote_log_segment_metadata(tip, epoch, offset)
         except RemoteResourceNotFoundError as error:
-            return _said(offset, WhyReason.NO_SEGMENT, error.message, error=error)
+            return _explanation(offset, WhyReason.NO_SEGMENT, error.message, error=error)
         except AquiferError as error:
             reason = reason_of_error(error.reason.value, WhyReason.METADATA_UNREACHABLE)
-            return _said(offset, reason, error.message, error=error)
+            return _explanation(offset, reason, error.message, error=error)
         if segment is not None:
             return await self._tried(segment, offset)
         return await self._not_found(tip, offset, epoch)
@@ -72,7 +74,7 @@ class ReadExplainer:
             listing = await read_listing(self._metadata, tip, Holding(offset), to_offset=offset)
         except AquiferError as error:
             reason = reason_of_error(error.reason.value, WhyReason.METADATA_UNREACHABLE)
-            return _said(offset, reason, error.message, error=error)
+            return _explanation(offset, reason, error.message, error=error)
         by_state = {each.state: each for each in listing.chosen}
         for state, reason in _LACKING:
             if state in by_state:
@@ -81,9 +83,9 @@ class ReadExplainer:
                     f"the leader wrote it in epoch {epoch}; the segment has "
                     f"{dict(segment.segment_leader_epochs)} and is {state.name}"
                 )
-                return _said(offset, reason, text, segment.segment_id.id)
+                return _explanation(offset, reason, text, segment.segment_id.id)
         text = f"metadata has no segment for offset {offset} in leader epoch {epoch}"
-        return _said(offset, WhyReason.NO_SEGMENT, text)
+        return _explanation(offset, WhyReason.NO_SEGMENT, text)
 
     async def _tried(self, segment: RemoteLogSegmentMetadata, offset: int) -> Explanation:
         segment_id = segment.segment_id.id
@@ -97,11 +99,11 @@ class ReadExplainer:
                     size_bytes += len(piece)
         except TimeoutError:
             text = f"the store did not respond within {_READ_S:g} s"
-            return _said(offset, WhyReason.STORE_UNREACHABLE, text, segment_id)
+            return _explanation(offset, WhyReason.STORE_UNREACHABLE, text, segment_id)
         except AquiferError as error:
-            return _said(offset, _reason_of_read(error), error.message, segment_id, error)
+            return _explanation(offset, _reason_of_read(error), error.message, segment_id, error)
         text = f"a trial read returned a batch of {size_bytes} bytes"
-        return _said(offset, WhyReason.READABLE, text, segment_id)
+        return _explanation(offset, WhyReason.READABLE, text, segment_id)
 
 
 def _reason_of_read(error: AquiferError) -> WhyReason:
@@ -114,7 +116,7 @@ def _reason_of_read(error: AquiferError) -> WhyReason:
     return WhyReason.STORE_UNREACHABLE
 
 
-def _said(
+def _explanation(
     offset: int,
     reason: WhyReason,
     text: str,

@@ -25,7 +25,7 @@ from aquifer_manager.domain.ports import Telemetry
 from aquifer_manager.domain.remote_index.indexes import RemoteIndexes
 from aquifer_manager.domain.remote_index.ports import CoveredSegment, RemoteIndex
 
-_PATIENCE_S: Final = 2.0
+_METADATA_WAIT_S: Final = 2.0
 _ASK_AGAIN_S: Final = 1.0
 
 T = TypeVar("T")
@@ -45,7 +45,7 @@ class SegmentFinder:
         *,
         clock: Clock,
         telemetry: Telemetry,
-        patience_s: float = _PATIENCE_S,
+        metadata_wait_s: float = _METADATA_WAIT_S,
     ) -> None:
         """Initialize.
 
@@ -54,13 +54,13 @@ class SegmentFinder:
             indexes: the fallback.
             clock: measures.
             telemetry: counts lookups served by the indexes.
-            patience_s: how long to wait for metadata when an index is available.
+            metadata_wait_s: how long to wait for metadata when an index is available.
         """
         self._metadata = metadata
         self._indexes = indexes
         self._clock = clock
         self._telemetry = telemetry
-        self._patience_s = patience_s
+        self._metadata_wait_s = metadata_wait_s
         self._down_until_s = float("-inf")
 
     async def at(
@@ -197,7 +197,7 @@ class SegmentFinder:
             except _UnknownHereError:
                 return await ask()
         try:
-            async with asyncio.timeout(self._patience_s):
+            async with asyncio.timeout(self._metadata_wait_s):
                 return await ask()
         except (TimeoutError, *RETRIABLE) as error:
             self._down_until_s = self._clock.monotonic_s() + _ASK_AGAIN_S

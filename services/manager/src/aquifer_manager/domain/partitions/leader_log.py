@@ -32,13 +32,13 @@ class LeaderLogs:
         registry: Registry,
         brokers: BrokerConnections,
         metadata: RemoteLogMetadataManager,
-        facts: SummaryLookup,
+        summaries: SummaryLookup,
         indexes: RemoteIndexes,
     ) -> None:
         self._registry = registry
         self._brokers = brokers
         self._metadata = metadata
-        self._facts = facts
+        self._summaries = summaries
         self._indexes = indexes
 
     def broker(self, assignment: Assignment) -> BrokerLogs:
@@ -89,13 +89,13 @@ class LeaderLogs:
                 assignment, segments_from_offset=copied + 1, max_segments=max_segments
             )
         if log.highest_remote_offset < copied:
-            await self.tell_highest(assignment, copied)
+            await self.report_highest_offset(assignment, copied)
         if work.copied_offset is not None and log.highest_remote_offset > work.copied_offset:
             log = await self._catch_up(assignment, log, max_segments)
-        self.tell_index(assignment, log)
+        self.update_index(assignment, log)
         return log
 
-    def tell_index(self, assignment: Assignment, log: LogDescription) -> None:
+    def update_index(self, assignment: Assignment, log: LogDescription) -> None:
         """Report the highest remote offset to the partition's local remote index."""
         copied = assignment.work.copied_offset
         if copied is not None:
@@ -107,7 +107,7 @@ class LeaderLogs:
     ) -> LogDescription:
         """Handles a broker whose highest remote offset is ahead, as after copies by another manager."""
         work = assignment.work
-        summary = await self._facts.summary(assignment.topic_id_partition)
+        summary = await self._summaries.summary(assignment.topic_id_partition)
         highest = await find_highest_remote_offset(self._metadata, log, summary)
         _same_epoch(assignment)
         if work.copied_offset is None or highest <= work.copied_offset:
@@ -117,7 +117,9 @@ class LeaderLogs:
             assignment, segments_from_offset=highest + 1, max_segments=max_segments
         )
 
-    async def tell_highest(self, assignment: Assignment, highest_remote_offset: int) -> None:
+    async def report_highest_offset(
+        self, assignment: Assignment, highest_remote_offset: int
+    ) -> None:
         """Report the highest remote offset to the broker, which unblocks local retention. Idempotent."""
         await self.broker(assignment).update_remote_log_offsets(
             assignment.topic_id_partition,
@@ -127,17 +129,17 @@ class LeaderLogs:
 
     async def highest_remote_end(self, assignment: Assignment) -> int:
         """Highest end offset of all listed segments; -1 if there is none or summaries are unsupported."""
-        summary = await self._facts.summary(assignment.topic_id_partition)
+        summary = await self._summaries.summary(assignment.topic_id_partition)
         return -1 if summary is None else summary.highest_end_offset
 
     async def _begin(self, assignment: Assignment, max_segments: int) -> LogDescription | None:
         """Returns the log as it was before, from offset 0 on; None when it was changed here."""
         work, tip = assignment.work, assignment.topic_id_partition
         log = await self.describe(assignment, max_segments=max_segments)
-        await self._facts.announce(tip, assignment.leader_epoch)
+        await self._summaries.announce(tip, assignment.leader_epoch)
         _same_epoch(assignment)
         work.announced = True
-        summary = await self._facts.summary(tip)
+        summary = await self._summaries.summary(tip)
         log_start = await find_log_start_offset(self._metadata, log, summary)
         recorded = await _recorded_offset(self._metadata, tip, summary)
         if recorded is not None and recorded > log_start:

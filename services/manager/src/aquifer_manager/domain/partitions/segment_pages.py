@@ -42,12 +42,12 @@ async def segment_pages(
     Raises:
         AquiferError: metadata did not respond.
     """
-    start_offset, told = 0, set[KafkaUuid]()
+    start_offset, seen = 0, set[KafkaUuid]()
     while True:
         page: list[RemoteLogSegmentMetadata] = []
         async with closing(listed_segments(metadata, tip, start_offset)) as listing:
             async for segment in listing:
-                if segment.segment_id.id not in told:
+                if segment.segment_id.id not in seen:
                     page.append(segment)
                     if len(page) == _PAGE:
                         break
@@ -57,6 +57,6 @@ async def segment_pages(
             return
         last = page[-1].start_offset
         # Several copies may begin at one offset.
-        told = told if last == start_offset else set()
-        told |= {each.segment_id.id for each in page if each.start_offset == last}
+        seen = seen if last == start_offset else set()
+        seen |= {each.segment_id.id for each in page if each.start_offset == last}
         start_offset = last

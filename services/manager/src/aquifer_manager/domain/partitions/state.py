@@ -63,8 +63,8 @@ class PartitionWork:
         uncommitted: copies to finish before anything else.
         failed: copies to roll back first.
         probing: the last copy failed, so one at a time is tried until one succeeds.
-        told_s: monotonic time at which the highest remote offset was last reported to the broker.
-        quiet: retention has nothing to delete for now.
+        reported_s: monotonic time at which the highest remote offset was last reported to the broker.
+        idle_plan: retention has nothing to delete for now.
         observed: last known state of the local log with its rolled segments, `observed_at_ms` by the wall clock.
         lagging: base offset of the oldest segment that is not remote, and when that was seen first, by the wall clock.
     """
@@ -82,8 +82,8 @@ class PartitionWork:
     uncommitted: dict[KafkaUuid, Uncommitted] = field(default_factory=dict)
     failed: dict[KafkaUuid, RemoteLogSegmentMetadata] = field(default_factory=dict)
     probing: bool = False
-    told_s: float = float("-inf")
-    quiet: IdlePlan | None = None
+    reported_s: float = float("-inf")
+    idle_plan: IdlePlan | None = None
     observed: LogDescription | None = None
     observed_at_ms: int = 0
     lagging: tuple[int, int] | None = None
@@ -94,7 +94,7 @@ class PartitionWork:
 
     def begin_epoch(self, leader_epoch: int) -> None:
         """Clears the state of another leader epoch, and any fence. Copies in progress stay."""
-        self.quiet = None
+        self.idle_plan = None
         if leader_epoch != self.leader_epoch:
             self.announced = False
             self.copied_offset = None
@@ -105,8 +105,8 @@ class PartitionWork:
     @property
     def highest_remote_offset(self) -> int:
         """The highest remote offset known to the broker or this manager; -1 if none or unknown."""
-        heard = -1 if self.observed is None else self.observed.highest_remote_offset
-        return heard if self.copied_offset is None else max(heard, self.copied_offset)
+        reported = -1 if self.observed is None else self.observed.highest_remote_offset
+        return reported if self.copied_offset is None else max(reported, self.copied_offset)
 
     def note_observed(self, log: LogDescription, now_ms: int) -> None:
         """Records the latest description of the log."""
@@ -124,16 +124,16 @@ class PartitionWork:
 
         Metadata knows of a finished copy before the broker does, and a broker that has just started knows of none.
         """
-        told = log.highest_remote_offset
+        reported = log.highest_remote_offset
         for segment_id, segment in list(self.begun.items()):
-            if segment_id not in self.in_progress and segment.end_offset <= told:
+            if segment_id not in self.in_progress and segment.end_offset <= reported:
                 del self.begun[segment_id]
-        untold = [each for each in self.begun.values() if each.end_offset > told]
-        is_gapless = any(each.start_offset <= told + 1 for each in untold)
-        if self.copied_offset is None or (self.copied_offset > told and not is_gapless):
+        unreported = [each for each in self.begun.values() if each.end_offset > reported]
+        is_gapless = any(each.start_offset <= reported + 1 for each in unreported)
+        if self.copied_offset is None or (self.copied_offset > reported and not is_gapless):
             # Another manager copied data that the broker is unaware of; its size is unknown.
             return 0
-        return max(0, log.local_only_bytes - sum(each.segment_size_bytes for each in untold))
+        return max(0, log.local_only_bytes - sum(each.segment_size_bytes for each in unreported))
 
     def knows_all_copies(self, log: LogDescription, highest_end_offset: int) -> bool:
         """Whether all copies up to this point were made here or are known to the broker."""
@@ -145,7 +145,7 @@ class PartitionWork:
         if metadata.segment_id.id not in self.in_progress:
             return
         self.in_progress.discard(metadata.segment_id.id)
-        self.quiet = None
+        self.idle_plan = None
         self.copied_segments += 1
         self.copied_bytes += metadata.segment_size_bytes
         if self.copied_offset is not None and self.leader_epoch == leader_epoch:

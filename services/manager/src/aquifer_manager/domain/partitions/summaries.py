@@ -28,7 +28,7 @@ class SummaryLookup:
         self._leaders: RequestBatcher[tuple[TopicIdPartition, int], None] = RequestBatcher(
             self._announce, most_at_once=1, most_together=_PER_CALL, is_of_one=_is_of_one
         )
-        self._gathered: RequestBatcher[TopicIdPartition, PartitionSummary | None] = RequestBatcher(
+        self._batcher: RequestBatcher[TopicIdPartition, PartitionSummary | None] = RequestBatcher(
             self._summarize, most_at_once=1, most_together=_PER_CALL, is_of_one=_is_of_one
         )
 
@@ -38,7 +38,7 @@ class SummaryLookup:
 
     async def summary(self, tip: TopicIdPartition) -> PartitionSummary | None:
         """A partition's summary; None if the plugin does not support summaries."""
-        return None if self._summaries is None else await self._gathered.answer(tip)
+        return None if self._summaries is None else await self._batcher.answer(tip)
 
     async def changed(self, known: Mapping[TopicIdPartition, int]) -> set[TopicIdPartition]:
         """Partitions whose version differs from the known one.

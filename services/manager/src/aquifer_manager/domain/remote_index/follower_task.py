@@ -26,13 +26,13 @@ class FollowerTask:
         registry: Registry,
         brokers: BrokerConnections,
         metadata: RemoteLogMetadataManager,
-        facts: SummaryLookup,
+        summaries: SummaryLookup,
         indexes: RemoteIndexes,
     ) -> None:
         self._registry = registry
         self._brokers = brokers
         self._metadata = metadata
-        self._facts = facts
+        self._summaries = summaries
         self._indexes = indexes
 
     async def run(self, key: TaskKey) -> TaskOutcome:
@@ -53,7 +53,7 @@ class FollowerTask:
                 f"{tip}: broker {key.broker_id} is not a follower in epoch {assignment.leader_epoch}",
                 metadata={"topicIdPartition": str(tip)},
             )
-        summary = await self._facts.summary(tip)
+        summary = await self._summaries.summary(tip)
         highest = await find_highest_remote_offset(self._metadata, log, summary)
         recorded = await find_recorded_log_start(self._metadata, log, summary)
         start = log.log_start_offset if recorded is None else recorded

@@ -40,8 +40,8 @@ class IndexedPartition:
         copied: by start offset, segments copied here with their remote log indexes, not appended yet.
         nothing_until: no segment exists between the covered range and this offset.
         doubted: an offset whose segment a reader could not find; the entry may be stale.
-        is_tended: tasks set the target coverage, so readers need not.
-        told_s: monotonic time of the last update or lookup.
+        is_maintained: tasks set the target coverage, so readers need not.
+        used_s: monotonic time of the last update or lookup.
     """
 
     topic_id_partition: TopicIdPartition
@@ -51,8 +51,8 @@ class IndexedPartition:
     copied: dict[int, tuple[RemoteLogSegmentMetadata, bytes]] = field(default_factory=dict)
     nothing_until: int = 0
     doubted: int | None = None
-    is_tended: bool = False
-    told_s: float = 0.0
+    is_maintained: bool = False
+    used_s: float = 0.0
     failures: int = 0
     not_before_s: float = 0.0
     _index: RemoteIndex | None = None

@@ -34,7 +34,7 @@ _KEPT_COPIES: Final = 16
 _KEPT_BYTES: Final = 1 << 16
 _ALL_KEPT_BYTES: Final = 32 << 20  # bounds the backlog if the disk fails; the store has them too
 _TURN_S: Final = 30.0
-_TIDY_INTERVAL_S: Final = 3600.0
+_EVICT_INTERVAL_S: Final = 3600.0
 
 T = TypeVar("T")
 
@@ -68,7 +68,7 @@ class RemoteIndexes:
         self._partitions: dict[TopicIdPartition, IndexedPartition] = {}
         self._behind: dict[TopicIdPartition, None] = {}
         self._kept_bytes = 0
-        self._tidied_s = clock.monotonic_s()
+        self._evicted_s = clock.monotonic_s()
 
     @property
     def behind(self) -> int:
@@ -93,7 +93,7 @@ class RemoteIndexes:
         if highest_offset < 0 and tip not in self._partitions:
             return
         partition = self._partition(tip)
-        partition.is_tended = True
+        partition.is_maintained = True
         self._want(partition, lineage, log_start_offset, highest_offset)
 
     def is_read(
@@ -106,7 +106,7 @@ class RemoteIndexes:
         if not lineage or local_log_start_offset is None:
             return
         partition = self._partition(tip)
-        if not partition.is_tended:
+        if not partition.is_maintained:
             start = lineage[0].start_offset
             self._want(partition, lineage, start, local_log_start_offset - 1)
 
@@ -125,7 +125,7 @@ class RemoteIndexes:
 
     async def update(self) -> None:
         """Updates the indexes. A failing partition backs off without blocking the others."""
-        await self._tidy()
+        await self._evict_unused()
         limit = asyncio.Semaphore(_AT_ONCE)
 
         async def turn(tip: TopicIdPartition) -> None:
@@ -170,7 +170,7 @@ class RemoteIndexes:
         if partition is None:
             partition = IndexedPartition(topic_id_partition=tip, store=self._store)
             self._partitions[tip] = partition
-        partition.told_s = self._clock.monotonic_s()
+        partition.used_s = self._clock.monotonic_s()
         return partition
 
     def _want(
@@ -308,15 +308,15 @@ class RemoteIndexes:
             self._kept_bytes -= len(copied[1])
         return copied
 
-    async def _tidy(self) -> None:
+    async def _evict_unused(self) -> None:
         """Drop long-unused partitions and delete their indexes."""
         now_s = self._clock.monotonic_s()
-        if now_s - self._tidied_s < _TIDY_INTERVAL_S:
+        if now_s - self._evicted_s < _EVICT_INTERVAL_S:
             return
-        self._tidied_s = now_s
+        self._evicted_s = now_s
         for tip, partition in list(self._partitions.items()):
-            partition.is_tended = False
-            if now_s - partition.told_s > self._unused_for_s:
+            partition.is_maintained = False
+            if now_s - partition.used_s > self._unused_for_s:
                 for start_offset in list(partition.copied):
                     self._take(partition, start_offset)
                 del self._partitions[tip]

@@ -50,7 +50,7 @@ class ExpirationTask:
         deletion: SegmentDeletion,
         copies: SegmentCopy,
         *,
-        quiet: IdlePartitions,
+        idle_partitions: IdlePartitions,
         clock: Clock,
         telemetry: Telemetry,
         overrides: RetentionOverrides,
@@ -65,7 +65,7 @@ class ExpirationTask:
             metadata: decides.
             deletion: deletes single segments.
             copies: resolves copies that no copy task owns any more.
-            quiet: tracks partitions with nothing to delete.
+            idle_partitions: tracks partitions with nothing to delete.
             clock: wall clock.
             telemetry: spans and counters.
             overrides: retention for topics that set none for remote segments.
@@ -77,7 +77,7 @@ class ExpirationTask:
         self._metadata = metadata
         self._deletion = deletion
         self._copies = copies
-        self._quiet = quiet
+        self._idle_partitions = idle_partitions
         self._clock = clock
         self._telemetry = telemetry
         self._overrides = overrides
@@ -155,13 +155,13 @@ class ExpirationTask:
     async def _due_plan(self, assignment: Assignment, log: LogDescription) -> RetentionPlan | None:
         """The plan of a run; None when it is certain that there is nothing to delete."""
         work, policy = assignment.work, self._policy(assignment, log)
-        if self._quiet.holds(work, log, policy):
+        if self._idle_partitions.holds(work, log, policy):
             return None
-        summary = await self._quiet.summary(work, policy)
+        summary = await self._idle_partitions.summary(work, policy)
         if summary is None:
             return await self._plan(assignment, log, policy)
         plan = _NOTHING if not summary.segments else await self._plan(assignment, log, policy)
-        self._quiet.note(work, log, policy, plan, summary)
+        self._idle_partitions.note(work, log, policy, plan, summary)
         return plan
 
     def _policy(self, assignment: Assignment, log: LogDescription) -> RetentionPolicy:

@@ -21,45 +21,45 @@ class IdlePartitions:
     """Caches empty retention plans in the partition state, and revalidates them."""
 
     def __init__(
-        self, registry: Registry, facts: SummaryLookup, *, clock: Clock, confirmed_for_s: float
+        self, registry: Registry, summaries: SummaryLookup, *, clock: Clock, confirmed_for_s: float
     ) -> None:
         """Initialize.
 
         Args:
             registry: the registered partitions.
-            facts: looks up partition summaries.
+            summaries: looks up partition summaries.
             clock: measures.
             confirmed_for_s: a version that was not confirmed for this long is not trusted.
         """
         self._registry = registry
-        self._facts = facts
+        self._summaries = summaries
         self._clock = clock
         self._confirmed_for_s = confirmed_for_s
 
     def holds(self, work: PartitionWork, log: LogDescription, policy: RetentionPolicy) -> bool:
         """Whether there is certainly nothing to delete now."""
-        quiet = work.quiet
-        if quiet is None or policy.in_progress:
+        idle_plan = work.idle_plan
+        if idle_plan is None or policy.in_progress:
             return False
         return (
-            self._clock.monotonic_s() - quiet.confirmed_s <= self._confirmed_for_s
-            and (quiet.until_ms is None or expiry_time_ms(self._clock) < quiet.until_ms)
-            and quiet.lineage == log.leader_epochs
-            and quiet.log_start_offset == log.log_start_offset
-            and quiet.log_end_offset <= log.log_end_offset
-            and quiet.retention_ms == policy.retention_ms
-            and quiet.retention_bytes == policy.retention_bytes
-            and _small(policy, quiet.remote_bytes)
+            self._clock.monotonic_s() - idle_plan.confirmed_s <= self._confirmed_for_s
+            and (idle_plan.until_ms is None or expiry_time_ms(self._clock) < idle_plan.until_ms)
+            and idle_plan.lineage == log.leader_epochs
+            and idle_plan.log_start_offset == log.log_start_offset
+            and idle_plan.log_end_offset <= log.log_end_offset
+            and idle_plan.retention_ms == policy.retention_ms
+            and idle_plan.retention_bytes == policy.retention_bytes
+            and _small(policy, idle_plan.remote_bytes)
         )
 
     async def summary(
         self, work: PartitionWork, policy: RetentionPolicy
     ) -> PartitionSummary | None:
         """The partition's summary, which must be read before planning; None if it is not usable."""
-        work.quiet = None
+        work.idle_plan = None
         if policy.in_progress:
             return None
-        return await self._facts.summary(work.topic_id_partition)
+        return await self._summaries.summary(work.topic_id_partition)
 
     def note(
         self,
@@ -78,7 +78,7 @@ class IdlePartitions:
         ):
             return
         expires = summary.segments > 0 and policy.retention_ms >= 0
-        work.quiet = IdlePlan(
+        work.idle_plan = IdlePlan(
             version=summary.version,
             confirmed_s=self._clock.monotonic_s(),
             lineage=log.leader_epochs,
@@ -96,18 +96,18 @@ class IdlePartitions:
         Raises:
             AquiferError: metadata did not respond. Unconfirmed versions eventually expire.
         """
-        quiet = {
-            partition.topic_id_partition: (partition.work, partition.work.quiet)
+        idle = {
+            partition.topic_id_partition: (partition.work, partition.work.idle_plan)
             for partition in self._registry.partitions()
-            if partition.work.quiet is not None
+            if partition.work.idle_plan is not None
         }
         asked_s = self._clock.monotonic_s()
-        known = {tip: plan.version for tip, (_, plan) in quiet.items() if plan is not None}
-        changed = await self._facts.changed(known)
-        for tip, (work, plan) in quiet.items():
-            if plan is None or work.quiet is not plan:
+        known = {tip: plan.version for tip, (_, plan) in idle.items() if plan is not None}
+        changed = await self._summaries.changed(known)
+        for tip, (work, plan) in idle.items():
+            if plan is None or work.idle_plan is not plan:
                 continue
-            work.quiet = None if tip in changed else replace(plan, confirmed_s=asked_s)
+            work.idle_plan = None if tip in changed else replace(plan, confirmed_s=asked_s)
 
 
 def _small(policy: RetentionPolicy, remote_bytes: int) -> bool:

@@ -50,8 +50,8 @@ class PausedTasks:
         self._asked_s = float("-inf")
         self._on_resumed: Callable[[Collection[PauseTarget]], None] = lambda _: None
         # A listing started before a change would overwrite it in the cache.
-        self._in_turn = asyncio.Lock()
-        self._looks: RequestBatcher[None, None] = RequestBatcher(
+        self._lock = asyncio.Lock()
+        self._refreshes: RequestBatcher[None, None] = RequestBatcher(
             self._refresh, most_at_once=1, most_together=_MOST_TOGETHER, is_of_one=lambda _: False
         )
 
@@ -76,7 +76,7 @@ class PausedTasks:
         """
         age_s = self._clock.monotonic_s() - self._asked_s
         if self._metadata is not None and age_s >= self._fresh_for_s:
-            await self._looks.answer(None)
+            await self._refreshes.answer(None)
 
     async def look(self) -> None:
         """Refresh from metadata; called periodically.
@@ -85,7 +85,7 @@ class PausedTasks:
             AquiferError: metadata did not respond. The cached pauses are kept.
         """
         if self._metadata is not None:
-            await self._looks.answer(None)
+            await self._refreshes.answer(None)
 
     async def pause(
         self, targets: Collection[PauseTarget], *, paused_by: str = "", reason: str = ""
@@ -111,11 +111,11 @@ class PausedTasks:
         if self._metadata is None:
             return False
         try:
-            async with self._in_turn:
+            async with self._lock:
                 await self._metadata.pause_tasks(targets, paused_by=paused_by, reason=reason)
                 self._durable = new | self._durable
         except RETRIABLE as error:
-            raise _untold("paused at this manager only", error) from error
+            raise _not_stored("paused at this manager only", error) from error
         self._release(targets)
         _log("tasks_paused", targets, paused_by=paused_by, reason=reason)
         with suppress(AquiferError):  # the loop also loads the author and time of an earlier pause
@@ -133,11 +133,11 @@ class PausedTasks:
         """
         if self._metadata is not None:
             try:
-                async with self._in_turn:
+                async with self._lock:
                     await self._metadata.resume_tasks(targets)
                     self._durable = _without(self._durable, targets)
             except RETRIABLE as error:
-                raise _untold("still paused", error) from error
+                raise _not_stored("still paused", error) from error
         self._release(targets)
         _log("tasks_resumed", targets)
         self._on_resumed(targets)
@@ -145,7 +145,7 @@ class PausedTasks:
 
     async def _refresh(self, asked: Sequence[None]) -> list[None]:
         assert self._metadata is not None
-        async with self._in_turn:
+        async with self._lock:
             asked_s = self._clock.monotonic_s()
             async with closing(self._metadata.list_task_pauses()) as listing:
                 found = {pause.target: pause async for pause in listing}
@@ -173,12 +173,12 @@ def _without(
     return {target: pause for target, pause in pauses.items() if target not in targets}
 
 
-def _log(event: str, targets: Collection[PauseTarget], **told: str) -> None:
+def _log(event: str, targets: Collection[PauseTarget], **fields: str) -> None:
     names = sorted(map(str, targets))[:_MOST_NAMES]
-    logger.info(event, pauses=len(targets), some=names, **told)
+    logger.info(event, pauses=len(targets), some=names, **fields)
 
 
-def _untold(what: str, error: AquiferError) -> RemoteStorageUnavailableError:
+def _not_stored(what: str, error: AquiferError) -> RemoteStorageUnavailableError:
     return RemoteStorageUnavailableError(
         f"{what}: metadata could not be updated; retry when it is available: {error.message}",
         reason=error.reason,

@@ -65,7 +65,7 @@ class TaskAction:
 class Deferral(StrEnum):
     """Reason a run was deferred."""
 
-    BROKER_PLACES = "broker places"
+    BROKER_SLOTS = "broker places"
     COPY_QUOTA = "copy quota"
 
 

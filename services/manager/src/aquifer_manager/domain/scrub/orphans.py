@@ -78,7 +78,7 @@ async def partition_knowledge(
     return PartitionKnowledge(deleted=False, known=known, earliest_offset=earliest)
 
 
-async def judge_extra(
+async def classify_extra(
     metadata: RemoteLogMetadataManager,
     segment: RemoteLogSegmentMetadata,
     coverage: Coverage,

@@ -23,7 +23,7 @@ from aquifer_manager.domain.scheduling.tasks import (
 )
 from aquifer_manager.domain.scrub.coverage import Coverage, Coverages
 from aquifer_manager.domain.scrub.listings import is_stored, unlisted_segments
-from aquifer_manager.domain.scrub.orphans import judge_extra
+from aquifer_manager.domain.scrub.orphans import classify_extra
 from aquifer_manager.domain.scrub.repair import ScrubRepair
 from aquifer_manager.domain.streams import closing
 
@@ -167,7 +167,7 @@ class ScrubTask:
         found = []
         for segment in unlisted:
             coverage = coverages.of(segment.segment_id.id)
-            reason = await judge_extra(
+            reason = await classify_extra(
                 self._metadata, segment, coverage, log, any_listed=coverages.any_noted
             )
             if reason is not None:
@@ -234,7 +234,7 @@ class ScrubTask:
                     any_listed = True
                     coverage.note(each)
         log = await self._healing.leader_log(tip)
-        reason = await judge_extra(self._metadata, segment, coverage, log, any_listed=any_listed)
+        reason = await classify_extra(self._metadata, segment, coverage, log, any_listed=any_listed)
         if reason is None or not reason.proven:
             return _without_remedy(finding, "it is no longer a proven orphan")
         return await self._healing.remove(finding)

@@ -26,7 +26,7 @@ _READ_THREADS: Final = 4
 _MAX_WAITING_PUTS: Final = 16
 _MAX_TOUCHED: Final = 1000
 _OLD_PART_S: Final = 3600.0
-_PATIENCE_S: Final = 10.0
+_TIMEOUT_S: Final = 10.0
 _REST_S: Final = 30.0
 
 
@@ -41,7 +41,7 @@ class DiskCache:
     untracked file.
     """
 
-    def __init__(self, root: Path, capacity_bytes: int, *, patience_s: float = _PATIENCE_S) -> None:
+    def __init__(self, root: Path, capacity_bytes: int, *, timeout_s: float = _TIMEOUT_S) -> None:
         """Open or create the folder. Any excess over the capacity is evicted on the next write."""
         self._chunks = root / "chunks"
         self._chunks.mkdir(parents=True, exist_ok=True)
@@ -52,7 +52,7 @@ class DiskCache:
         self._lock = threading.Lock()
         self._touched: dict[str, int] = {}
         self._waiting_puts = 0
-        self._patience_s = patience_s
+        self._timeout_s = timeout_s
         self._rests_until_s = 0.0
         self._writer.submit(self._guarded, self._open)
 
@@ -93,7 +93,7 @@ class DiskCache:
     async def _run(self, pool: ThreadPoolExecutor, call: Callable[[], _T]) -> _T | None:
         """Run a call in a thread; None if the disk times out. A started call keeps running."""
         running = asyncio.get_running_loop().run_in_executor(pool, call)
-        done, _ = await asyncio.wait([running], timeout=self._patience_s)
+        done, _ = await asyncio.wait([running], timeout=self._timeout_s)
         if done:
             return running.result()
         if pool is self._readers:
@@ -147,16 +147,16 @@ class DiskCache:
             self._make_room(len(data))
             self._index.add(name, len(data), time.time_ns())
         part = self._chunks / f"{name}.{os.getpid()}.part"
-        place = self._path(name)
+        target = self._path(name)
         try:
-            place.parent.mkdir(exist_ok=True)
+            target.parent.mkdir(exist_ok=True)
             part.write_bytes(data)
             with self._index.alone():
                 if self._index.holds(name):  # else another process has evicted it already
-                    part.replace(place)
+                    part.replace(target)
         except OSError:
             with self._index.alone():
-                if not place.exists():  # a missing file must not count toward the capacity
+                if not target.exists():  # a missing file must not count toward the capacity
                     self._index.remove(name)
             raise
         finally:

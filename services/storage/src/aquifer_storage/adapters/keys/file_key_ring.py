@@ -56,7 +56,7 @@ class FileKeyRing:
         self._path = path
         self._loaded: _Loaded | None = None
         self._look = _FileStates()
-        self._complaint = ""
+        self._last_error = ""
         self._lock = asyncio.Lock()
 
     async def active_key_id(self) -> str:
@@ -119,8 +119,8 @@ class FileKeyRing:
         try:
             return await self._load()
         except InvalidConfigurationError as error:
-            if error.message != self._complaint:
-                self._complaint = error.message
+            if error.message != self._last_error:
+                self._last_error = error.message
                 logger.error("key_ring_is_refused_and_the_one_before_stays", error=error.message)
             return loaded
 
@@ -132,7 +132,7 @@ class FileKeyRing:
             self._look = look
             raise
         self._look = look
-        self._complaint = ""
+        self._last_error = ""
         logger.info("key_ring_read", active=loaded.active, keys=sorted(loaded.keys))
         return loaded
 

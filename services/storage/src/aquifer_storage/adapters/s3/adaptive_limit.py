@@ -53,17 +53,17 @@ class AdaptiveLimit:
     rejection the next one waits `0.1 s / limit`: a store that refuses everything is asked less than once a
     second, and is found again when it recovers.
 
-    Waiters fail only if no request has succeeded for `patience_s`.
+    Waiters fail only if no request has succeeded for `stall_timeout_s`.
     """
 
     def __init__(
-        self, store: str, operation: str, *, most: int, patience_s: float, clock: Clock
+        self, store: str, operation: str, *, most: int, stall_timeout_s: float, clock: Clock
     ) -> None:
         self.store = store
         self.operation = operation
         self.value = float(most)
         self._most = most
-        self._patience_s = patience_s
+        self._stall_timeout_s = stall_timeout_s
         self._clock = clock
         self._in_use = 0
         self._waiting: deque[tuple[asyncio.Future[None], float]] = deque()
@@ -109,32 +109,32 @@ class AdaptiveLimit:
         await self._pauses.close()
 
     async def _acquire(self) -> None:
-        if not self._waiting and self._in_use < self._places:
+        if not self._waiting and self._in_use < self._permits:
             self._in_use += 1
             return
-        place: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        entry = (place, self._clock.monotonic_s())
+        waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        entry = (waiter, self._clock.monotonic_s())
         self._waiting.append(entry)
         try:
-            await place
+            await waiter
         except asyncio.CancelledError:
             if entry in self._waiting:
                 self._waiting.remove(entry)
-            elif place.done() and not place.cancelled() and place.exception() is None:
+            elif waiter.done() and not waiter.cancelled() and waiter.exception() is None:
                 self._release()
             raise
 
     @property
-    def _places(self) -> int:
+    def _permits(self) -> int:
         return max(1, int(self.value))
 
     def _release(self) -> None:
         self._in_use -= 1
-        while self._waiting and self._in_use < self._places:
-            place, _ = self._waiting.popleft()
-            if not place.done():
+        while self._waiting and self._in_use < self._permits:
+            waiter, _ = self._waiting.popleft()
+            if not waiter.done():
                 self._in_use += 1
-                place.set_result(None)
+                waiter.set_result(None)
 
     def _succeeded(self) -> None:
         self._succeeded_s = self._clock.monotonic_s()
@@ -171,14 +171,16 @@ class AdaptiveLimit:
     def _give_up_waiting(self, error: AquiferError) -> None:
         now_s = self._clock.monotonic_s()
         while self._waiting:
-            place, since_s = self._waiting[0]
-            if now_s - max(since_s, self._succeeded_s) <= self._patience_s:
+            waiter, since_s = self._waiting[0]
+            if now_s - max(since_s, self._succeeded_s) <= self._stall_timeout_s:
                 return
             self._waiting.popleft()
             self._fail(
-                place, f"the object store is rejecting {self.operation} requests: {error.message}"
+                waiter, f"the object store is rejecting {self.operation} requests: {error.message}"
             )
 
-    def _fail(self, place: asyncio.Future[None], text: str) -> None:
-        if not place.done():
-            place.set_exception(RemoteStorageUnavailableError(text, retry_after_ms=_RETRY_AFTER_MS))
+    def _fail(self, waiter: asyncio.Future[None], text: str) -> None:
+        if not waiter.done():
+            waiter.set_exception(
+                RemoteStorageUnavailableError(text, retry_after_ms=_RETRY_AFTER_MS)
+            )

@@ -147,18 +147,18 @@ def _from_s3(error: S3Error, what: str) -> AquiferError:
 
 
 def _from_status(status: int, what: str, text: str) -> AquiferError:
-    told = f"{what}: HTTP status {status}: {text}"
+    message = f"{what}: HTTP status {status}: {text}"
     if status == _FULL_STATUS:
-        return _refused(f"{_FULL}; {told}")
+        return _refused(f"{_FULL}; {message}")
     if status in _ELSEWHERE_STATUS:
-        return _refused(f"{_ELSEWHERE}; {told}")
+        return _refused(f"{_ELSEWHERE}; {message}")
     if status in _BUSY_STATUS or (status >= 500 and status not in _UNKNOWN_STATUS):
-        return _unavailable(told)
+        return _unavailable(message)
     if status == 412:
         return PreconditionFailedByStoreError(text)
     if status in (401, 403):
-        return _refused(f"{_CREDENTIALS}; {told}")
-    return InternalError(told)
+        return _refused(f"{_CREDENTIALS}; {message}")
+    return InternalError(message)
 
 
 def _status(error: MinioException) -> int:

@@ -37,7 +37,7 @@ class FileCredentials(Provider):
         self._path = path
         self._profile = profile
         self._lock = threading.Lock()
-        self._complaint = ""
+        self._last_error = ""
         self._seen = self._fingerprint()
         self._credentials = self._read()
 
@@ -49,11 +49,11 @@ class FileCredentials(Provider):
                 if found != self._seen:
                     self._credentials = self._read()
                     self._seen = found
-                    self._complaint = ""
+                    self._last_error = ""
                     logger.info("credentials_read", file=str(self._path))
             except InvalidConfigurationError as error:
-                if error.message != self._complaint:
-                    self._complaint = error.message
+                if error.message != self._last_error:
+                    self._last_error = error.message
                     logger.warning("credentials_not_read", error=error.message)
             return self._credentials
 

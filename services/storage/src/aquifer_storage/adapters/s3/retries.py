@@ -62,9 +62,11 @@ class Retries:
 class RequestLimits:
     """The limits of a store, one for each kind of operation: get, put, delete, list."""
 
-    def __init__(self, store: str, *, most: int, patience_s: float, clock: Clock) -> None:
+    def __init__(self, store: str, *, most: int, stall_timeout_s: float, clock: Clock) -> None:
         self._limits = {
-            kind: AdaptiveLimit(store, kind, most=most, patience_s=patience_s, clock=clock)
+            kind: AdaptiveLimit(
+                store, kind, most=most, stall_timeout_s=stall_timeout_s, clock=clock
+            )
             for kind in _KINDS
         }
         self._of = {

@@ -69,7 +69,7 @@ class S3ObjectStore:
         self._limits = RequestLimits(
             self.backend,
             most=options.connections,
-            patience_s=options.retry_timeout_s,
+            stall_timeout_s=options.retry_timeout_s,
             clock=self._clock,
         )
         self._connections = asyncio.Semaphore(options.connections)

@@ -10,7 +10,7 @@ R = TypeVar("R")
 
 
 async def in_order(
-    things: AsyncIterator[T], work: Callable[[T], Coroutine[None, None, R]], at_once: int
+    items: AsyncIterator[T], work: Callable[[T], Coroutine[None, None, R]], at_once: int
 ) -> AsyncGenerator[R, None]:
     """Process up to `at_once` items concurrently and yield the results in order.
 
@@ -18,8 +18,8 @@ async def in_order(
     """
     running: deque[asyncio.Task[R]] = deque()
     try:
-        async for thing in things:
-            running.append(asyncio.create_task(work(thing)))
+        async for item in items:
+            running.append(asyncio.create_task(work(item)))
             if len(running) == at_once:
                 yield await running[0]
                 running.popleft()

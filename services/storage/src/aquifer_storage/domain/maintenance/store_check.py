@@ -128,12 +128,12 @@ class StoreCheck:
         yield await self._check(_CLEAN_UP, run, total, total)
 
     async def _check(self, check: Check, folder: str, number: int, total: int) -> CheckResult:
-        bench = CheckContext(self._objects, self._tested, self._clock, self._prefix, folder)
+        context = CheckContext(self._objects, self._tested, self._clock, self._prefix, folder)
         began_s = self._clock.monotonic_s()
         outcome = Outcome.OK
         try:
             async with asyncio.timeout(self._deadline_s):
-                message = await check.run(bench)
+                message = await check.run(context)
         except TimeoutError:
             message = f"timed out after {self._deadline_s:.0f} s"
             outcome = Outcome.FAILED
@@ -158,21 +158,21 @@ def _text(error: Exception) -> str:
     return str(error) if isinstance(error, CheckFailedError | AquiferError) else repr(error)
 
 
-async def _reachable(bench: CheckContext) -> str:
-    await bench.objects.check()
+async def _reachable(context: CheckContext) -> str:
+    await context.objects.check()
     return "the store responds and accepts the credentials"
 
 
-async def _clean_up(bench: CheckContext) -> str:
+async def _clean_up(context: CheckContext) -> str:
     """Delete the objects of this run, and of runs that ended without doing so."""
-    oldest_ms = bench.clock.now_ms() - _LEFTOVER_MS
+    oldest_ms = context.clock.now_ms() - _LEFTOVER_MS
     found = [
         listed.key
-        async for listed in bench.objects.list_objects(bench.all_checks)
-        if listed.key.startswith(bench.folder)
-        or _begun_ms(listed.key.removeprefix(bench.all_checks)) < oldest_ms
+        async for listed in context.objects.list_objects(context.all_checks)
+        if listed.key.startswith(context.folder)
+        or _begun_ms(listed.key.removeprefix(context.all_checks)) < oldest_ms
     ]
-    await bench.objects.delete(found)
+    await context.objects.delete(found)
     return "all test objects were deleted"
 
 

@@ -24,11 +24,11 @@ def _expect(condition: bool, otherwise: str) -> None:
         raise CheckFailedError(otherwise)
 
 
-async def _consistency(bench: CheckContext) -> str:
+async def _consistency(context: CheckContext) -> str:
     """Read after write, after overwrite and after delete, and in listings."""
-    objects = bench.objects
+    objects = context.objects
     for number in range(5):
-        key = bench.key(f"o{number}")
+        key = context.key(f"o{number}")
         _expect(await objects.size_bytes(key) is None, f"{key} exists before it was written")
         for version in (b"one", b"three"):
             await objects.put(key, version)
@@ -44,22 +44,22 @@ async def _consistency(bench: CheckContext) -> str:
     return "writes, overwrites and deletions are visible immediately, including in listings"
 
 
-async def _ranged_reads(bench: CheckContext) -> str:
-    key, data = bench.key("o"), os.urandom(_MIB)
-    await bench.objects.put(key, data)
+async def _ranged_reads(context: CheckContext) -> str:
+    key, data = context.key("o"), os.urandom(_MIB)
+    await context.objects.put(key, data)
     for start, length in ((0, 1), (5, 1000), (_MIB - 1, 1), (123_456, 345_678)):
-        found = await bench.objects.get(key, start, length)
+        found = await context.objects.get(key, start, length)
         _expect(
             found == data[start : start + length],
             f"bytes {start} to {start + length - 1} differ from what was written",
         )
-    found = await bench.objects.get(key, _MIB - 10, 100)
+    found = await context.objects.get(key, _MIB - 10, 100)
     _expect(found == data[-10:], f"a range past the end returned {len(found)} bytes instead of 10")
     _expect(
-        await bench.objects.get(key, _MIB, 10) == b"",
+        await context.objects.get(key, _MIB, 10) == b"",
         "a range starting after the end returned data",
     )
-    pieces = [piece async for piece in bench.objects.read(key, 7, [100, 200, 300])]
+    pieces = [piece async for piece in context.objects.read(key, 7, [100, 200, 300])]
     _expect(
         [len(piece) for piece in pieces] == [100, 200, 300],
         "a body was returned in unexpected sizes",
@@ -68,12 +68,12 @@ async def _ranged_reads(bench: CheckContext) -> str:
     return "ranges are exact and truncated at the end of the object"
 
 
-async def _checksums(bench: CheckContext) -> str:
+async def _checksums(context: CheckContext) -> str:
     """Bodies of several sizes round-trip with the same digest."""
     for size in (0, 1, 4095, 65_537, 3 * _MIB + 1):
-        key, data = bench.key(f"o{size}"), os.urandom(size)
-        await bench.objects.put(key, data)
-        found = await bench.objects.get(key)
+        key, data = context.key(f"o{size}"), os.urandom(size)
+        await context.objects.put(key, data)
+        found = await context.objects.get(key)
         _expect(
             hashlib.sha256(found).digest() == hashlib.sha256(data).digest(),
             f"wrote {size} bytes and read back {len(found)} different bytes",
@@ -81,71 +81,73 @@ async def _checksums(bench: CheckContext) -> str:
     return "bodies of 0 bytes to 3 MiB read back with the same SHA-256"
 
 
-async def _damaged_bodies(bench: CheckContext) -> str:
+async def _damaged_bodies(context: CheckContext) -> str:
     """Whether the store verifies upload checksums; brokers delete a segment once it is stored."""
-    await bench.objects.put(bench.key("o"), b"sound")
+    await context.objects.put(context.key("o"), b"sound")
     _expect(
-        await bench.tested.refuses_damage(bench.key("damaged")),
+        await context.tested.refuses_damage(context.key("damaged")),
         "a body that does not match its checksum is stored",
     )
     return "a body that does not match its checksum is refused"
 
 
-async def _missing_objects(bench: CheckContext) -> str:
+async def _missing_objects(context: CheckContext) -> str:
     """A missing object must be reported as such; a 403 is indistinguishable from missing permissions."""
-    key = bench.key("nothing")
-    _expect(await bench.objects.size_bytes(key) is None, "an object that was never written exists")
+    key = context.key("nothing")
+    _expect(
+        await context.objects.size_bytes(key) is None, "an object that was never written exists"
+    )
     try:
-        await bench.objects.get(key, 5, 10)
+        await context.objects.get(key, 5, 10)
     except RemoteResourceNotFoundError:
         return "a missing object is reported as not found"
     raise CheckFailedError("an object that was never written can be read")
 
 
-async def _multipart(bench: CheckContext) -> str:
-    key = bench.key("o")
+async def _multipart(context: CheckContext) -> str:
+    key = context.key("o")
     parts = [os.urandom(_PART_BYTES), os.urandom(_PART_BYTES), os.urandom(1)]
-    upload = await bench.objects.start_upload(key, _PART_BYTES)
+    upload = await context.objects.start_upload(key, _PART_BYTES)
     try:
         async with asyncio.TaskGroup() as group:
             for number, part in reversed(list(enumerate(parts, start=1))):
                 group.create_task(upload.put_part(number, part))
         _expect(
-            await bench.objects.size_bytes(key) is None,
+            await context.objects.size_bytes(key) is None,
             "parts are visible before the upload completes",
         )
         await upload.complete()
     except BaseException:
         await upload.abort()
         raise
-    _expect(await bench.objects.get(key) == b"".join(parts), "parts were assembled incorrectly")
+    _expect(await context.objects.get(key) == b"".join(parts), "parts were assembled incorrectly")
     return "parts upload concurrently in any order and appear atomically"
 
 
-async def _multipart_abort(bench: CheckContext) -> str:
-    key = bench.key("o")
-    upload = await bench.objects.start_upload(key, _PART_BYTES)
+async def _multipart_abort(context: CheckContext) -> str:
+    key = context.key("o")
+    upload = await context.objects.start_upload(key, _PART_BYTES)
     await upload.put_part(1, bytes(_PART_BYTES))
     await upload.abort()
     await upload.abort()
-    _expect(await bench.objects.size_bytes(key) is None, "an aborted upload left an object")
+    _expect(await context.objects.size_bytes(key) is None, "an aborted upload left an object")
     return "aborting an upload works and is idempotent"
 
 
-async def _upload_listing(bench: CheckContext) -> str:
-    key = bench.key("o")
-    upload = await bench.objects.start_upload(key, _PART_BYTES)
+async def _upload_listing(context: CheckContext) -> str:
+    key = context.key("o")
+    upload = await context.objects.start_upload(key, _PART_BYTES)
     try:
-        found = await bench.objects.abort_uploads(key)
+        found = await context.objects.abort_uploads(key)
     finally:
         await upload.abort()
     _expect(found == 1, f"{found} unfinished uploads were found instead of 1")
     return "unfinished uploads are listed"
 
 
-async def _unclaimed_uploads(bench: CheckContext) -> str:
-    keys, claims = ObjectKeys(bench.key_prefix), UploadClaims(bench.objects, bench.key_prefix)
-    async for key in bench.tested.upload_keys(keys.prefix):
+async def _unclaimed_uploads(context: CheckContext) -> str:
+    keys, claims = ObjectKeys(context.key_prefix), UploadClaims(context.objects, context.key_prefix)
+    async for key in context.tested.upload_keys(keys.prefix):
         _expect(
             not keys.is_log(key) or await claims.is_claimed(key),
             f"there is no proof that Aquifer started the incomplete upload of {key}",
@@ -153,21 +155,21 @@ async def _unclaimed_uploads(bench: CheckContext) -> str:
     return "no incomplete segment upload of unknown origin is listed"
 
 
-async def _stamps(bench: CheckContext) -> str:
-    key = bench.key("o")
-    await bench.objects.put(key, b"stamped")
+async def _stamps(context: CheckContext) -> str:
+    key = context.key("o")
+    await context.objects.put(key, b"stamped")
     _expect(
-        bool(await bench.objects.is_stamped(key)),
+        bool(await context.objects.is_stamped(key)),
         "the store drops user metadata or extended attributes",
     )
     return "objects keep the stamp that identifies them as Aquifer's"
 
 
-async def _conditional_put(bench: CheckContext) -> str:
-    key = bench.key("o")
+async def _conditional_put(context: CheckContext) -> str:
+    key = context.key("o")
     async with asyncio.TaskGroup() as group:
         tasks = [
-            group.create_task(bench.objects.create(key, str(number).encode()))
+            group.create_task(context.objects.create(key, str(number).encode()))
             for number in range(_RACERS)
         ]
     won = [bool(task.result()) for task in tasks]
@@ -175,74 +177,74 @@ async def _conditional_put(bench: CheckContext) -> str:
         sum(won) == 1,
         f"{sum(won)} of {_RACERS} exclusive writers succeeded",
     )
-    found = await bench.objects.get(key)
+    found = await context.objects.get(key)
     _expect(found == str(won.index(True)).encode(), "the loser's object was kept")
-    _expect(not await bench.objects.create(key, b"late"), "an object was replaced")
+    _expect(not await context.objects.create(key, b"late"), "an object was replaced")
     return "If-None-Match lets exactly one writer succeed"
 
 
-async def _conditional_upload(bench: CheckContext) -> str:
-    key = bench.key("o")
-    upload = await bench.objects.start_upload(key, _PART_BYTES)
+async def _conditional_upload(context: CheckContext) -> str:
+    key = context.key("o")
+    upload = await context.objects.start_upload(key, _PART_BYTES)
     try:
         await upload.put_part(1, b"late")
-        await bench.objects.put(key, b"first")
+        await context.objects.put(key, b"first")
         _expect(not await upload.complete(), "an object was replaced by a multipart upload")
     finally:
         await upload.abort()
-    _expect(await bench.objects.get(key) == b"first", "the object's content changed")
+    _expect(await context.objects.get(key) == b"first", "the object's content changed")
     return "If-None-Match stops a multipart upload from replacing an object"
 
 
-async def _conditional_replace(bench: CheckContext) -> str:
-    key = bench.key("o")
-    await bench.objects.put(key, b"first")
+async def _conditional_replace(context: CheckContext) -> str:
+    key = context.key("o")
+    await context.objects.put(key, b"first")
     async with asyncio.TaskGroup() as group:
         tasks = [
-            group.create_task(bench.objects.replace(key, str(number).encode(), found=b"first"))
+            group.create_task(context.objects.replace(key, str(number).encode(), found=b"first"))
             for number in range(_RACERS)
         ]
     won = [bool(task.result()) for task in tasks]
     _expect(sum(won) == 1, f"{sum(won)} of {_RACERS} writers replaced the same object")
-    found = await bench.objects.get(key)
+    found = await context.objects.get(key)
     _expect(found == str(won.index(True)).encode(), "the loser's object was kept")
     return "If-Match lets exactly one writer replace what it has read"
 
 
-async def _listing(bench: CheckContext) -> str:
-    keys = sorted(bench.key(f"{number % 3}/{number:02}.log") for number in range(_LISTED))
+async def _listing(context: CheckContext) -> str:
+    keys = sorted(context.key(f"{number % 3}/{number:02}.log") for number in range(_LISTED))
     for number, key in enumerate(keys):
-        await bench.objects.put(key, bytes(number))
-    listed = [(at.key, at.size_bytes) async for at in bench.objects.list_objects(bench.folder)]
+        await context.objects.put(key, bytes(number))
+    listed = [(at.key, at.size_bytes) async for at in context.objects.list_objects(context.folder)]
     _expect([key for key, _ in listed] == keys, "keys are missing or out of order")
     _expect([size for _, size in listed] == list(range(_LISTED)), "sizes in the listing are wrong")
-    below = [at.key async for at in bench.objects.list_objects(bench.key("1/"))]
+    below = [at.key async for at in context.objects.list_objects(context.key("1/"))]
     _expect(below == [key for key in keys if "/1/" in key], "a prefix does not narrow the listing")
     return "listings are complete, sorted by key and include sizes"
 
 
-async def _deletion(bench: CheckContext) -> str:
-    keys = [bench.key(name) for name in ("a", "b", "c")]
+async def _deletion(context: CheckContext) -> str:
+    keys = [context.key(name) for name in ("a", "b", "c")]
     for key in keys:
-        await bench.objects.put(key, b"1")
-    await bench.objects.delete([keys[0], keys[1]])
-    await bench.objects.delete([keys[0], bench.key("never")])
-    left = [at.key async for at in bench.objects.list_objects(bench.folder)]
+        await context.objects.put(key, b"1")
+    await context.objects.delete([keys[0], keys[1]])
+    await context.objects.delete([keys[0], context.key("never")])
+    left = [at.key async for at in context.objects.list_objects(context.folder)]
     _expect(left == [keys[2]], f"{len(left)} objects are left instead of 1")
     return "deleting single objects works and is idempotent"
 
 
-async def _versioning(bench: CheckContext) -> str:
-    key = bench.key("o")
-    await bench.objects.put(key, b"1")
-    _expect(not await bench.tested.keeps_versions(key), "the bucket has versioning enabled")
+async def _versioning(context: CheckContext) -> str:
+    key = context.key("o")
+    await context.objects.put(key, b"1")
+    _expect(not await context.tested.keeps_versions(key), "the bucket has versioning enabled")
     return "deleting an object frees its space"
 
 
-async def _clock(bench: CheckContext) -> str:
-    before_ms = bench.clock.now_ms()
-    store_ms = await bench.tested.store_time_ms()
-    after_ms = bench.clock.now_ms()
+async def _clock(context: CheckContext) -> str:
+    before_ms = context.clock.now_ms()
+    store_ms = await context.tested.store_time_ms()
+    after_ms = context.clock.now_ms()
     _expect(store_ms is not None, "the store does not report its time")
     skew_ms = (store_ms or 0) - (before_ms + after_ms) // 2
     text = (

@@ -111,7 +111,7 @@ class StoreIdentity:
             store_id = None
         except CorruptSegmentError as error:
             return self._explain(f"{error.message} (restore or delete that object)")
-        if cause := await self._objection(bound, store_id):
+        if cause := await self._refusal(bound, store_id):
             return self._explain(cause)
         if store_id is None and self._read_only:
             return None
@@ -125,7 +125,7 @@ class StoreIdentity:
                 logger.info("store_bound", store_id=binding.store_id, location=binding.location)
         return None
 
-    async def _objection(self, bound: StoreBinding | None, store_id: str | None) -> str | None:
+    async def _refusal(self, bound: StoreBinding | None, store_id: str | None) -> str | None:
         if bound is None:
             found, missing = await self._sample()
             if missing and not found:

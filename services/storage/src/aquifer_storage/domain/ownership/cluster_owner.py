@@ -119,7 +119,7 @@ class ClusterOwner:
                     state.cluster_id, OwnerRecord(version=state.version), found
                 )
                 found = await self._records.read(state.cluster_id)
-            fenced = None if found is None else _objection(state, found.record)
+            fenced = None if found is None else _refusal(state, found.record)
         except CorruptSegmentError as error:
             fenced = error.message
         if state is self._state:
@@ -162,7 +162,7 @@ class ClusterOwner:
         self._held = None
 
 
-def _objection(state: OwnerState, record: OwnerRecord) -> str | None:
+def _refusal(state: OwnerState, record: OwnerRecord) -> str | None:
     if record.version - state.version >= RESTORE_VERSION_GAP:
         return (
             f"cluster {state.cluster_id} was recovered into another database, so nothing is written or deleted from here."

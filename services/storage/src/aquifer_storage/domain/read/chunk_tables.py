@@ -77,9 +77,9 @@ class ChunkTables:
             raise
 
     async def _read(self, metadata: RemoteLogSegmentMetadata) -> ReadableSegment:
-        told = decode_chunks(metadata)
-        if told is not None:
-            return _unencrypted(metadata, told)
+        embedded = decode_chunks(metadata)
+        if embedded is not None:
+            return _unencrypted(metadata, embedded)
         location = decode_location(metadata.custom_metadata)
         if location is not None:
             try:

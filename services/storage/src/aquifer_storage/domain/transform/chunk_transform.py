@@ -68,8 +68,10 @@ class SegmentTransform:
                 pieces, is_compressed = list(compressed), True
         if self.cipher is None:
             return StoredChunk(pieces=pieces, is_compressed=is_compressed)
-        place = ContentPosition(kind=ContentKind.CHUNK, number=number, is_compressed=is_compressed)
-        sealed = self.cipher.seal(place, pieces)
+        position = ContentPosition(
+            kind=ContentKind.CHUNK, number=number, is_compressed=is_compressed
+        )
+        sealed = self.cipher.seal(position, pieces)
         return StoredChunk(pieces=[sealed], is_compressed=is_compressed, is_encrypted=True)
 
     def decode(self, number: int, entry: RemoteLogIndexEntry, data: bytes) -> bytes:
@@ -83,10 +85,10 @@ class SegmentTransform:
             raise self._damaged(number, entry, "its encryption flag contradicts the manifest")
         opened: bytes | None = data
         if self.cipher is not None:
-            place = ContentPosition(
+            position = ContentPosition(
                 kind=ContentKind.CHUNK, number=number, is_compressed=data_id.is_compressed
             )
-            opened = self.cipher.open(place, data)
+            opened = self.cipher.open(position, data)
         if opened is not None and data_id.is_compressed:
             opened = decompress(opened, entry.data_length_bytes)
         if opened is None:
@@ -95,7 +97,7 @@ class SegmentTransform:
 
     def seal_part(self, part: BundlePart, data: bytes) -> Buffer:
         """Encode an index part for storage. Call it only once per part."""
-        return data if self.cipher is None else self.cipher.seal(_place_of(part), [data])
+        return data if self.cipher is None else self.cipher.seal(_position_of(part), [data])
 
     def open_part(self, part: BundlePart, data: bytes) -> bytes:
         """Decode a stored index part.
@@ -103,7 +105,7 @@ class SegmentTransform:
         Raises:
             CorruptSegmentError: the bytes are not this part of this segment.
         """
-        opened = data if self.cipher is None else self.cipher.open(_place_of(part), data)
+        opened = data if self.cipher is None else self.cipher.open(_position_of(part), data)
         if opened is None:
             raise CorruptSegmentError(
                 f"segment {self.segment_id}: {part} of the index bundle cannot be decoded",
@@ -123,5 +125,5 @@ class SegmentTransform:
         )
 
 
-def _place_of(part: BundlePart) -> ContentPosition:
+def _position_of(part: BundlePart) -> ContentPosition:
     return ContentPosition(kind=ContentKind.INDEX_PART, number=_PART_NUMBERS[part])

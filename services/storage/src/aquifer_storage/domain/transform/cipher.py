@@ -58,28 +58,28 @@ class SegmentCipher:
         self._key = AES(data_key)
         self._segment_id = segment_id
 
-    def seal(self, place: ContentPosition, pieces: Sequence[Buffer]) -> bytearray:
+    def seal(self, position: ContentPosition, pieces: Sequence[Buffer]) -> bytearray:
         """Encrypt the pieces as one message and append the tag. Call it only once per position."""
         size_bytes = sum(len(piece) for piece in pieces)
         sealed = bytearray(size_bytes + TAG_BYTES)
-        encryptor = Cipher(self._key, GCM(_nonce(place))).encryptor()
-        encryptor.authenticate_additional_data(self._associated(place))
-        position = 0
+        encryptor = Cipher(self._key, GCM(_nonce(position))).encryptor()
+        encryptor.authenticate_additional_data(self._associated(position))
+        written = 0
         with memoryview(sealed) as view:
             for piece in pieces:
-                position += encryptor.update_into(piece, view[position:])
+                written += encryptor.update_into(piece, view[written:])
             encryptor.finalize()
             view[size_bytes:] = encryptor.tag
         return sealed
 
-    def open(self, place: ContentPosition, sealed: Buffer) -> bytes | None:
+    def open(self, position: ContentPosition, sealed: Buffer) -> bytes | None:
         """Decrypt; None if authentication fails for this segment and position."""
         view = memoryview(sealed)
         if len(view) < TAG_BYTES:
             return None
         tag = bytes(view[-TAG_BYTES:])
-        decryptor = Cipher(self._key, GCM(_nonce(place), tag)).decryptor()
-        decryptor.authenticate_additional_data(self._associated(place))
+        decryptor = Cipher(self._key, GCM(_nonce(position), tag)).decryptor()
+        decryptor.authenticate_additional_data(self._associated(position))
         opened = decryptor.update(view[:-TAG_BYTES])
         try:
             decryptor.finalize()
@@ -87,11 +87,16 @@ class SegmentCipher:
             return None
         return opened
 
-    def _associated(self, place: ContentPosition) -> bytes:
+    def _associated(self, position: ContentPosition) -> bytes:
         return _ASSOCIATED.pack(
-            _MAGIC, _VERSION, self._segment_id.raw, place.kind, place.number, place.is_compressed
+            _MAGIC,
+            _VERSION,
+            self._segment_id.raw,
+            position.kind,
+            position.number,
+            position.is_compressed,
         )
 
 
-def _nonce(place: ContentPosition) -> bytes:
-    return _NONCE.pack(place.kind, place.number)
+def _nonce(position: ContentPosition) -> bytes:
+    return _NONCE.pack(position.kind, position.number)

@@ -99,7 +99,7 @@ class WalObject:
         if crc32c(stored) == entry.crc:
             if self.cipher is None:
                 return stored
-            if (opened := self.cipher.open(_place(entry.position), stored)) is not None:
+            if (opened := self.cipher.open(_content_position(entry.position), stored)) is not None:
                 return opened
         raise _corrupt(self.footer.identity, f"the section of {entry.partition} fails its checksum")
 
@@ -120,7 +120,7 @@ def encode(
     entries = []
     position = 0
     for partition, pieces in sections:
-        stored = pieces if cipher is None else [cipher.seal(_place(position), pieces)]
+        stored = pieces if cipher is None else [cipher.seal(_content_position(position), pieces)]
         crc = 0
         for piece in stored:
             crc = crc32c(piece, crc)
@@ -211,7 +211,7 @@ def _prefixed(data: bytes) -> bytes:
     return _LENGTH.pack(len(data)) + data
 
 
-def _place(position: int) -> ContentPosition:
+def _content_position(position: int) -> ContentPosition:
     return ContentPosition(kind=ContentKind.WAL_SECTION, number=position)
 
 

@@ -47,7 +47,7 @@ logger = structlog.get_logger(__name__)
 
 _BUSY_RETRY_MS = 1_000
 _LOOK_LATER_MAX_BYTES = 16 << 20
-_TOLD_CHUNKS = 8192  # about 650 KB, well below the message limit
+_MAX_RETURNED_CHUNKS = 8192  # about 650 KB, well below the message limit
 _OTHER_COPY_LOOKS = 10
 _OTHER_COPY_PAUSE_S = 0.3
 
@@ -332,10 +332,10 @@ def _copy_result(copied: StoredManifest, table: RemoteLogIndex | None = None) ->
     manifest = copied.manifest
     if BundlePart.REMOTE_LOG_INDEX not in manifest.parts:
         raise CorruptSegmentError(f"manifest {copied.keys.manifest} has no remote log index")
-    is_told = table is not None and len(table) <= _TOLD_CHUNKS
+    is_returned = table is not None and len(table) <= _MAX_RETURNED_CHUNKS
     return CopyResult(
         custom_metadata=manifest.custom_metadata,
         stored_bytes=manifest.stored_bytes(copied.size_bytes),
         log_sha256=manifest.log.sha256,
-        remote_log_index=table.encode() if table is not None and is_told else None,
+        remote_log_index=table.encode() if table is not None and is_returned else None,
     )

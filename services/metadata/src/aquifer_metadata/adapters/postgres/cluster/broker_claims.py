@@ -62,7 +62,7 @@ async def take(
 
 async def redeem(
     connection: AsyncConnection,
-    said: BrokerInfo,
+    announced: BrokerInfo,
     registered: Row[Any] | None,
     *,
     longest: timedelta,
@@ -74,9 +74,9 @@ async def redeem(
     Raises:
         PreconditionError: Another process has the id (STALE_BROKER_EPOCH).
     """
-    held = await _find(connection, said.broker_id, longest)
-    of_broker = broker_claim.c.broker_id == said.broker_id
-    if held is not None and held.incarnation == said.incarnation:
+    held = await _find(connection, announced.broker_id, longest)
+    of_broker = broker_claim.c.broker_id == announced.broker_id
+    if held is not None and held.incarnation == announced.incarnation:
         ended = func.to_timestamp(0)
         await connection.execute(update(broker_claim).where(of_broker).values(expires_at=ended))
         return
@@ -85,12 +85,12 @@ async def redeem(
     if registered is not None and registered.alive:
         has_claimed = held is not None and held.incarnation == registered.incarnation
         if has_claimed or (
-            said.log_dirs
+            announced.log_dirs
             and registered.log_dirs
-            and {*said.log_dirs}.isdisjoint(registered.log_dirs)
+            and {*announced.log_dirs}.isdisjoint(registered.log_dirs)
         ):
             raise _running(registered)
-    await forget(connection, said.broker_id)
+    await forget(connection, announced.broker_id)
 
 
 async def forget(connection: AsyncConnection, broker_id: int) -> None:

@@ -197,28 +197,28 @@ class SqlBrokerStore:
         return func.clock_timestamp() + timedelta(milliseconds=self._lease_ms)
 
     async def _registered_again(
-        self, changes: cluster_log.ClusterTransaction, found: Row[Any], said: BrokerInfo
+        self, changes: cluster_log.ClusterTransaction, found: Row[Any], announced: BrokerInfo
     ) -> Lease:
         """Handles a repeated registration: renews the lease and updates the broker, keeping its epoch."""
-        if broker_values(broker_from_row(found)) != broker_values(said):
-            changes.broker_ids.add(said.broker_id)
+        if broker_values(broker_from_row(found)) != broker_values(announced):
+            changes.broker_ids.add(announced.broker_id)
         await changes.connection.execute(
             update(broker)
-            .where(broker.c.broker_id == said.broker_id)
-            .values(**broker_values(said), lease_expires_at=self._lease_end())
+            .where(broker.c.broker_id == announced.broker_id)
+            .values(**broker_values(announced), lease_expires_at=self._lease_end())
         )
         await changes.finish()
         return self._registration(changes, found.broker_epoch)
 
     async def _registered(
-        self, changes: cluster_log.ClusterTransaction, found: Row[Any] | None, said: BrokerInfo
+        self, changes: cluster_log.ClusterTransaction, found: Row[Any] | None, announced: BrokerInfo
     ) -> Lease:
         broker_epoch = changes.version + 1
         replaced = [] if found is None else [*found.replaced_incarnations, found.incarnation]
         values = {
-            **broker_values(said),
+            **broker_values(announced),
             "replaced_incarnations": replaced[-_REMEMBERED_INCARNATIONS:],
-            "topic_defaults": said.topic_defaults,
+            "topic_defaults": announced.topic_defaults,
             "broker_epoch": broker_epoch,
             "alive": True,
             "lease_expires_at": self._lease_end(),
@@ -228,15 +228,15 @@ class SqlBrokerStore:
             .values(values)
             .on_conflict_do_update(index_elements=[broker.c.broker_id], set_=values)
         )
-        changes.broker_ids.add(said.broker_id)
+        changes.broker_ids.add(announced.broker_id)
         intact = found is not None and (
-            found.incarnation == said.incarnation
-            or found.broker_epoch == said.previous_broker_epoch
+            found.incarnation == announced.incarnation
+            or found.broker_epoch == announced.previous_broker_epoch
         )
         await apply_transition(
             changes,
-            topic_partition.c.replicas.contains([said.broker_id]),
-            partial(leadership.registered, broker_id=said.broker_id, intact=intact),
+            topic_partition.c.replicas.contains([announced.broker_id]),
+            partial(leadership.registered, broker_id=announced.broker_id, intact=intact),
         )
         await changes.finish()
         return self._registration(changes, broker_epoch)
@@ -261,14 +261,14 @@ async def _end_leases(changes: cluster_log.ClusterTransaction, gone: Collection[
     )
 
 
-def _refuse_older(found: Row[Any], said: BrokerInfo) -> None:
+def _refuse_older(found: Row[Any], announced: BrokerInfo) -> None:
     """A replaced process must not reclaim its id while its successor is alive."""
-    older = said.incarnation in found.replaced_incarnations
+    older = announced.incarnation in found.replaced_incarnations
     if older and found.alive and found.lease_is_live:
         raise PreconditionError(
-            f"broker {said.broker_id} has been taken over by a newer process",
+            f"broker {announced.broker_id} has been taken over by a newer process",
             reason=ErrorReason.STALE_BROKER_EPOCH,
-            metadata={"brokerId": str(said.broker_id)},
+            metadata={"brokerId": str(announced.broker_id)},
         )
 
 

@@ -126,9 +126,11 @@ def _named(partitions: Sequence[TopicPartition]) -> ColumnElement[bool]:
     return names_one_of(group_offset.c.topic, group_offset.c.partition, partitions)
 
 
-async def check_coordination(connection: AsyncConnection, said: Coordination | None) -> None:
+async def check_coordination(
+    connection: AsyncConnection, coordination: Coordination | None
+) -> None:
     """Fences a coordinator's write; call it last, with the rows locked. See `check_coordinator`."""
-    if said is None:
+    if coordination is None:
         return
-    found = (await connection.execute(_REGISTRATIONS, {"broker_id": said.broker_id})).one()
-    check_coordinator(said, found.live_epoch, found.newest_epoch)
+    found = (await connection.execute(_REGISTRATIONS, {"broker_id": coordination.broker_id})).one()
+    check_coordinator(coordination, found.live_epoch, found.newest_epoch)

@@ -32,10 +32,10 @@ class Commits:
     Each keeps its place in the pool while PostgreSQL waits for a standby, which bounds the sessions that a long outage leaves waiting.
     """
 
-    def __init__(self, parameters: Mapping[str, Any], *, patience_s: float) -> None:
-        """After `patience_s`, a commit that does not wait for a standby loses its connection."""
+    def __init__(self, parameters: Mapping[str, Any], *, timeout_s: float) -> None:
+        """After `timeout_s`, a commit that does not wait for a standby loses its connection."""
         self._parameters = parameters
-        self._patience_s = patience_s
+        self._timeout_s = timeout_s
         self._abandoned: set[asyncio.Task[None]] = set()
 
     async def run(
@@ -68,13 +68,13 @@ class Commits:
     ) -> None:
         async with release:
             try:
-                await asyncio.wait([running], timeout=self._patience_s)
+                await asyncio.wait([running], timeout=self._timeout_s)
                 while not running.done() and await self._waits_for_standby():
                     logger.warning(
                         "commit_waits_for_standby",
                         remedy="start a standby named in synchronous_standby_names",
                     )
-                    await asyncio.wait([running], timeout=self._patience_s)
+                    await asyncio.wait([running], timeout=self._timeout_s)
             finally:
                 if not running.done():
                     _disconnect(connection)

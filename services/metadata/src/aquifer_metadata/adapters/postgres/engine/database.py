@@ -129,7 +129,7 @@ class Database:
         self._pool = pools.record_of(self.engine.sync_engine)
         self._returns: set[asyncio.Task[None]] = set()
         self._contended = asyncio.Semaphore(_CONTENDED_CONNECTIONS)
-        self._commits = Commits(self.parameters, patience_s=options.statement_timeout_ms / 1000 + 1)
+        self._commits = Commits(self.parameters, timeout_s=options.statement_timeout_ms / 1000 + 1)
         self.connections_opened = 0
         self.is_pooled = False
         event.listen(self.engine.sync_engine, "connect", self._opened)

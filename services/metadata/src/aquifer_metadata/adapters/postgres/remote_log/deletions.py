@@ -17,7 +17,7 @@ from aquifer_metadata.adapters.postgres.remote_log.rows import Columns
 _MARKED = int(RemotePartitionDeleteState.DELETE_PARTITION_MARKED)
 _STARTED = int(RemotePartitionDeleteState.DELETE_PARTITION_STARTED)
 
-_NOBODY = -1
+_NO_BROKER = -1
 _ANY_TIME_MS = 2**63 - 1
 FIRST_PAGE: dict[str, Any] = {
     "after_topic_id": uuid.UUID(int=0),
@@ -28,7 +28,7 @@ FIRST_PAGE: dict[str, Any] = {
 # The condition is that of the index. Deletions recorded by an earlier version have neither time nor broker.
 UNFINISHED = text(f"""
 SELECT topic_id, partition, topic, delete_state, coalesce(delete_event_timestamp_ms, 0) AS event_timestamp_ms,
-  coalesce(delete_broker_id, {_NOBODY}) AS broker_id
+  coalesce(delete_broker_id, {_NO_BROKER}) AS broker_id
 FROM remote_log_partition
 WHERE (delete_state = {_MARKED} OR delete_state = {_STARTED})
   AND (topic_id, partition) > (:after_topic_id, :after_partition)
@@ -45,7 +45,7 @@ WITH known AS (
 marked AS (
   INSERT INTO remote_log_partition AS p (topic_id, partition, topic, highest_leader_epoch, version, delete_state,
     delete_event_timestamp_ms, delete_broker_id)
-  SELECT :topic_id, partition, :topic, -1, 1, {_MARKED}, :now_ms, {_NOBODY} FROM known ORDER BY partition
+  SELECT :topic_id, partition, :topic, -1, 1, {_MARKED}, :now_ms, {_NO_BROKER} FROM known ORDER BY partition
   ON CONFLICT (topic_id, partition) DO UPDATE
   SET version = p.version + 1, delete_state = excluded.delete_state,
     delete_event_timestamp_ms = excluded.delete_event_timestamp_ms, delete_broker_id = excluded.delete_broker_id
@@ -53,7 +53,7 @@ marked AS (
   RETURNING p.topic_id, p.partition, p.version)
 INSERT INTO remote_log_segment_event (topic_id, partition, version, timestamp_ms, broker_id, event_timestamp_ms, reason,
   trace_id, delete_state)
-SELECT topic_id, partition, version, :now_ms, {_NOBODY}, :now_ms, :reason, :trace_id, {_MARKED} FROM marked
+SELECT topic_id, partition, version, :now_ms, {_NO_BROKER}, :now_ms, :reason, :trace_id, {_MARKED} FROM marked
 RETURNING partition
 """)
 

@@ -68,7 +68,7 @@ RETURNING version
 """Adds a segment whose id is new to a partition that is known."""
 
 # Referenced ranges of the epoch that overlap the segment.
-_MEETS_ANOTHER: Final = """SELECT FROM mine m CROSS JOIN LATERAL (
+_OVERLAPS_ANOTHER: Final = """SELECT FROM mine m CROSS JOIN LATERAL (
       SELECT o.end_offset FROM remote_log_segment_epoch o
       WHERE o.topic_id = %(topic_id)s AND o.partition = %(partition)s AND o.leader_epoch = m.leader_epoch
         AND o.start_offset <= m.end_offset AND o.referenced
@@ -87,7 +87,7 @@ taken AS (
   {_TAKE}
     AND p.delete_state IS DISTINCT FROM {_FORGOTTEN}
     AND EXISTS (SELECT FROM mine)
-    AND NOT EXISTS ({_MEETS_ANOTHER})
+    AND NOT EXISTS ({_OVERLAPS_ANOTHER})
   RETURNING p.version),
 finished AS (
   UPDATE remote_log_segment SET state = {_FINISHED}, broker_id = %(broker_id)s, event_timestamp_ms = %(event_timestamp_ms)s,

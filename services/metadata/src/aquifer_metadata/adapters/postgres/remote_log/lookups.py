@@ -14,8 +14,8 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.engine.driver_statement import DriverStatement
 from aquifer_metadata.adapters.postgres.remote_log.rows import (
-    FACT_COLUMN_NAMES,
-    FACT_COLUMNS,
+    METADATA_COLUMN_NAMES,
+    METADATA_COLUMNS,
     partition_key,
     segment_from_row,
 )
@@ -36,7 +36,7 @@ _OF_QUESTION = FLOOR.format(
 )
 # Each subquery returns at most one row, so the plan is one probe per index and lookup.
 LOOKUP: Final = DriverStatement(f"""
-SELECT p.delete_state, {FACT_COLUMNS}
+SELECT p.delete_state, {METADATA_COLUMNS}
 FROM unnest(%(topic_ids)s::uuid[], %(partitions)s::int[], %(leader_epochs)s::int[], %(offsets)s::bigint[])
   WITH ORDINALITY AS q (topic_id, partition, leader_epoch, log_offset, number)
 LEFT JOIN LATERAL (
@@ -65,7 +65,7 @@ class RemoteLogLookups:
 
     def __init__(self, database: Database) -> None:
         self._database = database
-        self._gathered: RequestBatcher[LookupRequest, Sequence[Any]] = RequestBatcher(
+        self._batcher: RequestBatcher[LookupRequest, Sequence[Any]] = RequestBatcher(
             self._ask,
             most_at_once=_MOST_AT_ONCE,
             most_together=_MOST_TOGETHER,
@@ -77,12 +77,12 @@ class RemoteLogLookups:
     async def find(
         self, tip: TopicIdPartition, leader_epoch: int, offset: int
     ) -> RemoteLogSegmentMetadata | None:
-        row = await self._gathered.answer(LookupRequest(tip, leader_epoch, offset))
+        row = await self._batcher.answer(LookupRequest(tip, leader_epoch, offset))
         if row[0] == _FORGOTTEN:
             raise partition_gone(tip)
         if row[1] is None:
             return None
-        return segment_from_row(tip, dict(zip(FACT_COLUMN_NAMES, row[1:], strict=True)))
+        return segment_from_row(tip, dict(zip(METADATA_COLUMN_NAMES, row[1:], strict=True)))
 
     async def _ask(self, questions: Sequence[LookupRequest]) -> Sequence[Sequence[Any]]:
         values = lookup_values(questions)

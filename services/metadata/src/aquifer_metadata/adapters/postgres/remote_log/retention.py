@@ -29,7 +29,7 @@ from aquifer_metadata.adapters.postgres.remote_log.retention_statements import (
     UNFINISHED,
 )
 from aquifer_metadata.adapters.postgres.remote_log.rows import (
-    FACT_COLUMN_NAMES,
+    METADATA_COLUMN_NAMES,
     partition_key,
     segment_from_row,
 )
@@ -214,7 +214,7 @@ def _later(offset: int, found: int | None) -> int:
 
 
 def _candidate(tip: TopicIdPartition, row: Sequence[Any]) -> RetentionCandidate:
-    columns = dict(zip(FACT_COLUMN_NAMES, row[2:], strict=True))
+    columns = dict(zip(METADATA_COLUMN_NAMES, row[2:], strict=True))
     return RetentionCandidate(
         metadata=segment_from_row(tip, columns), reason=RetentionReason[row[1]]
     )

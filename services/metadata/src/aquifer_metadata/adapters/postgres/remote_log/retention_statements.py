@@ -12,7 +12,7 @@ from aquifer_core.ports import RetentionReason
 from aquifer_core.state import RemoteLogSegmentState, RemotePartitionDeleteState
 
 from aquifer_metadata.adapters.postgres.engine.driver_statement import DriverStatement
-from aquifer_metadata.adapters.postgres.remote_log.rows import FACT_COLUMNS
+from aquifer_metadata.adapters.postgres.remote_log.rows import METADATA_COLUMNS
 
 _STARTED = int(RemoteLogSegmentState.COPY_SEGMENT_STARTED)
 _FINISHED = int(RemoteLogSegmentState.COPY_SEGMENT_FINISHED)
@@ -174,7 +174,7 @@ def _statement(parts: tuple[str, ...], results: str, source: str, chosen: str) -
     return DriverStatement(f"""
 WITH {", ".join((_QUESTION, *parts))},
 chosen AS MATERIALIZED ({chosen} ORDER BY class, tried_ms, number LIMIT %(max_candidates)s)
-SELECT {results}, c.class, c.reason, {FACT_COLUMNS}
+SELECT {results}, c.class, c.reason, {METADATA_COLUMNS}
 FROM {source} LEFT JOIN chosen c ON true LEFT JOIN remote_log_segment s ON s.segment_id = c.segment_id
 ORDER BY c.class, c.tried_ms, c.number
 """)

@@ -10,14 +10,16 @@ from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_core.state import RemoteLogSegmentState
 from sqlalchemy import RowMapping
 
-FACT_COLUMNS = """s.segment_id, s.start_offset, s.end_offset, s.broker_id, s.max_timestamp_ms, s.event_timestamp_ms,
+METADATA_COLUMNS = """s.segment_id, s.start_offset, s.end_offset, s.broker_id, s.max_timestamp_ms, s.event_timestamp_ms,
  s.segment_size_bytes, s.state, s.leader_epochs, s.leader_epoch_offsets, s.custom_metadata, s.txn_index_empty"""
 """The columns that `segment_from_row` needs, from a segment table aliased `s`."""
 
-FACT_COLUMN_NAMES = tuple(name.strip().removeprefix("s.") for name in FACT_COLUMNS.split(","))
+METADATA_COLUMN_NAMES = tuple(
+    name.strip().removeprefix("s.") for name in METADATA_COLUMNS.split(",")
+)
 """The same as keys of a row."""
 
-SEGMENT_COLUMNS = f"s.topic_id, s.partition, {FACT_COLUMNS}"
+SEGMENT_COLUMNS = f"s.topic_id, s.partition, {METADATA_COLUMNS}"
 """Includes the partition, for queries across partitions."""
 
 

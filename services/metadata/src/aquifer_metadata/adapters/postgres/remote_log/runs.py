@@ -15,8 +15,8 @@ from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.engine.driver_statement import DriverStatement
 from aquifer_metadata.adapters.postgres.remote_log.lookups import FLOOR
 from aquifer_metadata.adapters.postgres.remote_log.rows import (
-    FACT_COLUMN_NAMES,
-    FACT_COLUMNS,
+    METADATA_COLUMN_NAMES,
+    METADATA_COLUMNS,
     partition_key,
     segment_from_row,
 )
@@ -33,7 +33,7 @@ _OF_PARTITION = "e.topic_id = q.topic_id AND e.partition = q.partition AND e.ref
 # One index probe per subquery and per returned segment. Segments beyond the reader's reach are filtered here,
 # since rows dominate the cost.
 RUNS: Final = DriverStatement(f"""
-SELECT q.number, p.delete_state, t.found, r.first_offset, r.last_offset, {FACT_COLUMNS}
+SELECT q.number, p.delete_state, t.found, r.first_offset, r.last_offset, {METADATA_COLUMNS}
 FROM unnest(%(topic_ids)s::uuid[], %(partitions)s::int[], %(leader_epochs)s::int[], %(offsets)s::bigint[], %(max_bytes)s::bigint[])
   WITH ORDINALITY AS q (topic_id, partition, leader_epoch, log_offset, max_bytes, number)
 LEFT JOIN LATERAL (
@@ -82,7 +82,7 @@ class RemoteLogRuns:
 
     def __init__(self, database: Database) -> None:
         self._database = database
-        self._gathered: RequestBatcher[RunRequest, list[Sequence[Any]]] = RequestBatcher(
+        self._batcher: RequestBatcher[RunRequest, list[Sequence[Any]]] = RequestBatcher(
             self._ask,
             most_at_once=_MOST_AT_ONCE,
             most_together=_MOST_TOGETHER,
@@ -94,7 +94,7 @@ class RemoteLogRuns:
     async def find(
         self, tip: TopicIdPartition, leader_epoch: int, offset: int, max_bytes: int
     ) -> SegmentRun:
-        rows = await self._gathered.answer(RunRequest(tip, leader_epoch, offset, max_bytes))
+        rows = await self._batcher.answer(RunRequest(tip, leader_epoch, offset, max_bytes))
         delete_state, has_transactions, first_offset = rows[0][1:4]
         if delete_state == _FORGOTTEN:
             raise partition_gone(tip)
@@ -104,9 +104,9 @@ class RemoteLogRuns:
             (
                 first,
                 last,
-                segment_from_row(tip, dict(zip(FACT_COLUMN_NAMES, facts, strict=True))),
+                segment_from_row(tip, dict(zip(METADATA_COLUMN_NAMES, columns, strict=True))),
             )
-            for _, _, _, first, last, *facts in rows
+            for _, _, _, first, last, *columns in rows
         ]
         return SegmentRun(
             segments=tuple(trimmed_run(chain, offset, max_bytes)),

@@ -51,8 +51,8 @@ class SqlTaskPauses:
 
     async def pause(self, targets: Collection[PauseTarget], paused_by: str, reason: str) -> None:
         check_new_pauses(targets, paused_by, reason)
-        told = {"since_ms": self._clock.now_ms(), "paused_by": paused_by, "reason": reason}
-        await self._change(_PAUSE, targets, told)
+        fields = {"since_ms": self._clock.now_ms(), "paused_by": paused_by, "reason": reason}
+        await self._change(_PAUSE, targets, fields)
 
     async def resume(self, targets: Collection[PauseTarget]) -> None:
         await self._change(_RESUME, targets, {})
@@ -69,12 +69,12 @@ class SqlTaskPauses:
             after = {key: page[-1][key] for key in after}
 
     async def _change(
-        self, statement: Any, targets: Collection[PauseTarget], told: dict[str, Any]
+        self, statement: Any, targets: Collection[PauseTarget], fields: dict[str, Any]
     ) -> None:
         if not targets:
             return
         keys = [_key(target) for target in targets]
-        values = told | {
+        values = fields | {
             "topics": [topic for topic, _, _ in keys],
             "topic_ids": [topic_id for _, topic_id, _ in keys],
             "partitions": [partition for _, _, partition in keys],

@@ -1,4 +1,4 @@
-"""Remote reads yield to local traffic while the event loop is late, but still progress."""
+"""Remote reads are throttled in favour of local traffic while the event loop is late, but still progress."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -54,7 +54,7 @@ class _World:
         self.broker = TieredBroker(root)
         self.broker.storage = self.storage
         self.broker.hot = HotTraffic(lambda: self.now_s)
-        self.broker.make_yield = partial(
+        self.broker.make_backpressure = partial(
             ReadBackpressure, delay_s=self._delay_s, cheap_bytes_per_s=0
         )
         self.broker.properties["aquifer.remote.fetch.read.ahead.bytes"] = "0"
@@ -65,14 +65,14 @@ class _World:
         return self.late_s
 
     @property
-    def read_yield(self) -> ReadBackpressure:
-        read_yield = self.broker.tiering.read_yield
-        assert read_yield is not None
-        return read_yield
+    def backpressure(self) -> ReadBackpressure:
+        backpressure = self.broker.tiering.backpressure
+        assert backpressure is not None
+        return backpressure
 
     @property
     def limit(self) -> float:
-        return self.read_yield.limit
+        return self.backpressure.limit
 
     async def read_all(self, number: int) -> list[int]:
         """Reads the remote log batch by batch, each client from a different offset; returns the sizes.
@@ -136,7 +136,7 @@ async def test_late_loop_limits_reads_to_one_and_all_progress(
         assert world.limit == float("inf")
         world.broker.hot.seen()
         # Let the reads in flight finish.
-        await eventually(lambda: world.limit == 1 and world.read_yield.places.used <= 1)
+        await eventually(lambda: world.limit == 1 and world.backpressure.permits.used <= 1)
     world.storage.most_reads = 0
 
     async with asyncio.TaskGroup() as group:
@@ -156,7 +156,7 @@ async def test_late_loop_limits_reads_to_one_and_all_progress(
 
 @pytest.mark.parametrize("world", ["0"], indirect=True)
 async def test_disabled_backpressure_never_limits_reads(world: _World) -> None:
-    assert world.broker.tiering.read_yield is None
+    assert world.broker.tiering.backpressure is None
     world.late_s = 0.05
     world.broker.hot.seen()
     async with world.readers():

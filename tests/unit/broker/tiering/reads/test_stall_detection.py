@@ -18,7 +18,7 @@ class Watch:
 
     def __init__(self) -> None:
         self.now = 1000.0
-        self.silence = StallDetector(5.0, now_s=lambda: self.now)
+        self.stall_detector = StallDetector(5.0, now_s=lambda: self.now)
 
 
 @pytest.fixture
@@ -27,24 +27,24 @@ def watch() -> Watch:
 
 
 def test_read_stalls_only_after_timeout(watch: Watch) -> None:
-    assert not watch.silence.is_stalled(EVENTS)
-    watch.silence.begun(EVENTS)
+    assert not watch.stall_detector.is_stalled(EVENTS)
+    watch.stall_detector.begun(EVENTS)
     watch.now += 4.9
-    assert not watch.silence.is_stalled(EVENTS)
+    assert not watch.stall_detector.is_stalled(EVENTS)
     watch.now += 0.1
-    assert watch.silence.is_stalled(EVENTS)
-    watch.silence.ended(EVENTS, None)
-    assert not watch.silence.is_stalled(EVENTS)
+    assert watch.stall_detector.is_stalled(EVENTS)
+    watch.stall_detector.ended(EVENTS, None)
+    assert not watch.stall_detector.is_stalled(EVENTS)
 
 
 def test_steady_responses_never_stall(watch: Watch) -> None:
     """A slow store is not a dead one."""
-    watch.silence.begun(EVENTS)
+    watch.stall_detector.begun(EVENTS)
     for _ in range(5):
-        watch.silence.begun(EVENTS)
+        watch.stall_detector.begun(EVENTS)
         watch.now += 4.0
-        watch.silence.ended(EVENTS, None)
-        assert not watch.silence.is_stalled(EVENTS)
+        watch.stall_detector.ended(EVENTS, None)
+        assert not watch.stall_detector.is_stalled(EVENTS)
 
 
 @pytest.mark.parametrize(
@@ -58,30 +58,30 @@ def test_steady_responses_never_stall(watch: Watch) -> None:
     ids=repr,
 )
 def test_failure_without_response_does_not_end_stall(watch: Watch, error: BaseException) -> None:
-    watch.silence.begun(EVENTS)
+    watch.stall_detector.begun(EVENTS)
     watch.now += 6.0
-    watch.silence.ended(EVENTS, error)
-    watch.silence.begun(EVENTS)
-    assert watch.silence.is_stalled(EVENTS)
-    watch.silence.ended(EVENTS, OffsetOutOfRangeError("an answer"))
-    assert not watch.silence.is_stalled(EVENTS)
-    watch.silence.begun(EVENTS)
-    assert not watch.silence.is_stalled(EVENTS)
+    watch.stall_detector.ended(EVENTS, error)
+    watch.stall_detector.begun(EVENTS)
+    assert watch.stall_detector.is_stalled(EVENTS)
+    watch.stall_detector.ended(EVENTS, OffsetOutOfRangeError("an answer"))
+    assert not watch.stall_detector.is_stalled(EVENTS)
+    watch.stall_detector.begun(EVENTS)
+    assert not watch.stall_detector.is_stalled(EVENTS)
 
 
 def test_global_stall_applies_to_new_readers(watch: Watch) -> None:
-    watch.silence.begun(EVENTS)
+    watch.stall_detector.begun(EVENTS)
     watch.now += 6.0
-    watch.silence.begun(OTHERS)
-    assert watch.silence.is_stalled(OTHERS)
+    watch.stall_detector.begun(OTHERS)
+    assert watch.stall_detector.is_stalled(OTHERS)
 
 
 def test_partitions_stall_independently(watch: Watch) -> None:
     """As with one of several storage services that hangs."""
-    watch.silence.begun(EVENTS)
+    watch.stall_detector.begun(EVENTS)
     for _ in range(3):
-        watch.silence.begun(OTHERS)
+        watch.stall_detector.begun(OTHERS)
         watch.now += 2.0
-        watch.silence.ended(OTHERS, None)
-    assert watch.silence.is_stalled(EVENTS)
-    assert not watch.silence.is_stalled(OTHERS)
+        watch.stall_detector.ended(OTHERS, None)
+    assert watch.stall_detector.is_stalled(EVENTS)
+    assert not watch.stall_detector.is_stalled(OTHERS)

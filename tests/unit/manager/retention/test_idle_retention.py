@@ -28,7 +28,7 @@ def summaries(world: TaskWorld) -> int:
     return world.faults.calls.count("partition_summaries")
 
 
-async def quiet(world: TaskWorld, count: int = 3, **config: int) -> SimulatedLog:
+async def make_idle(world: TaskWorld, count: int = 3, **config: int) -> SimulatedLog:
     """A partition with remote segments of which an expiration found nothing to delete."""
     log = world.leading(config=TopicConfig(**config))
     world.roll(log, count)
@@ -41,7 +41,7 @@ async def quiet(world: TaskWorld, count: int = 3, **config: int) -> SimulatedLog
 async def test_a_partition_with_nothing_to_delete_is_not_asked_about_again(
     world: TaskWorld,
 ) -> None:
-    await quiet(world, retention_ms=DAY_MS)
+    await make_idle(world, retention_ms=DAY_MS)
     before = plans(world), summaries(world)
     for _ in range(5):
         assert not (await world.expire()).actions
@@ -57,9 +57,9 @@ async def test_without_any_segment_metadata_is_not_asked_for_a_plan(world: TaskW
 
 async def test_idle_partition_expires_by_time(world: TaskWorld) -> None:
     """SR-10: the oldest segment is deleted as soon as its newest record is old enough, confirmed or not."""
-    await quiet(world, retention_ms=DAY_MS)
+    await make_idle(world, retention_ms=DAY_MS)
     await world.clock.sleep((START_MS + DAY_MS - world.clock.now_ms()) / 1000 - 1)
-    await world.quiet.confirm()
+    await world.idle_partitions.confirm()
     assert not (await world.expire()).actions
     await world.clock.sleep(2)
     assert len((await world.expire()).actions) == 3
@@ -67,7 +67,7 @@ async def test_idle_partition_expires_by_time(world: TaskWorld) -> None:
 
 async def test_local_growth_triggers_size_retention(world: TaskWorld) -> None:
     """SR-11: the size of a log includes what is not remote."""
-    log = await quiet(world, retention_bytes=10_000_000)
+    log = await make_idle(world, retention_bytes=10_000_000)
     asked = plans(world)
     log.local_only_bytes = 10_000_000
     assert len((await world.expire()).actions) == 3
@@ -76,14 +76,14 @@ async def test_local_growth_triggers_size_retention(world: TaskWorld) -> None:
 
 @pytest.mark.parametrize("config", [TopicConfig(retention_ms=0), TopicConfig(retention_bytes=0)])
 async def test_changed_retention_is_applied_at_once(world: TaskWorld, config: TopicConfig) -> None:
-    await quiet(world)
+    await make_idle(world)
     world.announce(0, config)
     assert len((await world.expire()).actions) == 3
 
 
 async def test_a_raised_log_start_is_seen_at_once(world: TaskWorld) -> None:
     """SR-25."""
-    log = await quiet(world)
+    log = await make_idle(world)
     log.log_start_offset = log.local_log_start_offset = 200
     assert [each.reason for each in (await world.expire()).actions] == [
         "LOG_START_OFFSET_BREACH"
@@ -91,7 +91,7 @@ async def test_a_raised_log_start_is_seen_at_once(world: TaskWorld) -> None:
 
 
 async def test_own_copies_are_seen_at_once(world: TaskWorld) -> None:
-    log = await quiet(world)
+    log = await make_idle(world)
     size_bytes = log.segments[0].size_bytes
     world.announce(0, TopicConfig(retention_bytes=3 * size_bytes))
     assert not (await world.expire()).actions
@@ -102,24 +102,24 @@ async def test_own_copies_are_seen_at_once(world: TaskWorld) -> None:
 
 async def test_external_change_is_seen_after_confirmation(world: TaskWorld) -> None:
     """A deletion that another manager began is finished by this one."""
-    await quiet(world)
+    await make_idle(world)
     other = await put(Segment(tip=TIP, batches=[batch(300)]), world.storage, world.metadata)
     deleting = RemoteLogSegmentMetadataUpdate(
         segment_id=other.segment_id, event_timestamp_ms=START_MS, state=DELETING, broker_id=1
     )
     await world.metadata.update_remote_log_segment_metadata(deleting)
     assert not (await world.expire()).actions
-    await world.quiet.confirm()
+    await world.idle_partitions.confirm()
     assert [each.reason for each in (await world.expire()).actions] == ["DELETE_UNFINISHED"]
 
 
 async def test_unconfirmed_version_expires(world: TaskWorld) -> None:
     """While metadata cannot be reached runs fail, and so are seen."""
-    await quiet(world)
+    await make_idle(world)
     asked = plans(world)
     world.faults.inject("partition_summaries", Fault(times=2))
     with pytest.raises(RemoteStorageUnavailableError):
-        await world.quiet.confirm()
+        await world.idle_partitions.confirm()
     await world.clock.sleep(100)
     with pytest.raises(RemoteStorageUnavailableError):
         await world.expire()
@@ -128,11 +128,11 @@ async def test_unconfirmed_version_expires(world: TaskWorld) -> None:
 
 
 async def test_one_confirmation_keeps_it_quiet(world: TaskWorld) -> None:
-    await quiet(world)
+    await make_idle(world)
     asked = plans(world)
     for _ in range(5):
         await world.clock.sleep(60)
-        await world.quiet.confirm()
+        await world.idle_partitions.confirm()
         assert not (await world.expire()).actions
     assert plans(world) == asked
 
@@ -142,7 +142,7 @@ async def test_a_plugin_without_summaries_is_asked_each_time(world: TaskWorld) -
     methods = ["list_retention_candidates", "highest_offset_for_epoch"]
     world.metadata = faulty(WithoutSummaries, world.faults, methods, clock=world.clock)
     world.restart()
-    await quiet(world)
+    await make_idle(world)
     asked = plans(world)
     assert not (await world.expire()).actions
     assert plans(world) == asked + 1
