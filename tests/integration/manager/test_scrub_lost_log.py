@@ -4,13 +4,13 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
-from aquifer_manager.domain.ports import NoTelemetry
 from aquifer_manager.domain.scheduling.tasks import TaskKey, TaskType
 from aquifer_manager.domain.scrub.task import ScrubTask
 from aquifer_storage.adapters.filesystem import FilesystemObjectStore
 from aquifer_storage.domain.options import StorageOptions
 from aquifer_storage.domain.remote_storage import RemoteStorage
 from fixtures.manager.tasks import TIP, TaskWorld
+from fixtures.manager.telemetry import NoTelemetry
 
 _KEY = TaskKey(TIP, TaskType.SCRUB)
 

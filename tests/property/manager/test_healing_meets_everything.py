@@ -15,11 +15,11 @@ from aquifer_core.remote_log.leader_epoch import LeaderEpochCache, LeaderEpochEn
 from aquifer_core.remote_log.partition_role import TopicConfig
 from aquifer_core.segment import CopyResult, RemoteLogSegmentMetadata
 from aquifer_core.state import RemoteLogSegmentState
-from aquifer_manager.domain.ports import NoTelemetry
 from aquifer_manager.domain.scheduling.tasks import TaskKey, TaskOutcome, TaskType
 from aquifer_manager.domain.scrub.task import ScrubTask
 from fixtures.manager.segments import Segment, batch
 from fixtures.manager.tasks import ABANDONED_AFTER_MS, TIP, TaskWorld
+from fixtures.manager.telemetry import NoTelemetry
 from fixtures.manager.world import START_MS, settle
 
 _KEYS: Final = {kind: TaskKey(TIP, kind) for kind in TaskType}

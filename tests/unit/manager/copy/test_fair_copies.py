@@ -11,13 +11,13 @@ from aquifer_core.fakes.remote_storage import InMemoryRemoteStorageManager
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.remote_log.partition_role import PartitionRole, TopicConfig
 from aquifer_core.segment import CopyResult, RemoteLogSegmentMetadata
-from aquifer_manager.app.parts import manager_parts
+from aquifer_manager.app.parts import PartsFactory
 from aquifer_manager.domain.partitions.batched_describes import BatchedBrokers
 from aquifer_manager.domain.partitions.summaries import SummaryLookup
-from aquifer_manager.domain.ports import NoTelemetry
 from aquifer_manager.domain.retention.deletion_failures import DeletionFailures
 from aquifer_manager.settings import ManagerSettings
 from fixtures.manager.indexes import remote_indexes
+from fixtures.manager.telemetry import NoTelemetry
 from fixtures.manager.world import (
     SimulatedBroker,
     SimulatedBrokers,
@@ -44,7 +44,7 @@ class Rounds:
         storage = InMemoryRemoteStorageManager()
         self.metadata = InMemoryRemoteLogMetadataManager(clock=self.clock)
         brokers = BatchedBrokers(SimulatedBrokers(broker=self.broker), clock=self.clock)
-        self.parts = manager_parts(
+        self.parts = PartsFactory(
             ManagerSettings(copy_segments_at_once=AT_ONCE, **settings),  # type: ignore[arg-type]
             storage,
             self.metadata,
@@ -54,7 +54,7 @@ class Rounds:
             indexes=remote_indexes(self.metadata, storage, self.clock),
             clock=self.clock,
             telemetry=NoTelemetry(),
-        )
+        ).build()
         self.parts.registry.register(1, "one", "broker")
 
     async def _upload(self, metadata: RemoteLogSegmentMetadata) -> CopyResult:

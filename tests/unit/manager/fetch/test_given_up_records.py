@@ -9,7 +9,6 @@ from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_manager.domain.fetch.fetcher import FETCH_BACKOFF
 from aquifer_manager.domain.fetch.offset_for_timestamp import OffsetForTimestamp, TimestampQuery
 from aquifer_manager.domain.fetch.segment_finder import SegmentFinder
-from aquifer_manager.domain.ports import NoTelemetry
 from fixtures.manager.fetches import (
     TIP,
     FailingMetadata,
@@ -20,6 +19,7 @@ from fixtures.manager.fetches import (
     request,
 )
 from fixtures.manager.segments import batch
+from fixtures.manager.telemetry import NoTelemetry
 
 EPOCHS = {0: 0, 1: 15}
 LINEAGE = lineage_entries(EPOCHS)

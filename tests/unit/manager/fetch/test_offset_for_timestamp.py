@@ -24,9 +24,9 @@ from aquifer_manager.domain.fetch.offset_for_timestamp import (
 )
 from aquifer_manager.domain.fetch.reader_pool import ReaderPool
 from aquifer_manager.domain.fetch.segment_finder import SegmentFinder
-from aquifer_manager.domain.ports import NoTelemetry
 from fixtures.manager.indexes import remote_indexes
 from fixtures.manager.segments import Segment, batch, put
+from fixtures.manager.telemetry import NoTelemetry
 from fixtures.manager.world import START_MS, HastyClock, partition
 
 TIP = partition()

@@ -15,9 +15,9 @@ from aquifer_core.remote_log.fetch_plan import FetchPlan
 from aquifer_core.remote_log.leader_epoch import LeaderEpochEntry
 from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_manager.domain.fetch.segment_finder import SegmentFinder
-from aquifer_manager.domain.ports import NoTelemetry
 from fixtures.manager.fetches import TIP, FailingMetadata, Reads, aborted, committed, request
 from fixtures.manager.segments import batch
+from fixtures.manager.telemetry import NoTelemetry
 from fixtures.manager.world import START_MS
 
 LINEAGE = (LeaderEpochEntry(0, 0),)

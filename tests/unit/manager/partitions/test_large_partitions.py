@@ -12,11 +12,11 @@ from aquifer_core.segment import RemoteLogSegmentMetadata, StoredSegment, Verify
 from aquifer_core.state import RemoteLogSegmentState
 from aquifer_manager.domain.explain.reasons import WhyQuestion, WhyReason
 from aquifer_manager.domain.partitions.segment_pages import segment_pages
-from aquifer_manager.domain.ports import NoTelemetry
 from aquifer_manager.domain.scheduling.tasks import TaskKey, TaskOutcome, TaskType
 from aquifer_manager.domain.scrub import task as scrub_task
 from aquifer_manager.domain.scrub.task import ScrubTask
 from fixtures.manager.tasks import TIP, TaskWorld
+from fixtures.manager.telemetry import NoTelemetry
 from fixtures.manager.world import START_MS
 
 SEGMENTS = 8000

@@ -10,16 +10,16 @@ from aquifer_core.ids import TopicIdPartition
 from aquifer_core.remote_log.local_log import LogQuery
 from aquifer_core.remote_log.partition_role import PartitionRole, TopicConfig
 from aquifer_core.segment import CopyResult, RemoteLogSegmentMetadata
-from aquifer_manager.app.parts import manager_parts
+from aquifer_manager.app.parts import PartsFactory
 from aquifer_manager.domain.partitions.batched_describes import BatchedBrokers
 from aquifer_manager.domain.partitions.summaries import SummaryLookup
-from aquifer_manager.domain.ports import NoTelemetry
 from aquifer_manager.domain.remote_log_manager import ManagerParts, RemoteLogManager
 from aquifer_manager.domain.retention.deletion_failures import DeletionFailures
 from aquifer_manager.domain.scheduling.tasks import TaskKey, TaskState, TaskType
 from aquifer_manager.servicer.messages import view_pages
 from aquifer_manager.settings import ManagerSettings
 from fixtures.manager.indexes import remote_indexes
+from fixtures.manager.telemetry import NoTelemetry
 from fixtures.manager.world import (
     SimulatedBroker,
     SimulatedBrokers,
@@ -64,7 +64,7 @@ class Thousand:
         self.storage = HangingStorage()
         self.metadata = InMemoryRemoteLogMetadataManager(clock=self.clock)
         brokers = BatchedBrokers(SimulatedBrokers(broker=self.broker), clock=self.clock)
-        self.parts: ManagerParts = manager_parts(
+        self.parts: ManagerParts = PartsFactory(
             ManagerSettings(task_interval_ms=int(INTERVAL_S * 1000)),
             self.storage,
             self.metadata,
@@ -74,7 +74,7 @@ class Thousand:
             indexes=remote_indexes(self.metadata, self.storage, self.clock),
             clock=self.clock,
             telemetry=NoTelemetry(),
-        )
+        ).build()
 
     async def upload(self, metadata: RemoteLogSegmentMetadata) -> CopyResult:
         if self.hang and metadata.topic_id_partition == HANGING:

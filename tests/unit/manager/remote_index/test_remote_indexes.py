@@ -8,11 +8,11 @@ import pytest
 from aquifer_core.remote_log.leader_epoch import LeaderEpochEntry
 from aquifer_core.remote_log.partition_role import PartitionRole, TopicConfig
 from aquifer_core.segment import RemoteLogSegmentMetadata
-from aquifer_manager.domain.ports import NoTelemetry
 from aquifer_manager.domain.remote_index.ports import RemoteIndex
 from aquifer_manager.domain.retention.segment_deletion import SegmentDeletion
 from aquifer_manager.domain.scheduling.tasks import TaskKey, TaskType
 from fixtures.manager.tasks import TIP, TaskWorld
+from fixtures.manager.telemetry import NoTelemetry
 from fixtures.manager.world import Fault, SimulatedLog
 
 

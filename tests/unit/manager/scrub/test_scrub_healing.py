@@ -9,11 +9,11 @@ from aquifer_core.ids import RemoteLogSegmentId
 from aquifer_core.remote_log.leader_epoch import LeaderEpochEntry
 from aquifer_core.segment import RemoteLogSegmentMetadata, RemoteLogSegmentMetadataUpdate
 from aquifer_core.state import RemoteLogSegmentState
-from aquifer_manager.domain.ports import NoTelemetry
 from aquifer_manager.domain.scheduling.tasks import Remedy, TaskAction, TaskKey, TaskType
 from aquifer_manager.domain.scrub.task import ScrubTask
 from fixtures.manager.segments import Segment, batch
 from fixtures.manager.tasks import TIP, TaskWorld
+from fixtures.manager.telemetry import NoTelemetry
 from fixtures.manager.world import Fault, partition
 
 KEY = TaskKey(TIP, TaskType.SCRUB)

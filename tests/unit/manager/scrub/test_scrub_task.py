@@ -9,11 +9,11 @@ from aquifer_core.fakes.remote_storage import InMemoryRemoteStorageManager
 from aquifer_core.remote_log.partition_role import TopicConfig
 from aquifer_core.segment import RemoteLogSegmentMetadata, StoredSegment, VerifyProgress
 from aquifer_manager.domain.partitions import segment_pages
-from aquifer_manager.domain.ports import NoTelemetry
 from aquifer_manager.domain.scheduling.tasks import TaskKey, TaskType
 from aquifer_manager.domain.scrub.task import ScrubTask
 from fixtures.manager.segments import Segment, batch, put
 from fixtures.manager.tasks import TIP, TaskWorld
+from fixtures.manager.telemetry import NoTelemetry
 
 KEY = TaskKey(TIP, TaskType.SCRUB)
 

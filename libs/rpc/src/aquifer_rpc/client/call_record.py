@@ -16,16 +16,8 @@ from aquifer_rpc.telemetry import semconv
 
 _TRACER: Final = trace.get_tracer("aquifer_rpc")
 _METER: Final = metrics.get_meter("aquifer_rpc")
-_DURATION: Final = _METER.create_histogram(
-    semconv.CLIENT_DURATION.name,
-    unit=semconv.CLIENT_DURATION.unit,
-    description=semconv.CLIENT_DURATION.doc,
-)
-_RETRIES: Final = _METER.create_counter(
-    semconv.CLIENT_RETRIES.name,
-    unit=semconv.CLIENT_RETRIES.unit,
-    description=semconv.CLIENT_RETRIES.doc,
-)
+_DURATION: Final = _METER.create_histogram(**semconv.CLIENT_DURATION.arguments)
+_RETRIES: Final = _METER.create_counter(**semconv.CLIENT_RETRIES.arguments)
 
 
 class CallRecord:

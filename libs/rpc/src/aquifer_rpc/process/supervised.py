@@ -5,7 +5,6 @@ import contextvars
 import time
 import weakref
 from collections.abc import Awaitable, Callable, Iterable
-from types import TracebackType
 from typing import Final, Self
 
 import structlog
@@ -30,17 +29,8 @@ def _observe(_options: CallbackOptions) -> Iterable[Observation]:
 
 
 _METER: Final = metrics.get_meter("aquifer_rpc")
-_METER.create_observable_gauge(
-    semconv.LOOP_SECONDS_SINCE_SUCCESS.name,
-    callbacks=[_observe],
-    unit=semconv.LOOP_SECONDS_SINCE_SUCCESS.unit,
-    description=semconv.LOOP_SECONDS_SINCE_SUCCESS.doc,
-)
-_FAILURES: Final = _METER.create_counter(
-    semconv.LOOP_FAILURES.name,
-    unit=semconv.LOOP_FAILURES.unit,
-    description=semconv.LOOP_FAILURES.doc,
-)
+_METER.create_observable_gauge(**semconv.LOOP_SECONDS_SINCE_SUCCESS.arguments, callbacks=[_observe])
+_FAILURES: Final = _METER.create_counter(**semconv.LOOP_FAILURES.arguments)
 
 
 class SupervisedLoop:
@@ -90,12 +80,7 @@ class SupervisedLoop:
         )
         return self
 
-    async def __aexit__(
-        self,
-        exc_type: type[BaseException] | None,
-        exc: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
+    async def __aexit__(self, *_: object) -> None:
         _LOOPS.discard(self)
         self._leaving = True
         task, self._task = self._task, None

@@ -14,9 +14,7 @@ logger = structlog.get_logger(__name__)
 
 _SERVING: Final = health_pb2.HealthCheckResponse.SERVING
 _NOT_SERVING: Final = health_pb2.HealthCheckResponse.NOT_SERVING
-_UP: Final = metrics.get_meter("aquifer_rpc").create_gauge(
-    semconv.PROBE_UP.name, unit=semconv.PROBE_UP.unit, description=semconv.PROBE_UP.doc
-)
+_UP: Final = metrics.get_meter("aquifer_rpc").create_gauge(**semconv.PROBE_UP.arguments)
 
 Probe = Callable[[], Awaitable[None]]
 

@@ -4,7 +4,6 @@ import asyncio
 import signal
 from collections.abc import Callable, Collection, Mapping
 from contextlib import AsyncExitStack
-from types import TracebackType
 from typing import Final, Self, TypeVar, cast
 
 import grpc
@@ -129,12 +128,7 @@ class GrpcServer:
         logger.info("server_started", server=self._name, port=self.port)
         return self
 
-    async def __aexit__(
-        self,
-        exc_type: type[BaseException] | None,
-        exc: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
+    async def __aexit__(self, *_: object) -> None:
         await self.stop()
 
     async def stop(self, grace_s: float | None = None) -> None:

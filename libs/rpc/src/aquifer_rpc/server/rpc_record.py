@@ -34,16 +34,8 @@ logger = structlog.get_logger(__name__)
 
 _TRACER: Final = trace.get_tracer("aquifer_rpc")
 _METER: Final = metrics.get_meter("aquifer_rpc")
-_DURATION: Final = _METER.create_histogram(
-    semconv.SERVER_DURATION.name,
-    unit=semconv.SERVER_DURATION.unit,
-    description=semconv.SERVER_DURATION.doc,
-)
-_IN_FLIGHT: Final = _METER.create_up_down_counter(
-    semconv.SERVER_IN_FLIGHT.name,
-    unit=semconv.SERVER_IN_FLIGHT.unit,
-    description=semconv.SERVER_IN_FLIGHT.doc,
-)
+_DURATION: Final = _METER.create_histogram(**semconv.SERVER_DURATION.arguments)
+_IN_FLIGHT: Final = _METER.create_up_down_counter(**semconv.SERVER_IN_FLIGHT.arguments)
 
 _QUIET_PREFIXES: Final = ("/grpc.health.", "/grpc.reflection.")
 _LEVELS: Final = {

@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import Final
+from typing import Final, TypedDict
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -22,6 +22,14 @@ class InstrumentKind(StrEnum):
     GAUGE = "gauge"
 
 
+class MetricArguments(TypedDict):
+    """A metric as OpenTelemetry takes it."""
+
+    name: str
+    unit: str
+    description: str
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Metric:
     """A metric: name, unit (UCUM), kind and the attributes that it is split by."""
@@ -31,6 +39,11 @@ class Metric:
     kind: InstrumentKind
     doc: str
     attributes: tuple[Attribute, ...] = ()
+
+    @property
+    def arguments(self) -> MetricArguments:
+        """The keyword arguments of a meter's `create_*` methods."""
+        return {"name": self.name, "unit": self.unit, "description": self.doc}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

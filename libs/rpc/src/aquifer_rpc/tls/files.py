@@ -17,9 +17,7 @@ from aquifer_rpc.telemetry import semconv
 
 logger = structlog.get_logger(__name__)
 
-_READS: Final = metrics.get_meter("aquifer_rpc").create_counter(
-    semconv.TLS_READS.name, unit=semconv.TLS_READS.unit, description=semconv.TLS_READS.doc
-)
+_READS: Final = metrics.get_meter("aquifer_rpc").create_counter(**semconv.TLS_READS.arguments)
 _KNOWN_CLIENTS: Final = 64
 
 _Fingerprint = tuple[tuple[int, int, int, int, int], ...]

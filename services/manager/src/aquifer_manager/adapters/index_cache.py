@@ -10,7 +10,6 @@ import os
 from collections import OrderedDict
 from contextlib import suppress
 from pathlib import Path
-from types import TracebackType
 from typing import Final, Self
 
 import structlog
@@ -73,12 +72,7 @@ class DiskIndexCache:
         await self._evict()
         return self
 
-    async def __aexit__(
-        self,
-        exc_type: type[BaseException] | None,
-        exc: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
+    async def __aexit__(self, *_: object) -> None:
         loads = list(self._loads.values())
         for load in loads:
             load.cancel()

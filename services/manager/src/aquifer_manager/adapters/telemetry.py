@@ -37,9 +37,7 @@ class OtelTelemetry:
 
     def __init__(self) -> None:
         self._counters = {
-            metric.name.removeprefix(_PREFIX): _METER.create_counter(
-                metric.name, unit=metric.unit, description=metric.doc
-            )
+            metric.name.removeprefix(_PREFIX): _METER.create_counter(**metric.arguments)
             for metric in _COUNTERS
         }
 
@@ -98,9 +96,7 @@ def _gauge(
     def callback(_options: CallbackOptions) -> Iterable[Observation]:
         return [each for source in list(_SOURCES) for each in observations(source)]
 
-    _METER.create_observable_gauge(
-        metric.name, callbacks=[callback], unit=metric.unit, description=metric.doc
-    )
+    _METER.create_observable_gauge(**metric.arguments, callbacks=[callback])
 
 
 def _by_topic(source: GaugeSource, value: Callable[[CopyLag], int]) -> list[Observation]:

@@ -25,9 +25,9 @@ def _report(metric: semconv.Metric, value: Callable[[WalFileManager, WalSummary]
         return [Observation(value(each, each.summary)) for each in list(_MANAGERS) if each.summary]
 
     if metric.kind is semconv.InstrumentKind.COUNTER:
-        _METER.create_observable_counter(metric.name, [callback], metric.unit, metric.doc)
+        _METER.create_observable_counter(**metric.arguments, callbacks=[callback])
     else:
-        _METER.create_observable_gauge(metric.name, [callback], metric.unit, metric.doc)
+        _METER.create_observable_gauge(**metric.arguments, callbacks=[callback])
 
 
 _report(semconv.WAL_FILES, lambda _, summary: summary.files)

@@ -4,7 +4,6 @@ import socket
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
 from functools import partial
-from types import TracebackType
 from typing import Self
 
 import structlog
@@ -37,7 +36,7 @@ from aquifer_manager.adapters.store_guard import StoreGuard
 from aquifer_manager.adapters.telemetry import OtelTelemetry, observe
 from aquifer_manager.adapters.wal_catalog import GrpcWalCatalog
 from aquifer_manager.adapters.wal_metrics import observe_wal
-from aquifer_manager.app.parts import manager_parts
+from aquifer_manager.app.parts import PartsFactory
 from aquifer_manager.domain.fetch.aborted_transactions import AbortedTransactions
 from aquifer_manager.domain.fetch.fetcher import FETCH_BACKOFF, FetchService
 from aquifer_manager.domain.fetch.offset_for_timestamp import OffsetForTimestamp
@@ -116,12 +115,7 @@ class Manager:
             self._stack = stack.pop_all()
         return self
 
-    async def __aexit__(
-        self,
-        exc_type: type[BaseException] | None,
-        exc: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
+    async def __aexit__(self, *_: object) -> None:
         await self._stack.aclose()
 
     def lag_by_topic(self) -> dict[str, CopyLag]:
@@ -178,7 +172,7 @@ class Manager:
         topic = await _failure_topic(settings, stack)
         failures = DeletionFailures(storage, topic, clock=clock)
         channels = self._service_channels(stack, witness)
-        parts = manager_parts(
+        parts = PartsFactory(
             settings,
             storage,
             metadata,
@@ -189,7 +183,7 @@ class Manager:
             clock=clock,
             telemetry=self._telemetry,
             require_store=StoreGuard(*channels).require if channels else None,
-        )
+        ).build()
         self.pool = pool = ReaderPool(
             readers=settings.reader_threads, max_pending=settings.reader_max_pending_tasks
         )

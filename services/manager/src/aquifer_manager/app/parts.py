@@ -45,74 +45,8 @@ _CONFIRMED_FOR_S = 10.0
 _PAUSES_FRESH_S = 1.0
 
 
-def manager_parts(
-    settings: ManagerSettings,
-    storage: RemoteStorageManager,
-    metadata: RemoteLogMetadataManager,
-    brokers: BatchedBrokers,
-    failures: DeletionFailures,
-    *,
-    summaries: SummaryLookup,
-    indexes: RemoteIndexes,
-    clock: Clock,
-    telemetry: Telemetry,
-    require_store: Callable[[], Awaitable[None]] | None = None,
-) -> ManagerParts:
-    """Build the components that register, schedule and explain.
-
-    Args:
-        settings: the service's settings.
-        storage: configured.
-        metadata: configured.
-        brokers: broker connections, configured here with the expected requests.
-        failures: tracks failing deletions.
-        summaries: looks up partition summaries.
-        indexes: local remote indexes.
-        clock: the time source.
-        telemetry: spans and counters.
-        require_store: raises if storage uses the wrong store.
-    """
-    made = _PartsFactory(
-        settings,
-        storage,
-        metadata,
-        brokers,
-        failures,
-        summaries=summaries,
-        indexes=indexes,
-        clock=clock,
-        telemetry=telemetry,
-        require_store=require_store,
-    )
-    expiration = made.expiration()
-    scheduler = made.scheduler(expiration)
-    return ManagerParts(
-        registry=made.registry,
-        scheduler=scheduler,
-        brokers=brokers,
-        deletions=PartitionDeletions(metadata, scheduler.add, clock=clock),
-        expiration=expiration,
-        idle_partitions=made.idle_partitions,
-        scrub=made.scrub(),
-        observer=LogObserver(made.registry, brokers, clock=clock),
-        explainer=Explainer(
-            made.registry,
-            scheduler,
-            made.logs,
-            metadata,
-            expiration,
-            failures=failures,
-            reading=ReadExplainer(storage, metadata),
-            pauses=made.pauses,
-            clock=clock,
-        ),
-        pauses=made.pauses,
-        clock=clock,
-    )
-
-
-class _PartsFactory:
-    """Builds the components that share the registry, copier and deleter."""
+class PartsFactory:
+    """Builds the components that register, schedule and explain; they share the registry, copier and deleter."""
 
     def __init__(
         self,
@@ -128,25 +62,40 @@ class _PartsFactory:
         telemetry: Telemetry,
         require_store: Callable[[], Awaitable[None]] | None = None,
     ) -> None:
+        """Initialize.
+
+        Args:
+            settings: the service's settings.
+            storage: configured.
+            metadata: configured.
+            brokers: broker connections, configured here with the expected requests.
+            failures: tracks failing deletions.
+            summaries: looks up partition summaries.
+            indexes: local remote indexes.
+            clock: the time source.
+            telemetry: spans and counters.
+            require_store: raises if storage uses the wrong store.
+        """
         self._settings = settings
         self._storage = storage
         self._metadata = metadata
         self._brokers = brokers
+        self._failures = failures
         self._summaries = summaries
         self._indexes = indexes
         self._clock = clock
         self._telemetry = telemetry
-        self.registry = Registry(lease_ms=settings.lease_ms, clock=clock)
-        self.logs = LeaderLogs(self.registry, brokers, metadata, summaries, indexes)
-        self.idle_partitions = IdlePartitions(
-            self.registry,
+        self._registry = Registry(lease_ms=settings.lease_ms, clock=clock)
+        self._logs = LeaderLogs(self._registry, brokers, metadata, summaries, indexes)
+        self._idle_partitions = IdlePartitions(
+            self._registry,
             summaries,
             clock=clock,
             confirmed_for_s=max(
                 _CONFIRMED_INTERVALS * settings.task_interval_ms / 1000, _CONFIRMED_FOR_S
             ),
         )
-        self.pauses = PausedTasks(
+        self._pauses = PausedTasks(
             metadata,
             clock=clock,
             fresh_for_s=max(settings.task_interval_ms / 1000, _PAUSES_FRESH_S),
@@ -180,16 +129,43 @@ class _PartsFactory:
             window_s=settings.quota_window_seconds,
         )
 
-    def expiration(self) -> ExpirationTask:
-        """Build the expiration task."""
+    def build(self) -> ManagerParts:
+        """Build the components; call it once."""
+        expiration = self._expiration()
+        scheduler = self._scheduler(expiration)
+        return ManagerParts(
+            registry=self._registry,
+            scheduler=scheduler,
+            brokers=self._brokers,
+            deletions=PartitionDeletions(self._metadata, scheduler.add, clock=self._clock),
+            expiration=expiration,
+            idle_partitions=self._idle_partitions,
+            scrub=self._scrub(),
+            observer=LogObserver(self._registry, self._brokers, clock=self._clock),
+            explainer=Explainer(
+                self._registry,
+                scheduler,
+                self._logs,
+                self._metadata,
+                expiration,
+                failures=self._failures,
+                reading=ReadExplainer(self._storage, self._metadata),
+                pauses=self._pauses,
+                clock=self._clock,
+            ),
+            pauses=self._pauses,
+            clock=self._clock,
+        )
+
+    def _expiration(self) -> ExpirationTask:
         settings = self._settings
         return ExpirationTask(
-            self.registry,
-            self.logs,
+            self._registry,
+            self._logs,
             self._metadata,
             self._deletion,
             self._copies,
-            idle_partitions=self.idle_partitions,
+            idle_partitions=self._idle_partitions,
             clock=self._clock,
             telemetry=self._telemetry,
             overrides=RetentionOverrides(
@@ -198,13 +174,13 @@ class _PartsFactory:
             copy_abandoned_after_ms=settings.copy_abandoned_after_ms,
         )
 
-    def scheduler(self, expiration: ExpirationTask) -> Scheduler:
+    def _scheduler(self, expiration: ExpirationTask) -> Scheduler:
         """Build the scheduler, with slot lending for stalled uploads and prefetching of describes."""
         runners = {
             TaskType.COPY: self._copy().run,
             TaskType.EXPIRATION: expiration.run,
             TaskType.FOLLOWER: FollowerTask(
-                self.registry, self._brokers, self._metadata, self._summaries, self._indexes
+                self._registry, self._brokers, self._metadata, self._summaries, self._indexes
             ).run,
             TaskType.PARTITION_DELETION: self._partition_deletion().run,
         }
@@ -215,7 +191,7 @@ class _PartsFactory:
             stop_grace_s=self._settings.stop_grace_ms / 1000,
             lent={TaskType.COPY: self._uploads.lent},
             on_asked=self._brokers.forget_answers,
-            gate=self.pauses,
+            gate=self._pauses,
         )
         self._uploads.watch(
             on_free=lambda key: scheduler.due_now([key]),
@@ -223,7 +199,7 @@ class _PartsFactory:
             has_room=lambda: scheduler.has_room(TaskType.COPY),
         )
         expected = ExpectedDescribes(
-            self.registry,
+            self._registry,
             scheduler.due_within,
             clock=self._clock,
             horizon_s=_LOOK_AHEAD_S,
@@ -232,11 +208,10 @@ class _PartsFactory:
         self._brokers.expect(expected.at)
         return scheduler
 
-    def scrub(self) -> ScrubTask:
-        """Build the scrub task."""
+    def _scrub(self) -> ScrubTask:
         repair = ScrubRepair(
-            self.registry,
-            self.logs,
+            self._registry,
+            self._logs,
             self._storage,
             self._metadata,
             copies=self._copies,
@@ -255,8 +230,8 @@ class _PartsFactory:
 
     def _copy(self) -> CopyTask:
         return CopyTask(
-            self.registry,
-            self.logs,
+            self._registry,
+            self._logs,
             self._copies,
             CopyThrottle(self._copy_quota, clock=self._clock),
             uploads=self._uploads,

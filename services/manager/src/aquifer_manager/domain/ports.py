@@ -92,21 +92,3 @@ class Telemetry(Protocol):
     def count(self, name: str, value: int, topic: str) -> None:
         """Adds to a counter."""
         ...
-
-
-class NoTelemetry:
-    """No-op telemetry."""
-
-    class _Nothing(AbstractContextManager[None]):
-        def __exit__(self, *_: object) -> None:
-            """No-op."""
-
-    def span(
-        self, name: str, topic_id_partition: TopicIdPartition, attributes: Mapping[str, int | str]
-    ) -> AbstractContextManager[None]:
-        """Nothing."""
-        del name, topic_id_partition, attributes
-        return self._Nothing()
-
-    def count(self, name: str, value: int, topic: str) -> None:
-        """Nothing."""

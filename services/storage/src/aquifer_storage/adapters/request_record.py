@@ -21,17 +21,9 @@ _TRACER: Final = trace.get_tracer("aquifer_storage")
 _METER: Final = metrics.get_meter("aquifer_storage")
 
 
-def _counter(metric: semconv.Metric) -> metrics.Counter:
-    return _METER.create_counter(metric.name, unit=metric.unit, description=metric.doc)
-
-
-_REQUESTS: Final = _counter(semconv.OBJECT_STORE_REQUESTS)
-_BYTES: Final = _counter(semconv.OBJECT_STORE_BYTES)
-_DURATION: Final = _METER.create_histogram(
-    semconv.OBJECT_STORE_DURATION.name,
-    unit=semconv.OBJECT_STORE_DURATION.unit,
-    description=semconv.OBJECT_STORE_DURATION.doc,
-)
+_REQUESTS: Final = _METER.create_counter(**semconv.OBJECT_STORE_REQUESTS.arguments)
+_BYTES: Final = _METER.create_counter(**semconv.OBJECT_STORE_BYTES.arguments)
+_DURATION: Final = _METER.create_histogram(**semconv.OBJECT_STORE_DURATION.arguments)
 
 
 class RequestTotals:

@@ -7,9 +7,7 @@ from aquifer_rpc.telemetry import semconv
 from opentelemetry import metrics
 
 _LEFTOVERS: Final = metrics.get_meter("aquifer_storage").create_counter(
-    semconv.OBJECT_STORE_LEFTOVERS.name,
-    unit=semconv.OBJECT_STORE_LEFTOVERS.unit,
-    description=semconv.OBJECT_STORE_LEFTOVERS.doc,
+    **semconv.OBJECT_STORE_LEFTOVERS.arguments
 )
 
 

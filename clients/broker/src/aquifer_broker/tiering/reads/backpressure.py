@@ -18,16 +18,8 @@ from aquifer_broker.tiering.reads.permits import ReadPermits
 logger = structlog.get_logger(__name__)
 
 _METER: Final = metrics.get_meter("aquifer_broker")
-_LIMIT: Final = _METER.create_gauge(
-    semconv.BROKER_READ_LIMIT.name,
-    unit=semconv.BROKER_READ_LIMIT.unit,
-    description=semconv.BROKER_READ_LIMIT.doc,
-)
-_DELAY: Final = _METER.create_gauge(
-    semconv.BROKER_LOOP_DELAY.name,
-    unit=semconv.BROKER_LOOP_DELAY.unit,
-    description=semconv.BROKER_LOOP_DELAY.doc,
-)
+_LIMIT: Final = _METER.create_gauge(**semconv.BROKER_READ_LIMIT.arguments)
+_DELAY: Final = _METER.create_gauge(**semconv.BROKER_LOOP_DELAY.arguments)
 
 _PAUSE_S: Final = 0.005
 _WINDOW_S: Final = 0.2

@@ -19,14 +19,10 @@ from aquifer_broker.tiering.reads.planned_runs import PlannedRuns
 from aquifer_broker.tiering.reads.remote_fetch import RemoteFetch, following
 
 _FETCHED: Final = metrics.get_meter("aquifer_broker").create_counter(
-    semconv.FETCH_BYTES.name,
-    unit=semconv.FETCH_BYTES.unit,
-    description=semconv.FETCH_BYTES.doc,
+    **semconv.FETCH_BYTES.arguments
 )
 _BY_EARLIER_PLAN: Final = metrics.get_meter("aquifer_broker").create_counter(
-    semconv.FETCH_REQUESTS.name,
-    unit=semconv.FETCH_REQUESTS.unit,
-    description=semconv.FETCH_REQUESTS.doc,
+    **semconv.FETCH_REQUESTS.arguments
 )
 
 

@@ -16,11 +16,11 @@ from aquifer_core.capabilities.segment_run import MAX_RUN_SEGMENTS, SegmentRun, 
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.ports import Clock, RemoteLogMetadataManager
 from aquifer_core.remote_log.leader_epoch import LeaderEpochEntry
+from aquifer_core.remote_log.lineage import first_difference, valid_until
 from aquifer_core.segment import RemoteLogSegmentMetadata
 
 from aquifer_manager.domain.backoff import RETRIABLE
 from aquifer_manager.domain.fetch.plan import FetchRequest
-from aquifer_manager.domain.partitions.lineages import first_difference, valid_until
 from aquifer_manager.domain.ports import Telemetry
 from aquifer_manager.domain.remote_index.indexes import RemoteIndexes
 from aquifer_manager.domain.remote_index.ports import CoveredSegment, RemoteIndex

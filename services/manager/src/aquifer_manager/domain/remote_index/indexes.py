@@ -16,11 +16,11 @@ from aquifer_core.formats.indexes.remote_log_index import RemoteLogIndex
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.ports import Clock, RemoteLogMetadataManager, RemoteStorageManager
 from aquifer_core.remote_log.leader_epoch import LeaderEpochEntry
+from aquifer_core.remote_log.lineage import valid_until
 from aquifer_core.runtime.backoff import Backoff
 from aquifer_core.segment import IndexType, RemoteLogSegmentMetadata
 from aquifer_core.state import RemoteLogSegmentState
 
-from aquifer_manager.domain.partitions.lineages import valid_until
 from aquifer_manager.domain.remote_index.indexed_partition import Coverage, IndexedPartition
 from aquifer_manager.domain.remote_index.ports import RemoteIndex, RemoteIndexStore
 from aquifer_manager.domain.streams import closing

@@ -38,10 +38,7 @@ def _observe(_options: CallbackOptions) -> Iterable[Observation]:
 
 
 metrics.get_meter("aquifer_storage").create_observable_gauge(
-    semconv.OBJECT_STORE_LIMIT.name,
-    callbacks=[_observe],
-    unit=semconv.OBJECT_STORE_LIMIT.unit,
-    description=semconv.OBJECT_STORE_LIMIT.doc,
+    **semconv.OBJECT_STORE_LIMIT.arguments, callbacks=[_observe]
 )
 
 

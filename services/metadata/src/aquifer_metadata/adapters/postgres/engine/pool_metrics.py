@@ -7,7 +7,6 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from typing import Any, Final
 
-from aquifer_rpc.telemetry.semconv import Metric
 from opentelemetry import metrics
 from opentelemetry.metrics import CallbackOptions, Meter, Observation
 from sqlalchemy import event
@@ -28,18 +27,19 @@ class PoolMetrics:
 
     def __init__(self, meter: Meter) -> None:
         self._pools: weakref.WeakSet[PoolRecord] = weakref.WeakSet()
-        self.timeouts = meter.create_counter(*_declared(names.TIMEOUTS))
-        self.invalidations = meter.create_counter(*_declared(names.INVALIDATIONS))
-        self.create_time = meter.create_histogram(*_declared(names.CREATE_TIME))
-        self.wait_time = meter.create_histogram(*_declared(names.WAIT_TIME))
-        self.use_time = meter.create_histogram(*_declared(names.USE_TIME))
+        self.timeouts = meter.create_counter(**names.TIMEOUTS.arguments)
+        self.invalidations = meter.create_counter(**names.INVALIDATIONS.arguments)
+        self.create_time = meter.create_histogram(**names.CREATE_TIME.arguments)
+        self.wait_time = meter.create_histogram(**names.WAIT_TIME.arguments)
+        self.use_time = meter.create_histogram(**names.USE_TIME.arguments)
         for metric, values in (
             (names.CONNECTION_COUNT, PoolRecord.connections),
             (names.CONNECTION_MAX, PoolRecord.most),
             (names.PENDING_REQUESTS, PoolRecord.waiting),
         ):
-            name, unit, doc = _declared(metric)
-            meter.create_observable_up_down_counter(name, [self._observer(values)], unit, doc)
+            meter.create_observable_up_down_counter(
+                **metric.arguments, callbacks=[self._observer(values)]
+            )
 
     def record_of(self, engine: Engine) -> "PoolRecord":
         """Measures an engine's pool until the record is closed or dropped."""
@@ -148,10 +148,6 @@ class PoolRecord:
 def pool_name(url: URL) -> str:
     """The pool name for an address."""
     return f"{url.host or 'localhost'}:{url.port or 5432}/{url.database or ''}"
-
-
-def _declared(metric: Metric) -> tuple[str, str, str]:
-    return metric.name, metric.unit, metric.doc
 
 
 POOLS: Final = PoolMetrics(metrics.get_meter("aquifer_metadata"))
