@@ -49,7 +49,7 @@ class _World:
 
     def __init__(self, root: Path) -> None:
         self.now_s = 0.0
-        self.late_s = 0.0
+        self.delay_s = 0.0
         self.storage = _CountingStorage()
         self.broker = TieredBroker(root)
         self.broker.storage = self.storage
@@ -62,7 +62,7 @@ class _World:
 
     async def _delay_s(self) -> float:
         await asyncio.sleep(0.001)
-        return self.late_s
+        return self.delay_s
 
     @property
     def backpressure(self) -> ReadBackpressure:
@@ -130,7 +130,7 @@ async def world(tmp_path: Path, request: pytest.FixtureRequest) -> AsyncIterator
 async def test_late_loop_limits_reads_to_one_and_all_progress(
     world: _World,
 ) -> None:
-    world.late_s = 0.05
+    world.delay_s = 0.05
     async with world.readers():
         await eventually(lambda: world.storage.most_reads > 1)
         assert world.limit == float("inf")
@@ -147,7 +147,7 @@ async def test_late_loop_limits_reads_to_one_and_all_progress(
         assert len(task.result()) == len(_OFFSETS)
         assert all(task.result())
 
-    world.late_s = 0.0
+    world.delay_s = 0.0
     async with world.readers():
         await eventually(lambda: 1 < world.limit < float("inf"))
         world.now_s += 10
@@ -157,7 +157,7 @@ async def test_late_loop_limits_reads_to_one_and_all_progress(
 @pytest.mark.parametrize("world", ["0"], indirect=True)
 async def test_disabled_backpressure_never_limits_reads(world: _World) -> None:
     assert world.broker.tiering.backpressure is None
-    world.late_s = 0.05
+    world.delay_s = 0.05
     world.broker.hot.seen()
     async with world.readers():
         await eventually(lambda: world.storage.most_reads > 1)
