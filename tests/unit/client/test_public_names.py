@@ -1,3 +1,4 @@
+import inspect
 from types import FunctionType
 
 import aquifer_client
@@ -35,4 +36,4 @@ def test_every_public_name_is_documented() -> None:
         assert value.__doc__, name
         for member, method in vars(value).items():
             if isinstance(method, FunctionType) and not member.startswith("_"):
-                assert method.__doc__, f"{name}.{member}"
+                assert inspect.getdoc(method), f"{name}.{member}"

@@ -128,6 +128,7 @@ class GrpcRemoteLogMetadataManager(RemoteLogMetadataManager):
     async def list_remote_log_segments_from(
         self, topic_id_partition: TopicIdPartition, start_offset: int
     ) -> AsyncIterator[RemoteLogSegmentMetadata]:
+        """Implements the capability `SegmentListings`."""
         request = pb.ListRemoteLogSegmentsRequest(
             topic_id_partition=convert.tip_to_pb(topic_id_partition), from_start_offset=start_offset
         )
@@ -171,6 +172,7 @@ class GrpcRemoteLogMetadataManager(RemoteLogMetadataManager):
     async def segment_run(
         self, topic_id_partition: TopicIdPartition, leader_epoch: int, offset: int, max_bytes: int
     ) -> SegmentRun:
+        """Implements the capability `SegmentRuns`."""
         request = pb.GetSegmentRunRequest(
             topic_id_partition=convert.tip_to_pb(topic_id_partition),
             leader_epoch=leader_epoch,
@@ -220,6 +222,7 @@ class GrpcRemoteLogMetadataManager(RemoteLogMetadataManager):
     async def partition_summaries(
         self, partitions: Sequence[tuple[TopicIdPartition, int | None]]
     ) -> list[PartitionSummary | None]:
+        """Implements the capability `PartitionSummaries`."""
         request = summaries_request(partitions)
         answer = await call_unary(self._stub.SummarizePartitions, request)
         return summaries_from_pb(answer, len(partitions))
@@ -227,6 +230,7 @@ class GrpcRemoteLogMetadataManager(RemoteLogMetadataManager):
     async def pause_tasks(
         self, targets: Collection[PauseTarget], *, paused_by: str = "", reason: str = ""
     ) -> None:
+        """Implements the capability `TaskPauses`."""
         partitions, topics = convert.pause_targets_to_pb(targets)
         request = pb.UpdateTaskPausesRequest(
             partitions=partitions, topics=topics, paused_by=paused_by, reason=reason
@@ -234,11 +238,13 @@ class GrpcRemoteLogMetadataManager(RemoteLogMetadataManager):
         await call_unary(self._stub.UpdateTaskPauses, request)
 
     async def resume_tasks(self, targets: Collection[PauseTarget]) -> None:
+        """Implements the capability `TaskPauses`."""
         partitions, topics = convert.pause_targets_to_pb(targets)
         request = pb.UpdateTaskPausesRequest(partitions=partitions, topics=topics, resume=True)
         await call_unary(self._stub.UpdateTaskPauses, request)
 
     async def list_task_pauses(self) -> AsyncIterator[TaskPause]:
+        """Implements the capability `TaskPauses`."""
         pages = call_stream(
             self._stub.ListTaskPauses,
             pb.ListTaskPausesRequest(),
@@ -259,6 +265,7 @@ class GrpcRemoteLogMetadataManager(RemoteLogMetadataManager):
     async def recorded_log_start(
         self, topic_id_partition: TopicIdPartition
     ) -> RecordedLogStart | None:
+        """Implements the capability `LogStarts`."""
         request = pb.GetEarliestLogOffsetRequest(
             topic_id_partition=convert.tip_to_pb(topic_id_partition), with_leader_epoch=True
         )
@@ -271,6 +278,7 @@ class GrpcRemoteLogMetadataManager(RemoteLogMetadataManager):
     async def replace_log_start(
         self, topic_id_partition: TopicIdPartition, recorded: int, offset: int, leader_epoch: int
     ) -> None:
+        """Implements the capability `LogStarts`."""
         request = pb.UpdateEarliestLogOffsetRequest(
             topic_id_partition=convert.tip_to_pb(topic_id_partition),
             offset=offset,

@@ -137,6 +137,7 @@ class TopicBasedRemoteLogMetadataManager(RemoteLogMetadataManager):
     async def list_remote_log_segments_from(
         self, topic_id_partition: TopicIdPartition, start_offset: int
     ) -> AsyncIterator[RemoteLogSegmentMetadata]:
+        """Implements the capability `SegmentListings`."""
         async for page in self._log.pages(topic_id_partition, start_offset):
             for segment in page:
                 yield segment
@@ -155,6 +156,7 @@ class TopicBasedRemoteLogMetadataManager(RemoteLogMetadataManager):
     async def segment_run(
         self, topic_id_partition: TopicIdPartition, leader_epoch: int, offset: int, max_bytes: int
     ) -> SegmentRun:
+        """Implements the capability `SegmentRuns`."""
         return await self._read(
             topic_id_partition, lambda view: view.run(leader_epoch, offset, max_bytes)
         )
@@ -188,11 +190,13 @@ class TopicBasedRemoteLogMetadataManager(RemoteLogMetadataManager):
     async def recorded_log_start(
         self, topic_id_partition: TopicIdPartition
     ) -> RecordedLogStart | None:
+        """Implements the capability `LogStarts`."""
         return await self._read(topic_id_partition, lambda view: view.recorded_log_start())
 
     async def replace_log_start(
         self, topic_id_partition: TopicIdPartition, recorded: int, offset: int, leader_epoch: int
     ) -> None:
+        """Implements the capability `LogStarts`."""
         await self._prepare(topic_id_partition)
         await self._write_offsets(topic_id_partition, leader_epoch, offset, replaces=recorded)
 
@@ -205,6 +209,7 @@ class TopicBasedRemoteLogMetadataManager(RemoteLogMetadataManager):
     async def partition_summaries(
         self, partitions: Sequence[tuple[TopicIdPartition, int | None]]
     ) -> list[PartitionSummary | None]:
+        """Implements the capability `PartitionSummaries`."""
         if len(partitions) > MAX_SUMMARIES:
             raise InvalidRequestError(f"a request is limited to {MAX_SUMMARIES} partitions")
 
@@ -218,12 +223,15 @@ class TopicBasedRemoteLogMetadataManager(RemoteLogMetadataManager):
     async def pause_tasks(
         self, targets: Collection[PauseTarget], *, paused_by: str = "", reason: str = ""
     ) -> None:
+        """Implements the capability `TaskPauses`."""
         await self._service.pause_tasks(targets, paused_by=paused_by, reason=reason)
 
     async def resume_tasks(self, targets: Collection[PauseTarget]) -> None:
+        """Implements the capability `TaskPauses`."""
         await self._service.resume_tasks(targets)
 
     def list_task_pauses(self) -> AsyncIterator[TaskPause]:
+        """Implements the capability `TaskPauses`."""
         return self._service.list_task_pauses()
 
     async def on_partition_leadership_changes(
