@@ -11,8 +11,8 @@ from aquifer.manager.v1 import remote_log_manager_service_pb2 as manager_pb2
 from aquifer.manager.v1 import remote_log_manager_service_pb2_grpc as manager_grpc
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as cluster_pb2
 from aquifer.metadata.v1 import cluster_metadata_service_pb2_grpc as cluster_grpc
-from aquifer.metadata.v1 import remote_log_metadata_service_pb2 as facts_pb2
-from aquifer.metadata.v1 import remote_log_metadata_service_pb2_grpc as facts_grpc
+from aquifer.metadata.v1 import remote_log_metadata_service_pb2 as metadata_pb2
+from aquifer.metadata.v1 import remote_log_metadata_service_pb2_grpc as metadata_grpc
 from aquifer.storage.v1 import remote_storage_service_pb2 as storage_pb2
 from aquifer.storage.v1 import remote_storage_service_pb2_grpc as storage_grpc
 from aquifer_core.errors import (
@@ -35,15 +35,15 @@ IDS = [str(KafkaUuid.random()) for _ in range(3)]
 """Of the segment of each partition."""
 
 if TYPE_CHECKING:
-    _Cluster = _Manager = _Facts = _Storage = object
+    _Cluster = _Manager = _Metadata = _Storage = object
 else:
     _Cluster = cluster_grpc.ClusterMetadataServiceServicer
     _Manager = manager_grpc.RemoteLogManagerServiceServicer
-    _Facts = facts_grpc.RemoteLogMetadataServiceServicer
+    _Metadata = metadata_grpc.RemoteLogMetadataServiceServicer
     _Storage = storage_grpc.RemoteStorageServiceServicer
 
 
-class Troubled(_Cluster, _Manager, _Facts, _Storage):
+class Troubled(_Cluster, _Manager, _Metadata, _Storage):
     """A topic of three partitions, each with one segment; the second one fails as told."""
 
     def __init__(self, failure: AquiferError, state_now: Any = FINISHED) -> None:
@@ -80,7 +80,7 @@ class Troubled(_Cluster, _Manager, _Facts, _Storage):
 
     async def ListRemoteLogSegments(self, request: Any, context: Any) -> AsyncIterator[Any]:
         segment = _segment(request.topic_id_partition)
-        yield facts_pb2.ListRemoteLogSegmentsResponse(segments=[segment])
+        yield metadata_pb2.ListRemoteLogSegmentsResponse(segments=[segment])
 
     async def VerifySegment(self, request: Any, context: Any) -> AsyncIterator[Any]:
         self._meet(request.metadata.segment_id.topic_id_partition.partition)
@@ -95,8 +95,8 @@ class Troubled(_Cluster, _Manager, _Facts, _Storage):
         yield storage_pb2.WarmSegmentResponse(warmed_bytes=10, total_bytes=10, done=True)
 
     async def GetSegmentHistory(self, request: Any, context: Any) -> Any:
-        events = [facts_pb2.SegmentEvent(to_state=each) for each in (FINISHED, self._state_now)]
-        return facts_pb2.GetSegmentHistoryResponse(events=events)
+        events = [metadata_pb2.SegmentEvent(to_state=each) for each in (FINISHED, self._state_now)]
+        return metadata_pb2.GetSegmentHistoryResponse(events=events)
 
     def _meet(self, partition: int) -> None:
         self.asked.add(partition)
@@ -121,7 +121,7 @@ async def serving(service: Troubled) -> AsyncIterator[AdminCommand]:
     for add in (
         cluster_grpc.add_ClusterMetadataServiceServicer_to_server,
         manager_grpc.add_RemoteLogManagerServiceServicer_to_server,
-        facts_grpc.add_RemoteLogMetadataServiceServicer_to_server,
+        metadata_grpc.add_RemoteLogMetadataServiceServicer_to_server,
         storage_grpc.add_RemoteStorageServiceServicer_to_server,
     ):
         server.add(cast(Any, add), cast(Any, service))

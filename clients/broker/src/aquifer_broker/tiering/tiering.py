@@ -175,7 +175,7 @@ class TieringComponents:
             budget_bytes=_READ_BUDGET_BYTES,
             deadline_s=_READ_DEADLINE_S,
             read_ahead_bytes=self._settings.read_ahead_bytes,
-            read_yield=backpressure,
+            backpressure=backpressure,
         )
         starting.push_async_callback(reads.close)
         roles = HostedRoles(self._partitions)
