@@ -1,4 +1,4 @@
-"""Building entities of every version from one response description."""
+"""Encoding responses of every version from one response description."""
 
 import datetime
 
@@ -9,14 +9,17 @@ from aquifer_broker.protocol.codec import (
     decode,
     encode,
 )
-from aquifer_broker.protocol.entities import build
 from aquifer_broker.protocol.versions import SUPPORTED, ApiKey
-from aquifer_broker.protocol.writer import BufferChain
+from aquifer_broker.protocol.writer import BufferChain, message_bytes
 from aquifer_core.ids import KafkaUuid
 from kio.index import load_response_schema
 from kio.schema.errors import ErrorCode
 from kio.schema.fetch.v11.response import FetchResponse
 from kio.serial import entity_reader
+
+
+def read_back(schema, values):
+    return entity_reader(schema)(message_bytes(schema, values), 0)[0]
 
 
 def fetch_answer(records: object) -> dict[str, object]:
@@ -61,12 +64,12 @@ def test_records_in_pieces_are_one_field() -> None:
 def test_unknown_field_name_raises() -> None:
     schema = load_response_schema(ApiKey.HEARTBEAT, 1)
     with pytest.raises(KeyError, match="eror_code"):
-        build(schema, {"eror_code": ErrorCode.none})
+        message_bytes(schema, {"eror_code": ErrorCode.none})
 
 
 def test_a_name_of_another_version_is_left_out() -> None:
     schema = load_response_schema(ApiKey.LEAVE_GROUP, 0)
-    response = build(schema, {"error_code": ErrorCode.none, "members": ()})
+    response = read_back(schema, {"error_code": ErrorCode.none, "members": ()})
     assert response == schema(error_code=ErrorCode.none)  # type: ignore[call-arg]
 
 
@@ -74,7 +77,7 @@ def test_times_and_ids_are_converted() -> None:
     schema = load_response_schema(ApiKey.METADATA, 12)
     topic_id = KafkaUuid.random()
     topic = {"error_code": ErrorCode.none, "name": "t", "topic_id": topic_id, "partitions": ()}
-    response = build(schema, {"throttle_time": 250, "brokers": (), "topics": [topic]})
+    response = read_back(schema, {"throttle_time": 250, "brokers": (), "topics": [topic]})
     assert response.throttle_time == datetime.timedelta(milliseconds=250)  # type: ignore[attr-defined]
     assert response.topics[0].topic_id.bytes == topic_id.raw  # type: ignore[attr-defined]
 

@@ -7,10 +7,11 @@ import typing
 import uuid
 
 import pytest
-from aquifer_broker.protocol.entities import build, without_none
+from aquifer_broker.protocol.entities import Sparse, without_none
 from aquifer_broker.protocol.versions import SUPPORTED, ApiKey
-from aquifer_broker.protocol.writer import Output, message_writer
+from aquifer_broker.protocol.writer import Output, message_bytes, message_writer
 from aquifer_core.ids import KafkaUuid
+from fixtures.kio_entities import build
 from kio.index import load_request_schema, load_response_schema
 from kio.schema.errors import ErrorCode
 from kio.serial import entity_writer
@@ -52,6 +53,28 @@ def test_random_messages_of_the_oldest_and_newest_versions(load):
             entity_writer(schema)(expected, build(schema, values))
             message_writer(schema)(out, values)
             assert b"".join(out.buffers) == expected.getvalue(), schema
+
+
+def thinned(rng, value):
+    """A description in which some mappings are sparse, and lack some of their fields."""
+    if isinstance(value, list):
+        return [thinned(rng, each) for each in value]
+    if not isinstance(value, dict):
+        return value
+    fields = {name: thinned(rng, each) for name, each in value.items()}
+    if rng.random() < 0.3:
+        return fields
+    return Sparse({k: v for k, v in fields.items() if rng.random() < 0.5})
+
+
+def test_sparse_responses_of_every_version():
+    for api, (lowest, highest) in SUPPORTED.items():
+        for schema in (load_response_schema(api, each) for each in range(lowest, highest + 1)):
+            rng = random.Random(schema.__module__)
+            for values in [Sparse(), *(thinned(rng, random_value(rng, schema)) for _ in range(8))]:
+                expected = io.BytesIO()
+                entity_writer(schema)(expected, build(schema, values))
+                assert message_bytes(schema, values) == expected.getvalue(), schema
 
 
 def test_missing_and_unknown_fields_are_errors():

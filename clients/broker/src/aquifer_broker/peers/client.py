@@ -34,7 +34,7 @@ class Peer(Protocol):
     """
 
     async def request(self, api_key: ApiKey, version: int, values: Mapping[str, Any]) -> Any:
-        """Sends a Kafka request, described as for `protocol.entities.build`; returns the kio response."""
+        """Sends a Kafka request, described as in `protocol.entities`; returns the kio response."""
 
     async def call(self, kind: RequestKind, payload: bytes) -> memoryview:
         """Sends an inter-broker request; returns the response's payload."""

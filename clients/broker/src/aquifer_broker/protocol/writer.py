@@ -1,7 +1,4 @@
-"""Serializes a message description by its kio schema, without building kio entities.
-
-The result equals that of `entities.build` followed by kio's writer, which is several times slower.
-"""
+"""Serializes a message description by its kio schema. Building kio entities is several times slower."""
 
 import dataclasses
 import datetime
@@ -12,11 +9,11 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final
 
 from aquifer_core.ids import KafkaUuid
-from kio.serial import entity_writer
 
 from aquifer_broker.protocol.entities import (
     LAST_TIMESTAMP_MS,
-    build,
+    Sparse,
+    blank_fields,
     check_known,
     millis,
     without_none,
@@ -77,17 +74,15 @@ _Field = tuple[str, Writer, bytes | None]
 
 @functools.cache
 def message_writer(schema: type[Any]) -> Writer:
-    """The writer of a kio entity type, for values as `entities.build` takes them."""
+    """The writer of a kio entity type, for descriptions as in `protocol.entities`."""
     flexible: bool = schema.__flexible__
     known = {field.name for field in dataclasses.fields(schema)}
     untagged, tagged = _fields(schema)
     tagged_names = {name for name, _, _ in tagged.values()}
 
     def write_message(out: Output, values: Mapping[str, Any]) -> None:
-        if type(values) is not dict:
-            # `build` gives other mappings other defaults.
-            entity_writer(schema)(typing.cast(Any, out), build(schema, values))
-            return
+        if type(values) is Sparse:
+            values = blank_fields(schema) | values
         if not known.issuperset(values):
             for name in values.keys() - known:
                 check_known(schema, name)
@@ -105,6 +100,11 @@ def message_writer(schema: type[Any]) -> Writer:
             out.tail.append(0)
 
     return write_message
+
+
+def message_bytes(schema: type[Any], values: Mapping[str, Any]) -> bytes:
+    """A message without a header or a size."""
+    return _encoded(message_writer(schema), values)
 
 
 def _fields(schema: type[Any]) -> tuple[list[_Field], dict[int, _Field]]:

@@ -96,7 +96,7 @@ async def is_beyond_leader(
 
 
 def _values(entity: Any) -> Any:
-    """The inverse of `protocol.entities.build`."""
+    """The description of a kio entity, as in `protocol.entities`."""
     if dataclasses.is_dataclass(entity):
         return {
             each.name: _values(getattr(entity, each.name)) for each in dataclasses.fields(entity)
