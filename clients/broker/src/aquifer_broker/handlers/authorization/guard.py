@@ -8,7 +8,7 @@ from aquifer_rpc.auth.audit import audit
 from aquifer_broker.handlers.authorization.access import Access, Action
 from aquifer_broker.handlers.authorization.operations import REPORTING_APIS, add_operations
 from aquifer_broker.handlers.authorization.produce_grants import ProduceGrants
-from aquifer_broker.handlers.authorization.rules.parts import Next
+from aquifer_broker.handlers.authorization.rules.parts import NextHandler
 from aquifer_broker.handlers.authorization.rules.table import ADMINISTRATIVE_RULES, RULES
 from aquifer_broker.handlers.services import BrokerServices
 from aquifer_broker.protocol.dispatch import Call
@@ -17,7 +17,7 @@ from aquifer_broker.protocol.versions import ApiKey
 _MAX_LOGGED_DENIALS: Final = 20
 
 
-def authorized(services: BrokerServices, api_key: ApiKey, handler: Next) -> Next:
+def authorized(services: BrokerServices, api_key: ApiKey, handler: NextHandler) -> NextHandler:
     """The handler behind its rule. Raises `KeyError` for an API without one."""
     security, rule = services.security, RULES[api_key]
     # The rule for markers applies even without an authorizer.

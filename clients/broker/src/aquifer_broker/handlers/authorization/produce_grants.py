@@ -6,7 +6,7 @@ from typing import Any, Final
 from aquifer_core.cluster_metadata.access import Operation, ResourceType
 
 from aquifer_broker.handlers.authorization.access import Access
-from aquifer_broker.handlers.authorization.rules.parts import Next
+from aquifer_broker.handlers.authorization.rules.parts import NextHandler
 from aquifer_broker.handlers.authorization.rules.topics import has_transactional_batch
 from aquifer_broker.handlers.services import BrokerServices
 from aquifer_broker.protocol.dispatch import Call
@@ -18,7 +18,9 @@ _MAX_ID_LENGTH: Final = 1024
 class ProduceGrants:
     """Remembers allowed writes until the ACLs or the topics change. Any other request goes through the rule."""
 
-    def __init__(self, services: BrokerServices, *, handler: Next, with_rule: Next) -> None:
+    def __init__(
+        self, services: BrokerServices, *, handler: NextHandler, with_rule: NextHandler
+    ) -> None:
         self._services = services
         self._handler = handler
         self._with_rule = with_rule

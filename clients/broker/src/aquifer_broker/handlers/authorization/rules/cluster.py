@@ -7,7 +7,7 @@ from kio.schema.errors import ErrorCode
 
 from aquifer_broker.handlers.admin import config_resources
 from aquifer_broker.handlers.authorization.access import Access
-from aquifer_broker.handlers.authorization.rules.parts import Each, Rule, failed_partitions
+from aquifer_broker.handlers.authorization.rules.parts import ElementRule, Rule, failed_partitions
 from aquifer_broker.protocol.dispatch import Answer
 from aquifer_broker.protocol.entities import Sparse
 
@@ -17,7 +17,7 @@ _NAMED_RESOURCES: Final = {
 }
 
 
-def configs(operation: Operation, target: str) -> Rule:
+def configs(operation: Operation, response_field: str) -> Rule:
     """The operation on each topic or group, and on the cluster for any other resource."""
 
     def check(access: Access, resource: Any) -> ErrorCode:
@@ -32,7 +32,7 @@ def configs(operation: Operation, target: str) -> Rule:
             error_code=code,
         )
 
-    return Each(check, failure, "resources", target)
+    return ElementRule(check, failure, "resources", response_field)
 
 
 def failed_moves(body: Any, code: ErrorCode) -> Answer:
@@ -48,7 +48,7 @@ def failed_moves(body: Any, code: ErrorCode) -> Answer:
 
 def failed_elections(body: Any, code: ErrorCode) -> Answer:
     """The denial of ElectLeaders."""
-    failure = failed_partitions(target="partition_result", index="partition_id")
+    failure = failed_partitions(response_field="partition_result", index_field="partition_id")
     results = [failure(each, code) for each in body.topic_partitions or ()]
     return {"error_code": code, "replica_election_results": results}
 

@@ -9,8 +9,8 @@ from kio.schema.errors import ErrorCode
 
 from aquifer_broker.handlers.authorization.access import Access
 from aquifer_broker.handlers.authorization.rules.parts import (
-    Each,
-    Next,
+    ElementRule,
+    NextHandler,
     failed_partitions,
     on_cluster,
     on_group,
@@ -23,11 +23,13 @@ from aquifer_broker.protocol.entities import Sparse
 
 _DESCRIBE_GROUP: Final = on_group(Operation.DESCRIBE)
 _COORDINATOR_CHECKS: Final = {0: _DESCRIBE_GROUP, 1: on_transaction(Operation.DESCRIBE)}
-_COMMITTED: Final = Each(
+_COMMITTED: Final = ElementRule(
     on_topic(Operation.DESCRIBE),
     failed_partitions("partition_indexes", committed_offset=-1, metadata=""),
 )
-_SHARE_OFFSETS: Final = Each(on_topic(Operation.DESCRIBE), failed_partitions(start_offset=-1))
+_SHARE_OFFSETS: Final = ElementRule(
+    on_topic(Operation.DESCRIBE), failed_partitions(start_offset=-1)
+)
 
 
 def failed_group(requested: Any, code: ErrorCode) -> Answer:
@@ -35,7 +37,7 @@ def failed_group(requested: Any, code: ErrorCode) -> Answer:
     return Sparse(group_id=getattr(requested, "group_id", requested), error_code=code)
 
 
-async def find_coordinator(call: Call, access: Access, handler: Next) -> Any:
+async def find_coordinator(call: Call, access: Access, handler: NextHandler) -> Any:
     """Describe on the group or the transactional id."""
 
     def failure(key: str, code: ErrorCode) -> Answer:
@@ -47,12 +49,14 @@ async def find_coordinator(call: Call, access: Access, handler: Next) -> Any:
         getattr(call.body, "key_type", 0), on_cluster(Operation.CLUSTER_ACTION)
     )
     if call.version >= 4:
-        return await Each(check, failure, "coordinator_keys", "coordinators")(call, access, handler)
+        return await ElementRule(check, failure, "coordinator_keys", "coordinators")(
+            call, access, handler
+        )
     code = check(access, call.body.key)
     return failure(call.body.key, code) if code else await handler(call)
 
 
-async def list_groups(call: Call, access: Access, handler: Next) -> Any:
+async def list_groups(call: Call, access: Access, handler: NextHandler) -> Any:
     """All groups with Describe on the cluster; otherwise those with Describe."""
     response = await handler(call)
     if not access.allows(Operation.DESCRIBE, ResourceType.CLUSTER):
@@ -64,7 +68,7 @@ async def list_groups(call: Call, access: Access, handler: Next) -> Any:
     return response
 
 
-async def offset_fetch(call: Call, access: Access, handler: Next) -> Any:
+async def offset_fetch(call: Call, access: Access, handler: NextHandler) -> Any:
     """Describe on each group and topic."""
     body = call.body
     if call.version >= 8:
@@ -78,13 +82,13 @@ async def offset_fetch(call: Call, access: Access, handler: Next) -> Any:
     return response
 
 
-def describe_share_offsets(call: Call, access: Access, handler: Next) -> Awaitable[Any]:
+def describe_share_offsets(call: Call, access: Access, handler: NextHandler) -> Awaitable[Any]:
     """Describe on each group and topic."""
     return _offsets_of_groups(call, access, handler, _SHARE_OFFSETS, "topic_name")
 
 
 async def _offsets_of_groups(
-    call: Call, access: Access, handler: Next, topics: Each, name_field: str
+    call: Call, access: Access, handler: NextHandler, topics: ElementRule, name_field: str
 ) -> Answer:
     results = []
     for group in call.body.groups:
@@ -102,7 +106,7 @@ async def _offsets_of_groups(
     return {"groups": results}
 
 
-async def subscription(call: Call, access: Access, handler: Next) -> Any:
+async def subscription(call: Call, access: Access, handler: NextHandler) -> Any:
     """Describe on every subscribed topic. A regular expression matches only such topics."""
     for name in call.body.subscribed_topic_names or ():
         if code := access.check(Operation.DESCRIBE, ResourceType.TOPIC, name):
@@ -110,7 +114,7 @@ async def subscription(call: Call, access: Access, handler: Next) -> Any:
     return await handler(replace(call, allows_topic=access.can_describe))
 
 
-async def describe_members(call: Call, access: Access, handler: Next) -> Any:
+async def describe_members(call: Call, access: Access, handler: NextHandler) -> Any:
     """Describe on each group, and on every topic assigned in it."""
 
     def visible(group: Answer) -> Answer:
@@ -126,13 +130,13 @@ async def describe_members(call: Call, access: Access, handler: Next) -> Any:
                 return failed_group(group["group_id"], code)
         return group
 
-    response = await Each(_DESCRIBE_GROUP, failed_group, "group_ids", "groups")(
+    response = await ElementRule(_DESCRIBE_GROUP, failed_group, "group_ids", "groups")(
         call, access, handler
     )
     return {"groups": [visible(each) for each in response["groups"]]}
 
 
-def share_session(call: Call, access: Access, handler: Next) -> Awaitable[Any]:
+def share_session(call: Call, access: Access, handler: NextHandler) -> Awaitable[Any]:
     """Read on each topic. The handler checks, because a session includes partitions of earlier requests."""
     return handler(
         replace(

@@ -11,15 +11,15 @@ from aquifer_broker.handlers.authorization.access import Access
 from aquifer_broker.protocol.dispatch import Answer, Call
 from aquifer_broker.protocol.entities import Sparse
 
-Next = Callable[[Call], Awaitable[Any]]
-Rule = Callable[[Call, Access, Next], Awaitable[Any]]
+NextHandler = Callable[[Call], Awaitable[Any]]
+Rule = Callable[[Call, Access, NextHandler], Awaitable[Any]]
 Check = Callable[[Access, Any], ErrorCode]
 """Decides on a request's body or on one of its elements."""
 Failure = Callable[[Any, ErrorCode], Answer]
 """The response to a denied body or element."""
 
 
-def unrestricted(call: Call, access: Access, handler: Next) -> Awaitable[Any]:
+def unrestricted(call: Call, access: Access, handler: NextHandler) -> Awaitable[Any]:
     """The rule of an API that needs no permission."""
     del access
     return handler(call)
@@ -54,15 +54,15 @@ def on_transaction(operation: Operation) -> Check:
     )
 
 
-def top_level(_: Any, code: ErrorCode) -> Answer:
+def error_only(_: Any, code: ErrorCode) -> Answer:
     """A response with only an error code."""
     return Sparse(error_code=code)
 
 
-def requires(*checks: Check, failure: Failure = top_level, then: Rule = unrestricted) -> Rule:
+def requires(*checks: Check, failure: Failure = error_only, then: Rule = unrestricted) -> Rule:
     """A rule that fails the whole request at the first failed check."""
 
-    async def rule(call: Call, access: Access, handler: Next) -> Any:
+    async def rule(call: Call, access: Access, handler: NextHandler) -> Any:
         for check in checks:
             if code := check(access, call.body):
                 return failure(call.body, code)
@@ -77,47 +77,47 @@ def failed_topic(requested: Any, code: ErrorCode) -> Answer:
 
 
 def failed_partitions(
-    source: str = "partitions",
-    target: str = "partitions",
-    index: str = "partition_index",
-    error: str = "error_code",
+    request_field: str = "partitions",
+    response_field: str = "partitions",
+    index_field: str = "partition_index",
+    error_field: str = "error_code",
     **values: Any,
 ) -> Failure:
-    """A topic with the error and `values` on each partition; the other arguments are field names."""
+    """A topic with the error and `values` on each partition."""
 
     def failure(requested: Any, code: ErrorCode) -> Answer:
         partitions = [
-            Sparse({index: _number(each), error: code}, **values)
-            for each in getattr(requested, source)
+            Sparse({index_field: _partition_index(each), error_field: code}, **values)
+            for each in getattr(requested, request_field)
         ]
-        return Sparse(_topic_fields(requested), **{target: partitions})
+        return Sparse(_topic_fields(requested), **{response_field: partitions})
 
     return failure
 
 
 @dataclass(frozen=True, slots=True)
-class Each:
-    """A rule that decides on each element of the request's list `source`, with errors in the response's list `target`.
+class ElementRule:
+    """A rule that checks each element of a list in the request, and reports denials in a list of the response.
 
     The handler is skipped if all are denied, because an empty list can mean "everything", unless `always_handle`.
     """
 
     check: Check
     failure: Failure
-    source: str = "topics"
-    target: str = "topics"
+    request_field: str = "topics"
+    response_field: str = "topics"
     always_handle: bool = False
 
-    async def __call__(self, call: Call, access: Access, handler: Next) -> Any:
+    async def __call__(self, call: Call, access: Access, handler: NextHandler) -> Any:
         """Serves the allowed elements."""
-        allowed, failed = self.split(access, getattr(call.body, self.source))
+        allowed, failed = self.split(access, getattr(call.body, self.request_field))
         if not failed:
             return await handler(call)
         if not allowed and not self.always_handle:
-            return Sparse({self.target: failed})
-        response = await handler(with_body(call, **{self.source: allowed}))
+            return Sparse({self.response_field: failed})
+        response = await handler(with_body(call, **{self.request_field: allowed}))
         if not response.get("error_code"):
-            response[self.target] = [*response[self.target], *failed]
+            response[self.response_field] = [*response[self.response_field], *failed]
         return response
 
     def split(self, access: Access, items: Iterable[Any]) -> tuple[tuple[Any, ...], list[Answer]]:
@@ -133,10 +133,14 @@ class Each:
     def fail_all(self, body: Any, code: ErrorCode) -> Answer:
         """The response in which every element has the error."""
         return Sparse(
-            {self.target: [self.failure(each, code) for each in getattr(body, self.source)]}
+            {
+                self.response_field: [
+                    self.failure(each, code) for each in getattr(body, self.request_field)
+                ]
+            }
         )
 
-    def after(self, *checks: Check) -> Rule:
+    def requiring(self, *checks: Check) -> Rule:
         """This rule, with earlier checks whose failure is reported on every element."""
         return requires(*checks, failure=self.fail_all, then=self)
 
@@ -146,6 +150,6 @@ def _topic_fields(requested: Any) -> dict[str, Any]:
     return {name: getattr(requested, name) for name in names if hasattr(requested, name)}
 
 
-def _number(partition: Any) -> Any:
+def _partition_index(partition: Any) -> Any:
     names = ("partition_index", "partition", "index")
     return next((getattr(partition, name) for name in names if hasattr(partition, name)), partition)

@@ -7,8 +7,9 @@ from aquifer_core.cluster_metadata.access import Operation
 
 from aquifer_broker.handlers.authorization.rules import cluster, groups, topics, transactions
 from aquifer_broker.handlers.authorization.rules.parts import (
-    Each,
+    ElementRule,
     Rule,
+    error_only,
     failed_partitions,
     failed_topic,
     on_cluster,
@@ -16,7 +17,6 @@ from aquifer_broker.handlers.authorization.rules.parts import (
     on_topic,
     on_transaction,
     requires,
-    top_level,
     unrestricted,
 )
 from aquifer_broker.protocol.versions import ApiKey
@@ -27,24 +27,31 @@ _READ_TOPIC: Final = on_topic(Operation.READ)
 _WRITE_TRANSACTION: Final = on_transaction(Operation.WRITE)
 _ALTER_CLUSTER: Final = on_cluster(Operation.ALTER)
 _DESCRIBE_CLUSTER: Final = on_cluster(Operation.DESCRIBE)
-_COMMIT: Final = Each(_READ_TOPIC, failed_partitions())
+_COMMIT: Final = ElementRule(_READ_TOPIC, failed_partitions())
 
 ADMINISTRATIVE_RULES: Final[Mapping[ApiKey, Rule]] = {
     ApiKey.CREATE_TOPICS: topics.create_topics,
     ApiKey.DELETE_TOPICS: topics.delete_topics,
-    ApiKey.CREATE_PARTITIONS: Each(on_topic(Operation.ALTER), failed_topic, target="results"),
-    ApiKey.DELETE_RECORDS: Each(on_topic(Operation.DELETE), failed_partitions(low_watermark=-1)),
-    ApiKey.DELETE_GROUPS: Each(_DELETE_GROUP, groups.failed_group, "groups_names", "results"),
+    ApiKey.CREATE_PARTITIONS: ElementRule(
+        on_topic(Operation.ALTER), failed_topic, response_field="results"
+    ),
+    ApiKey.DELETE_RECORDS: ElementRule(
+        on_topic(Operation.DELETE), failed_partitions(low_watermark=-1)
+    ),
+    ApiKey.DELETE_GROUPS: ElementRule(
+        _DELETE_GROUP, groups.failed_group, "groups_names", "results"
+    ),
     ApiKey.OFFSET_DELETE: requires(
-        _DELETE_GROUP, then=Each(_READ_TOPIC, failed_partitions(), always_handle=True)
+        _DELETE_GROUP, then=ElementRule(_READ_TOPIC, failed_partitions(), always_handle=True)
     ),
     ApiKey.ALTER_SHARE_GROUP_OFFSETS: requires(
-        _READ_GROUP, then=Each(_READ_TOPIC, failed_partitions(), target="responses")
+        _READ_GROUP, then=ElementRule(_READ_TOPIC, failed_partitions(), response_field="responses")
     ),
     ApiKey.DELETE_SHARE_GROUP_OFFSETS: requires(
-        _DELETE_GROUP, then=Each(_READ_TOPIC, failed_topic, target="responses", always_handle=True)
+        _DELETE_GROUP,
+        then=ElementRule(_READ_TOPIC, failed_topic, response_field="responses", always_handle=True),
     ),
-    ApiKey.WRITE_TXN_MARKERS: Each(
+    ApiKey.WRITE_TXN_MARKERS: ElementRule(
         transactions.check_marker, transactions.failed_marker, "markers", "markers"
     ),
     ApiKey.ALTER_CONFIGS: cluster.configs(Operation.ALTER_CONFIGS, "responses"),
@@ -55,12 +62,12 @@ ADMINISTRATIVE_RULES: Final[Mapping[ApiKey, Rule]] = {
     ApiKey.ALTER_PARTITION_REASSIGNMENTS: requires(
         _ALTER_CLUSTER, failure=cluster.failed_reassignments
     ),
-    ApiKey.CREATE_ACLS: Each(_ALTER_CLUSTER, top_level, "creations", "results").after(
+    ApiKey.CREATE_ACLS: ElementRule(_ALTER_CLUSTER, error_only, "creations", "results").requiring(
         _ALTER_CLUSTER
     ),
-    ApiKey.DELETE_ACLS: Each(_ALTER_CLUSTER, top_level, "filters", "filter_results").after(
-        _ALTER_CLUSTER
-    ),
+    ApiKey.DELETE_ACLS: ElementRule(
+        _ALTER_CLUSTER, error_only, "filters", "filter_results"
+    ).requiring(_ALTER_CLUSTER),
     ApiKey.ALTER_USER_SCRAM_CREDENTIALS: requires(
         _ALTER_CLUSTER, failure=cluster.failed_credentials
     ),
@@ -77,20 +84,20 @@ RULES: Final[Mapping[ApiKey, Rule]] = {
     ApiKey.FETCH: topics.fetch,
     ApiKey.METADATA: topics.metadata,
     ApiKey.DESCRIBE_TOPIC_PARTITIONS: topics.describe_topic_partitions,
-    ApiKey.LIST_OFFSETS: Each(on_topic(Operation.DESCRIBE), failed_partitions()),
-    ApiKey.OFFSET_FOR_LEADER_EPOCH: Each(
-        topics.check_epoch_lookup, failed_partitions(index="partition")
+    ApiKey.LIST_OFFSETS: ElementRule(on_topic(Operation.DESCRIBE), failed_partitions()),
+    ApiKey.OFFSET_FOR_LEADER_EPOCH: ElementRule(
+        topics.check_epoch_lookup, failed_partitions(index_field="partition")
     ),
-    ApiKey.DESCRIBE_PRODUCERS: Each(_READ_TOPIC, failed_partitions("partition_indexes")),
+    ApiKey.DESCRIBE_PRODUCERS: ElementRule(_READ_TOPIC, failed_partitions("partition_indexes")),
     ApiKey.FIND_COORDINATOR: groups.find_coordinator,
     ApiKey.JOIN_GROUP: requires(_READ_GROUP),
     ApiKey.SYNC_GROUP: requires(_READ_GROUP),
     ApiKey.HEARTBEAT: requires(_READ_GROUP),
     ApiKey.LEAVE_GROUP: requires(_READ_GROUP),
-    ApiKey.OFFSET_COMMIT: _COMMIT.after(_READ_GROUP),
+    ApiKey.OFFSET_COMMIT: _COMMIT.requiring(_READ_GROUP),
     ApiKey.OFFSET_FETCH: groups.offset_fetch,
     ApiKey.LIST_GROUPS: groups.list_groups,
-    ApiKey.DESCRIBE_GROUPS: Each(
+    ApiKey.DESCRIBE_GROUPS: ElementRule(
         on_group(Operation.DESCRIBE), groups.failed_group, "groups", "groups"
     ),
     ApiKey.CONSUMER_GROUP_HEARTBEAT: requires(_READ_GROUP, then=groups.subscription),
@@ -103,7 +110,7 @@ RULES: Final[Mapping[ApiKey, Rule]] = {
     ApiKey.INIT_PRODUCER_ID: requires(transactions.check_producer),
     ApiKey.ADD_PARTITIONS_TO_TXN: transactions.add_partitions,
     ApiKey.ADD_OFFSETS_TO_TXN: requires(_WRITE_TRANSACTION, _READ_GROUP),
-    ApiKey.TXN_OFFSET_COMMIT: _COMMIT.after(_WRITE_TRANSACTION, _READ_GROUP),
+    ApiKey.TXN_OFFSET_COMMIT: _COMMIT.requiring(_WRITE_TRANSACTION, _READ_GROUP),
     ApiKey.END_TXN: requires(_WRITE_TRANSACTION),
     ApiKey.DESCRIBE_TRANSACTIONS: transactions.describe_transactions,
     ApiKey.LIST_TRANSACTIONS: transactions.list_transactions,

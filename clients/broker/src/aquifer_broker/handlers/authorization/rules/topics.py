@@ -10,8 +10,8 @@ from kio.schema.errors import ErrorCode
 
 from aquifer_broker.handlers.authorization.access import Access
 from aquifer_broker.handlers.authorization.rules.parts import (
-    Each,
-    Next,
+    ElementRule,
+    NextHandler,
     failed_partitions,
     failed_topic,
     on_topic,
@@ -24,18 +24,20 @@ from aquifer_broker.protocol.entities import Sparse
 _ATTRIBUTES_LOW_BYTE: Final = 22
 _TRANSACTIONAL: Final = 0x10
 
-_PRODUCE: Final = Each(
+_PRODUCE: Final = ElementRule(
     on_topic(Operation.WRITE),
     failed_partitions("partition_data", "partition_responses", "index", base_offset=-1),
     "topic_data",
     "responses",
 )
-_FETCH: Final = Each(
-    on_topic(Operation.READ), failed_partitions(high_watermark=-1, records=b""), target="responses"
+_FETCH: Final = ElementRule(
+    on_topic(Operation.READ),
+    failed_partitions(high_watermark=-1, records=b""),
+    response_field="responses",
 )
 
 
-def produce(call: Call, access: Access, handler: Next) -> Awaitable[Any]:
+def produce(call: Call, access: Access, handler: NextHandler) -> Awaitable[Any]:
     """Write on each topic, and on the transactional id."""
     body = call.body
     if code := _check_transaction(access, body):
@@ -63,7 +65,7 @@ def has_transactional_batch(body: Any) -> bool:
 
 
 async def _produce_partly(
-    call: Call, handler: Next, allowed: tuple[Any, ...], failed: list[Answer]
+    call: Call, handler: NextHandler, allowed: tuple[Any, ...], failed: list[Answer]
 ) -> Answer | Deferred[Answer]:
     def merge(response: Answer) -> Answer:
         return {"responses": [*response["responses"], *failed]}
@@ -76,7 +78,7 @@ async def _produce_partly(
     return result.then(merge) if isinstance(result, Deferred) else merge(result)
 
 
-def fetch(call: Call, access: Access, handler: Next) -> Awaitable[Any]:
+def fetch(call: Call, access: Access, handler: NextHandler) -> Awaitable[Any]:
     """Read on each topic. The handler itself refuses a replica id from anyone but that broker."""
     if getattr(call.body, "replica_state", call.body).replica_id < 0:
         return _FETCH(call, access, handler)
@@ -91,7 +93,7 @@ def check_epoch_lookup(access: Access, requested: Any) -> ErrorCode:
     return access.check_topic(Operation.DESCRIBE, requested)
 
 
-async def metadata(call: Call, access: Access, handler: Next) -> Any:
+async def metadata(call: Call, access: Access, handler: NextHandler) -> Any:
     """Describe on each topic, and Create to create it. A denied topic does not reveal whether it exists."""
     body, services = call.body, access.services
     if body.topics is None or (call.version == 0 and not body.topics):
@@ -110,7 +112,7 @@ async def metadata(call: Call, access: Access, handler: Next) -> Any:
             return _check_create(access, requested)
         return code
 
-    allowed, failed = Each(check, failed_topic).split(access, body.topics)
+    allowed, failed = ElementRule(check, failed_topic).split(access, body.topics)
     if call.version < 12:
         failed = [Sparse(each, name=each["name"] or "") for each in failed]
     response = await handler(with_body(call, topics=allowed))
@@ -119,17 +121,19 @@ async def metadata(call: Call, access: Access, handler: Next) -> Any:
     return response
 
 
-async def describe_topic_partitions(call: Call, access: Access, handler: Next) -> Any:
+async def describe_topic_partitions(call: Call, access: Access, handler: NextHandler) -> Any:
     """Describe on each topic. The handler filters, so that its cursor names no hidden topic."""
     response = await handler(replace(call, allows_topic=access.can_describe))
-    _, failed = Each(on_topic(Operation.DESCRIBE), failed_topic).split(access, call.body.topics)
+    _, failed = ElementRule(on_topic(Operation.DESCRIBE), failed_topic).split(
+        access, call.body.topics
+    )
     response["topics"] = [*response["topics"], *failed]
     return response
 
 
-async def create_topics(call: Call, access: Access, handler: Next) -> Any:
+async def create_topics(call: Call, access: Access, handler: NextHandler) -> Any:
     """Create on the cluster or the topic; DescribeConfigs to see the resulting configuration."""
-    response = await Each(_check_create, failed_topic)(call, access, handler)
+    response = await ElementRule(_check_create, failed_topic)(call, access, handler)
     for each in response["topics"]:
         if not each["error_code"] and not access.allows(
             Operation.DESCRIBE_CONFIGS, ResourceType.TOPIC, each["name"]
@@ -143,7 +147,7 @@ async def create_topics(call: Call, access: Access, handler: Next) -> Any:
     return response
 
 
-def delete_topics(call: Call, access: Access, handler: Next) -> Awaitable[Any]:
+def delete_topics(call: Call, access: Access, handler: NextHandler) -> Awaitable[Any]:
     """Delete on the cluster, or Describe and Delete on the topic."""
 
     def failure(requested: Any, code: ErrorCode) -> Answer:
@@ -153,8 +157,8 @@ def delete_topics(call: Call, access: Access, handler: Next) -> Awaitable[Any]:
         is_visible = name is not None and access.can_describe(name)
         return Sparse(failed_topic(requested, code), name=name if is_visible else requested.name)
 
-    source = "topics" if call.version >= 6 else "topic_names"
-    return Each(_check_delete, failure, source, "responses")(call, access, handler)
+    request_field = "topics" if call.version >= 6 else "topic_names"
+    return ElementRule(_check_delete, failure, request_field, "responses")(call, access, handler)
 
 
 def _check_create(access: Access, requested: Any) -> ErrorCode:

@@ -7,8 +7,8 @@ from kio.schema.errors import ErrorCode
 
 from aquifer_broker.handlers.authorization.access import Access
 from aquifer_broker.handlers.authorization.rules.parts import (
-    Each,
-    Next,
+    ElementRule,
+    NextHandler,
     failed_partitions,
     on_cluster,
     on_topic,
@@ -18,9 +18,9 @@ from aquifer_broker.handlers.authorization.rules.parts import (
 from aquifer_broker.protocol.dispatch import Answer, Call
 from aquifer_broker.protocol.entities import Sparse
 
-_ADDED: Final = Each(
+_ADDED: Final = ElementRule(
     on_topic(Operation.WRITE),
-    failed_partitions(target="results_by_partition", error="partition_error_code"),
+    failed_partitions(response_field="results_by_partition", error_field="partition_error_code"),
     "v3_and_below_topics",
     "results_by_topic_v3_and_below",
 )
@@ -35,7 +35,7 @@ def check_producer(access: Access, body: Any) -> ErrorCode:
     return access.check(Operation.IDEMPOTENT_WRITE, ResourceType.CLUSTER)
 
 
-async def add_partitions(call: Call, access: Access, handler: Next) -> Any:
+async def add_partitions(call: Call, access: Access, handler: NextHandler) -> Any:
     """Write on the transactional id and on all topics. From v4 the API is for brokers."""
     body = call.body
     if call.version >= 4:
@@ -46,7 +46,7 @@ async def add_partitions(call: Call, access: Access, handler: Next) -> Any:
     if not failed:
         return await handler(call)
     skipped = [_ADDED.failure(each, ErrorCode.operation_not_attempted) for each in allowed]
-    return {_ADDED.target: skipped + failed}
+    return {_ADDED.response_field: skipped + failed}
 
 
 def check_marker(access: Access, marker: Any) -> ErrorCode:
@@ -70,9 +70,9 @@ def failed_marker(marker: Any, code: ErrorCode) -> Answer:
     }
 
 
-async def describe_transactions(call: Call, access: Access, handler: Next) -> Any:
+async def describe_transactions(call: Call, access: Access, handler: NextHandler) -> Any:
     """Describe on each transactional id. Topics without Describe are omitted."""
-    response = await Each(
+    response = await ElementRule(
         on_transaction(Operation.DESCRIBE),
         lambda key, code: Sparse(transactional_id=key, error_code=code, topics=()),
         "transactional_ids",
@@ -83,7 +83,7 @@ async def describe_transactions(call: Call, access: Access, handler: Next) -> An
     return response
 
 
-async def list_transactions(call: Call, access: Access, handler: Next) -> Any:
+async def list_transactions(call: Call, access: Access, handler: NextHandler) -> Any:
     """Lists the transactional ids with Describe."""
     response = await handler(call)
     response["transaction_states"] = [
