@@ -52,7 +52,6 @@ async def fetch(
     reads = [
         await fetch_pass.read(
             FetchTarget(
-                key=("events", 0),
                 topic=hosted.topic_id_partition,
                 partition=0,
                 fetch_offset=offset,

@@ -21,6 +21,7 @@ from aquifer_broker.peers.client import PeerClient
 from aquifer_broker.peers.identity import PeerIdentity
 from aquifer_broker.protocol.budget import ResponseBudget
 from aquifer_broker.protocol.dispatch import Call
+from aquifer_broker.protocol.entities import TopicKey
 from aquifer_broker.replication.hosted_partitions import HostedPartitions
 from aquifer_broker.replication.manager import ReplicaManager
 from aquifer_broker.security.components import Security
@@ -35,8 +36,13 @@ INTERNAL_TOPICS: Final = frozenset(
 
 def topic_key(requested: object) -> dict[str, Any]:
     """A topic's id or name, whichever this API version uses."""
-    names = ("topic_id", "name", "topic")
+    names = ("topic_id", "name", "topic", "topic_name")
     return {name: getattr(requested, name) for name in names if hasattr(requested, name)}
+
+
+def name_or_id(requested: object) -> TopicKey:
+    """How an element of any API's request names its topic. An id takes precedence."""
+    return next((key for key in topic_key(requested).values() if key is not None), None)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -72,9 +78,11 @@ class BrokerServices:
         return self.identity.sender(call.client, call.request.client_id)
 
     def topic_of(self, requested: object) -> TopicInfo | None:
-        """The topic that an element of a request names by `topic_id`, or by `name` or `topic` in older versions."""
-        key = topic_key(requested)
-        if key.get("topic_id") is not None:
-            return self.view.topic_by_id(KafkaUuid(key["topic_id"].bytes))
-        name = key.get("name") or key.get("topic")
-        return self.view.topic(name) if name is not None else None
+        """The topic that an element of any API's request names."""
+        return self.find_topic(name_or_id(requested))
+
+    def find_topic(self, key: TopicKey) -> TopicInfo | None:
+        """The topic with a name or an id."""
+        if isinstance(key, str):
+            return self.view.topic(key)
+        return None if key is None else self.view.topic_by_id(KafkaUuid(key.bytes))

@@ -115,7 +115,7 @@ def _read(api_key: ApiKey, version: int, frame: memoryview) -> tuple[Any, Any]:
 
 
 def encode(
-    api_key: ApiKey, version: int, correlation_id: int, answer: dict[str, Any]
+    api_key: ApiKey, version: int, correlation_id: int, answer: Mapping[str, Any]
 ) -> list[bytes | bytearray | memoryview]:
     """Writes a response frame as buffers to send sequentially; records stay where they are."""
     return _frame(_response_schema(api_key, version), {"correlation_id": correlation_id}, answer)

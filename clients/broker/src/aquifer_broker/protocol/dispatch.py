@@ -5,9 +5,10 @@ import time
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Final, Protocol
+from typing import Any, Final, Generic, Protocol
 
 from kio.schema.errors import ErrorCode
+from typing_extensions import TypeVar
 
 from aquifer_broker.protocol.budget import ResponseBudget
 from aquifer_broker.protocol.client import Client, Deferred, Reply
@@ -20,9 +21,11 @@ _MANY_TOPICS: Final = 100
 Answer = dict[str, Any]
 """A response in the newest version's field names, see `protocol.entities`."""
 
+Body = TypeVar("Body", default=Any)
+
 
 @dataclass(frozen=True, slots=True)
-class Call:
+class Call(Generic[Body]):
     """A request and its client. A handler that selects topics itself must apply `allows_topic`, if set."""
 
     request: Request
@@ -30,9 +33,10 @@ class Call:
     allows_topic: Callable[[str], bool] | None = None
 
     @property
-    def body(self) -> Any:
+    def body(self) -> Body:
         """The kio entity."""
-        return self.request.body
+        body: Body = self.request.body
+        return body
 
     @property
     def version(self) -> int:
@@ -43,7 +47,7 @@ class Call:
 class Handler(Protocol):
     """Handles the requests of one API; None only for Produce with acks=0."""
 
-    def __call__(self, call: Call) -> Awaitable[Answer | Deferred[Answer] | None]:
+    def __call__(self, call: Call) -> Awaitable[Mapping[str, Any] | Deferred[Any] | None]:
         """Must not raise for anything that the protocol has an error code for."""
         ...
 
@@ -93,12 +97,16 @@ class Dispatcher:
         return Reply(buffers, lambda: self._response_budget.release(size_bytes))
 
 
-def _completed(header: tuple[ApiKey, int, int], started_s: float, answer: Answer) -> Reply:
+def _completed(
+    header: tuple[ApiKey, int, int], started_s: float, answer: Mapping[str, Any]
+) -> Reply:
     request_served(header[0], time.perf_counter() - started_s)
     return Reply(encode(*header, answer))
 
 
-async def _encoded(request: Request, answer: Answer) -> list[bytes | bytearray | memoryview]:
+async def _encoded(
+    request: Request, answer: Mapping[str, Any]
+) -> list[bytes | bytearray | memoryview]:
     """Encode a response; those with many topics in a thread, to keep the event loop responsive."""
     arguments = (request.api_key, request.api_version, request.correlation_id, answer)
     if request.api_key is ApiKey.METADATA and len(answer["topics"]) > _MANY_TOPICS:

@@ -7,7 +7,6 @@ what the version asked for does not have.
 
 import dataclasses
 import datetime
-import functools
 import sys
 import types
 import typing
@@ -20,6 +19,9 @@ from kio.schema.index import api_key_map, schema_name_map
 
 _MILLISECOND: Final = datetime.timedelta(milliseconds=1)
 LAST_TIMESTAMP_MS: Final = 253_402_300_799_999
+
+TopicKey = str | uuid.UUID | None
+"""A topic's name or id in a request; kio decodes the zero id as None."""
 
 
 class Sparse(dict[str, Any]):
@@ -38,7 +40,6 @@ def to_uuid(topic_id: KafkaUuid | uuid.UUID | None) -> uuid.UUID | None:
     return None if topic_id == KafkaUuid.ZERO else uuid.UUID(bytes=topic_id.raw)
 
 
-@functools.cache
 def blank_fields(entity_type: type[Any]) -> dict[str, Any]:
     """What `Sparse` stands for in the fields without a default."""
     hints = typing.get_type_hints(entity_type)

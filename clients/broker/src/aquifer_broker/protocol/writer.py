@@ -78,11 +78,12 @@ def message_writer(schema: type[Any]) -> Writer:
     flexible: bool = schema.__flexible__
     known = {field.name for field in dataclasses.fields(schema)}
     untagged, tagged = _fields(schema)
+    blank = blank_fields(schema)
     tagged_names = {name for name, _, _ in tagged.values()}
 
     def write_message(out: Output, values: Mapping[str, Any]) -> None:
         if type(values) is Sparse:
-            values = blank_fields(schema) | values
+            values = blank | values
         if not known.issuperset(values):
             for name in values.keys() - known:
                 check_known(schema, name)
@@ -102,7 +103,7 @@ def message_writer(schema: type[Any]) -> Writer:
     return write_message
 
 
-def message_bytes(schema: type[Any], values: Mapping[str, Any]) -> bytes:
+def message_bytes(schema: type, values: Mapping[str, Any]) -> bytes:
     """A message without a header or a size."""
     return _encoded(message_writer(schema), values)
 

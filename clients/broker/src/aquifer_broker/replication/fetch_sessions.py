@@ -7,7 +7,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 from math import inf
-from typing import Any, Final
+from typing import Final
 from uuid import UUID
 
 from aquifer_core.errors import AquiferError, OffsetOutOfRangeError
@@ -18,6 +18,7 @@ from kio.schema.fetch.v17.request import FetchPartition, FetchRequest
 
 from aquifer_broker.log.values import FetchIsolation
 from aquifer_broker.protocol.client import Client
+from aquifer_broker.protocol.messages.fetch import EpochEndOffset, FetchResponse, PartitionResponse
 from aquifer_broker.replication.hosted_partitions import HostedPartitions
 from aquifer_broker.replication.partition import Partition
 from aquifer_broker.replication.throttle import ReplicationThrottle
@@ -96,31 +97,27 @@ class _Session:
 
 class _Response:
     def __init__(self, max_bytes: int) -> None:
-        self.topics: defaultdict[UUID | None, list[dict[str, Any]]] = defaultdict(list)
+        self.topics: defaultdict[UUID | None, list[PartitionResponse]] = defaultdict(list)
         self.max_bytes = max_bytes
         self.size_bytes = 0
 
-    def add(self, topic_id: UUID | None, partition: int, **fields: object) -> None:
-        self.topics[topic_id].append(
-            {
-                "partition_index": partition,
-                "error_code": ErrorCode.none,
-                "high_watermark": -1,
-                "aborted_transactions": None,
-                "records": b"",
-                **fields,
-            }
-        )
+    def add(self, topic_id: UUID | None, partition: int, error: ErrorCode) -> PartitionResponse:
+        added: PartitionResponse = {
+            "partition_index": partition,
+            "error_code": error,
+            "high_watermark": -1,
+            "log_start_offset": -1,
+            "aborted_transactions": None,
+            "records": b"",
+        }
+        self.topics[topic_id].append(added)
+        return added
 
-    def add_entry(self, entry: _Entry, **fields: object) -> None:
-        high_watermark, log_start_offset = entry.sent_watermarks = entry.watermarks
-        self.add(
-            entry.topic_id,
-            entry.position.partition,
-            high_watermark=high_watermark,
-            log_start_offset=log_start_offset,
-            **fields,
-        )
+    def add_entry(self, entry: _Entry, error: ErrorCode = ErrorCode.none) -> PartitionResponse:
+        added = self.add(entry.topic_id, entry.position.partition, error)
+        entry.sent_watermarks = entry.watermarks
+        added["high_watermark"], added["log_start_offset"] = entry.sent_watermarks
+        return added
 
 
 class FetchSessions:
@@ -140,7 +137,7 @@ class FetchSessions:
         if (session := self._sessions.get(replica_id)) is not None:
             session.interrupt()
 
-    async def fetch(self, request: FetchRequest, client: Client) -> dict[str, Any]:
+    async def fetch(self, request: FetchRequest, client: Client) -> FetchResponse:
         """Answers the Fetch of an authenticated broker."""
         session = self._session_for(request)
         if isinstance(session, ErrorCode):
@@ -187,7 +184,7 @@ class FetchSessions:
             for position in topic.partitions:
                 found = self._entry_for(session, topic.topic_id, position)
                 if isinstance(found, ErrorCode):
-                    response.add(topic.topic_id, position.partition, error_code=found)
+                    response.add(topic.topic_id, position.partition, found)
                 else:
                     named[found] = None
         fetched, session.outside_isr = named | session.outside_isr, {}
@@ -259,7 +256,7 @@ class FetchSessions:
         for entry in tuple(session.changed):
             moved.pop(entry, None)
             if not _is_served(session, entry):
-                _reject(session, entry, response, {"error_code": ErrorCode.not_leader_or_follower})
+                _reject(session, entry, response, ErrorCode.not_leader_or_follower)
             elif entry.position.fetch_offset < entry.partition.log.log_end_offset:
                 wait_s = min(wait_s, await self._read(session, entry, response))
             else:
@@ -299,10 +296,10 @@ class FetchSessions:
         if not _is_served(session, entry):
             error = ErrorCode.not_leader_or_follower
         if error is not ErrorCode.none:
-            _reject(session, entry, response, {"error_code": error})
+            _reject(session, entry, response, error)
         elif records:
             session.changed.pop(entry, None)
-            response.add_entry(entry, records=records)
+            response.add_entry(entry)["records"] = records
             response.size_bytes += len(records)
             if is_throttled:
                 self._throttle.record(len(records))
@@ -317,19 +314,19 @@ def _is_served(session: _Session, entry: _Entry) -> bool:
     )
 
 
-def _rejection(session: _Session, entry: _Entry) -> dict[str, object] | None:
-    """The response fields for a position that is not a prefix of the leader's local log."""
+def _rejection(session: _Session, entry: _Entry) -> ErrorCode | EpochEndOffset | None:
+    """The error, or the diverging epoch, of a position that is not a prefix of the leader's local log."""
     log, offset = entry.partition.log, entry.position.fetch_offset
     if not _is_served(session, entry):
-        return {"error_code": ErrorCode.not_leader_or_follower}
+        return ErrorCode.not_leader_or_follower
     divergence = entry.partition.divergence(offset, entry.position.last_fetched_epoch)
     if divergence is not None:
         epoch, end_offset = divergence
         if epoch < 0:
-            return {"error_code": ErrorCode.offset_out_of_range}
-        return {"diverging_epoch": {"epoch": epoch, "end_offset": end_offset}}
+            return ErrorCode.offset_out_of_range
+        return {"epoch": epoch, "end_offset": end_offset}
     if not log.local_log_start_offset <= offset <= log.log_end_offset:
-        return {"error_code": _range_error(entry)}
+        return _range_error(entry)
     return None
 
 
@@ -341,7 +338,10 @@ def _range_error(entry: _Entry) -> ErrorCode:
 
 
 def _reject(
-    session: _Session, entry: _Entry, response: _Response, fields: dict[str, object]
+    session: _Session, entry: _Entry, response: _Response, reason: ErrorCode | EpochEndOffset
 ) -> None:
-    response.add_entry(entry, **fields)
+    if isinstance(reason, ErrorCode):
+        response.add_entry(entry, reason)
+    else:
+        response.add_entry(entry)["diverging_epoch"] = reason
     session.remove((entry.topic_id, entry.position.partition))

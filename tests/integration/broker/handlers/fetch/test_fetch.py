@@ -206,7 +206,7 @@ async def test_a_fetch_that_waits_does_not_continue_in_a_new_topic_of_the_same_n
     assert hosted is not None
     tip = hosted.topic_id_partition
     target = FetchTarget(
-        key=(topic.topic_id if by_id else topic.name, 0),
+        by_id=by_id,
         topic=tip,
         partition=0,
         fetch_offset=5,
@@ -293,7 +293,6 @@ async def test_records_count_in_response_budget_once_read(
     hosted = node.services.partitions.get("t", 0)
     assert hosted is not None
     target = FetchTarget(
-        key=("t", 0),
         topic=hosted.topic_id_partition,
         partition=0,
         fetch_offset=0,

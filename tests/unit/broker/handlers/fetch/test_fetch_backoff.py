@@ -34,7 +34,9 @@ def test_delays(responses, throttle_ms, replica_id, delays):
             asyncio.get_running_loop().time,
         )
         call = SimpleNamespace(
-            body=SimpleNamespace(replica_id=replica_id), client=Client(host="", port=0, listener="")
+            body=SimpleNamespace(replica_id=replica_id),
+            version=12,
+            client=Client(host="", port=0, listener=""),
         )
         for _ in responses:
             started = now()

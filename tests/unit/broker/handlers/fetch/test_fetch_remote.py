@@ -32,9 +32,7 @@ class _Remote:
 
 def _read(number: int) -> PartitionRead:
     return PartitionRead(
-        target=FetchTarget(
-            key=("events", number), topic=None, partition=number, fetch_offset=number, max_bytes=100
-        ),
+        target=FetchTarget(topic=None, partition=number, fetch_offset=number, max_bytes=100),
         remote=RemoteReadRequest(
             log=cast(Any, None),
             leader_epoch=0,

@@ -1,12 +1,12 @@
 """The permissions of one request's sender."""
 
-from typing import Any, Final
+from typing import Final
 
 from aquifer_core.cluster_metadata.access import CLUSTER_NAME, Operation, ResourceType
 from aquifer_core.remote_log.metadata_topic import DEFAULT_NAME, STATE_CONFIG
 from kio.schema.errors import ErrorCode
 
-from aquifer_broker.handlers.services import BrokerServices
+from aquifer_broker.handlers.services import BrokerServices, name_or_id
 from aquifer_broker.protocol.client import Client
 from aquifer_broker.security.acls import AclIndex
 
@@ -73,7 +73,7 @@ class Access:
             (operation, resource, name), allowed=self.allows(operation, resource, name)
         )
 
-    def check_topic(self, operation: Operation, requested: Any) -> ErrorCode:
+    def check_topic(self, operation: Operation, requested: object) -> ErrorCode:
         """Checks a request's element that names a topic.
 
         An unknown id fails here, because the topic could appear before the handler looks it up.
@@ -91,12 +91,9 @@ class Access:
         self.denied.append(action)
         return _DENIED[action[1]]
 
-    def topic_name(self, requested: Any) -> str | None:
+    def topic_name(self, requested: object) -> str | None:
         """The topic that an element names. Its id takes precedence, as in the handlers."""
-        if getattr(requested, "topic_id", None) is not None:
-            topic = self.services.topic_of(requested)
-            return topic.name if topic else None
-        for field in ("name", "topic", "topic_name"):
-            if (name := getattr(requested, field, None)) is not None:
-                return str(name)
-        return None
+        if isinstance(key := name_or_id(requested), str):
+            return key
+        topic = self.services.find_topic(key)
+        return topic.name if topic else None

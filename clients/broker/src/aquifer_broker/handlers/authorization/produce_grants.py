@@ -1,15 +1,20 @@
 """A shortcut around the rule for Produce, the most frequent request."""
 
 from collections.abc import Awaitable
-from typing import Any, Final
+from typing import Final
 
 from aquifer_core.cluster_metadata.access import Operation, ResourceType
 
 from aquifer_broker.handlers.authorization.access import Access
-from aquifer_broker.handlers.authorization.rules.parts import NextHandler
-from aquifer_broker.handlers.authorization.rules.topics import has_transactional_batch
+from aquifer_broker.handlers.authorization.rules.topics import (
+    NextProduce,
+    ProduceAnswer,
+    has_transactional_batch,
+)
 from aquifer_broker.handlers.services import BrokerServices
 from aquifer_broker.protocol.dispatch import Call
+from aquifer_broker.protocol.entities import TopicKey
+from aquifer_broker.protocol.messages.produce import ProduceRequest, key_of
 
 _MAX_GRANTS: Final = 16_384
 _MAX_ID_LENGTH: Final = 1024
@@ -19,7 +24,7 @@ class ProduceGrants:
     """Remembers allowed writes until the ACLs or the topics change. Any other request goes through the rule."""
 
     def __init__(
-        self, services: BrokerServices, *, handler: NextHandler, with_rule: NextHandler
+        self, services: BrokerServices, *, handler: NextProduce, with_rule: NextProduce
     ) -> None:
         self._services = services
         self._handler = handler
@@ -28,33 +33,29 @@ class ProduceGrants:
         self._index, self._version = self._cache.index, self._view.version
         self._grants: set[tuple[object, ...]] = set()
 
-    def serve(self, call: Call) -> Awaitable[Any]:
+    def serve(self, call: Call[ProduceRequest]) -> Awaitable[ProduceAnswer]:
         """Serves a Produce request."""
         if self._index is not self._cache.index or self._version != self._view.version:
             self._index, self._version = self._cache.index, self._view.version
             self._grants.clear()
-        body, client, by_id = call.request.body, call.client, call.request.api_version >= 13
+        body, client, version = call.body, call.client, call.version
         if body.transactional_id is None and has_transactional_batch(body):
             return self._with_rule(call)
         for topic in body.topic_data:
-            key = (
-                client.principal,
-                client.host,
-                body.transactional_id,
-                topic.topic_id if by_id else topic.name,
-            )
-            if key not in self._grants:
-                if not self._is_allowed(call, topic):
+            key = key_of(topic, version)
+            grant = client.principal, client.host, body.transactional_id, key
+            if grant not in self._grants:
+                if not self._is_allowed(call, key):
                     return self._with_rule(call)
                 if len(self._grants) >= _MAX_GRANTS:
                     self._grants.clear()
-                self._grants.add(key)
+                self._grants.add(grant)
         return self._handler(call)
 
-    def _is_allowed(self, call: Call, requested: Any) -> bool:
+    def _is_allowed(self, call: Call[ProduceRequest], key: TopicKey) -> bool:
         services, transactional_id = self._services, call.body.transactional_id
         index = None if services.security.is_unrestricted(call.client) else self._index
-        access, topic = Access(services, call.client, index), services.topic_of(requested)
+        access, topic = Access(services, call.client, index), services.find_topic(key)
         if topic is None or not access.allows(Operation.WRITE, ResourceType.TOPIC, topic.name):
             return False
         return transactional_id is None or (

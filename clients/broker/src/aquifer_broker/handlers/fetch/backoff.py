@@ -7,7 +7,8 @@ from typing import Final
 
 from aquifer_core.runtime.backoff import Backoff
 
-from aquifer_broker.protocol.dispatch import Answer, Call
+from aquifer_broker.protocol.dispatch import Call
+from aquifer_broker.protocol.messages.fetch import FetchRequest, FetchResponse, replica_id_of
 
 _BACKOFF: Final = Backoff.between(0.01, 0.5, jitter=0.2)
 
@@ -21,16 +22,18 @@ class FetchBackoff:
     """
 
     def __init__(
-        self, fetch: Callable[[Call], Awaitable[Answer]], backoff: Backoff = _BACKOFF
+        self,
+        fetch: Callable[[Call[FetchRequest]], Awaitable[FetchResponse]],
+        backoff: Backoff = _BACKOFF,
     ) -> None:
         self._fetch = fetch
         self._backoff = backoff
 
-    async def __call__(self, call: Call) -> Answer:
+    async def __call__(self, call: Call[FetchRequest]) -> FetchResponse:
         """Serves the fetch; the time that it took counts towards the delay."""
         started_s = asyncio.get_running_loop().time()
         response = await self._fetch(call)
-        if getattr(call.body, "replica_state", call.body).replica_id >= 0:
+        if replica_id_of(call.body, call.version) >= 0:
             return response
         client = call.client
         partitions = [each for topic in response["responses"] for each in topic["partitions"]]

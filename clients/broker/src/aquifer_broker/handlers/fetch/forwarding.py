@@ -4,12 +4,13 @@ import asyncio
 import dataclasses
 import datetime
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
-from typing import Any, Final
+from typing import Any, Final, Generic, TypeVar
 
 from aquifer_core.errors import UnavailableError
 from kio.schema.errors import ErrorCode
+from kio.schema.offset_for_leader_epoch.v4.response import OffsetForLeaderEpochResponse
 
 from aquifer_broker.diskless.zones import is_diskless, zone_of
 from aquifer_broker.handlers.services import BrokerServices, topic_key
@@ -20,24 +21,21 @@ from aquifer_broker.replication.partition import Partition
 
 _EPOCH_TIMEOUT_S: Final = 2.0
 
-_Forwarded = tuple[dict[str, Any], dict[str, Any]]
+Response = TypeVar("Response", bound=Mapping[str, Any])
+_Forwarded = tuple[Answer, Answer]
 """A request's topic element with one partition, and that partition's part of the response."""
 
 
-class LeaderForwarding:
+class LeaderForwarding(Generic[Response]):
     """Wraps a handler whose response has the topics and partitions of its request, in order."""
 
     def __init__(
-        self,
-        services: BrokerServices,
-        handler: Callable[[Call], Awaitable[Answer]],
-        partitions_field: str = "partitions",
+        self, services: BrokerServices, handler: Callable[[Call], Awaitable[Response]]
     ) -> None:
         self._services = services
         self._handler = handler
-        self._field = partitions_field
 
-    async def __call__(self, call: Call) -> Answer:
+    async def __call__(self, call: Call) -> Response:
         """Replaces NOT_LEADER_OR_FOLLOWER by the leader's response for clients that name a zone."""
         response = await self._handler(call)
         if zone_of(call.request.client_id) is None:
@@ -47,14 +45,12 @@ class LeaderForwarding:
             topic = self._services.topic_of(requested)
             if topic is None or not is_diskless(topic):
                 continue
-            for wanted, result in zip(
-                getattr(requested, self._field), answered["partitions"], strict=True
-            ):
+            for wanted, result in zip(requested.partitions, answered["partitions"], strict=True):
                 index = result.get("partition_index", result.get("partition"))
                 hosted = self._services.partitions.get(topic.name, index)
                 is_refused = result["error_code"] is ErrorCode.not_leader_or_follower
                 if is_refused and hosted is not None and hosted.is_in_sync_follower:
-                    element = {**topic_key(requested), self._field: [_values(wanted)]}
+                    element = {**topic_key(requested), "partitions": [_values(wanted)]}
                     by_leader[hosted.info.leader].append((element, result))
         async with asyncio.TaskGroup() as group:
             for leader, forwarded in by_leader.items():
@@ -81,18 +77,17 @@ async def is_beyond_leader(
         "current_leader_epoch": follower.leader_epoch,
         "leader_epoch": follower.leader_epoch if epoch < 0 else epoch,
     }
+    request = {"topics": [{"topic": tip.topic, "partitions": [wanted]}]}
     peer = services.peers.peer(follower.info.leader, f"forwarded {api_key.name}")
     try:
         async with asyncio.timeout(_EPOCH_TIMEOUT_S):
-            response = await peer.request(
-                api_key, 4, {"topics": [{"topic": tip.topic, "partitions": [wanted]}]}
+            response: OffsetForLeaderEpochResponse = await peer.request(
+                api_key, OffsetForLeaderEpochResponse.__version__, request
             )
     except (UnavailableError, TimeoutError):
         return False
     found = response.topics[0].partitions[0]
-    return found.error_code is ErrorCode.none and bool(
-        found.end_offset < offset or found.leader_epoch < epoch
-    )
+    return not found.error_code and (found.end_offset < offset or found.leader_epoch < epoch)
 
 
 def _values(entity: Any) -> Any:

@@ -1,9 +1,19 @@
-"""Fetch: long-polled local reads and remote reads."""
+"""Fetch v4 to v17: long-polled local reads and remote reads.
+
+v5   The response has the log start offset.
+v7   Sessions (KIP-227). Only followers get one; a consumer that asks gets session id 0.
+v9   The request has the current leader epoch (KIP-320).
+v11  The request has a rack, and followers serve consumers (KIP-392).
+v12  The request has the last fetched epoch, and the response a diverging one (KIP-595).
+v13  Topics are named by id (KIP-516).
+v15  The replica id is part of the replica state (KIP-903).
+v17  The only version that is served to followers.
+"""
 
 import asyncio
 from collections.abc import AsyncIterator, Sequence
 from contextlib import ExitStack, asynccontextmanager, suppress
-from typing import Any, Final
+from typing import Final, cast
 
 import structlog
 from aquifer_core.cluster_metadata.topology import TopicInfo
@@ -11,15 +21,29 @@ from aquifer_core.errors import AquiferError
 from aquifer_core.formats.batches.batch_layout import BATCH_HEADER_BYTES
 from aquifer_core.ids import TopicIdPartition
 from kio.schema.errors import ErrorCode
+from kio.schema.fetch.v17.request import FetchRequest as FollowerRequest
 
 from aquifer_broker.diskless.zones import zone_of
 from aquifer_broker.handlers.fetch.read import FetchPass, FetchTarget, PartitionRead
 from aquifer_broker.handlers.fetch.remote import read_remote
-from aquifer_broker.handlers.services import BrokerServices, topic_key
+from aquifer_broker.handlers.services import BrokerServices
 from aquifer_broker.log.values import FetchIsolation
 from aquifer_broker.protocol.client import Client
-from aquifer_broker.protocol.dispatch import Answer, Call
+from aquifer_broker.protocol.dispatch import Call
 from aquifer_broker.protocol.entities import millis
+from aquifer_broker.protocol.messages.fetch import (
+    DIVERGENCE_SINCE,
+    LEADER_EPOCH_SINCE,
+    RACK_SINCE,
+    SESSIONS_SINCE,
+    FetchRequest,
+    FetchResponse,
+    PartitionResponse,
+    TopicResponse,
+    key_of,
+    replica_id_of,
+    topic_response,
+)
 from aquifer_broker.protocol.traffic_metrics import fetched
 from aquifer_broker.replication.fetcher import FETCH_VERSION
 
@@ -30,21 +54,19 @@ _DOWNLOAD_POLL_S: Final = 0.1
 
 
 class FetchHandler:
-    """Handles Fetch v4 to v17. Only followers get sessions; a consumer that asks for one gets
-    session id 0 (KIP-227).
-    """
+    """Handles Fetch."""
 
     def __init__(self, services: BrokerServices) -> None:
         self._services = services
 
-    async def __call__(self, call: Call) -> Answer:
+    async def __call__(self, call: Call[FetchRequest]) -> FetchResponse:
         """Waits for `min_bytes` up to `max_wait`, or for remote reads up to `remote.fetch.max.wait.ms`."""
-        body = call.body
-        if _replica_id(body) >= 0:
-            return await self._replica_fetch(call)
-        if getattr(body, "session_id", 0) != 0:
+        body, version = call.body, call.version
+        if (replica_id := replica_id_of(body, version)) >= 0:
+            return await self._replica_fetch(call, replica_id)
+        if version >= SESSIONS_SINCE and body.session_id != 0:
             return {"error_code": ErrorCode.fetch_session_id_not_found, "responses": ()}
-        async with self._read_min_bytes(call, self._targets(body)) as reads:
+        async with self._read_min_bytes(call, self._targets(body, version)) as reads:
             self._services.hot.fetched(
                 call.client,
                 local=any(read.size_bytes for read in reads),
@@ -58,33 +80,37 @@ class FetchHandler:
                 "throttle_time": throttle_ms,
                 "error_code": ErrorCode.none,
                 "session_id": 0,
-                "responses": _by_topic(body, reads),
+                "responses": _by_topic(body, version, reads),
             }
 
-    async def _replica_fetch(self, call: Call) -> Answer:
+    async def _replica_fetch(self, call: Call[FetchRequest], replica_id: int) -> FetchResponse:
         """A replica id moves the high watermark and reveals uncommitted records, so only that broker may use it."""
-        body = call.body
-        if call.version >= FETCH_VERSION and self._services.sender_of(call) == _replica_id(body):
+        body, version = call.body, call.version
+        if version >= FETCH_VERSION and self._services.sender_of(call) == replica_id:
             call.client.is_broker = True
-            return await self._services.replication.sessions.fetch(body, call.client)
+            sessions = self._services.replication.sessions
+            return await sessions.fetch(cast(FollowerRequest, body), call.client)
         error = ErrorCode.cluster_authorization_failed
-        reads = [PartitionRead(target=target, error=error) for target in self._targets(body)]
-        return {"error_code": error, "responses": _by_topic(body, reads)}
+        reads = [
+            PartitionRead(target=target, error=error) for target in self._targets(body, version)
+        ]
+        return {"error_code": error, "responses": _by_topic(body, version, reads)}
 
-    def _targets(self, body: Any) -> list[FetchTarget]:
+    def _targets(self, body: FetchRequest, version: int) -> list[FetchTarget]:
         targets: list[FetchTarget] = []
+        has_epoch, has_last_epoch = version >= LEADER_EPOCH_SINCE, version >= DIVERGENCE_SINCE
         for requested in body.topics:
-            topic = self._services.topic_of(requested)
-            (name_or_id,) = topic_key(requested).values()
+            key = key_of(requested, version)
+            topic = self._services.find_topic(key)
             targets.extend(
                 FetchTarget(
-                    key=(name_or_id, each.partition),
+                    by_id=not isinstance(key, str),
                     topic=_identity(topic, each.partition),
                     partition=each.partition,
                     fetch_offset=each.fetch_offset,
                     max_bytes=each.partition_max_bytes,
-                    current_leader_epoch=getattr(each, "current_leader_epoch", -1),
-                    last_fetched_epoch=getattr(each, "last_fetched_epoch", -1),
+                    current_leader_epoch=each.current_leader_epoch if has_epoch else -1,
+                    last_fetched_epoch=each.last_fetched_epoch if has_last_epoch else -1,
                 )
                 for each in requested.partitions
             )
@@ -92,7 +118,7 @@ class FetchHandler:
 
     @asynccontextmanager
     async def _read_min_bytes(
-        self, call: Call, targets: Sequence[FetchTarget]
+        self, call: Call[FetchRequest], targets: Sequence[FetchTarget]
     ) -> AsyncIterator[Sequence[PartitionRead]]:
         """Reads until `min_bytes` or the timeout. Records are released while waiting, and read again."""
         loop = asyncio.get_running_loop()
@@ -126,12 +152,12 @@ class FetchHandler:
                 reads, _isolation(body), min_bytes - size_bytes, deadline_s, client
             )
 
-    def _pass(self, call: Call, max_bytes: int) -> FetchPass:
+    def _pass(self, call: Call[FetchRequest], max_bytes: int) -> FetchPass:
         body = call.body
         return FetchPass(
             self._services,
             isolation=_isolation(body),
-            rack=getattr(body, "rack_id", None),
+            rack=body.rack_id if call.version >= RACK_SINCE else None,
             max_bytes=max_bytes,
             reader=call.client,
             has_zone=zone_of(call.request.client_id) is not None,
@@ -143,13 +169,7 @@ def _identity(topic: TopicInfo | None, partition: int) -> TopicIdPartition | Non
     return topic.id_of(partition) if topic is not None and partition >= 0 else None
 
 
-def _replica_id(body: Any) -> int:
-    state = getattr(body, "replica_state", None)
-    replica_id: int = state.replica_id if state is not None else body.replica_id
-    return replica_id
-
-
-def _isolation(body: Any) -> FetchIsolation:
+def _isolation(body: FetchRequest) -> FetchIsolation:
     return FetchIsolation.TXN_COMMITTED if body.isolation_level else FetchIsolation.HIGH_WATERMARK
 
 
@@ -199,20 +219,19 @@ def _should_reread(
     return missing_bytes <= 0
 
 
-def _by_topic(body: Any, reads: Sequence[PartitionRead]) -> list[dict[str, Any]]:
-    answers = iter(reads)
+def _by_topic(
+    body: FetchRequest, version: int, reads: Sequence[PartitionRead]
+) -> list[TopicResponse]:
+    rest = iter(reads)
     return [
-        {
-            **topic_key(requested),
-            "partitions": [_partition(next(answers)) for _ in requested.partitions],
-        }
-        for requested in body.topics
+        topic_response(key_of(each, version), [_partition(next(rest)) for _ in each.partitions])
+        for each in body.topics
     ]
 
 
-def _partition(read: PartitionRead) -> dict[str, Any]:
+def _partition(read: PartitionRead) -> PartitionResponse:
     offsets = read.offsets
-    answer: dict[str, Any] = {
+    answer: PartitionResponse = {
         "partition_index": read.target.partition,
         "error_code": read.error,
         "high_watermark": offsets.high_watermark if offsets else -1,

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from enum import IntEnum
-from typing import Any, Final
+from typing import Final
 
 import structlog
 from aquifer_core.errors import (
@@ -15,12 +15,21 @@ from aquifer_core.errors import (
 )
 from kio.schema.errors import ErrorCode
 
-from aquifer_broker.handlers.services import BrokerServices, topic_key
+from aquifer_broker.handlers.services import BrokerServices
 from aquifer_broker.log.partition_log import PartitionLog
 from aquifer_broker.log.values import TimestampAndOffset
-from aquifer_broker.protocol.dispatch import Answer, Call
+from aquifer_broker.protocol.dispatch import Call
 from aquifer_broker.protocol.entities import millis
 from aquifer_broker.protocol.error_codes import error_code_of
+from aquifer_broker.protocol.messages.list_offsets import (
+    ISOLATION_SINCE,
+    LEADER_EPOCH_SINCE,
+    TIMEOUT_SINCE,
+    ListOffsetsPartition,
+    ListOffsetsRequest,
+    ListOffsetsResponse,
+    PartitionResponse,
+)
 from aquifer_broker.replication.partition import Partition
 
 logger = structlog.get_logger(__name__)
@@ -79,36 +88,38 @@ class ListOffsetsHandler:
     def __init__(self, services: BrokerServices) -> None:
         self._services = services
 
-    async def __call__(self, call: Call) -> Answer:
+    async def __call__(self, call: Call[ListOffsetsRequest]) -> ListOffsetsResponse:
         """Looks up all partitions concurrently, each with its own timeout."""
         body = call.body
-        timeout_ms = millis(body.timeout) if hasattr(body, "timeout") else 0
+        timeout_ms = millis(body.timeout) if call.version >= TIMEOUT_SINCE else 0
         if timeout_ms <= 0:
             timeout_ms = self._services.config.remote_list_offsets_timeout_ms
         deadline_s = asyncio.get_running_loop().time() + timeout_ms / 1000
         async with asyncio.TaskGroup() as group:
-            topics = [
-                {
-                    **topic_key(requested),
-                    "partitions": [
-                        group.create_task(self._partition(call, requested.name, each, deadline_s))
-                        for each in requested.partitions
-                    ],
-                }
-                for requested in body.topics
+            lookups = [
+                group.create_task(self._partition(call, topic.name, each, deadline_s))
+                for topic in body.topics
+                for each in topic.partitions
             ]
-        for topic in topics:
-            topic["partitions"] = [task.result() for task in topic["partitions"]]
-        return {"topics": topics}
+        results = (task.result() for task in lookups)
+        return {
+            "topics": [
+                {"name": topic.name, "partitions": [next(results) for _ in topic.partitions]}
+                for topic in body.topics
+            ]
+        }
 
     async def _partition(
-        self, call: Call, topic: str, requested: Any, deadline_s: float
-    ) -> dict[str, Any]:
+        self,
+        call: Call[ListOffsetsRequest],
+        topic: str,
+        requested: ListOffsetsPartition,
+        deadline_s: float,
+    ) -> PartitionResponse:
         found = _Found()
         error = ErrorCode.none
-        hosted = self._services.partitions.leader(
-            topic, requested.partition_index, getattr(requested, "current_leader_epoch", -1)
-        )
+        epoch = requested.current_leader_epoch if call.version >= LEADER_EPOCH_SINCE else -1
+        hosted = self._services.partitions.leader(topic, requested.partition_index, epoch)
         if isinstance(hosted, ErrorCode):
             error = hosted
         else:
@@ -117,7 +128,7 @@ class ListOffsetsHandler:
                 timestamp=requested.timestamp,
                 version=call.version,
                 names_replica=call.body.replica_id >= 0,
-                read_committed=bool(getattr(call.body, "isolation_level", 0)),
+                read_committed=call.version >= ISOLATION_SINCE and call.body.isolation_level != 0,
             )
             try:
                 async with asyncio.timeout_at(deadline_s):

@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Any, Self
+from typing import Self
 
 import structlog
 from aquifer_core.errors import AquiferError, OffsetOutOfRangeError
@@ -29,11 +29,11 @@ logger = structlog.get_logger(__name__)
 class FetchTarget:
     """A partition of a fetch request; `topic` is None for an unknown topic or an invalid partition."""
 
-    key: tuple[Any, int]
     topic: TopicIdPartition | None
     partition: int
     fetch_offset: int
     max_bytes: int
+    by_id: bool = False
     current_leader_epoch: int = -1
     last_fetched_epoch: int = -1
 
@@ -152,7 +152,7 @@ class FetchPass:
         )
 
     def _locate(self, target: FetchTarget) -> Partition | ErrorCode:
-        by_id = not isinstance(target.key[0], str) and target.partition >= 0
+        by_id = target.by_id and target.partition >= 0
         unknown = ErrorCode.unknown_topic_id if by_id else ErrorCode.unknown_topic_or_partition
         if target.topic is None:
             return unknown

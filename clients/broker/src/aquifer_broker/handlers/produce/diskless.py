@@ -1,15 +1,15 @@
 """The diskless partitions of a Produce request."""
 
 import asyncio
+from collections.abc import Callable
 from functools import lru_cache, partial
-from typing import Any, Final
+from typing import Final
 
 from aquifer_core.cluster_metadata.topology import TopicInfo
 from aquifer_core.errors import UnavailableError
 from aquifer_core.formats.batches.record_batch import RecordBatch
 from aquifer_core.ids import TopicIdPartition
 from aquifer_rpc.telemetry import semconv
-from kio.schema.errors import ErrorCode
 
 from aquifer_broker.config.topic_config import effective_log_config
 from aquifer_broker.diskless.messages import CommitResult, ProduceOptions
@@ -22,13 +22,14 @@ from aquifer_broker.log.config import LogConfig
 from aquifer_broker.log.values import AppendOrigin
 from aquifer_broker.protocol.client import Client
 from aquifer_broker.protocol.entities import millis
+from aquifer_broker.protocol.messages.produce import ZSTD_SINCE, PartitionResponse, ProduceRequest
 
 _DEFAULT_TIMEOUT_S: Final = 30.0
 _MAX_TIMEOUT_S: Final = 120.0
 
 
 class DisklessWrites:
-    """Hands batches to the WAL writer and fills in their responses. Any broker can do that."""
+    """Hands batches to the WAL writer. Any broker can do that."""
 
     def __init__(self, services: BrokerServices, client: Client) -> None:
         self._services = services
@@ -36,8 +37,10 @@ class DisklessWrites:
         self._request: WriteRequest | None = None
         self._results: list[asyncio.Future[CommitResult]] = []
 
-    async def add(self, body: Any, topic: TopicInfo, data: Any) -> dict[str, Any]:
-        """Returns a partition's response, which is complete once the future of `seal` is.
+    async def add(
+        self, body: ProduceRequest, version: int, topic: TopicInfo, index: int, records: bytes
+    ) -> Callable[[], PartitionResponse]:
+        """Returns a function that gives the partition's response once the future of `seal` is done.
 
         Raises:
             AquiferError: The batch is invalid, or this broker cannot write WAL files.
@@ -51,15 +54,15 @@ class DisklessWrites:
         config = _log_config(tuple(topic.configs.items()), services.config.log_defaults)
         now_ms = services.clock.now_ms()
         batch = await validate_client_batch_async(
-            data.records, config, now_ms, allow_zstd=body.__version__ >= 7
+            records, config, now_ms, allow_zstd=version >= ZSTD_SINCE
         )
         analyze_records(batch, AppendOrigin.CLIENT, config, now_ms)
-        self._request = self._request or self._begin(body)
-        response = {"index": data.index, "error_code": ErrorCode.none, "record_errors": ()}
-        result = await services.wal.write(topic.id_of(data.index), batch, self._request)
-        result.add_done_callback(partial(self._fill, response, body.acks))
+        self._request = self._request or self._begin(body, version)
+        result = await services.wal.write(topic.id_of(index), batch, self._request)
+        if body.acks == 0:
+            result.add_done_callback(self._close_on_failure)
         self._results.append(result)
-        return response
+        return partial(_response, index, result)
 
     async def drain(self, partition: TopicIdPartition, batch: RecordBatch) -> None:
         """Keeps a classic batch behind the producer's diskless ones after the topic was switched.
@@ -71,7 +74,7 @@ class DisklessWrites:
         if wal is not None and not await wal.drain(partition, batch, self._client):
             raise UnavailableError("an earlier batch of this producer failed")
 
-    def seal(self) -> asyncio.Future[Any] | None:
+    def seal(self) -> asyncio.Future[list[CommitResult]] | None:
         """Ends the request; returns the completion of its batches, or None if it has none."""
         if self._request is None:
             return None
@@ -79,30 +82,33 @@ class DisklessWrites:
         done.add_done_callback(lambda _: span.end())
         return done
 
-    def _begin(self, body: Any) -> WriteRequest:
+    def _begin(self, body: ProduceRequest, version: int) -> WriteRequest:
         # As in Kafka, the request's timeout applies to acks=all only.
         timeout_s = millis(body.timeout) / 1000 if body.acks == -1 else _DEFAULT_TIMEOUT_S
         return WriteRequest(
             connection=self._client,
-            options=ProduceOptions(body.acks == -1, body.__version__, body.transactional_id),
+            options=ProduceOptions(body.acks == -1, version, body.transactional_id),
             deadline_s=asyncio.get_running_loop().time() + min(timeout_s, _MAX_TIMEOUT_S),
             span=TRACER.start_span(semconv.DISKLESS_PRODUCE_SPAN.name),
         )
 
-    def _fill(
-        self, response: dict[str, Any], acks: int, done: asyncio.Future[CommitResult]
-    ) -> None:
-        result = done.result()
-        response.update(
-            error_code=result.error,
-            error_message=result.message,
-            base_offset=result.base_offset,
-            log_append_time=result.log_append_time_ms,
-            log_start_offset=result.log_start_offset,
-        )
-        if acks == 0 and result.error is not ErrorCode.none:
-            # Closes the connection, the only way to notify this producer.
+    def _close_on_failure(self, done: asyncio.Future[CommitResult]) -> None:
+        """The only way to notify a producer with acks=0."""
+        if done.result().error:
             self._client.leave()
+
+
+def _response(index: int, done: asyncio.Future[CommitResult]) -> PartitionResponse:
+    result = done.result()
+    return {
+        "index": index,
+        "error_code": result.error,
+        "base_offset": result.base_offset,
+        "log_append_time": result.log_append_time_ms,
+        "log_start_offset": result.log_start_offset,
+        "record_errors": (),
+        "error_message": result.message,
+    }
 
 
 @lru_cache(maxsize=1024)

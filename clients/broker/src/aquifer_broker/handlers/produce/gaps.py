@@ -6,10 +6,12 @@ all partitions. Those already appended would then be stored twice.
 
 import struct
 from collections.abc import Sequence
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from cachetools import LRUCache
 from kio.schema.errors import ErrorCode
+
+from aquifer_broker.protocol.messages.produce import PartitionResponse, ProduceRequest, key_of
 
 _PRODUCER_FIELDS: Final = struct.Struct(">43xqhii")
 _SEQUENCES: Final = 2**31
@@ -17,30 +19,28 @@ _MAX_GAPS: Final = 10_000
 
 
 class SequencedBatch(NamedTuple):
-    """A batch of an idempotent producer, and its entry in the response."""
+    """A batch of an idempotent producer, and its position among the request's partitions."""
 
     producer_partition: int
     first_sequence: int
     record_count: int
-    result: dict[str, Any]
+    position: int
 
 
-def sequenced_batches(body: Any, topics: list[dict[str, Any]]) -> list[SequencedBatch]:
+def sequenced_batches(body: ProduceRequest, version: int) -> list[SequencedBatch]:
     """The idempotent batches of a request. A transaction needs no help: a gap aborts it."""
     if body.transactional_id is not None:
         return []
-    batches = []
-    for requested, topic in zip(body.topic_data, topics, strict=True):
-        name = topic.get("name"), topic.get("topic_id")
-        for data, result in zip(
-            requested.partition_data, topic["partition_responses"], strict=True
-        ):
-            if len(data.records or b"") >= _PRODUCER_FIELDS.size:
+    batches, position = [], 0
+    for topic in body.topic_data:
+        for data in topic.partition_data:
+            if data.records and len(data.records) >= _PRODUCER_FIELDS.size:
                 producer_id, epoch, first, count = _PRODUCER_FIELDS.unpack_from(data.records)
                 if producer_id >= 0:
                     # A hash bounds memory for any topic name; a collision costs one retry.
-                    key = hash((name, data.index, producer_id, epoch))
-                    batches.append(SequencedBatch(key, first, count, result))
+                    key = hash((key_of(topic, version), data.index, producer_id, epoch))
+                    batches.append(SequencedBatch(key, first, count, position))
+            position += 1
     return batches
 
 
@@ -50,9 +50,12 @@ class SequenceGaps:
     def __init__(self) -> None:
         self._errors: LRUCache[tuple[int, int], ErrorCode] = LRUCache(_MAX_GAPS)
 
-    def propagate_errors(self, batches: Sequence[SequencedBatch]) -> None:
+    def propagate_errors(
+        self, batches: Sequence[SequencedBatch], results: Sequence[PartitionResponse]
+    ) -> None:
         """Rewrites final results. Each error is used once, so a real gap shows on the retry."""
-        for key, first, count, result in batches:
+        for key, first, count, position in batches:
+            result = results[position]
             code = result["error_code"]
             if code is ErrorCode.out_of_order_sequence_number:
                 code = result["error_code"] = self._errors.pop((key, first), code)

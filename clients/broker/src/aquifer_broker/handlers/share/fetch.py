@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from aquifer_core.errors import InvalidRequestError
 from kio.schema.errors import ErrorCode
+from kio.schema.share_fetch.v2.request import ShareFetchRequest
 
 from aquifer_broker.coordination.assigned.assignors import PartitionKey, by_topic
 from aquifer_broker.coordination.assigned.values import GroupError
@@ -24,6 +25,8 @@ from aquifer_broker.share.window import Acknowledgement, AcknowledgeType
 
 _Results = dict[PartitionKey, dict[str, Any]]
 
+_ACQUIRE_MODES_SINCE: Final = 2
+_RENEWALS_SINCE: Final = 2
 _MAX_MEMBER_ID_LENGTH: Final = 36
 # Clients repeat a failed fetch at once.
 _FAILURE_DELAY_S: Final = 0.1
@@ -47,11 +50,11 @@ class ShareHandlers:
         self._services = services
         self._shares = services.shares
 
-    async def fetch(self, call: Call) -> Answer:
+    async def fetch(self, call: Call[ShareFetchRequest]) -> Answer:
         """Applies acknowledgements durably, then acquires records."""
         body, requested, started_s = call.body, _requested(call.body), time.monotonic()
         try:
-            limits = self._limits(body)
+            limits = self._limits(call)
             if body.share_session_epoch == OPEN_EPOCH and any(requested.values()):
                 raise InvalidRequestError("a request that opens a session cannot acknowledge")
             session = self._session(call)
@@ -85,13 +88,12 @@ class ShareHandlers:
         results = await self._acknowledge(session, call, _requested(body))
         return self._response(body, results, _ACKNOWLEDGED)
 
-    def _limits(self, body: Any) -> ReadLimits:
-        mode = getattr(body, "share_acquire_mode", 0)
+    def _limits(self, call: Call[ShareFetchRequest]) -> ReadLimits:
+        body = call.body
+        mode = body.share_acquire_mode if call.version >= _ACQUIRE_MODES_SINCE else 0
         if mode not in (0, 1):
             raise InvalidRequestError(f"unknown acquire mode {mode}")
-        if getattr(body, "is_renew_ack", False) and any(
-            (body.max_wait, body.min_bytes, body.max_bytes, body.max_records)
-        ):
+        if _renews(call) and any((body.max_wait, body.min_bytes, body.max_bytes, body.max_records)):
             raise InvalidRequestError("a request that renews locks must set its fetch limits to 0")
         return ReadLimits(
             max_wait_s=millis(body.max_wait) / 1000,
@@ -114,8 +116,7 @@ class ShareHandlers:
     async def _acknowledge(
         self, session: ShareSession, call: Call, requested: Mapping[PartitionKey, Sequence[Any]]
     ) -> _Results:
-        body = call.body
-        renews = getattr(body, "is_renew_ack", False)
+        body, renews = call.body, _renews(call)
 
         async def apply(key: PartitionKey) -> None:
             acknowledgements = _acknowledgements(requested[key], renews=renews)
@@ -197,6 +198,10 @@ async def _failures(work: Mapping[PartitionKey, Awaitable[None]]) -> _Results:
 
     await asyncio.gather(*map(run, work))
     return failures
+
+
+def _renews(call: Call) -> bool:
+    return call.version >= _RENEWALS_SINCE and call.body.is_renew_ack
 
 
 def _requested(body: Any) -> dict[PartitionKey, list[Any]]:

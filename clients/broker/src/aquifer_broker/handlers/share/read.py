@@ -138,11 +138,11 @@ class ShareRead:
             return None
         records = min(records, share.window.settings.max_locks)
         return FetchTarget(
-            key=key,
             topic=share.hosted.topic_id_partition,
             partition=key[1],
             fetch_offset=offset,
             max_bytes=records * share.record_bytes + _READ_MARGIN_BYTES,
+            by_id=True,
         )
 
     def _acquire(self, key: PartitionKey, read: PartitionRead) -> None:

@@ -21,6 +21,8 @@ from aquifer_broker.handlers.authorization.rules.parts import (
 from aquifer_broker.protocol.dispatch import Answer, Call
 from aquifer_broker.protocol.entities import Sparse
 
+_KEY_TYPES_SINCE: Final = 1
+_BATCHED_KEYS_SINCE: Final = 4
 _DESCRIBE_GROUP: Final = on_group(Operation.DESCRIBE)
 _COORDINATOR_CHECKS: Final = {0: _DESCRIBE_GROUP, 1: on_transaction(Operation.DESCRIBE)}
 _COMMITTED: Final = ElementRule(
@@ -39,16 +41,14 @@ def failed_group(requested: Any, code: ErrorCode) -> Answer:
 
 async def find_coordinator(call: Call, access: Access, handler: NextHandler) -> Any:
     """Describe on the group or the transactional id."""
+    is_batch = call.version >= _BATCHED_KEYS_SINCE
 
     def failure(key: str, code: ErrorCode) -> Answer:
-        return Sparse(
-            {"key": key} if call.version >= 4 else {}, error_code=code, node_id=-1, port=-1
-        )
+        return Sparse({"key": key} if is_batch else {}, error_code=code, node_id=-1, port=-1)
 
-    check = _COORDINATOR_CHECKS.get(
-        getattr(call.body, "key_type", 0), on_cluster(Operation.CLUSTER_ACTION)
-    )
-    if call.version >= 4:
+    key_type = call.body.key_type if call.version >= _KEY_TYPES_SINCE else 0
+    check = _COORDINATOR_CHECKS.get(key_type, on_cluster(Operation.CLUSTER_ACTION))
+    if is_batch:
         return await ElementRule(check, failure, "coordinator_keys", "coordinators")(
             call, access, handler
         )

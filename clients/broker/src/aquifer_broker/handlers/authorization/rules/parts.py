@@ -8,7 +8,8 @@ from aquifer_core.cluster_metadata.access import Operation, ResourceType
 from kio.schema.errors import ErrorCode
 
 from aquifer_broker.handlers.authorization.access import Access
-from aquifer_broker.protocol.dispatch import Answer, Call
+from aquifer_broker.handlers.services import topic_key
+from aquifer_broker.protocol.dispatch import Answer, Body, Call
 from aquifer_broker.protocol.entities import Sparse
 
 NextHandler = Callable[[Call], Awaitable[Any]]
@@ -25,9 +26,9 @@ def unrestricted(call: Call, access: Access, handler: NextHandler) -> Awaitable[
     return handler(call)
 
 
-def with_body(call: Call, **fields: Any) -> Call:
+def with_body(call: Call[Body], **fields: Any) -> Call[Body]:
     """The call with some fields of its body replaced."""
-    return replace(call, request=replace(call.request, body=replace(call.body, **fields)))
+    return replace(call, request=replace(call.request, body=replace(call.request.body, **fields)))
 
 
 def on_cluster(operation: Operation) -> Check:
@@ -73,7 +74,7 @@ def requires(*checks: Check, failure: Failure = error_only, then: Rule = unrestr
 
 def failed_topic(requested: Any, code: ErrorCode) -> Answer:
     """A topic with one error code."""
-    return Sparse(_topic_fields(requested), error_code=code)
+    return Sparse(topic_key(requested), error_code=code)
 
 
 def failed_partitions(
@@ -90,7 +91,7 @@ def failed_partitions(
             Sparse({index_field: _partition_index(each), error_field: code}, **values)
             for each in getattr(requested, request_field)
         ]
-        return Sparse(_topic_fields(requested), **{response_field: partitions})
+        return Sparse(topic_key(requested), **{response_field: partitions})
 
     return failure
 
@@ -143,11 +144,6 @@ class ElementRule:
     def requiring(self, *checks: Check) -> Rule:
         """This rule, with earlier checks whose failure is reported on every element."""
         return requires(*checks, failure=self.fail_all, then=self)
-
-
-def _topic_fields(requested: Any) -> dict[str, Any]:
-    names = ("topic_id", "name", "topic", "topic_name")
-    return {name: getattr(requested, name) for name in names if hasattr(requested, name)}
 
 
 def _partition_index(partition: Any) -> Any:

@@ -1,6 +1,6 @@
 """Rules for records and topics."""
 
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from typing import Any, Final
 
@@ -20,16 +20,24 @@ from aquifer_broker.handlers.authorization.rules.parts import (
 from aquifer_broker.protocol.client import Deferred
 from aquifer_broker.protocol.dispatch import Answer, Call
 from aquifer_broker.protocol.entities import Sparse
+from aquifer_broker.protocol.messages.fetch import FetchRequest, FetchResponse, replica_id_of
+from aquifer_broker.protocol.messages.produce import (
+    ProduceRequest,
+    ProduceResponse,
+    TopicProduceData,
+    TopicResponse,
+    key_of,
+    refused,
+    topic_response,
+)
 
 _ATTRIBUTES_LOW_BYTE: Final = 22
 _TRANSACTIONAL: Final = 0x10
+_OPTIONAL_AUTO_CREATION_SINCE: Final = 4
 
-_PRODUCE: Final = ElementRule(
-    on_topic(Operation.WRITE),
-    failed_partitions("partition_data", "partition_responses", "index", base_offset=-1),
-    "topic_data",
-    "responses",
-)
+ProduceAnswer = ProduceResponse | Deferred[ProduceResponse] | None
+NextProduce = Callable[[Call[ProduceRequest]], Awaitable[ProduceAnswer]]
+
 _FETCH: Final = ElementRule(
     on_topic(Operation.READ),
     failed_partitions(high_watermark=-1, records=b""),
@@ -37,16 +45,22 @@ _FETCH: Final = ElementRule(
 )
 
 
-def produce(call: Call, access: Access, handler: NextHandler) -> Awaitable[Any]:
+def produce(
+    call: Call[ProduceRequest], access: Access, handler: NextProduce
+) -> Awaitable[ProduceAnswer]:
     """Write on each topic, and on the transactional id."""
-    body = call.body
-    if code := _check_transaction(access, body):
-        return _produce_partly(call, handler, (), _PRODUCE.fail_all(body, code)["responses"])
-    allowed, failed = _PRODUCE.split(access, body.topic_data)
-    return _produce_partly(call, handler, allowed, failed) if failed else handler(call)
+    denial = _check_transaction(access, call.body)
+    allowed, failed = [], []
+    for topic in call.body.topic_data:
+        if code := denial or access.check_topic(Operation.WRITE, topic):
+            partitions = [refused(each.index, code) for each in topic.partition_data]
+            failed.append(topic_response(key_of(topic, call.version), partitions))
+        else:
+            allowed.append(topic)
+    return _produce_partly(call, handler, allowed, failed) if denial or failed else handler(call)
 
 
-def _check_transaction(access: Access, body: Any) -> ErrorCode:
+def _check_transaction(access: Access, body: ProduceRequest) -> ErrorCode:
     if body.transactional_id is not None:
         return access.check(Operation.WRITE, ResourceType.TRANSACTIONAL_ID, body.transactional_id)
     if has_transactional_batch(body):
@@ -54,7 +68,7 @@ def _check_transaction(access: Access, body: Any) -> ErrorCode:
     return ErrorCode.none
 
 
-def has_transactional_batch(body: Any) -> bool:
+def has_transactional_batch(body: ProduceRequest) -> bool:
     """Whether a batch of a Produce request is marked as transactional."""
     for topic in body.topic_data:
         for data in topic.partition_data:
@@ -65,9 +79,12 @@ def has_transactional_batch(body: Any) -> bool:
 
 
 async def _produce_partly(
-    call: Call, handler: NextHandler, allowed: tuple[Any, ...], failed: list[Answer]
-) -> Answer | Deferred[Answer]:
-    def merge(response: Answer) -> Answer:
+    call: Call[ProduceRequest],
+    handler: NextProduce,
+    allowed: list[TopicProduceData],
+    failed: list[TopicResponse],
+) -> ProduceAnswer:
+    def merge(response: ProduceResponse) -> ProduceResponse:
         return {"responses": [*response["responses"], *failed]}
 
     result = await handler(with_body(call, topic_data=allowed))
@@ -78,9 +95,11 @@ async def _produce_partly(
     return result.then(merge) if isinstance(result, Deferred) else merge(result)
 
 
-def fetch(call: Call, access: Access, handler: NextHandler) -> Awaitable[Any]:
+def fetch(
+    call: Call[FetchRequest], access: Access, handler: NextHandler
+) -> Awaitable[FetchResponse]:
     """Read on each topic. The handler itself refuses a replica id from anyone but that broker."""
-    if getattr(call.body, "replica_state", call.body).replica_id < 0:
+    if replica_id_of(call.body, call.version) < 0:
         return _FETCH(call, access, handler)
     access.record((Operation.CLUSTER_ACTION, ResourceType.CLUSTER, CLUSTER_NAME), allowed=False)
     return handler(call)
@@ -102,8 +121,8 @@ async def metadata(call: Call, access: Access, handler: NextHandler) -> Any:
             each for each in response["topics"] if access.can_describe(each["name"])
         ]
         return response
-    creates = services.config.auto_create_topics and getattr(
-        body, "allow_auto_topic_creation", True
+    creates = services.config.auto_create_topics and (
+        call.version < _OPTIONAL_AUTO_CREATION_SINCE or body.allow_auto_topic_creation
     )
 
     def check(access: Access, requested: Any) -> ErrorCode:
