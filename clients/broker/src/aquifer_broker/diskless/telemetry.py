@@ -8,20 +8,15 @@ from opentelemetry import metrics, trace
 TRACER: Final = trace.get_tracer("aquifer_broker")
 _METER: Final = metrics.get_meter("aquifer_broker")
 
-
-def _described(metric: semconv.Metric) -> tuple[str, str, str]:
-    return metric.name, metric.unit, metric.doc
-
-
-PUTS: Final = _METER.create_counter(*_described(semconv.DISKLESS_PUTS))
-PUT_BYTES: Final = _METER.create_counter(*_described(semconv.DISKLESS_PUT_BYTES))
-COMMIT_REQUESTS: Final = _METER.create_counter(*_described(semconv.DISKLESS_COMMIT_REQUESTS))
-COMMIT_BYTES: Final = _METER.create_counter(*_described(semconv.DISKLESS_COMMIT_BYTES))
-FAILED_BATCHES: Final = _METER.create_counter(*_described(semconv.DISKLESS_FAILED_BATCHES))
-READ_ERRORS: Final = _METER.create_counter(*_described(semconv.DISKLESS_READ_ERRORS))
-BUFFER_BYTES: Final = _METER.create_gauge(*_described(semconv.DISKLESS_BUFFER_BYTES))
-CACHE_BYTES: Final = _METER.create_gauge(*_described(semconv.DISKLESS_CACHE_BYTES))
-_DURATION: Final = _METER.create_histogram(*_described(semconv.DISKLESS_DURATION))
+PUTS: Final = _METER.create_counter(**semconv.DISKLESS_PUTS.arguments)
+PUT_BYTES: Final = _METER.create_counter(**semconv.DISKLESS_PUT_BYTES.arguments)
+COMMIT_REQUESTS: Final = _METER.create_counter(**semconv.DISKLESS_COMMIT_REQUESTS.arguments)
+COMMIT_BYTES: Final = _METER.create_counter(**semconv.DISKLESS_COMMIT_BYTES.arguments)
+FAILED_BATCHES: Final = _METER.create_counter(**semconv.DISKLESS_FAILED_BATCHES.arguments)
+READ_ERRORS: Final = _METER.create_counter(**semconv.DISKLESS_READ_ERRORS.arguments)
+BUFFER_BYTES: Final = _METER.create_gauge(**semconv.DISKLESS_BUFFER_BYTES.arguments)
+CACHE_BYTES: Final = _METER.create_gauge(**semconv.DISKLESS_CACHE_BYTES.arguments)
+_DURATION: Final = _METER.create_histogram(**semconv.DISKLESS_DURATION.arguments)
 
 
 def record_stage(stage: str, seconds: float) -> None:

@@ -8,26 +8,10 @@ from opentelemetry import metrics
 from aquifer_broker.protocol.versions import ApiKey
 
 _METER: Final = metrics.get_meter("aquifer_broker")
-_DURATION: Final = _METER.create_histogram(
-    semconv.KAFKA_REQUEST_DURATION.name,
-    unit=semconv.KAFKA_REQUEST_DURATION.unit,
-    description=semconv.KAFKA_REQUEST_DURATION.doc,
-)
-_PRODUCED: Final = _METER.create_counter(
-    semconv.KAFKA_PRODUCE_BYTES.name,
-    unit=semconv.KAFKA_PRODUCE_BYTES.unit,
-    description=semconv.KAFKA_PRODUCE_BYTES.doc,
-)
-_FETCHED: Final = _METER.create_counter(
-    semconv.KAFKA_FETCH_BYTES.name,
-    unit=semconv.KAFKA_FETCH_BYTES.unit,
-    description=semconv.KAFKA_FETCH_BYTES.doc,
-)
-_CONNECTIONS: Final = _METER.create_gauge(
-    semconv.KAFKA_CONNECTIONS.name,
-    unit=semconv.KAFKA_CONNECTIONS.unit,
-    description=semconv.KAFKA_CONNECTIONS.doc,
-)
+_DURATION: Final = _METER.create_histogram(**semconv.KAFKA_REQUEST_DURATION.arguments)
+_PRODUCED: Final = _METER.create_counter(**semconv.KAFKA_PRODUCE_BYTES.arguments)
+_FETCHED: Final = _METER.create_counter(**semconv.KAFKA_FETCH_BYTES.arguments)
+_CONNECTIONS: Final = _METER.create_gauge(**semconv.KAFKA_CONNECTIONS.arguments)
 
 _API_ATTRIBUTES: Final = {api_key: {semconv.KAFKA_API.key: api_key.name} for api_key in ApiKey}
 

@@ -5,7 +5,7 @@ from contextlib import contextmanager
 from typing import Final, Protocol
 
 from aquifer_rpc.telemetry import semconv
-from opentelemetry.metrics import Counter, Observation, get_meter
+from opentelemetry.metrics import Observation, get_meter
 
 
 class _Observed(Protocol):
@@ -22,22 +22,16 @@ _METER: Final = get_meter("aquifer_broker")
 _OBSERVED: Final[list[_Observed]] = []
 
 
-def _counter(metric: semconv.Metric) -> Counter:
-    return _METER.create_counter(metric.name, unit=metric.unit, description=metric.doc)
-
-
 def _gauge(metric: semconv.Metric, value: Callable[[_Observed], int]) -> None:
     _METER.create_observable_gauge(
-        metric.name,
         callbacks=[lambda _: [Observation(value(each)) for each in tuple(_OBSERVED)]],
-        unit=metric.unit,
-        description=metric.doc,
+        **metric.arguments,
     )
 
 
-_BYTES: Final = _counter(semconv.REPLICATION_BYTES)
-_EXPANDS: Final = _counter(semconv.REPLICATION_ISR_EXPANDS)
-_SHRINKS: Final = _counter(semconv.REPLICATION_ISR_SHRINKS)
+_BYTES: Final = _METER.create_counter(**semconv.REPLICATION_BYTES.arguments)
+_EXPANDS: Final = _METER.create_counter(**semconv.REPLICATION_ISR_EXPANDS.arguments)
+_SHRINKS: Final = _METER.create_counter(**semconv.REPLICATION_ISR_SHRINKS.arguments)
 _gauge(semconv.REPLICATION_MAX_LAG, lambda each: each.max_lag())
 _gauge(semconv.REPLICATION_UNDER_MIN_ISR, lambda each: each.under_min_isr_partitions())
 _gauge(semconv.REPLICATION_FAILED_PARTITIONS, lambda each: each.failed_partitions())

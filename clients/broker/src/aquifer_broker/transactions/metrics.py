@@ -13,17 +13,15 @@ from aquifer_broker.transactions.hanging import HangingTransactions
 _METER: Final = get_meter("aquifer_broker")
 _OBSERVED: Final[list[HangingTransactions]] = []
 _DECISIONS: Final = {
-    phase: _METER.create_counter(metric.name, unit=metric.unit, description=metric.doc)
+    phase: _METER.create_counter(**metric.arguments)
     for phase, metric in (
         (TransactionPhase.PREPARE_COMMIT, semconv.TRANSACTIONS_COMMITTED),
         (TransactionPhase.PREPARE_ABORT, semconv.TRANSACTIONS_ABORTED),
     )
 }
 _METER.create_observable_gauge(
-    semconv.TRANSACTIONS_HANGING.name,
     callbacks=[lambda _: [Observation(len(each.found)) for each in tuple(_OBSERVED)]],
-    unit=semconv.TRANSACTIONS_HANGING.unit,
-    description=semconv.TRANSACTIONS_HANGING.doc,
+    **semconv.TRANSACTIONS_HANGING.arguments,
 )
 
 

@@ -1,6 +1,5 @@
 """Classic consumers inside a KIP-848 group, so that an application can migrate by rolling restart."""
 
-import io
 import struct
 from collections.abc import Iterable
 from typing import Any, Final
@@ -9,7 +8,7 @@ from kio.schema.consumer_protocol_assignment.v0.data import ConsumerProtocolAssi
 from kio.schema.consumer_protocol_subscription.v0 import data as subscription_v0
 from kio.schema.consumer_protocol_subscription.v1 import data as subscription_v1
 from kio.schema.errors import ErrorCode
-from kio.serial import entity_reader, entity_writer
+from kio.serial import entity_reader
 from kio.serial.errors import SerialError
 
 from aquifer_broker.cluster.view import ClusterView
@@ -24,8 +23,8 @@ from aquifer_broker.coordination.assigned.values import (
 )
 from aquifer_broker.coordination.classic.group import Group
 from aquifer_broker.coordination.classic.values import JoinRequest, MemberIdentity
-from aquifer_broker.protocol.entities import build
 from aquifer_broker.protocol.request_shape import ArrayTooLongError, array_check
+from aquifer_broker.protocol.writer import message_bytes
 
 _VERSION_0: Final = bytes(2)
 
@@ -102,10 +101,8 @@ def encode_assignment(member: Member, view: ClusterView) -> bytes:
         for topic_id, numbers in by_topic(member.assigned).items()
         if (topic := view.topic_by_id(topic_id))
     ]
-    buffer = io.BytesIO()
-    entity = build(ConsumerProtocolAssignment, {"assigned_partitions": topics, "user_data": None})
-    entity_writer(ConsumerProtocolAssignment)(buffer, entity)
-    return _VERSION_0 + buffer.getvalue()
+    assignment = {"assigned_partitions": topics, "user_data": None}
+    return _VERSION_0 + message_bytes(ConsumerProtocolAssignment, assignment)
 
 
 def _subscription(metadata: bytes, view: ClusterView) -> tuple[list[str], set[PartitionKey]]:

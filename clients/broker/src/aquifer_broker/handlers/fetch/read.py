@@ -242,10 +242,7 @@ class FetchPass:
         services, offset = self._services, read.target.fetch_offset
         if (
             self._rack
-            and (
-                services.config.values["replica.selector.class"]
-                or hosted.log.config.diskless_enable
-            )
+            and (services.config.replica_selector or hosted.log.config.diskless_enable)
             and offset >= hosted.log.log_start_offset
         ):
             read.preferred_replica = follower_in_rack(hosted, services.view, self._rack, offset)
