@@ -18,6 +18,7 @@ JOBS ?= 2
 RERUNS := $(if $(filter true,$(CI)),0,1)
 # Reproducible, with the long groups before the unit tests. Plain `pytest` shuffles.
 FIXED_ORDER := --no-loadscope-reorder --randomly-dont-reorganize --randomly-seed=1
+PARALLEL := -n $(JOBS) --dist loadgroup $(FIXED_ORDER) --reruns $(RERUNS) -rfERs
 
 help: ## Print this help
 	@awk 'BEGIN {FS = ":.*## "} /^##@/ {printf "\n%s\n", substr($$0, 5)} /^[a-z0-9-]+:.*## / {printf "  %-18s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -66,9 +67,11 @@ docs-check: setup ## Fail when a generated page is out of date or a requirement 
 check: lint types imports protos-check docs-check ## All checks
 
 ##@ Test
-test: setup ## All but the soak and image tests, against real PostgreSQL, a real S3 server and real Kafka clients
-	$(RUN) $(BIN)/pytest -n $(JOBS) --dist loadgroup $(FIXED_ORDER) --reruns $(RERUNS) -rfERs $(ARGS)
-test-unit: setup ## Tests without servers
+test: setup ## Unit, property and contract tests, and the main job end to end (ARGS=PATH runs all tests there)
+	$(RUN) $(BIN)/pytest $(PARALLEL) --quick $(ARGS)
+test-slow: setup ## All other tests except soak and images; some need Java, MinIO or helm
+	$(RUN) $(BIN)/pytest $(PARALLEL) -m slow $(ARGS)
+test-unit: setup ## Unit and property tests; a few start PostgreSQL
 	$(RUN) $(BIN)/pytest tests/unit tests/property $(ARGS)
 test-e2e: setup ## End-to-end tests with real processes and Kafka clients
 	$(RUN) $(BIN)/pytest tests/e2e $(ARGS)
@@ -95,4 +98,4 @@ down: setup ## Stop the local cluster
 status: setup ## Show the local cluster's processes and addresses
 	$(RUN) $(BIN)/aquifer-standalone status --data $(DATA)
 
-.PHONY: help setup lock clean java fmt lint types imports protos protos-check docs docs-check check test test-unit test-e2e test-chaos test-images soak bench demo demo-kafka demo-diskless up down status
+.PHONY: help setup lock clean java fmt lint types imports protos protos-check docs docs-check check test test-slow test-unit test-e2e test-chaos test-images soak bench demo demo-kafka demo-diskless up down status
