@@ -3,6 +3,7 @@
 from collections.abc import AsyncIterator
 
 import pytest
+import pytest_asyncio
 from aquifer.metadata.v1.remote_log_metadata_service_pb2_grpc import (
     add_RemoteLogMetadataServiceServicer_to_server,
 )
@@ -12,18 +13,50 @@ from aquifer_core.ports import RemoteLogMetadataManager
 from aquifer_core.runtime.clock import SystemClock
 from aquifer_metadata.adapters.managers import SqlRemoteLogMetadataManager
 from aquifer_metadata.adapters.postgres.engine.change_signal import ChangeSignal
-from aquifer_metadata.adapters.postgres.engine.database import Database
+from aquifer_metadata.adapters.postgres.engine.database import Database, DatabaseOptions
 from aquifer_metadata.adapters.postgres.remote_log.manager import (
     PostgresRemoteLogMetadataManager,
 )
+from aquifer_metadata.app import running_server
 from aquifer_metadata.servicer.remote_log_metadata_servicer import RemoteLogMetadataServicer
 from aquifer_rpc.server.lifecycle import GrpcServer
 from aquifer_rpc.settings import GrpcServerSettings
 from contract.remote_log_metadata_manager import RemoteLogMetadataManagerContract
+from fixtures.metadata.metadata_service import forget_remote_logs, metadata_settings
+from fixtures.metadata.postgres import new_database
+
+# The tests of a class share a database and, where they can, a pool or a service.
+pytestmark = pytest.mark.asyncio(loop_scope="module")
+per_test = pytest_asyncio.fixture(loop_scope="module")
+per_class = pytest_asyncio.fixture(scope="class", loop_scope="module")
+
+
+@pytest.fixture(scope="class")
+def shared_dsn(postgres_dsn, metadata_template):
+    with new_database(postgres_dsn, metadata_template) as dsn:
+        yield dsn
+
+
+@pytest.fixture
+def metadata_dsn(shared_dsn):
+    forget_remote_logs(shared_dsn)
+    return shared_dsn
+
+
+@per_class
+async def database(shared_dsn):
+    async with Database(DatabaseOptions(dsn=shared_dsn, pool_size=6)) as database:
+        yield database
+
+
+@per_class
+async def service(shared_dsn):
+    async with running_server(metadata_settings(shared_dsn)) as server:
+        yield server
 
 
 class TestInMemory(RemoteLogMetadataManagerContract):
-    @pytest.fixture
+    @per_test
     async def rlmm(self) -> RemoteLogMetadataManager:
         manager = InMemoryRemoteLogMetadataManager()
         await manager.configure({})
@@ -31,7 +64,7 @@ class TestInMemory(RemoteLogMetadataManagerContract):
 
 
 class TestSql(RemoteLogMetadataManagerContract):
-    @pytest.fixture
+    @per_test
     async def rlmm(self, metadata_dsn: str) -> AsyncIterator[RemoteLogMetadataManager]:
         manager = SqlRemoteLogMetadataManager()
         await manager.configure({"dsn": metadata_dsn, "pool.size": "6", "broker.id": "1"})
@@ -48,11 +81,13 @@ class TestSqlThroughPgBouncer(TestSql):
 class TestSqlInSmallSteps(RemoteLogMetadataManagerContract):
     """Pages and batches of a few rows, so that every boundary is crossed."""
 
-    @pytest.fixture
-    async def rlmm(self, metadata_database: Database) -> AsyncIterator[RemoteLogMetadataManager]:
-        async with ChangeSignal(metadata_database) as signal:
+    @per_test
+    async def rlmm(
+        self, database: Database, metadata_dsn: str
+    ) -> AsyncIterator[RemoteLogMetadataManager]:
+        async with ChangeSignal(database) as signal:
             yield PostgresRemoteLogMetadataManager(
-                metadata_database,
+                database,
                 signal,
                 clock=SystemClock(),
                 trace_id=lambda: "",
@@ -63,10 +98,12 @@ class TestSqlInSmallSteps(RemoteLogMetadataManagerContract):
 
 
 class TestGrpcOverSql(RemoteLogMetadataManagerContract):
-    @pytest.fixture
-    async def rlmm(self, metadata_server: GrpcServer) -> AsyncIterator[RemoteLogMetadataManager]:
+    @per_test
+    async def rlmm(
+        self, service: GrpcServer, metadata_dsn: str
+    ) -> AsyncIterator[RemoteLogMetadataManager]:
         manager = GrpcRemoteLogMetadataManager()
-        await manager.configure({"endpoints": f"127.0.0.1:{metadata_server.port}"})
+        await manager.configure({"endpoints": f"127.0.0.1:{service.port}"})
         yield manager
         await manager.close()
 
@@ -74,7 +111,7 @@ class TestGrpcOverSql(RemoteLogMetadataManagerContract):
 class TestGrpcOverMemory(RemoteLogMetadataManagerContract):
     """The servicer alone, over the fake."""
 
-    @pytest.fixture
+    @per_test
     async def rlmm(self) -> AsyncIterator[RemoteLogMetadataManager]:
         server = GrpcServer(
             GrpcServerSettings(drain_grace_s=0.1),

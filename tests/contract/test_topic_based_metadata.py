@@ -6,11 +6,8 @@ import shutil
 import sqlite3
 from contextlib import closing
 from dataclasses import replace
-from urllib.parse import urlsplit
-from uuid import uuid4
 
 import builders
-import psycopg
 import pytest
 import pytest_asyncio
 from aquifer.metadata.v1.metadata_topic_record_pb2 import (
@@ -41,7 +38,9 @@ from contract.remote_log_metadata.steps import (
 )
 from contract.remote_log_metadata_manager import RemoteLogMetadataManagerContract
 from fixtures.clients.kafka_traffic import consume
+from fixtures.metadata.metadata_service import forget_remote_logs
 from fixtures.metadata.metadata_topic import TopicCluster
+from fixtures.metadata.postgres import new_database
 from fixtures.polling import eventually
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
@@ -49,11 +48,8 @@ pytestmark = pytest.mark.asyncio(loop_scope="module")
 
 @pytest.fixture(scope="module")
 def dsn(postgres_dsn, metadata_template):
-    name = f"test_{uuid4().hex}"
-    with psycopg.connect(postgres_dsn, autocommit=True) as connection:
-        connection.execute(f"CREATE DATABASE {name} TEMPLATE {metadata_template}")
-        yield urlsplit(postgres_dsn)._replace(path=f"/{name}").geturl()
-        connection.execute(f"DROP DATABASE {name} WITH (FORCE)")
+    with new_database(postgres_dsn, metadata_template) as dsn:
+        yield dsn
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
@@ -68,8 +64,7 @@ async def cluster(dsn, tmp_path_factory):
 @pytest_asyncio.fixture(loop_scope="module")
 async def rlmm(cluster, dsn):
     """Each test has partitions of its own, and continues on the cache of the test before."""
-    with psycopg.connect(dsn) as connection:
-        connection.execute("DELETE FROM task_pause; DELETE FROM remote_log_partition")
+    forget_remote_logs(dsn)
     async with cluster.client(log_dir=cluster.root) as manager:
         yield manager
 
