@@ -173,7 +173,6 @@ class PeakMemory:
         self._thread.join()
 
 
-@pytest.mark.slow
 async def test_memory_is_bounded_whatever_the_size_of_a_segment(
     s3_server: S3Endpoint, bucket: str
 ) -> None:
