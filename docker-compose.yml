@@ -71,7 +71,7 @@ services:
     image: aquifer/storage:${AQUIFER_VERSION:-dev}
     build:
       context: .
-      dockerfile: services/storage/Dockerfile
+      target: storage
     environment:
       AQUIFER_STORAGE_GRPC__LISTEN: 0.0.0.0:7100
       AQUIFER_STORAGE_METADATA__ENDPOINTS: metadata:7200
@@ -95,7 +95,7 @@ services:
     image: aquifer/metadata:${AQUIFER_VERSION:-dev}
     build:
       context: .
-      dockerfile: services/metadata/Dockerfile
+      target: metadata
     environment:
       AQUIFER_METADATA_GRPC__LISTEN: 0.0.0.0:7200
       AQUIFER_METADATA_DATABASE__DSN: postgresql://aquifer@postgres:5432/aquifer
@@ -117,7 +117,7 @@ services:
     image: aquifer/manager:${AQUIFER_VERSION:-dev}
     build:
       context: .
-      dockerfile: services/manager/Dockerfile
+      target: manager
     environment:
       AQUIFER_MANAGER_GRPC__LISTEN: 0.0.0.0:7300
       AQUIFER_MANAGER_STORAGE__ENDPOINTS: storage:7100
@@ -143,7 +143,7 @@ services:
     <<: *broker
     build:
       context: .
-      dockerfile: clients/broker/Dockerfile
+      target: broker
     command:
       - /etc/aquifer/server.properties
       - --override=node.id=1
@@ -223,7 +223,7 @@ services:
     profiles: [tools]
     build:
       context: .
-      dockerfile: clients/admin/Dockerfile
+      target: admin
     environment:
       AQUIFER_ADMIN_METADATA: metadata:7200
       AQUIFER_ADMIN_MANAGER: manager:7300

@@ -1,33 +1,29 @@
-# Build context: the root of the repository. docker build -f services/manager/Dockerfile .
+# Generated from the root Dockerfile by deploy/docker/split_dockerfile.py. Do not edit.
 FROM python:3.11.14-slim-bookworm AS build
 ENV PIP_DISABLE_PIP_VERSION_CHECK=1 PIP_NO_CACHE_DIR=1
 WORKDIR /src
 COPY constraints.txt ./
 RUN python -m venv /venv && pip install -c constraints.txt hatchling
-# Third-party packages have a layer of their own, which lasts until a pyproject.toml changes.
-COPY deploy/docker/third_party.py deploy/docker/
+COPY deploy/docker/install.sh deploy/docker/third_party.py deploy/docker/
 COPY protos/pyproject.toml protos/
 COPY libs/core/pyproject.toml libs/core/
 COPY libs/rpc/pyproject.toml libs/rpc/
+FROM build AS manager-build
 COPY clients/python/pyproject.toml clients/python/
 COPY services/manager/pyproject.toml services/manager/
-RUN python deploy/docker/third_party.py protos libs/core libs/rpc clients/python services/manager > third-party.txt \
-    && /venv/bin/pip install -c constraints.txt -r third-party.txt
+RUN sh deploy/docker/install.sh third-party
 COPY protos protos
-COPY libs/core libs/core
-COPY libs/rpc libs/rpc
+COPY libs libs
 COPY clients/python clients/python
 COPY services/manager services/manager
-RUN pip wheel --no-deps --no-build-isolation --wheel-dir /wheels ./protos ./libs/core ./libs/rpc ./clients/python ./services/manager \
-    && /venv/bin/pip install --no-deps /wheels/*.whl \
-    && /venv/bin/pip check
-
-FROM python:3.11.14-slim-bookworm
+RUN sh deploy/docker/install.sh members
+FROM python:3.11.14-slim-bookworm AS runtime
 RUN useradd --uid 10001 --user-group --create-home --home-dir /var/lib/aquifer aquifer
-COPY --from=build /venv /venv
 ENV PATH=/venv/bin:$PATH PYTHONUNBUFFERED=1 PYTHONDONTWRITEBYTECODE=1
 USER 10001:10001
 WORKDIR /var/lib/aquifer
+FROM runtime AS manager
+COPY --from=manager-build /venv /venv
 RUN mkdir data
 VOLUME /var/lib/aquifer/data
 ENV AQUIFER_MANAGER_DATA_DIR=/var/lib/aquifer/data

@@ -1,31 +1,27 @@
-# Build context: the root of the repository. docker build -f services/storage/Dockerfile .
+# Generated from the root Dockerfile by deploy/docker/split_dockerfile.py. Do not edit.
 FROM python:3.11.14-slim-bookworm AS build
 ENV PIP_DISABLE_PIP_VERSION_CHECK=1 PIP_NO_CACHE_DIR=1
 WORKDIR /src
 COPY constraints.txt ./
 RUN python -m venv /venv && pip install -c constraints.txt hatchling
-# Third-party packages have a layer of their own, which lasts until a pyproject.toml changes.
-COPY deploy/docker/third_party.py deploy/docker/
+COPY deploy/docker/install.sh deploy/docker/third_party.py deploy/docker/
 COPY protos/pyproject.toml protos/
 COPY libs/core/pyproject.toml libs/core/
 COPY libs/rpc/pyproject.toml libs/rpc/
+FROM build AS storage-build
 COPY services/storage/pyproject.toml services/storage/
-RUN python deploy/docker/third_party.py protos libs/core libs/rpc services/storage > third-party.txt \
-    && /venv/bin/pip install -c constraints.txt -r third-party.txt
+RUN sh deploy/docker/install.sh third-party
 COPY protos protos
-COPY libs/core libs/core
-COPY libs/rpc libs/rpc
+COPY libs libs
 COPY services/storage services/storage
-RUN pip wheel --no-deps --no-build-isolation --wheel-dir /wheels ./protos ./libs/core ./libs/rpc ./services/storage \
-    && /venv/bin/pip install --no-deps /wheels/*.whl \
-    && /venv/bin/pip check
-
-FROM python:3.11.14-slim-bookworm
+RUN sh deploy/docker/install.sh members
+FROM python:3.11.14-slim-bookworm AS runtime
 RUN useradd --uid 10001 --user-group --create-home --home-dir /var/lib/aquifer aquifer
-COPY --from=build /venv /venv
 ENV PATH=/venv/bin:$PATH PYTHONUNBUFFERED=1 PYTHONDONTWRITEBYTECODE=1
 USER 10001:10001
 WORKDIR /var/lib/aquifer
+FROM runtime AS storage
+COPY --from=storage-build /venv /venv
 ENV AQUIFER_STORAGE_GRPC__LISTEN=0.0.0.0:7100
 EXPOSE 7100
 HEALTHCHECK --interval=5s --timeout=5s --start-period=30s CMD ["python", "-m", "aquifer_rpc.health_check", "127.0.0.1:7100"]

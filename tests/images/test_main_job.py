@@ -81,7 +81,7 @@ async def test_the_main_job_runs_through_the_images(tmp_path):
         for name in (*SERVERS, "admin"):
             service = services[name]
             if "build" in service:
-                images[service["image"]] = await engine.build(service["build"]["dockerfile"])
+                images[service["image"]] = await engine.build(service["build"]["target"])
             options = run_options(
                 service, partial(network.translate, own_host=name), tmp_path / name
             )

@@ -198,11 +198,12 @@ def test_published_ports_do_not_clash_and_stay_on_this_machine() -> None:
 
 
 @every_service
-def test_every_built_image_has_a_dockerfile(name: str) -> None:
+def test_every_built_image_is_the_target_of_its_name(name: str) -> None:
     build = SERVICES[name].get("build")
-    if build is not None and "dockerfile" in build:
-        assert build["context"] == "."
-        assert (ROOT / build["dockerfile"]).is_file()
+    if build is not None and "dockerfile_inline" not in build:
+        target = SERVICES[name]["image"].removeprefix("aquifer/").partition(":")[0]
+        assert build == {"context": ".", "target": target}
+        assert f" AS {target}\n" in (ROOT / "Dockerfile").read_text()
 
 
 @pytest.mark.parametrize("name", _BROKERS)

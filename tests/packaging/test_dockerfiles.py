@@ -1,102 +1,128 @@
-"""Every image is made the same way: two stages, pinned base, exactly its members, a numeric non-root user."""
+"""Every image is made the same way: pinned base, exactly its members, a numeric non-root user."""
 
 import json
 import re
-from pathlib import Path
+import runpy
 
 import pytest
 from fixtures.deployment.members import ROOT, closure, members
 
-# The Strimzi example extends a Kafka image; the rules here are for the Python images.
-_IMAGES = sorted({path.parent for path in ROOT.glob("*/*/Dockerfile")} - {ROOT / "deploy/strimzi"})
-_IDS = [str(path.relative_to(ROOT)) for path in _IMAGES]
+_FOLDERS = {
+    "storage": "services/storage",
+    "metadata": "services/metadata",
+    "manager": "services/manager",
+    "broker": "clients/broker",
+    "admin": "clients/admin",
+}
+every_target = pytest.mark.parametrize("target", _FOLDERS)
 
 
-def _instructions(folder: Path) -> list[tuple[str, str]]:
-    text = re.sub(r"\\\n\s*", " ", (folder / "Dockerfile").read_text())
-    lines = [line for line in text.splitlines() if line and not line.startswith("#")]
-    return [(word, rest) for word, _, rest in (line.partition(" ") for line in lines)]
+def _stages(folder="."):
+    """The instructions of each stage, as pairs of keyword and arguments."""
+    text = re.sub(r"\\\n\s*", " ", (ROOT / folder / "Dockerfile").read_text())
+    stages = {}
+    for line in text.splitlines():
+        word, _, rest = line.partition(" ")
+        if word == "FROM":
+            rest, name = rest.split(" AS ")
+            stage = stages[name] = []
+        if word and not word.startswith("#"):
+            stage.append((word, rest))
+    return stages
 
 
-def _values(folder: Path, instruction: str) -> list[str]:
-    return [rest for word, rest in _instructions(folder) if word == instruction]
+def _values(stage, instruction):
+    """Arguments of an instruction in a stage and in those that it extends."""
+    stages = _stages()
+    base = stages[stage][0][1]
+    inherited = _values(base, instruction) if base in stages else []
+    return inherited + [rest for word, rest in stages[stage] if word == instruction]
 
 
-def _member_of(folder: Path) -> str:
-    wanted = str(folder.relative_to(ROOT))
-    return next(member.name for member in members().values() if member.folder == wanted)
+def _copied(target):
+    return [each for text in _values(f"{target}-build", "COPY") for each in text.split()[:-1]]
 
 
-def test_every_process_of_the_suite_has_an_image() -> None:
-    assert set(_IDS) == {
-        "clients/admin",
-        "clients/broker",
-        "services/manager",
-        "services/metadata",
-        "services/storage",
-    }
+def _member_of(target):
+    return next(member for member in members().values() if member.folder == _FOLDERS[target])
 
 
-@pytest.mark.parametrize("folder", _IMAGES, ids=_IDS)
-def test_the_base_is_pinned_and_the_same_for_all(folder: Path) -> None:
-    stages = _values(folder, "FROM")
-    assert len(stages) == 2
-    bases = {stage.split()[0] for path in _IMAGES for stage in _values(path, "FROM")}
-    assert len(bases) == 1
-    assert re.fullmatch(r"python:3\.11\.\d+-slim-\w+", bases.pop())
+def test_every_process_of_the_suite_has_an_image():
+    assert {name for name in _stages() if _values(name, "ENTRYPOINT")} == set(_FOLDERS)
 
 
-@pytest.mark.parametrize("folder", _IMAGES, ids=_IDS)
-def test_an_image_holds_its_member_and_what_that_needs(folder: Path) -> None:
-    needed = {members()[name].folder for name in closure(_member_of(folder))}
-    copied = {text.split()[0] for text in _values(folder, "COPY") if not text.startswith("--")}
-    assert copied - {"constraints.txt", "deploy/docker/third_party.py"} == needed | {
-        f"{member}/pyproject.toml" for member in needed
-    }
-    [third_party, wheels] = [text for text in _values(folder, "RUN") if "protos" in text]
-    assert set(re.search(r"third_party\.py (.*?) >", third_party)[1].split()) == needed  # type: ignore[index]
-    assert {each.removeprefix("./") for each in wheels.split() if each.startswith("./")} == needed
+def test_a_build_without_a_target_fails_and_names_the_targets():
+    word, command = list(_stages().values())[-1][-1]
+    assert word == "RUN"
+    assert command.endswith("&& false")
+    assert all(target in command for target in _FOLDERS)
 
 
-@pytest.mark.parametrize("folder", _IMAGES, ids=_IDS)
-def test_nothing_but_the_last_lines_differs_between_images(folder: Path) -> None:
-    def shape(path: Path) -> list[str]:
-        lines = [f"{word} {rest}" for word, rest in _instructions(path)]
-        common = lines[: lines.index("WORKDIR /var/lib/aquifer") + 1]
-        return [
-            line for line in common if "protos" not in line and not re.match("COPY [a-z]", line)
-        ]
-
-    assert shape(folder) == shape(_IMAGES[0])
+def test_the_base_is_pinned_and_the_same_for_all():
+    [base] = {_values(name, "FROM")[0] for name in _stages()}
+    assert re.fullmatch(r"python:3\.11\.\d+-slim-\w+", base)
 
 
-@pytest.mark.parametrize("folder", _IMAGES, ids=_IDS)
-def test_the_process_is_the_members_command_and_not_root(folder: Path) -> None:
-    assert _values(folder, "USER") == ["10001:10001"]
-    [entry_point] = _values(folder, "ENTRYPOINT")
-    assert json.loads(entry_point)[0] in members()[_member_of(folder)].scripts
+@every_target
+def test_an_image_holds_its_member_and_what_that_needs(target):
+    needed = {members()[name].folder for name in closure(_member_of(target).name)}
+    copied = _copied(target)
+    manifests = {each for each in copied if each.endswith("/pyproject.toml")}
+    assert manifests == {f"{folder}/pyproject.toml" for folder in needed}
+    sources = tuple(f"{each}/" for each in copied)
+    assert {m.folder for m in members().values() if f"{m.folder}/".startswith(sources)} == needed
+    assert _values(target, "COPY") == [f"--from={target}-build /venv /venv"]
 
 
-@pytest.mark.parametrize("folder", _IMAGES, ids=_IDS)
-def test_every_server_has_a_health_check(folder: Path) -> None:
-    [check] = _values(folder, "HEALTHCHECK")
-    if folder.name == "admin":
+@every_target
+def test_all_images_install_third_party_packages_before_copying_sources(target):
+    steps = "\n".join(map(" ".join, _stages()[f"{target}-build"]))
+    assert re.fullmatch(
+        r"FROM build\n(COPY \S+/pyproject.toml \S+\n)+RUN sh deploy/docker/install.sh third-party\n"
+        r"(COPY (\S+) \3\n)+RUN sh deploy/docker/install.sh members",
+        steps,
+    )
+    assert _values(target, "FROM")[-1] == "runtime"
+
+
+@every_target
+def test_the_process_is_the_members_command_and_not_root(target):
+    assert _values(target, "USER") == ["10001:10001"]
+    [entry_point] = _values(target, "ENTRYPOINT")
+    assert json.loads(entry_point)[0] in _member_of(target).scripts
+
+
+@every_target
+def test_every_server_has_a_health_check(target):
+    [check] = _values(target, "HEALTHCHECK")
+    if target == "admin":
         assert check == "NONE"
         return
     command = json.loads(check[check.index("CMD") + 3 :])
     assert command[:3] == ["python", "-m", "aquifer_rpc.health_check"]
     port = command[3].rpartition(":")[2]
-    assert port in _values(folder, "EXPOSE")[0].split()
+    assert port in _values(target, "EXPOSE")[0].split()
 
 
-@pytest.mark.parametrize("folder", _IMAGES, ids=_IDS)
-def test_the_build_context_has_what_is_copied(folder: Path) -> None:
+@every_target
+def test_the_build_context_has_what_is_copied(target):
     """`.dockerignore` lets through what it names after an exclamation mark."""
     lines = (ROOT / ".dockerignore").read_text().splitlines()
     allowed = [line.removeprefix("!") for line in lines if line.startswith("!")]
-    for text in _values(folder, "COPY"):
-        if text.startswith("--"):
-            continue
-        source = text.split()[0]
+    for source in _copied(target):
         assert (ROOT / source).exists(), source
         assert any(source == each or source.startswith(f"{each}/") for each in allowed), source
+
+
+@every_target
+def test_the_dockerfile_in_a_members_folder_builds_its_target(target):
+    stages = _stages(_FOLDERS[target])
+    assert list(stages) == ["build", f"{target}-build", "runtime", target]
+    assert stages.items() <= _stages().items(), "run deploy/docker/split_dockerfile.py"
+
+
+def test_the_generated_dockerfiles_are_current():
+    generated = runpy.run_path(str(ROOT / "deploy/docker/split_dockerfile.py"))["split"]()
+    # The Strimzi example extends a Kafka image.
+    found = set(ROOT.glob("*/*/Dockerfile")) - {ROOT / "deploy/strimzi/Dockerfile"}
+    assert {path: path.read_text() for path in found} == generated

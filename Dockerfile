@@ -1,0 +1,109 @@
+# The Python images. Build context: the root of the repository. docker build --target storage .
+# After a change, run deploy/docker/split_dockerfile.py.
+
+FROM python:3.11.14-slim-bookworm AS build
+ENV PIP_DISABLE_PIP_VERSION_CHECK=1 PIP_NO_CACHE_DIR=1
+WORKDIR /src
+COPY constraints.txt ./
+RUN python -m venv /venv && pip install -c constraints.txt hatchling
+# Third-party packages have a layer of their own, which lasts until a pyproject.toml changes.
+COPY deploy/docker/install.sh deploy/docker/third_party.py deploy/docker/
+COPY protos/pyproject.toml protos/
+COPY libs/core/pyproject.toml libs/core/
+COPY libs/rpc/pyproject.toml libs/rpc/
+
+FROM python:3.11.14-slim-bookworm AS runtime
+RUN useradd --uid 10001 --user-group --create-home --home-dir /var/lib/aquifer aquifer
+ENV PATH=/venv/bin:$PATH PYTHONUNBUFFERED=1 PYTHONDONTWRITEBYTECODE=1
+USER 10001:10001
+WORKDIR /var/lib/aquifer
+
+FROM build AS storage-build
+COPY services/storage/pyproject.toml services/storage/
+RUN sh deploy/docker/install.sh third-party
+COPY protos protos
+COPY libs libs
+COPY services/storage services/storage
+RUN sh deploy/docker/install.sh members
+
+FROM runtime AS storage
+COPY --from=storage-build /venv /venv
+ENV AQUIFER_STORAGE_GRPC__LISTEN=0.0.0.0:7100
+EXPOSE 7100
+HEALTHCHECK --interval=5s --timeout=5s --start-period=30s CMD ["python", "-m", "aquifer_rpc.health_check", "127.0.0.1:7100"]
+ENTRYPOINT ["aquifer-storage"]
+
+FROM build AS metadata-build
+COPY services/metadata/pyproject.toml services/metadata/
+RUN sh deploy/docker/install.sh third-party
+COPY protos protos
+COPY libs libs
+COPY services/metadata services/metadata
+RUN sh deploy/docker/install.sh members
+
+FROM runtime AS metadata
+COPY --from=metadata-build /venv /venv
+ENV AQUIFER_METADATA_GRPC__LISTEN=0.0.0.0:7200
+EXPOSE 7200
+HEALTHCHECK --interval=5s --timeout=5s --start-period=30s CMD ["python", "-m", "aquifer_rpc.health_check", "127.0.0.1:7200"]
+ENTRYPOINT ["aquifer-metadata"]
+
+FROM build AS manager-build
+COPY clients/python/pyproject.toml clients/python/
+COPY services/manager/pyproject.toml services/manager/
+RUN sh deploy/docker/install.sh third-party
+COPY protos protos
+COPY libs libs
+COPY clients/python clients/python
+COPY services/manager services/manager
+RUN sh deploy/docker/install.sh members
+
+FROM runtime AS manager
+COPY --from=manager-build /venv /venv
+RUN mkdir data
+VOLUME /var/lib/aquifer/data
+ENV AQUIFER_MANAGER_DATA_DIR=/var/lib/aquifer/data
+ENV AQUIFER_MANAGER_GRPC__LISTEN=0.0.0.0:7300
+EXPOSE 7300
+HEALTHCHECK --interval=5s --timeout=5s --start-period=30s CMD ["python", "-m", "aquifer_rpc.health_check", "127.0.0.1:7300"]
+ENTRYPOINT ["aquifer-manager"]
+
+FROM build AS broker-build
+COPY clients/python/pyproject.toml clients/python/
+COPY clients/broker/pyproject.toml clients/broker/
+RUN sh deploy/docker/install.sh third-party
+COPY protos protos
+COPY libs libs
+COPY clients/python clients/python
+COPY clients/broker clients/broker
+RUN sh deploy/docker/install.sh members
+
+FROM runtime AS broker
+COPY --from=broker-build /venv /venv
+RUN mkdir data
+VOLUME /var/lib/aquifer/data
+EXPOSE 9092 7400
+HEALTHCHECK --interval=5s --timeout=5s --start-period=30s CMD ["python", "-m", "aquifer_rpc.health_check", "127.0.0.1:7400"]
+# The configuration is mounted: it names this node and its neighbours.
+ENTRYPOINT ["aquifer-broker"]
+CMD ["/etc/aquifer/server.properties"]
+
+FROM build AS admin-build
+COPY clients/python/pyproject.toml clients/python/
+COPY clients/admin/pyproject.toml clients/admin/
+RUN sh deploy/docker/install.sh third-party
+COPY protos protos
+COPY libs libs
+COPY clients/python clients/python
+COPY clients/admin clients/admin
+RUN sh deploy/docker/install.sh members
+
+FROM runtime AS admin
+COPY --from=admin-build /venv /venv
+HEALTHCHECK NONE
+ENTRYPOINT ["aquifer"]
+CMD ["--help"]
+
+# The last stage is the default, and no image is right for every purpose.
+FROM runtime AS no-target
+RUN echo "Choose an image: --target storage, metadata, manager, broker or admin" >&2 && false
