@@ -15,7 +15,7 @@ BROKER = BrokerInfo(broker_id=1, incarnation="i")
 
 
 class ForgetfulMetadata(InMemoryClusterMetadata):
-    """Can lose registration responses; a repeated live registration gets the same result."""
+    """Can lose registration responses."""
 
     def __init__(self) -> None:
         super().__init__(lease_ms=30)
@@ -23,11 +23,6 @@ class ForgetfulMetadata(InMemoryClusterMetadata):
         self.answers_to_lose = 0
 
     async def register_broker(self, broker: BrokerInfo) -> Lease:
-        known = self.brokers.get(broker.broker_id)
-        if known is not None and known.alive and known.incarnation == broker.incarnation:
-            return Lease(
-                cluster_id=self.cluster_id, broker_epoch=known.broker_epoch, lease_ms=self._lease_ms
-            )
         lease = await super().register_broker(broker)
         if self.lost_answers < self.answers_to_lose:
             self.lost_answers += 1
@@ -92,6 +87,7 @@ async def test_a_replaced_process_stops_leading_before_its_next_heartbeat(
     await cluster_metadata.create_topics([NewTopic(name="t", assignments={0: (1,)})])
     partitions = broker.services.partitions
     await eventually(lambda: partitions.get("t", 0).is_leader)
+    await cluster_metadata.expire(1)
     await cluster_metadata.register_broker(BrokerInfo(broker_id=1, incarnation="another"))
     await eventually(lambda: broker.view.broker_epoch < 0)
     assert broker.view.topic("t").partition(0).leader == 1

@@ -1,13 +1,13 @@
 """ISR changes are batched, and retried until their result is definite."""
 
 from aquifer_broker.replication.isr_updater import IsrUpdater
-from aquifer_core.cluster_metadata.topology import BrokerInfo, IsrChange, NewTopic
+from aquifer_core.cluster_metadata.topology import IsrChange, NewTopic
+from fixtures.broker.cluster_steps import register
 from fixtures.polling import eventually
 
 
 async def test_changes_submitted_during_an_outage_are_sent_as_one_request(cluster_metadata):
-    for broker_id in (1, 2):
-        await cluster_metadata.register_broker(BrokerInfo(broker_id=broker_id, incarnation="i"))
+    await register(cluster_metadata, 1, 2)
     [made] = await cluster_metadata.create_topics(
         [NewTopic(name="t", assignments=dict.fromkeys(range(50), (1, 2)))]
     )
