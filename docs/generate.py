@@ -11,7 +11,7 @@ import sys
 from collections import defaultdict
 from collections.abc import Callable
 
-from generators.configuration import configuration_page
+from generators.configuration import configuration_page, variables_page
 from generators.page import DOCS, MARK, ROOT
 from generators.telemetry import telemetry_page
 
@@ -86,6 +86,7 @@ PAGES: dict[str, Callable[[], str]] = {
     "reference/configuration.md": configuration_page,
     "reference/errors.md": errors_page,
     "reference/telemetry.md": telemetry_page,
+    "reference/variables.md": variables_page,
     "reference/why.md": why_page,
     "requirements.md": requirements_page,
 }

@@ -1,4 +1,4 @@
-"""Page of every setting: the services' from their settings classes, the broker's from its definitions."""
+"""Pages of every setting: the services' from their settings classes, the broker's from its definitions."""
 
 import importlib
 import inspect
@@ -13,19 +13,53 @@ from aquifer_broker.config.broker_keys import BROKER_DEFINITIONS
 from aquifer_core.config.definitions import INT_MAX, LONG_MAX, Definition
 from aquifer_core.config.topic import TOPIC_DEFINITIONS
 from aquifer_rpc.process.environment import NESTED_DELIMITER
-from aquifer_rpc.settings import ServiceSettings
+from aquifer_rpc.settings import (
+    GrpcClientSettings,
+    GrpcServerSettings,
+    LogSettings,
+    ServiceSettings,
+    TelemetrySettings,
+)
 from pydantic import BaseModel, SecretBytes, SecretStr
 from pydantic.fields import FieldInfo
 from pydantic_core import PydanticUndefined
 
+from generators.essential import ESSENTIAL
 from generators.page import MARK, table
 
 SERVICES = ("storage", "metadata", "manager")
 
+_SHARED_GROUPS: dict[type[BaseModel], str] = {
+    GrpcServerSettings: "gRPC server",
+    GrpcClientSettings: "gRPC client",
+    TelemetrySettings: "Telemetry",
+    LogSettings: "Logging",
+}
+
 _INTRODUCTION = """# Configuration
 
-Services read environment variables; an unknown variable with a service's prefix, or a refused value, stops the start with one line
-that names key, value and remedy. The broker reads Kafka's `server.properties`.
+Services read environment variables, and the broker reads Kafka's `server.properties`. An invalid value, or an unknown variable with a
+service's prefix, fails start-up with one line that names the key, value and remedy.
+
+[What you must set](#what-you-must-set) is enough to run a cluster. The rest of this page is for look-up:
+[storage](#storage-service), [metadata](#metadata-service), [manager](#manager-service), [what the services share](#shared-groups),
+[broker](#broker-serverproperties) and [topics](#broker-topic-settings). See also [sizing](../sizing.md).
+
+## What you must set
+
+`make up`, Compose and the Helm chart configure these processes for you. Apache Kafka needs only storage, metadata and the
+[plugin](../../clients/kafka-plugin/README.md). Turn on [security](../security.md) before others can reach these ports.
+
+"""
+_SHARED_INTRODUCTION = """
+## Shared groups
+
+A variable is one of the group's prefixes followed by the name in its table. The [index](variables.md) spells them out.
+"""
+_INDEX_INTRODUCTION = """# Variables of the shared groups
+
+The full name of every variable in a [shared group](configuration.md#shared-groups), which describes it.
+
 """
 _BOUNDS = {"ge": ">=", "gt": ">", "le": "<=", "lt": "<", "min_length": "length >="}
 _SERVICE_HEADER = ("variable", "type", "default", "meaning")
@@ -35,17 +69,71 @@ _LARGEST = {INT_MAX: "2^31-1", LONG_MAX: "2^63-1"}
 
 
 def configuration_page() -> str:
-    """Every setting of the suite."""
-    parts = [MARK, _INTRODUCTION]
-    for name in SERVICES:
-        settings_type, prefix = service_settings(name)
-        parts.append(f"\n## {name.capitalize()} service\n\n")
-        parts.append(table(_SERVICE_HEADER, _rows(settings_type, prefix)))
+    """Every setting of the suite, the essential ones first and shared groups once."""
+    parts = [MARK, _INTRODUCTION, table(("process", "setting", "example", "purpose"), _essential())]
+    shared = tuple(prefix for group in _SHARED_GROUPS for prefix in _uses(group))
+    for service in SERVICES:
+        own = (
+            (f"`{name}`", _type(field), _default(default), field.description or "")
+            for name, field, default in variables(*service_settings(service))
+            if not name.startswith(shared)
+        )
+        parts += [f"\n## {service.capitalize()} service\n\n", table(_SERVICE_HEADER, own)]
+    parts.append(_SHARED_INTRODUCTION)
+    for group, title in _SHARED_GROUPS.items():
+        prefixes = ", ".join(f"`{prefix}`" for prefix in _uses(group))
+        parts.append(f"\n### {title}\n\nPrefixes: {prefixes}.\n\n")
+        parts.append(table(("name", *_SERVICE_HEADER[1:]), _shared_rows(group)))
     parts.append("\n## Broker: server.properties\n\n")
     parts.append(table(_BROKER_HEADER, map(_broker_row, BROKER_DEFINITIONS)))
     parts.append("\n## Broker: topic settings\n\n")
     parts.append(table(_TOPIC_HEADER, map(_topic_row, TOPIC_DEFINITIONS.values())))
     return "".join(parts)
+
+
+def variables_page() -> str:
+    """The full names that `configuration_page` shortens, for those who search for one."""
+    rows = sorted(
+        (f"`{name}`", f"[{title}](configuration.md#{title.lower().replace(' ', '-')})")
+        for group, title in _SHARED_GROUPS.items()
+        for prefix in _uses(group)
+        for name, _, _ in variables(group, prefix)
+    )
+    return MARK + _INDEX_INTRODUCTION + table(("variable", "group"), rows)
+
+
+def _essential() -> Iterator[tuple[str, ...]]:
+    for process, settings in ESSENTIAL.items():
+        for index, (name, example, purpose) in enumerate(settings):
+            yield ("" if index else process, f"`{name}`", f"`{example}`", purpose)
+
+
+def _uses(group: type[BaseModel]) -> dict[str, str]:
+    """The service of each prefix under which the group appears."""
+
+    def prefixes(model: type[BaseModel], prefix: str) -> Iterator[str]:
+        if model is group:
+            yield prefix
+        for name, field in model.model_fields.items():
+            if nested := _group(field.annotation):
+                yield from prefixes(nested, prefix + name.upper() + NESTED_DELIMITER)
+
+    return {prefix: each for each in SERVICES for prefix in prefixes(*service_settings(each))}
+
+
+def _shared_rows(group: type[BaseModel]) -> Iterator[tuple[str, ...]]:
+    """Where the services' defaults differ, a row names each."""
+    defaults = {
+        name: _default(default)
+        for service in SERVICES
+        for name, _, default in variables(*service_settings(service))
+    }
+    uses = _uses(group)
+    for name, field, _ in variables(group, ""):
+        found = [(service, defaults[prefix + name]) for prefix, service in uses.items()]
+        agreed = len({default for _, default in found}) == 1
+        default = found[0][1] if agreed else ", ".join(map(": ".join, found))
+        yield (f"`{name}`", _type(field), default, field.description or "")
 
 
 def service_settings(name: str) -> tuple[type[ServiceSettings], str]:
@@ -102,11 +190,6 @@ def _group(annotation: Any) -> type[BaseModel] | None:
     parts = _alternatives(annotation)
     models = [part for part in parts if inspect.isclass(part) and issubclass(part, BaseModel)]
     return models[0] if models else None
-
-
-def _rows(model: type[BaseModel], prefix: str) -> Iterator[tuple[str, ...]]:
-    for name, field, default in variables(model, prefix):
-        yield (f"`{name}`", _type(field), _default(default), field.description or "")
 
 
 def _type(field: FieldInfo) -> str:

@@ -1,12 +1,15 @@
 """Every entry of the generated reference has a description."""
 
 import importlib
+import re
 import sys
 from typing import Any
 
 import pytest
+from aquifer_broker.config.broker_config import BrokerConfig
 from aquifer_broker.config.broker_keys import BROKER_DEFINITIONS
 from aquifer_core.config.topic import TOPIC_DEFINITIONS
+from aquifer_rpc.process.environment import load_settings
 from aquifer_rpc.telemetry import semconv
 from aquifer_rpc.telemetry.semconv import Attribute, InstrumentKind, Metric, Span
 from fixtures.deployment.members import ROOT
@@ -44,9 +47,39 @@ def test_the_configuration_page_has_every_setting_and_is_always_the_same() -> No
     page = configuration.configuration_page()
     assert page == configuration.configuration_page()
     for key in ("AQUIFER_STORAGE_S3__BUCKET", "AQUIFER_METADATA_DATABASE__DSN"):
-        assert page.count(f"| `{key}` |") == 1
+        assert page.count(f"\n| `{key}` |") == 1
     for definition in BROKER_DEFINITIONS:
         assert f"| `{definition.name}`" in page
+
+
+@pytest.mark.parametrize("service", configuration.SERVICES)
+def test_every_variable_heads_one_row_under_its_full_name(service: str) -> None:
+    pages = configuration.configuration_page() + configuration.variables_page()
+    listed = re.findall(rf"^\| `(AQUIFER_{service.upper()}_\w+)`", pages, re.MULTILINE)
+    found = configuration.variables(*configuration.service_settings(service))
+    assert sorted(listed) == sorted(name for name, _, _ in found)
+
+
+def test_a_shared_setting_is_described_once_with_the_default_of_each_service() -> None:
+    page = configuration.configuration_page()
+    assert page.count("Minimum log level.") == 1
+    assert "| storage: `1048576`, metadata: `4194304`, manager: `4194304` |" in page
+
+
+@pytest.mark.parametrize("service", configuration.SERVICES)
+def test_the_essential_variables_of_a_service_are_accepted(service, monkeypatch) -> None:
+    settings_type, prefix = configuration.service_settings(service)
+    for each in configuration.ESSENTIAL[service]:
+        monkeypatch.setenv(each.name, each.example)
+    assert load_settings(settings_type, prefix).grpc.listen.startswith("0.0.0.0:")
+
+
+def test_the_essential_keys_of_a_broker_are_accepted() -> None:
+    """Those without tiering, and with it."""
+    given = {}
+    for process in ("broker", "broker, for tiered and diskless topics"):
+        given |= {each.name: each.example for each in configuration.ESSENTIAL[process]}
+        assert BrokerConfig.parse(given).unknown_keys == ()
 
 
 def test_no_page_shows_a_secret() -> None:

@@ -1,4 +1,4 @@
-"""A rolling upgrade from the first release under load, in the order of docs/upgrading.md, loses nothing.
+"""A rolling upgrade from 0.1.0 under load, in the order of docs/upgrading.md, loses nothing.
 
 AQUIFER_TEST_RELEASED_CHECKOUT names a checkout of that release with its .venv; otherwise one is built under build/.
 """
@@ -103,7 +103,7 @@ class UpgradingSuite(RunningSuite):
 
     def _as_released(self, spec):
         """A released service rejects variables that were added later."""
-        reference = (self._released / "docs/reference/configuration.md").read_text()
+        reference = "".join(map(Path.read_text, self._released.glob("docs/reference/*.md")))
         known = set(re.findall(r"AQUIFER_\w+", reference))
         return replace(
             spec,

@@ -1,0 +1,78 @@
+"""The settings without which a process is of no use beyond one machine."""
+
+from typing import NamedTuple
+
+
+class Essential(NamedTuple):
+    """A setting with an example value."""
+
+    name: str
+    example: str
+    purpose: str
+
+
+ESSENTIAL = {
+    "storage": (
+        Essential("AQUIFER_STORAGE_GRPC__LISTEN", "0.0.0.0:7100", "Its address."),
+        Essential("AQUIFER_STORAGE_S3__ENDPOINT", "https://s3.example.com", "The object store."),
+        Essential("AQUIFER_STORAGE_S3__BUCKET", "kafka", "The bucket."),
+        Essential(
+            "AQUIFER_STORAGE_S3__CREDENTIALS_FILE",
+            "/etc/aquifer/s3-credentials",
+            "Or [another source of credentials](../object-stores.md#credentials).",
+        ),
+        Essential(
+            "AQUIFER_STORAGE_METADATA__ENDPOINTS",
+            "metadata:7200",
+            "Lets it [refuse a wrong bucket](../object-stores.md#store-identity).",
+        ),
+    ),
+    "metadata": (
+        Essential("AQUIFER_METADATA_GRPC__LISTEN", "0.0.0.0:7200", "Its address."),
+        Essential(
+            "AQUIFER_METADATA_DATABASE__DSN",
+            "postgresql://aquifer@db/aquifer",
+            "The [database](../postgresql.md#connect).",
+        ),
+    ),
+    "manager": (
+        Essential("AQUIFER_MANAGER_GRPC__LISTEN", "0.0.0.0:7300", "Its address."),
+        Essential("AQUIFER_MANAGER_STORAGE__ENDPOINTS", "storage:7100", "The storage replicas."),
+        Essential("AQUIFER_MANAGER_METADATA__ENDPOINTS", "metadata:7200", "The metadata replicas."),
+        Essential(
+            "AQUIFER_MANAGER_DATA_DIR",
+            "/var/lib/aquifer/manager",
+            "A directory that survives restarts.",
+        ),
+    ),
+    "broker": (
+        Essential("node.id", "1", "Unique in the cluster."),
+        Essential("log.dirs", "/var/lib/aquifer/logs", "The default is below `/tmp`."),
+        Essential(
+            "advertised.listeners", "PLAINTEXT://broker-1:9092", "Where Kafka clients reach it."
+        ),
+        Essential("aquifer.metadata.endpoints", "metadata:7200", "The metadata replicas."),
+        Essential("default.replication.factor", "3", "For topics created by Kafka clients."),
+        Essential("min.insync.replicas", "2", "See [replication](../replication.md)."),
+    ),
+    "broker, for tiered and diskless topics": (
+        Essential("remote.log.storage.enable", "true", "Off by default."),
+        Essential(
+            "remote.log.storage.manager.class.name",
+            "aquifer_client.GrpcRemoteStorageManager",
+            "The client of the storage service.",
+        ),
+        Essential("remote.log.storage.endpoints", "storage:7100", "The storage replicas."),
+        Essential(
+            "remote.log.metadata.manager.class.name",
+            "aquifer_client.GrpcRemoteLogMetadataManager",
+            "Keeps segment metadata in PostgreSQL instead of [a topic](../metadata-topic.md).",
+        ),
+        Essential("aquifer.manager.endpoints", "manager:7300", "The manager replicas."),
+        Essential(
+            "aquifer.broker.log.service.listener",
+            "broker-1:7400",
+            "Where managers reach it; the default is on loopback.",
+        ),
+    ),
+}
