@@ -46,6 +46,26 @@ def test_all_members_have_the_version_that_commands_report():
     }
 
 
+@pytest.mark.parametrize(
+    ("file", "pattern"),
+    [
+        ("clients/kafka-plugin/pom.xml", r"^  <version>(.+)</version>"),
+        ("deploy/helm/Chart.yaml", r'^(?:version|appVersion): "?([\d.]+)'),
+        ("deploy/strimzi/kafka.yaml", r"example.com/aquifer/\S+:(\S+)"),
+        ("docs/kubernetes.md", r"example.com/aquifer/\S+:(\S+)"),
+        ("CHANGELOG.md", r"\A# Changelog\n\n## (\S+)"),
+    ],
+)
+def test_other_artefacts_have_that_version(file, pattern):
+    assert set(re.findall(pattern, (ROOT / file).read_text(), re.M)) == {__version__}
+
+
+def test_the_upgrade_page_gives_the_schema_of_that_version():
+    newest = max(file.name[:4] for file in ROOT.glob("services/metadata/**/versions/0*.py"))
+    page = (ROOT / "docs/upgrading.md").read_text()
+    assert re.search(rf"^\| {re.escape(__version__)} \|.*\| {newest} \|", page, re.M)
+
+
 def test_no_page_installs_an_unpublished_name():
     for page in (path for path in tracked_files() if path.suffix == ".md"):
         assert not re.search(
