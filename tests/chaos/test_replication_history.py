@@ -8,7 +8,6 @@ from history.run import run_history
 from history.workloads import Workload, standard_workloads
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(600)
 async def test_only_the_topic_with_a_broken_election_rule_loses_records(tmp_path):
     # Lets an empty replica lead ahead of complete ones: the checker has to notice.
@@ -28,7 +27,6 @@ async def test_only_the_topic_with_a_broken_election_rule_loses_records(tmp_path
     assert violations == {}
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(900)
 async def test_stale_state_costs_no_more_than_the_stated_bound(tmp_path):
     require_program("faketime")

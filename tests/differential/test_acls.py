@@ -161,7 +161,6 @@ async def transcript(port):
     return seen
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(600)
 async def test_decisions_match_apache_kafka(kafka_installation, start_broker, tmp_path):
     authority, pem, ca = Authority(), tmp_path / "own.pem", tmp_path / "ca.pem"

@@ -12,7 +12,7 @@ from confluent_kafka import Consumer, Producer, TopicPartition
 from fixtures.stack.suite import E2E_GROUP, RunningSuite
 from fixtures.stack.tiered_topic import MakeTopic
 
-pytestmark = [pytest.mark.xdist_group(E2E_GROUP), pytest.mark.slow, pytest.mark.timeout(240)]
+pytestmark = [pytest.mark.xdist_group(E2E_GROUP), pytest.mark.timeout(240)]
 
 MIB: Final = 1024 * 1024
 LOG_BYTES: Final = 1024 * MIB

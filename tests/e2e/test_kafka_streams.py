@@ -45,7 +45,6 @@ async def streams_command(kafka_installation, tmp_path):
     return [*options, f"{class_path}:{tmp_path / 'jars'}/*", program]
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(600)
 async def test_counts_are_exact_across_a_broker_kill(streams_command, tmp_path):
     """DL-48: the changelog is a classic topic, so every transaction spans both kinds."""

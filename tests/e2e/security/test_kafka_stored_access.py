@@ -39,7 +39,6 @@ def secure_broker(folder, metadata):
     return BrokerNode(BrokerConfig.parse(properties | secure_properties()))
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(400)
 async def test_kafka_configs_and_kafka_acls(kafka_installation, metadata_server, tmp_path):
     async with secure_broker(tmp_path, metadata_server) as node:

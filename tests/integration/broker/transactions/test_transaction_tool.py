@@ -7,7 +7,6 @@ from fixtures.broker.node import bootstrap
 from fixtures.clients.wire_transactions import WireProducer
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(300)
 async def test_list_describe_and_abort(kafka_installation, broker):
     async def run(line):

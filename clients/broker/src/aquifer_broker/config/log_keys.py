@@ -96,7 +96,7 @@ LOG_DEFINITIONS: Final = (
         "num.recovery.threads.per.data.dir",
         _I,
         2,
-        "No effect: the logs of a directory are recovered one at a time.",
+        "No effect: the broker opens and recovers up to 16 logs at once.",
         validator=at_least(1),
     ),
     define(

@@ -7,7 +7,6 @@ from aquifer_standalone.kafka.tools import KafkaTools
 from fixtures.polling import eventually
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(600)
 async def test_reassign_partitions_leader_election_topics_and_log_dirs(
     kafka_installation, node_cluster, tmp_path
