@@ -17,6 +17,7 @@ from aquifer.metadata.v1.metadata_topic_record_pb2 import (
 from aquifer_client.topic_metadata.codec import decode
 from aquifer_client.topic_metadata.command_log import CommandLog
 from aquifer_client.topic_metadata.config import CACHE_FILE, TopicManagerConfig
+from aquifer_core.cluster_metadata.metadata_topic import DEFAULT_NAME, TopicState, state_of
 from aquifer_core.errors import (
     AquiferError,
     ErrorReason,
@@ -24,7 +25,6 @@ from aquifer_core.errors import (
     StaleLeaderEpochError,
 )
 from aquifer_core.fakes.remote_log_metadata import InMemoryRemoteLogMetadataManager
-from aquifer_core.remote_log.metadata_topic import DEFAULT_NAME, TopicState, state_of
 from aquifer_metadata.adapters.managers import SqlRemoteLogMetadataManager
 from aquifer_rpc import convert
 from contract.remote_log_metadata.steps import (

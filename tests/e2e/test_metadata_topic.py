@@ -6,8 +6,8 @@ from dataclasses import replace
 import pytest
 from aquifer_broker.cluster.metadata_client import GrpcClusterMetadata
 from aquifer_client.topic_metadata.config import CACHE_FILE
+from aquifer_core.cluster_metadata.metadata_topic import DEFAULT_NAME
 from aquifer_core.java_hash import metadata_partition
-from aquifer_core.remote_log.metadata_topic import DEFAULT_NAME
 from aquifer_rpc.channel import connect
 from confluent_kafka.admin import AdminClient
 from fixtures.clients.kafka_traffic import assert_same, consume, produce, records_of

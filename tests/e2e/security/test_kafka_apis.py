@@ -6,7 +6,7 @@ import pytest
 from aquifer_broker.handlers.authorization.rules.table import RULES
 from aquifer_broker.peers.messages import REQUEST_HEADER, RequestKind
 from aquifer_broker.protocol.versions import ApiKey
-from aquifer_core.remote_log.metadata_topic import DEFAULT_NAME
+from aquifer_core.cluster_metadata.metadata_topic import DEFAULT_NAME
 from fixtures.apache_kafka.differential import new_topic
 from fixtures.api_requests import SECOND, error_codes, values_of
 from fixtures.broker.logs import client_batch

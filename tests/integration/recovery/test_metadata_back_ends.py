@@ -17,6 +17,7 @@ from aquifer_admin.connection import Role
 from aquifer_broker.tiering.manager.client import ManagerClient
 from aquifer_client.topic_metadata.command_log import CommandLog
 from aquifer_client.topic_metadata.config import TopicManagerConfig
+from aquifer_core.cluster_metadata.metadata_topic import DEFAULT_NAME, STATE_CONFIG, TOPIC_MANAGER
 from aquifer_core.cluster_metadata.topology import NewPartitions
 from aquifer_core.errors import (
     ErrorReason,
@@ -25,7 +26,6 @@ from aquifer_core.errors import (
     RemoteStorageUnavailableError,
 )
 from aquifer_core.ids import KafkaUuid
-from aquifer_core.remote_log.metadata_topic import DEFAULT_NAME, STATE_CONFIG, TOPIC_MANAGER
 from aquifer_rpc import convert
 from contract.remote_log_metadata.steps import (
     DELETED,

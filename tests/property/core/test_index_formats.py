@@ -31,7 +31,7 @@ from aquifer_core.formats.log_dir.producer_snapshot import (
 )
 from aquifer_core.formats.log_dir.segment_files import parse_base_offset, parse_partition_directory
 from aquifer_core.ids import KafkaUuid
-from aquifer_core.remote_log.leader_epoch import LeaderEpochEntry
+from aquifer_core.leader_epoch import LeaderEpochEntry
 from hypothesis import given
 from hypothesis import strategies as st
 

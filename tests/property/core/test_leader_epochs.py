@@ -5,7 +5,7 @@ from aquifer_core.formats.log_dir.leader_epoch_checkpoint import (
     parse_leader_epochs,
 )
 from aquifer_core.java_hash import floor_mod, java_string_hash, metadata_partition, murmur2
-from aquifer_core.remote_log.leader_epoch import (
+from aquifer_core.leader_epoch import (
     LeaderEpochCache,
     build_filtered_leader_epoch_map,
     find_highest_remote_offset,

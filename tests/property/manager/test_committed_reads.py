@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 from aquifer_core.formats.batches.record_batch import iter_batches
 from aquifer_core.formats.indexes.transaction_index import AbortedTransaction
-from aquifer_core.remote_log.leader_epoch import LeaderEpochEntry
+from aquifer_core.leader_epoch import LeaderEpochEntry
 from aquifer_core.segment import IsolationLevel
 from fixtures.manager.fetches import TIP, FailingMetadata, Reads, aborted, request
 from fixtures.manager.indexes import NOWHERE

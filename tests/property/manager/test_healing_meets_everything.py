@@ -11,7 +11,7 @@ from typing import Any, Final
 
 import pytest
 from aquifer_core.errors import AquiferError, RemoteStorageUnavailableError
-from aquifer_core.remote_log.leader_epoch import LeaderEpochCache, LeaderEpochEntry
+from aquifer_core.leader_epoch import LeaderEpochCache, LeaderEpochEntry
 from aquifer_core.remote_log.partition_role import TopicConfig
 from aquifer_core.segment import CopyResult, RemoteLogSegmentMetadata
 from aquifer_core.state import RemoteLogSegmentState

@@ -11,8 +11,8 @@ from typing import Any, Final
 
 import pytest
 from aquifer_core.errors import AquiferError, RemoteStorageUnavailableError
+from aquifer_core.leader_epoch import LeaderEpochEntry
 from aquifer_core.ports import RemoteLogMetadataManager
-from aquifer_core.remote_log.leader_epoch import LeaderEpochEntry
 from aquifer_core.remote_log.partition_role import TopicConfig
 from aquifer_manager.domain.scheduling.tasks import TaskKey, TaskOutcome, TaskType
 from fixtures.manager.tasks import ABANDONED_AFTER_MS, TIP, TaskWorld

@@ -9,7 +9,7 @@ from aquifer_core.formats.indexes.remote_data_id import RemoteDataId
 from aquifer_core.formats.indexes.remote_log_index import RemoteLogIndexEntry
 from aquifer_core.formats.indexes.time_index import TimeIndex
 from aquifer_core.ids import RemoteLogSegmentId
-from aquifer_core.remote_log.leader_epoch import LeaderEpochEntry
+from aquifer_core.leader_epoch import LeaderEpochEntry
 from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_manager.adapters.remote_index import IndexDirectory
 from aquifer_manager.domain.remote_index.ports import CoveredSegment

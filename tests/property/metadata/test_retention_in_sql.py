@@ -10,8 +10,8 @@ import builders
 import psycopg
 import pytest
 from aquifer_core.ids import TopicIdPartition
+from aquifer_core.leader_epoch import build_filtered_leader_epoch_map
 from aquifer_core.ports import RetentionPolicy
-from aquifer_core.remote_log.leader_epoch import build_filtered_leader_epoch_map
 from aquifer_core.remote_log.retention import plan_retention
 from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_core.state import RemoteLogSegmentState

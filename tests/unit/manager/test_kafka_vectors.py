@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 from aquifer_core.fakes.remote_log_metadata import InMemoryRemoteLogMetadataManager
-from aquifer_core.remote_log.leader_epoch import LeaderEpochEntry
+from aquifer_core.leader_epoch import LeaderEpochEntry
 from aquifer_core.remote_log.local_log import LogQuery
 from aquifer_core.remote_log.partition_role import TopicConfig
 from aquifer_core.segment import RemoteLogSegmentMetadata, RemoteLogSegmentMetadataUpdate

@@ -9,7 +9,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Final, Self
 
-from aquifer_core.remote_log.metadata_topic import TOPIC_MANAGER
+from aquifer_core.cluster_metadata.metadata_topic import TOPIC_MANAGER
 
 from aquifer_standalone.backends import Backends, Database, Store
 from aquifer_standalone.kafka.cluster import KafkaCluster, KafkaSettings

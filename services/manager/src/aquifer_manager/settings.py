@@ -3,7 +3,7 @@
 from pathlib import Path
 from typing import Self
 
-from aquifer_core.remote_log.metadata_topic import TOPIC_MANAGER
+from aquifer_core.cluster_metadata.metadata_topic import TOPIC_MANAGER
 from aquifer_rpc.settings import Group, GrpcClientSettings, ServiceSettings
 from pydantic import Field, SecretStr, model_validator
 

@@ -8,7 +8,7 @@ from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.coordination.classic.coordinator import GroupCoordinator
 from aquifer_broker.coordination.classic.values import GroupSettings, JoinRequest, MemberIdentity
 from aquifer_broker.coordination.group_placement import GroupRefusedError
-from aquifer_broker.coordination.offsets.cleanup import OffsetCleanup
+from aquifer_broker.coordination.offset_cleanup import OffsetCleanup
 from aquifer_broker.coordination.placement import coordinator_of
 from aquifer_core.cluster_metadata.topology import (
     BrokerInfo,

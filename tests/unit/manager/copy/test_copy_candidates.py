@@ -1,7 +1,7 @@
 """Which segments a leader copies, in which order, and where it begins (SR-16, Kafka's RLMCopyTask)."""
 
 import pytest
-from aquifer_core.remote_log.leader_epoch import LeaderEpochEntry
+from aquifer_core.leader_epoch import LeaderEpochEntry
 from aquifer_core.remote_log.local_log import RolledSegment
 from aquifer_core.remote_log.partition_role import TopicConfig
 from aquifer_core.state import RemoteLogSegmentState

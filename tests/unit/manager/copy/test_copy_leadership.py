@@ -9,7 +9,7 @@ from aquifer_core.errors import (
     RemoteStorageUnavailableError,
     StaleLeaderEpochError,
 )
-from aquifer_core.remote_log.leader_epoch import LeaderEpochEntry
+from aquifer_core.leader_epoch import LeaderEpochEntry
 from aquifer_core.segment import (
     CopyResult,
     RemoteLogSegmentMetadata,

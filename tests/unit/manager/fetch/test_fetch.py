@@ -16,7 +16,7 @@ from aquifer_core.errors import (
     RemoteStorageUnavailableError,
 )
 from aquifer_core.fakes.remote_storage import InMemoryRemoteStorageManager
-from aquifer_core.remote_log.leader_epoch import LeaderEpochEntry
+from aquifer_core.leader_epoch import LeaderEpochEntry
 from aquifer_core.segment import (
     IsolationLevel,
     RemoteLogSegmentMetadata,

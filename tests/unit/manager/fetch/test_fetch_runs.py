@@ -2,8 +2,8 @@
 
 import pytest
 from aquifer_core.errors import OffsetOutOfRangeError, RemoteResourceNotFoundError
+from aquifer_core.leader_epoch import LeaderEpochEntry
 from aquifer_core.remote_log.fetch_plan import FetchPlan
-from aquifer_core.remote_log.leader_epoch import LeaderEpochEntry
 from aquifer_manager.domain.fetch.plan import FetchRequest
 from fixtures.manager.fetches import CountingMetadata, Reads, aborted, committed, request
 from fixtures.manager.segments import batch

@@ -4,8 +4,8 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
+from aquifer_core.leader_epoch import LeaderEpochEntry
 from aquifer_core.remote_log.fetch_plan import FetchPlan
-from aquifer_core.remote_log.leader_epoch import LeaderEpochEntry
 from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_manager.domain.fetch.plan import FetchRequest
 from fixtures.manager.fetches import TIP, Reads, aborted, committed, request

@@ -11,8 +11,8 @@ from aquifer_core.errors import (
     RemoteResourceNotFoundError,
     RemoteStorageUnavailableError,
 )
+from aquifer_core.leader_epoch import LeaderEpochEntry
 from aquifer_core.remote_log.fetch_plan import FetchPlan
-from aquifer_core.remote_log.leader_epoch import LeaderEpochEntry
 from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_manager.domain.fetch.segment_finder import SegmentFinder
 from fixtures.manager.fetches import TIP, FailingMetadata, Reads, aborted, committed, request

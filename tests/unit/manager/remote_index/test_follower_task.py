@@ -2,7 +2,7 @@
 
 import pytest
 from aquifer_core.errors import NotLeaderError
-from aquifer_core.remote_log.leader_epoch import LeaderEpochEntry
+from aquifer_core.leader_epoch import LeaderEpochEntry
 from aquifer_core.remote_log.partition_role import PartitionRole, TopicConfig
 from aquifer_manager.domain.scheduling.tasks import TaskKey, TaskType
 from fixtures.manager.tasks import TIP, TaskWorld

@@ -16,7 +16,7 @@ from aquifer_core.formats.indexes.remote_log_index import (
 )
 from aquifer_core.formats.indexes.time_index import TimeIndex
 from aquifer_core.ids import RemoteLogSegmentId
-from aquifer_core.remote_log.leader_epoch import LeaderEpochEntry
+from aquifer_core.leader_epoch import LeaderEpochEntry
 from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_manager.adapters.remote_index import IndexDirectory, IndexStore
 from aquifer_manager.domain.remote_index.ports import CoveredSegment

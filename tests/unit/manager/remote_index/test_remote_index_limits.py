@@ -10,7 +10,7 @@ from aquifer_core.fakes.remote_log_metadata import InMemoryRemoteLogMetadataMana
 from aquifer_core.fakes.remote_storage import InMemoryRemoteStorageManager
 from aquifer_core.formats.indexes.remote_log_index import RemoteLogIndexEntry
 from aquifer_core.ids import KafkaUuid, RemoteLogSegmentId, TopicIdPartition
-from aquifer_core.remote_log.leader_epoch import LeaderEpochEntry
+from aquifer_core.leader_epoch import LeaderEpochEntry
 from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_core.state import RemoteLogSegmentState
 from aquifer_manager.adapters.remote_index import IndexDirectory, IndexStore

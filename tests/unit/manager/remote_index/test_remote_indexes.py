@@ -5,7 +5,7 @@ import os
 from pathlib import Path
 
 import pytest
-from aquifer_core.remote_log.leader_epoch import LeaderEpochEntry
+from aquifer_core.leader_epoch import LeaderEpochEntry
 from aquifer_core.remote_log.partition_role import PartitionRole, TopicConfig
 from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_manager.domain.remote_index.ports import RemoteIndex

@@ -9,7 +9,7 @@ from aquifer_core.errors import (
     RemoteStorageUnavailableError,
     StaleLeaderEpochError,
 )
-from aquifer_core.remote_log.leader_epoch import LeaderEpochEntry
+from aquifer_core.leader_epoch import LeaderEpochEntry
 from aquifer_core.remote_log.partition_role import TopicConfig
 from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_core.state import RemoteLogSegmentState

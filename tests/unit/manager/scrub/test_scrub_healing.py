@@ -6,7 +6,7 @@ import pytest
 from aquifer_core.errors import RemoteStorageUnavailableError
 from aquifer_core.fakes.remote_log_metadata import InMemoryRemoteLogMetadataManager
 from aquifer_core.ids import RemoteLogSegmentId
-from aquifer_core.remote_log.leader_epoch import LeaderEpochEntry
+from aquifer_core.leader_epoch import LeaderEpochEntry
 from aquifer_core.segment import RemoteLogSegmentMetadata, RemoteLogSegmentMetadataUpdate
 from aquifer_core.state import RemoteLogSegmentState
 from aquifer_manager.domain.scheduling.tasks import Remedy, TaskAction, TaskKey, TaskType

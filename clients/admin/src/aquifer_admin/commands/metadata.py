@@ -5,7 +5,7 @@ from collections import Counter
 from typing import Annotated
 
 import typer
-from aquifer_core.remote_log.metadata_topic import TopicState, state_of
+from aquifer_core.cluster_metadata.metadata_topic import TopicState, state_of
 from aquifer_rpc.request_context import despite_outdated_database
 
 from aquifer_admin.bounds import MAX_INT32

@@ -5,9 +5,9 @@ from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Annotated
 
 import typer
+from aquifer_core.cluster_metadata.metadata_topic import USE_POSTGRESQL, USE_TOPIC
 from aquifer_core.errors import RemoteResourceNotFoundError
 from aquifer_core.ids import TopicIdPartition
-from aquifer_core.remote_log.metadata_topic import USE_POSTGRESQL, USE_TOPIC
 from rich.progress import Progress
 
 from aquifer_admin.bounds import MAX_REPLICAS

@@ -15,15 +15,15 @@ from aquifer.metadata.v1.remote_log_metadata_service_pb2_grpc import RemoteLogMe
 from aquifer_client.topic_metadata.command_log import CommandLog
 from aquifer_client.topic_metadata.config import TopicManagerConfig
 from aquifer_client.topic_metadata.partition_view import PAGE_SIZE, PartitionView
-from aquifer_core.cluster_metadata.topology import TopicInfo
-from aquifer_core.errors import ConcurrentUpdateError, UnavailableError
-from aquifer_core.ids import TopicIdPartition
-from aquifer_core.remote_log.metadata_topic import (
+from aquifer_core.cluster_metadata.metadata_topic import (
     STATE_CACHE_S,
     TopicState,
     state_of,
     wrong_backend,
 )
+from aquifer_core.cluster_metadata.topology import TopicInfo
+from aquifer_core.errors import ConcurrentUpdateError, UnavailableError
+from aquifer_core.ids import TopicIdPartition
 from aquifer_rpc import convert
 from aquifer_rpc.cluster_convert import new_topic_to_pb
 

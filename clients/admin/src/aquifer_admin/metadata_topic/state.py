@@ -2,9 +2,9 @@
 
 from aquifer.metadata.v1 import metadata_topic_service_pb2 as pb
 from aquifer.metadata.v1.metadata_topic_service_pb2_grpc import MetadataTopicServiceStub
+from aquifer_core.cluster_metadata.metadata_topic import TopicState, state_of
 from aquifer_core.cluster_metadata.topology import TopicInfo
 from aquifer_core.errors import AquiferError
-from aquifer_core.remote_log.metadata_topic import TopicState, state_of
 from aquifer_rpc.cluster_convert import topic_from_pb
 from aquifer_rpc.errors import is_unimplemented
 

@@ -5,6 +5,7 @@ from contextlib import AsyncExitStack
 from typing import Final
 
 import structlog
+from aquifer_core.cluster_metadata.metadata_topic import METADATA_TOPIC_FEATURE
 from aquifer_core.cluster_metadata.topology import (
     LEADER_RECOVERY_FEATURE,
     REPLICATION_FEATURE,
@@ -15,7 +16,6 @@ from aquifer_core.errors import AquiferError, InvalidConfigurationError
 from aquifer_core.formats.log_dir.segment_files import META_PROPERTIES_NAME
 from aquifer_core.ids import KafkaUuid
 from aquifer_core.ports import Clock
-from aquifer_core.remote_log.metadata_topic import METADATA_TOPIC_FEATURE
 from aquifer_core.runtime.clock import SystemClock
 from aquifer_rpc.channel import connect
 from aquifer_rpc.client.witness import DatabaseWitness

@@ -18,7 +18,7 @@ from aquifer_broker.config.broker_config import BrokerConfig
 from aquifer_broker.coordination.classic.values import GroupSettings
 from aquifer_broker.coordination.coordinator import UnifiedCoordinator
 from aquifer_broker.coordination.group_configs import GroupConfigs
-from aquifer_broker.coordination.offsets.cleanup import OffsetCleanup
+from aquifer_broker.coordination.offset_cleanup import OffsetCleanup
 from aquifer_broker.coordination.producer_ids import ProducerIdAllocator
 from aquifer_broker.log.compaction.compactor import CleanerSettings
 from aquifer_broker.log.maintenance import LogManagerSettings

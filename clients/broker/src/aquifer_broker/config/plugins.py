@@ -1,8 +1,8 @@
 """Validates the configured storage and metadata plugin classes."""
 
+from aquifer_core.cluster_metadata.metadata_topic import TOPIC_MANAGER
 from aquifer_core.plugins import load_plugin_class
 from aquifer_core.ports import RemoteLogMetadataManager, RemoteStorageManager
-from aquifer_core.remote_log.metadata_topic import TOPIC_MANAGER
 
 from aquifer_broker.config.broker_config import BrokerConfig
 

@@ -17,7 +17,6 @@ keep_importable(
         "heartbeat.document": "aquifer_broker.coordination.assigned.document",
         "heartbeat.group": "aquifer_broker.coordination.assigned.group",
         "heartbeat.values": "aquifer_broker.coordination.assigned.values",
-        "offset_cleanup": "aquifer_broker.coordination.offsets.cleanup",
         "offset_turns": "aquifer_broker.coordination.offsets.turns",
         "subscriptions": "aquifer_broker.coordination.classic.subscriptions",
     },

@@ -11,7 +11,7 @@ from aquifer_core.formats.batches.checksum import Buffer
 from aquifer_core.formats.batches.record_batch import RecordBatch
 from aquifer_core.formats.indexes.transaction_index import AbortedTransaction
 from aquifer_core.ids import TopicIdPartition
-from aquifer_core.remote_log.leader_epoch import LeaderEpochCache, LeaderEpochEntry
+from aquifer_core.leader_epoch import LeaderEpochCache, LeaderEpochEntry
 from aquifer_core.remote_log.local_log import RetentionPreview, RolledSegment
 from aquifer_core.runtime.checked_clock import expiry_time_ms
 from aquifer_core.segment import LogSegmentData

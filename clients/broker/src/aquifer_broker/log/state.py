@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from aquifer_core.ids import TopicIdPartition
-from aquifer_core.remote_log.leader_epoch import LeaderEpochCache
+from aquifer_core.leader_epoch import LeaderEpochCache
 
 from aquifer_broker.log.compaction.checkpoint import CleanerCheckpoint
 from aquifer_broker.log.config import LogConfig

@@ -7,20 +7,20 @@ import structlog
 from aquifer.metadata.v1.metadata_topic_service_pb2 import CreateMetadataTopicRequest
 from aquifer.metadata.v1.metadata_topic_service_pb2_grpc import MetadataTopicServiceStub
 from aquifer_client.topic_metadata.config import TopicManagerConfig
-from aquifer_core.cluster_metadata.topology import BrokerInfo, PartitionInfo
-from aquifer_core.errors import (
-    AquiferError,
-    InvalidConfigurationError,
-    InvalidRequestError,
-    PreconditionError,
-)
-from aquifer_core.remote_log.metadata_topic import (
+from aquifer_core.cluster_metadata.metadata_topic import (
     METADATA_TOPIC_FEATURE,
     USE_POSTGRESQL,
     USE_TOPIC,
     TopicState,
     find_metadata_topic,
     state_of,
+)
+from aquifer_core.cluster_metadata.topology import BrokerInfo, PartitionInfo
+from aquifer_core.errors import (
+    AquiferError,
+    InvalidConfigurationError,
+    InvalidRequestError,
+    PreconditionError,
 )
 from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.calls import call_unary

@@ -19,6 +19,7 @@ import structlog
 from aquifer.metadata.v1 import metadata_topic_record_pb2 as pb
 from aquifer.metadata.v1.metadata_topic_service_pb2 import ActivateMetadataTopicRequest
 from aquifer.metadata.v1.metadata_topic_service_pb2_grpc import MetadataTopicServiceStub
+from aquifer_core.cluster_metadata.metadata_topic import USE_POSTGRESQL, TopicState, state_of
 from aquifer_core.cluster_metadata.topology import TopicInfo
 from aquifer_core.errors import AquiferError, CorruptRecordError, UnavailableError
 from aquifer_core.formats.batches.record_batch import iter_batches, validate_crc
@@ -26,7 +27,6 @@ from aquifer_core.formats.batches.record_decompression import open_batch
 from aquifer_core.formats.batches.records import Record
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.java_hash import metadata_partition
-from aquifer_core.remote_log.metadata_topic import USE_POSTGRESQL, TopicState, state_of
 from aquifer_core.runtime.backoff import Backoff
 from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_rpc.client.calls import call_unary

@@ -5,13 +5,13 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final, Self
 
-from aquifer_core.cluster_metadata.topology import NewTopic, TopicInfo
-from aquifer_core.errors import InvalidConfigurationError
-from aquifer_core.remote_log.metadata_topic import (
+from aquifer_core.cluster_metadata.metadata_topic import (
     DEFAULT_NAME,
     DEFAULT_PARTITIONS,
     DEFAULT_REPLICATION_FACTOR,
 )
+from aquifer_core.cluster_metadata.topology import NewTopic, TopicInfo
+from aquifer_core.errors import InvalidConfigurationError
 
 from aquifer_client.kafka_security import security_arguments
 

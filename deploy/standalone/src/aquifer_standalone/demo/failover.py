@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable
 from typing import Final
 
-from aquifer_core.remote_log.metadata_topic import DEFAULT_NAME
+from aquifer_core.cluster_metadata.metadata_topic import DEFAULT_NAME
 from confluent_kafka.admin import AdminClient, PartitionMetadata
 
 from aquifer_standalone.demo.steps import CLIENT_S, console

@@ -9,8 +9,8 @@ from dataclasses import dataclass
 from typing import Protocol, runtime_checkable
 
 from aquifer_core.ids import TopicIdPartition
+from aquifer_core.leader_epoch import LeaderEpochEntry
 from aquifer_core.ports import RemoteLogMetadataManager
-from aquifer_core.remote_log.leader_epoch import LeaderEpochEntry
 
 __all__ = ["LogStarts", "RecordedLogStart", "moves_log_start", "recorded_log_start"]
 

@@ -1,1 +1,1 @@
-"""Rules and values of the remote log: segment life cycle, leader epochs, retention and fetch plans."""
+"""Rules and values of the remote log: segment life cycle, lineage, retention and fetch plans."""

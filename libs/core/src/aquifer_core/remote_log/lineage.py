@@ -7,7 +7,7 @@ that were given up. Its first part may be the only copy, so readers use it and s
 from collections.abc import AsyncGenerator, AsyncIterable, Mapping, Sequence
 
 from aquifer_core.formats.batches.record_batch import iter_batches
-from aquifer_core.remote_log.leader_epoch import LeaderEpochCache, LeaderEpochEntry
+from aquifer_core.leader_epoch import LeaderEpochCache, LeaderEpochEntry
 from aquifer_core.segment import RemoteLogSegmentMetadata
 
 __all__ = [

@@ -4,7 +4,7 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from aquifer_core.ids import TopicIdPartition
-from aquifer_core.remote_log.leader_epoch import LeaderEpochCache, LeaderEpochEntry
+from aquifer_core.leader_epoch import LeaderEpochCache, LeaderEpochEntry
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

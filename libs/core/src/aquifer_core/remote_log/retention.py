@@ -4,7 +4,7 @@ from bisect import bisect_right
 from collections.abc import Iterable, Mapping
 from itertools import accumulate
 
-from aquifer_core.remote_log.leader_epoch import (
+from aquifer_core.leader_epoch import (
     build_filtered_leader_epoch_map,
     is_segment_within_leader_epochs,
 )

@@ -2,7 +2,7 @@
 
 from aquifer.broker.v1 import broker_log_service_pb2 as pb
 from aquifer_core.ids import TopicIdPartition
-from aquifer_core.remote_log.leader_epoch import LeaderEpochEntry
+from aquifer_core.leader_epoch import LeaderEpochEntry
 from aquifer_core.remote_log.local_log import LogDescription, LogQuery, RolledSegment
 
 from aquifer_rpc.convert._partition import lineage_to_pb, tip_from_pb, tip_to_pb

@@ -7,8 +7,8 @@ from typing import Any, Final
 import grpc.aio
 from aquifer.manager.v1 import remote_log_manager_service_pb2 as pb
 from aquifer.manager.v1 import remote_log_manager_service_pb2_grpc as pb_grpc
+from aquifer_core.cluster_metadata.metadata_topic import check_same_backend
 from aquifer_core.remote_log.fetch_plan import FetchPlan
-from aquifer_core.remote_log.metadata_topic import check_same_backend
 from aquifer_rpc import convert
 from aquifer_rpc.convert.manager import fetch_plan_to_pb, role_from_pb, topic_config_from_pb
 from aquifer_rpc.large_messages import encoded_data

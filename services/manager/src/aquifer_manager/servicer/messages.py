@@ -9,7 +9,7 @@ from aquifer.common.v1 import partition_pb2 as common
 from aquifer.manager.v1 import remote_log_manager_service_pb2 as pb
 from aquifer_core.errors import InvalidRequestError
 from aquifer_core.ids import TopicIdPartition
-from aquifer_core.remote_log.leader_epoch import LeaderEpochEntry
+from aquifer_core.leader_epoch import LeaderEpochEntry
 from aquifer_rpc import convert
 from aquifer_rpc.convert.manager import topic_config_to_pb
 

@@ -3,11 +3,11 @@
 from collections.abc import Mapping, Sequence
 from typing import Final, Protocol
 
+from aquifer_core.cluster_metadata.metadata_topic import STATE_CONFIG, PartitionSnapshot, TopicState
 from aquifer_core.cluster_metadata.topology import BrokerInfo, NewTopic, TopicInfo
 from aquifer_core.config.topic import DISKLESS_ENABLE, REMOTE_STORAGE_ENABLE, UNCLEAN_ELECTION
 from aquifer_core.errors import ErrorReason, InvalidConfigurationError, InvalidRequestError
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
-from aquifer_core.remote_log.metadata_topic import STATE_CONFIG, PartitionSnapshot, TopicState
 from aquifer_core.state import RemotePartitionDeleteState
 
 _FIXED: Final = {"cleanup.policy": "delete", "retention.ms": "-1", "retention.bytes": "-1"}

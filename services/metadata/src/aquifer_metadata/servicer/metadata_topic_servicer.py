@@ -5,8 +5,8 @@ from collections.abc import AsyncIterator
 from aquifer.metadata.v1 import metadata_topic_service_pb2 as pb
 from aquifer.metadata.v1.cluster_metadata_service_pb2 import Broker
 from aquifer.metadata.v1.metadata_topic_service_pb2_grpc import MetadataTopicServiceServicer
+from aquifer_core.cluster_metadata.metadata_topic import PartitionSnapshot, TopicState
 from aquifer_core.errors import InvalidRequestError
-from aquifer_core.remote_log.metadata_topic import PartitionSnapshot, TopicState
 from aquifer_rpc import convert
 from aquifer_rpc.cluster_convert import broker_to_pb, new_topic_from_pb, topic_to_pb
 

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.coordination.classic.coordinator import GroupCoordinator
 from aquifer_broker.coordination.classic.values import GroupSettings, JoinRequest, MemberIdentity
-from aquifer_broker.coordination.offsets.cleanup import OffsetCleanup
+from aquifer_broker.coordination.offset_cleanup import OffsetCleanup
 from aquifer_core.cluster_metadata.topology import (
     BrokerInfo,
     ClusterUpdate,

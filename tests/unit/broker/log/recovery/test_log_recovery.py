@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 from aquifer_broker.log.config import LogConfig
 from aquifer_broker.log.partition_log import PartitionLog
-from aquifer_core.remote_log.leader_epoch import LeaderEpochEntry
+from aquifer_core.leader_epoch import LeaderEpochEntry
 from fixtures.broker.logs import NOW_MS, LogWorkshop, batch_ends, client_batch, read_values
 
 _CONFIG = LogConfig(index_interval_bytes=200, segment_bytes=1500)

@@ -26,7 +26,7 @@ from aquifer_core.formats.log_dir.segment_files import (
     segment_file_name,
 )
 from aquifer_core.ids import KafkaUuid
-from aquifer_core.remote_log.leader_epoch import LeaderEpochEntry
+from aquifer_core.leader_epoch import LeaderEpochEntry
 
 TOPIC_ID = KafkaUuid.parse("jF8s79t9SrG_PNqlwv7bAA")
 

@@ -1,1 +1,1 @@
-"""Committed offsets: fenced and ordered writes, and expiry."""
+"""Writes of committed offsets, fenced and in order."""

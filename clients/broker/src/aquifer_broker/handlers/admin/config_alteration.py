@@ -15,8 +15,9 @@ from aquifer_broker.config.config_text import config_text
 from aquifer_broker.config.group_keys import check_group_configs
 from aquifer_broker.config.topic_config import validate_topic_configs
 from aquifer_broker.coordination.group_configs import config_name
-from aquifer_broker.handlers.admin.config_resources import ResourceType, no_topic, resource_type
+from aquifer_broker.handlers.admin.config_resources import no_topic, resource_type
 from aquifer_broker.handlers.services import BrokerServices
+from aquifer_broker.protocol.config_resource import ResourceType
 
 _VIEW_WAIT_S: Final = 2.0
 

@@ -1,6 +1,5 @@
 """Resource types of configuration requests, and ListConfigResources."""
 
-from enum import IntEnum
 from typing import Any, Final
 
 from aquifer_core.errors import ErrorReason, InvalidRequestError, RemoteResourceNotFoundError
@@ -8,18 +7,11 @@ from kio.schema.errors import ErrorCode
 
 from aquifer_broker.handlers.admin.config_entries import Dynamic
 from aquifer_broker.handlers.services import BrokerServices
+from aquifer_broker.protocol.config_resource import ResourceType
 from aquifer_broker.protocol.dispatch import Answer, Call
 
 _BROKER_LOGGER: Final = 8
 _CLIENT_METRICS: Final = 16
-
-
-class ResourceType(IntEnum):
-    """The supported values of Kafka's `ConfigResource.Type`."""
-
-    TOPIC = 2
-    BROKER = 4
-    GROUP = 32
 
 
 class ListConfigResourcesHandler:

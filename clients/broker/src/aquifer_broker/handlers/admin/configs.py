@@ -18,12 +18,12 @@ from aquifer_broker.handlers.admin.config_entries import (
     topic_entries,
 )
 from aquifer_broker.handlers.admin.config_resources import (
-    ResourceType,
     dynamic_of,
     no_topic,
     resource_type,
 )
 from aquifer_broker.handlers.services import BrokerServices
+from aquifer_broker.protocol.config_resource import ResourceType
 from aquifer_broker.protocol.dispatch import Answer, Call
 from aquifer_broker.protocol.error_codes import error_code_of
 

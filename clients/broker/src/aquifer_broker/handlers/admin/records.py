@@ -5,8 +5,8 @@ from dataclasses import dataclass
 from typing import Any
 
 import structlog
+from aquifer_core.cluster_metadata.metadata_topic import TopicState, state_of
 from aquifer_core.errors import AquiferError
-from aquifer_core.remote_log.metadata_topic import TopicState, state_of
 from kio.schema.errors import ErrorCode
 
 from aquifer_broker.handlers.services import INTERNAL_TOPICS, BrokerServices

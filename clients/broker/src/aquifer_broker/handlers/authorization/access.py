@@ -3,7 +3,7 @@
 from typing import Final
 
 from aquifer_core.cluster_metadata.access import CLUSTER_NAME, Operation, ResourceType
-from aquifer_core.remote_log.metadata_topic import DEFAULT_NAME, STATE_CONFIG
+from aquifer_core.cluster_metadata.metadata_topic import DEFAULT_NAME, STATE_CONFIG
 from kio.schema.errors import ErrorCode
 
 from aquifer_broker.handlers.services import BrokerServices, name_or_id

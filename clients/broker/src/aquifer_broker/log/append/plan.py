@@ -13,7 +13,7 @@ from aquifer_core.formats.batches.record_batch import (
     patch_header,
     patch_max_timestamp_and_type,
 )
-from aquifer_core.remote_log.leader_epoch import LeaderEpochCache, LeaderEpochEntry
+from aquifer_core.leader_epoch import LeaderEpochCache, LeaderEpochEntry
 
 from aquifer_broker.log.append.validation import AnalyzedRecords
 from aquifer_broker.log.errors import OffsetsOutOfOrderError

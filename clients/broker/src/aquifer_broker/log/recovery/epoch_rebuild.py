@@ -3,7 +3,7 @@
 from collections.abc import Iterable
 
 from aquifer_core.errors import CorruptRecordError
-from aquifer_core.remote_log.leader_epoch import LeaderEpochCache, LeaderEpochEntry
+from aquifer_core.leader_epoch import LeaderEpochCache, LeaderEpochEntry
 
 from aquifer_broker.log.segments.batch_scan import next_batch
 from aquifer_broker.log.segments.segment import LogSegment

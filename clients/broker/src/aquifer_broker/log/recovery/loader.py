@@ -17,7 +17,7 @@ from aquifer_core.formats.log_dir.segment_files import (
     segment_file_name,
 )
 from aquifer_core.ids import TopicIdPartition
-from aquifer_core.remote_log.leader_epoch import LeaderEpochCache, LeaderEpochEntry
+from aquifer_core.leader_epoch import LeaderEpochCache, LeaderEpochEntry
 
 from aquifer_broker.log.compaction.checkpoint import CleanerCheckpoint
 from aquifer_broker.log.compaction.swap import recover_kafka_swaps, recover_swaps

@@ -8,7 +8,7 @@ from pathlib import Path
 import structlog
 from aquifer_core.formats.log_dir.leader_epoch_checkpoint import format_leader_epochs
 from aquifer_core.formats.log_dir.segment_files import LEADER_EPOCH_CHECKPOINT_NAME
-from aquifer_core.remote_log.leader_epoch import LeaderEpochCache, LeaderEpochEntry
+from aquifer_core.leader_epoch import LeaderEpochCache, LeaderEpochEntry
 
 from aquifer_broker.log.append.flush import save_leader_epochs
 from aquifer_broker.log.atomic_file import fsync_directory, write_atomically

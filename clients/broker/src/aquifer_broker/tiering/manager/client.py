@@ -9,11 +9,11 @@ from aquifer.manager.v1 import remote_log_manager_service_pb2 as pb
 from aquifer.manager.v1.remote_log_manager_service_pb2_grpc import RemoteLogManagerServiceStub
 from aquifer.manager.v1.wal_manager_service_pb2 import RegisterWalFileRequest
 from aquifer.manager.v1.wal_manager_service_pb2_grpc import WalManagerServiceStub
+from aquifer_core.cluster_metadata.metadata_topic import check_same_backend
 from aquifer_core.cluster_metadata.wal import WalFile, WalFileId
 from aquifer_core.errors import InternalError
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.remote_log.fetch_plan import FetchPlan
-from aquifer_core.remote_log.metadata_topic import check_same_backend
 from aquifer_core.remote_log.partition_role import PartitionRole, TopicConfig
 from aquifer_rpc import convert, wal_convert
 from aquifer_rpc.channel import Channel

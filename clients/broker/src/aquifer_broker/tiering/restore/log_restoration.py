@@ -13,8 +13,8 @@ from aquifer_core.errors import (
     ErrorReason,
     RemoteStorageUnavailableError,
 )
+from aquifer_core.leader_epoch import LeaderEpochEntry
 from aquifer_core.ports import RemoteLogMetadataManager, RemoteStorageManager
-from aquifer_core.remote_log.leader_epoch import LeaderEpochEntry
 from aquifer_core.segment import RemoteLogSegmentMetadata
 
 from aquifer_broker.log.partition_log import PartitionLog

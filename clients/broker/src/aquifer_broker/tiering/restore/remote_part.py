@@ -15,8 +15,8 @@ from aquifer_core.errors import (
 )
 from aquifer_core.formats.log_dir.leader_epoch_checkpoint import parse_leader_epochs
 from aquifer_core.ids import TopicIdPartition
+from aquifer_core.leader_epoch import LeaderEpochCache, LeaderEpochEntry
 from aquifer_core.ports import RemoteLogMetadataManager, RemoteStorageManager
-from aquifer_core.remote_log.leader_epoch import LeaderEpochCache, LeaderEpochEntry
 from aquifer_core.segment import IndexType, RemoteLogSegmentMetadata
 from aquifer_core.state import RemoteLogSegmentState
 

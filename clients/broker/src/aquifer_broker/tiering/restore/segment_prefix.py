@@ -12,8 +12,8 @@ import structlog
 from aquifer_core.errors import CorruptIndexError, ErrorReason, RemoteStorageUnavailableError
 from aquifer_core.formats.batches.control_records import marker_of
 from aquifer_core.formats.batches.record_batch import iter_batches
+from aquifer_core.leader_epoch import LeaderEpochCache
 from aquifer_core.ports import RemoteLogMetadataManager, RemoteStorageManager
-from aquifer_core.remote_log.leader_epoch import LeaderEpochCache
 from aquifer_core.remote_log.lineage import readable_until
 from aquifer_core.segment import RemoteLogSegmentMetadata
 

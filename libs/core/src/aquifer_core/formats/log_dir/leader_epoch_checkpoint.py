@@ -10,7 +10,7 @@ from aquifer_core.formats.log_dir.checkpoint import (
     parse_int32,
     parse_int64,
 )
-from aquifer_core.remote_log.leader_epoch import LeaderEpochEntry
+from aquifer_core.leader_epoch import LeaderEpochEntry
 
 __all__ = ["format_leader_epochs", "parse_leader_epochs"]
 

@@ -19,7 +19,7 @@ from aquifer_core.formats.log_dir.segment_files import (
     REMOTE_SEGMENTS_SUFFIX,
     parse_base_offset,
 )
-from aquifer_core.remote_log.leader_epoch import LeaderEpochEntry
+from aquifer_core.leader_epoch import LeaderEpochEntry
 from aquifer_core.segment import RemoteLogSegmentMetadata
 
 from aquifer_manager.adapters.remote_index.index_file import IndexFile

@@ -6,11 +6,11 @@ from typing import Final
 
 from aquifer_core.errors import ErrorReason, RemoteResourceNotFoundError
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
-from aquifer_core.ports import RemoteLogMetadataManager
-from aquifer_core.remote_log.leader_epoch import (
+from aquifer_core.leader_epoch import (
     build_filtered_leader_epoch_map,
     is_segment_within_leader_epochs,
 )
+from aquifer_core.ports import RemoteLogMetadataManager
 from aquifer_core.remote_log.local_log import LogDescription
 from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_core.state import RemoteLogSegmentState

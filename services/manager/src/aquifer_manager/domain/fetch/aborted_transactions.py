@@ -9,7 +9,7 @@ from aquifer_core.formats.indexes.transaction_index import (
     collect_aborted,
     decode_entries,
 )
-from aquifer_core.remote_log.leader_epoch import LeaderEpochCache
+from aquifer_core.leader_epoch import LeaderEpochCache
 from aquifer_core.remote_log.lineage import readable_until
 from aquifer_core.segment import IndexType, RemoteLogSegmentMetadata
 

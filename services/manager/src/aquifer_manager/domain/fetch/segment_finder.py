@@ -14,8 +14,8 @@ from typing import Final, TypeVar
 
 from aquifer_core.capabilities.segment_run import MAX_RUN_SEGMENTS, SegmentRun, trimmed_run
 from aquifer_core.ids import TopicIdPartition
+from aquifer_core.leader_epoch import LeaderEpochEntry
 from aquifer_core.ports import Clock, RemoteLogMetadataManager
-from aquifer_core.remote_log.leader_epoch import LeaderEpochEntry
 from aquifer_core.remote_log.lineage import first_difference, valid_until
 from aquifer_core.segment import RemoteLogSegmentMetadata
 

@@ -7,8 +7,8 @@ from aquifer_core.capabilities.log_start import LogStarts, recorded_log_start
 from aquifer_core.capabilities.partition_summary import PartitionSummary
 from aquifer_core.errors import NotLeaderError, StaleLeaderEpochError
 from aquifer_core.ids import TopicIdPartition
+from aquifer_core.leader_epoch import LeaderEpochCache, bound_highest_remote_offset
 from aquifer_core.ports import RemoteLogMetadataManager
-from aquifer_core.remote_log.leader_epoch import LeaderEpochCache, bound_highest_remote_offset
 from aquifer_core.remote_log.local_log import LogDescription, LogQuery
 from aquifer_core.state import RemoteLogSegmentState
 

@@ -4,7 +4,7 @@ import asyncio
 from dataclasses import dataclass, field
 
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
-from aquifer_core.remote_log.leader_epoch import LeaderEpochEntry
+from aquifer_core.leader_epoch import LeaderEpochEntry
 from aquifer_core.remote_log.local_log import LogDescription
 from aquifer_core.segment import RemoteLogSegmentMetadata, RemoteLogSegmentMetadataUpdate
 

@@ -7,7 +7,7 @@ from typing import TypeVar
 
 from aquifer_core.errors import CorruptIndexError
 from aquifer_core.ids import TopicIdPartition
-from aquifer_core.remote_log.leader_epoch import LeaderEpochEntry
+from aquifer_core.leader_epoch import LeaderEpochEntry
 from aquifer_core.remote_log.lineage import first_difference
 from aquifer_core.segment import RemoteLogSegmentMetadata
 

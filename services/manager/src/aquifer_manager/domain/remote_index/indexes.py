@@ -14,8 +14,8 @@ from aquifer_core.capabilities.segment_listings import segments_from
 from aquifer_core.errors import CorruptIndexError
 from aquifer_core.formats.indexes.remote_log_index import RemoteLogIndex
 from aquifer_core.ids import TopicIdPartition
+from aquifer_core.leader_epoch import LeaderEpochEntry
 from aquifer_core.ports import Clock, RemoteLogMetadataManager, RemoteStorageManager
-from aquifer_core.remote_log.leader_epoch import LeaderEpochEntry
 from aquifer_core.remote_log.lineage import valid_until
 from aquifer_core.runtime.backoff import Backoff
 from aquifer_core.segment import IndexType, RemoteLogSegmentMetadata

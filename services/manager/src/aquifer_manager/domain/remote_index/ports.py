@@ -5,7 +5,7 @@ from typing import NamedTuple, Protocol
 
 from aquifer_core.formats.indexes.remote_log_index import RemoteLogIndexEntry
 from aquifer_core.ids import TopicIdPartition
-from aquifer_core.remote_log.leader_epoch import LeaderEpochEntry
+from aquifer_core.leader_epoch import LeaderEpochEntry
 from aquifer_core.segment import RemoteLogSegmentMetadata
 
 

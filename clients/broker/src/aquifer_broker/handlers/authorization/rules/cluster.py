@@ -5,15 +5,15 @@ from typing import Any, Final
 from aquifer_core.cluster_metadata.access import Operation, ResourceType
 from kio.schema.errors import ErrorCode
 
-from aquifer_broker.handlers.admin import config_resources
 from aquifer_broker.handlers.authorization.access import Access
 from aquifer_broker.handlers.authorization.rules.parts import ElementRule, Rule, failed_partitions
+from aquifer_broker.protocol import config_resource
 from aquifer_broker.protocol.dispatch import Answer
 from aquifer_broker.protocol.entities import Sparse
 
 _NAMED_RESOURCES: Final = {
-    config_resources.ResourceType.TOPIC: ResourceType.TOPIC,
-    config_resources.ResourceType.GROUP: ResourceType.GROUP,
+    config_resource.ResourceType.TOPIC: ResourceType.TOPIC,
+    config_resource.ResourceType.GROUP: ResourceType.GROUP,
 }
 
 

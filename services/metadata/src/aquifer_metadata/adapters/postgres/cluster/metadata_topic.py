@@ -3,11 +3,7 @@
 from dataclasses import replace
 from typing import Final
 
-from aquifer_core.cluster_metadata.topology import BrokerInfo, NewTopic, TopicInfo
-from aquifer_core.errors import ConcurrentUpdateError, InvalidRequestError
-from aquifer_core.ids import KafkaUuid, TopicIdPartition
-from aquifer_core.ports import Clock
-from aquifer_core.remote_log.metadata_topic import (
+from aquifer_core.cluster_metadata.metadata_topic import (
     STATE_CONFIG,
     USE_POSTGRESQL,
     PartitionSnapshot,
@@ -16,6 +12,10 @@ from aquifer_core.remote_log.metadata_topic import (
     state_of,
     wrong_backend,
 )
+from aquifer_core.cluster_metadata.topology import BrokerInfo, NewTopic, TopicInfo
+from aquifer_core.errors import ConcurrentUpdateError, InvalidRequestError
+from aquifer_core.ids import KafkaUuid, TopicIdPartition
+from aquifer_core.ports import Clock
 from aquifer_core.state import RemoteLogSegmentState, RemotePartitionDeleteState
 from sqlalchemy import delete, exists, insert, select, text, update
 from sqlalchemy.ext.asyncio import AsyncConnection

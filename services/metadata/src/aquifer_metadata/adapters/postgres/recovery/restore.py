@@ -4,10 +4,10 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
+from aquifer_core.cluster_metadata.metadata_topic import STATE_CONFIG, TopicState
 from aquifer_core.cluster_metadata.recovery import EXPIRATION_PAUSED, RESTORE_VERSION_GAP
 from aquifer_core.cluster_metadata.topology import NO_LEADER, PartitionInfo, TopicInfo
 from aquifer_core.errors import ErrorReason, PreconditionError
-from aquifer_core.remote_log.metadata_topic import STATE_CONFIG, TopicState
 from sqlalchemy import delete, insert, text
 from sqlalchemy.ext.asyncio import AsyncConnection
 

@@ -7,13 +7,13 @@ import time
 from collections.abc import Sequence
 from typing import Final
 
-from aquifer_core.ids import TopicIdPartition
-from aquifer_core.remote_log.metadata_topic import (
+from aquifer_core.cluster_metadata.metadata_topic import (
     STATE_CACHE_S,
     STATE_CONFIG,
     TopicState,
     wrong_backend,
 )
+from aquifer_core.ids import TopicIdPartition
 from sqlalchemy import text
 from sqlalchemy.ext.asyncio import AsyncConnection
 

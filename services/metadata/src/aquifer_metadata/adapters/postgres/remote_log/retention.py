@@ -12,13 +12,13 @@ from operator import itemgetter
 from typing import Any, Final
 
 from aquifer_core.ids import TopicIdPartition
+from aquifer_core.leader_epoch import build_filtered_leader_epoch_map
 from aquifer_core.ports import (
     RetentionCandidate,
     RetentionPlan,
     RetentionPolicy,
     RetentionReason,
 )
-from aquifer_core.remote_log.leader_epoch import build_filtered_leader_epoch_map
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.engine.database import Database

@@ -6,7 +6,7 @@ import pytest
 from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.coordination.classic.coordinator import GroupCoordinator
 from aquifer_broker.coordination.classic.values import GroupSettings, JoinRequest, MemberIdentity
-from aquifer_broker.coordination.offsets.cleanup import OffsetCleanup
+from aquifer_broker.coordination.offset_cleanup import OffsetCleanup
 from aquifer_core.cluster_metadata.topology import BrokerInfo, ClusterUpdate, GroupOffset, TopicInfo
 from aquifer_core.errors import UnavailableError
 from aquifer_core.ids import KafkaUuid

@@ -1,7 +1,7 @@
 """Leader epoch cache and lineage, with the reference's vectors (Kafka's RLMCopyTask, RLMExpirationTask, LeaderEpochFileCache)."""
 
 import pytest
-from aquifer_core.remote_log.leader_epoch import (
+from aquifer_core.leader_epoch import (
     LeaderEpochCache,
     LeaderEpochEntry,
     bound_highest_remote_offset,

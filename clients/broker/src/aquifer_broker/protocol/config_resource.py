@@ -1,0 +1,11 @@
+"""What a configuration request can name."""
+
+from enum import IntEnum
+
+
+class ResourceType(IntEnum):
+    """The supported values of Kafka's `ConfigResource.Type`."""
+
+    TOPIC = 2
+    BROKER = 4
+    GROUP = 32
