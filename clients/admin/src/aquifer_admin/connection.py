@@ -85,8 +85,6 @@ class Peer:
         """Calls a unary RPC.
 
         Args:
-            method: the stub method.
-            request: the message.
             timeout_s: the deadline; None uses the default.
             once: never retry: a retry would only report the effect of the first attempt.
 

@@ -71,7 +71,6 @@ def plan_partition(
     Args:
         stored: the partition's segments in the store.
         known: the partition's segments in metadata.
-        now_ms: wall clock.
         offline: no broker node is running, so the database may be a backup and its rows out of date.
     """
     rows = {each.segment_id.id: each for each in known}

@@ -55,7 +55,6 @@ def encoded_pieces(response: type[_Response], position: int, data: Buffer) -> It
     Args:
         response: type of the messages.
         position: position of the first byte.
-        data: the bytes.
     """
     for start, piece in _cut(data):
         header = _tag(_POSITION, _VARINT) + _varint(position + start) + _length(_DATA, len(piece))

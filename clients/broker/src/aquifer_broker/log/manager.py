@@ -55,11 +55,6 @@ class LogManager:
 
         Args:
             log_dirs: `log.dirs`.
-            broker_id: This broker.
-            cluster_id: Its cluster.
-            default_config: For logs opened without a config.
-            settings: Settings of the periodic work.
-            clock: The time.
             lost_log_dirs: Ids of permanently lost dirs; their partitions may be recreated.
         """
         self._clock = clock or SystemClock()
@@ -152,7 +147,6 @@ class LogManager:
         """The existing log, loaded, or a new one. Idempotent. A log of another topic id under the same name is put aside and deleted.
 
         Args:
-            topic_id_partition: The partition.
             config: The topic's configuration; None: the defaults.
             replicated: False: the high watermark is the end offset.
             log_dir: Where to create a new log; None: the dir with the fewest logs.

@@ -658,7 +658,6 @@ class PartitionLog:
         """Finish a copy while appends wait, then switch to it. References to this log stay valid.
 
         Args:
-            final: Final path of the copy.
             home: The containing log dir, which gets the log's checkpoints.
             copy: Made by `start_copy`.
             resources: Resources of the target log dir.

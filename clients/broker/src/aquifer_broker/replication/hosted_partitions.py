@@ -64,10 +64,6 @@ class HostedPartitions:
         """Initialize.
 
         Args:
-            node_id: This broker.
-            view: The cluster.
-            logs: The local logs.
-            defaults: Defaults of topic configs.
             remote_storage: Whether the logs in `awaited` are compared with remote storage; without, none is held back.
             submit_isr: Sends ISR changes; needed once a partition has several replicas.
             max_lag_s: `replica.lag.time.max.ms`.

@@ -94,13 +94,10 @@ class TieringComponents:
         Args:
             config: The broker's configuration, with remote storage enabled.
             cluster_id: Passed to the plugin.
-            logs: The local logs.
-            partitions: The hosted partitions.
             storage_class: `remote.log.storage.manager.class.name`, imported and checked.
             metadata_class: `remote.log.metadata.manager.class.name`, likewise.
             hot: Traffic that has priority over remote reads.
             released_tails: None if this broker cannot reach WAL files.
-            make_backpressure: Creates the backpressure controller.
         """
         self._config = config
         self._settings = config.read(TieringSettings)

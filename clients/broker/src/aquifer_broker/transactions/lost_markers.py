@@ -34,8 +34,6 @@ def fate_of(
     """Compares the producer's open transaction with what the coordinator knows. CURRENT if none is open.
 
     Args:
-        log: The leader's log.
-        producer_id: The producer.
         current_epoch: No batch of the coordinator's current transaction has a lower producer epoch.
         last: The transaction that the coordinator completed last in this partition.
     """

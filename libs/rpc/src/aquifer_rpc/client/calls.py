@@ -39,7 +39,6 @@ async def call_unary(
 
     Args:
         method: a stub method on a `Channel`.
-        request: the message.
         deadline_s: covers all attempts; None uses the channel's default.
         retry: whether UNAVAILABLE and RESOURCE_EXHAUSTED are retried.
         affinity: key that picks the endpoint when there are several.
@@ -63,7 +62,6 @@ def call_stream(
 
     Args:
         method: a stub method on a `Channel`.
-        request: the message.
         deadline_s: for the whole stream; `FOREVER` for a watch; None takes the channel's default.
         retry: whether UNAVAILABLE and RESOURCE_EXHAUSTED are retried.
         affinity: key that picks the endpoint when there are several.

@@ -33,7 +33,6 @@ class RetryPolicy:
         """Delay before the next attempt, at least the server's retry delay; None to stop retrying.
 
         Args:
-            error: the failed attempt's error.
             attempt: its number, from 1.
         """
         if attempt >= self.max_attempts:

@@ -49,7 +49,6 @@ def run_service(
 
     Args:
         name: distribution name, for example `aquifer-storage`; also `service.name`.
-        settings_type: its settings.
         prefix: of its variables, for example `AQUIFER_STORAGE_`.
         serve: the composition root.
         argv: arguments; None takes the process's.

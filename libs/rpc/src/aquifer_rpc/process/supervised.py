@@ -57,8 +57,6 @@ class SupervisedLoop:
             name: for logs and the metric.
             body: one run; its result is ignored.
             interval_s: pause between successful runs.
-            backoff_min_s: initial backoff.
-            backoff_max_s: maximum backoff.
             run_deadline_s: a run that takes longer is cancelled and counts as failed; None: no limit.
         """
         self.name = name

@@ -67,7 +67,6 @@ class WorkerProcesses:
         """Configure the pool without forking.
 
         Args:
-            count: number of workers.
             stop_s: how long workers may take to stop before they are killed.
             silence_s: heartbeat timeout, excluding time in which the parent was suspended.
         """

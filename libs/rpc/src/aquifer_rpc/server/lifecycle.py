@@ -66,7 +66,6 @@ class GrpcServer:
         """Configures the server without binding.
 
         Args:
-            settings: listener settings.
             name: process name for the log.
             probes: dependency name -> raises when the dependency is not usable; without any the server is ready at once.
             endless_methods: full names

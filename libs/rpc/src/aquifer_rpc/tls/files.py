@@ -55,7 +55,6 @@ class TlsFiles:
             certificates: this side's certificate chain.
             key: private key of the chain's first certificate.
             interval_s: `current` checks the files at most this often.
-            password: the key's password, if any.
 
         Raises:
             InvalidConfigurationError: a file is unreadable, or the key does not match the

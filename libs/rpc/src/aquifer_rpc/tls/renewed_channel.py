@@ -52,7 +52,6 @@ class ReloadingChannel(grpc.aio.Channel):
 
         Args:
             make: creates a channel with the given credentials.
-            files: the TLS files.
         """
         self._make = make
         self._files = files

@@ -50,7 +50,6 @@ class DiskIndexCache:
         """Initialize.
 
         Args:
-            storage: where indexes are fetched from.
             directory: parent of the cache directory.
             max_bytes: total size limit (`remote.log.index.file.cache.total.size.bytes`).
             max_entries: maximum number of files; None: no limit.

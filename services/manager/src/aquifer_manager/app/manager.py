@@ -96,7 +96,6 @@ class Manager:
         """Initialize.
 
         Args:
-            settings: the service's settings.
             storage: a configured plugin that the caller closes; None loads the class in the
                 settings.
             metadata: likewise.

@@ -65,15 +65,9 @@ class PartsFactory:
         """Initialize.
 
         Args:
-            settings: the service's settings.
             storage: configured.
             metadata: configured.
             brokers: broker connections, configured here with the expected requests.
-            failures: tracks failing deletions.
-            summaries: looks up partition summaries.
-            indexes: local remote indexes.
-            clock: the time source.
-            telemetry: spans and counters.
             require_store: raises if storage uses the wrong store.
         """
         self._settings = settings

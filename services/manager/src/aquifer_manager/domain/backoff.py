@@ -31,10 +31,7 @@ async def retry_until(
 
     Args:
         operation: called once per attempt.
-        backoff: delays between attempts.
         deadline_s: monotonic deadline.
-        clock: the time source.
-        on_failure: called for every retried failure.
 
     Raises:
         AquiferError: the last failure.

@@ -29,7 +29,6 @@ class BrokerLogs(Protocol):
         """Uploads a rolled segment. Cancelling stops the upload and removes what was written.
 
         Args:
-            metadata: the copy's metadata.
             leader_epoch: must be the broker's current one.
             on_progress: called with the total bytes sent whenever it grows.
         """

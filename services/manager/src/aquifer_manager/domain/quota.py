@@ -20,8 +20,6 @@ class ByteQuota:
 
         Args:
             bytes_per_second: None: no limit.
-            reason: of the rejection.
-            clock: the time source.
             window_s: bucket capacity, in seconds at the full rate.
         """
         self._bucket = TokenBucket(bytes_per_second, burst_s=window_s, now_s=clock.monotonic_s)

@@ -42,9 +42,6 @@ class RemoteLogManagerServicer(pb_grpc.RemoteLogManagerServiceServicer):
         """Initialize.
 
         Args:
-            manager: registrations and tasks.
-            fetches: remote reads.
-            timestamps: offsets by time.
             incarnation: this process's incarnation id.
             default_timeout_s: for callers that gave no deadline.
             uses_metadata_topic: brokers that differ in this cannot register.

@@ -61,7 +61,6 @@ def spread(
 
     Args:
         brokers: the live ones.
-        first_partition: number of the first partition.
         start: where in the ring of brokers to begin, so that topics do not all begin with the same broker.
         fixed_followers: gives all partitions of a leader the same followers. A broker then hosts the
             partitions of few leaders, so its WAL files need few commit requests.

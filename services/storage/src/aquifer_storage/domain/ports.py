@@ -102,8 +102,6 @@ class ObjectStore(Protocol):
         After a response was lost, that may also mean that this very call has written it.
 
         Args:
-            key: the object.
-            data: its bytes.
             sha256: their hex SHA-256 if known, to avoid recomputing it.
         """
         ...
@@ -115,8 +113,6 @@ class ObjectStore(Protocol):
         conditional writes, the object is checked just before.
 
         Args:
-            key: the object.
-            data: its bytes.
             found: the expected current content; must be small.
         """
         ...

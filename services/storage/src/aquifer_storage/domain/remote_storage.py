@@ -154,7 +154,6 @@ class RemoteStorage(RemoteStorageManager):
         """Like `copy_log_segment_data`, but reserves memory before receiving the small parts.
 
         Args:
-            metadata: the segment.
             small_bytes: size of all parts besides the log.
             receive: receives these.
         """
@@ -204,9 +203,7 @@ class RemoteStorage(RemoteStorageManager):
         """Whole record batches from an offset, each piece with its position in the log.
 
         Args:
-            metadata: the segment.
             fetch_offset: the offset that the first batch holds.
-            max_bytes: maximum bytes to return.
             min_one_batch: return the first batch even when it is larger.
             next_segment: the following segment; read-ahead crosses into it.
         """

@@ -44,9 +44,6 @@ class LogDirSet:
 
         Args:
             paths: `log.dirs`.
-            broker_id: This broker.
-            cluster_id: Its cluster.
-            on_offline: Called for each dir that fails.
             lost: Directory ids that the operator declared lost.
         """
         self._paths = list(dict.fromkeys(path.absolute() for path in paths))
@@ -169,7 +166,6 @@ class LogDirSet:
         """The dir that holds a partition, else the requested one, else the one with the fewest partitions.
 
         Args:
-            topic_id_partition: The partition.
             wanted: Where to put it when no dir has it.
             is_new: It has certainly never been on this broker.
 

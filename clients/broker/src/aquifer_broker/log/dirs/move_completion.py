@@ -25,9 +25,7 @@ async def install_copy(
 
     Args:
         log: The source log, which must not change during the call.
-        copy: The finished copy.
         guard: Guard of the source log dir.
-        final: Final path of the copy.
         home: The containing log dir, which gets the log's checkpoints.
         resources: Resources of the target log dir.
 

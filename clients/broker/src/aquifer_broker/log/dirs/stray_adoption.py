@@ -21,7 +21,6 @@ def adopt_strays(inventory: Inventory, topic_ids: Mapping[tuple[str, int], str])
     It can be repeated after a crash.
 
     Args:
-        inventory: The broker's logs.
         topic_ids: The topic id of each adopted partition.
 
     Raises:

@@ -44,12 +44,7 @@ class BrokerLogs:
         hosted: Callable[[TopicIdPartition], Partition | None],
         storage: RemoteStorageManager,
     ) -> None:
-        """Initialize.
-
-        Args:
-            hosted: The partition with exactly this topic id, if it is hosted here.
-            storage: Where segments are copied to.
-        """
+        """`hosted`: The partition with exactly this topic id, if it is hosted here."""
         self._hosted = hosted
         self._storage = storage
         self.wal_reports: WalReports = _no_reports

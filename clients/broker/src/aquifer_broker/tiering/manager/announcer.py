@@ -43,7 +43,6 @@ class Announcer:
         """Initialize.
 
         Args:
-            manager: Where to announce.
             broker_log_address: `host:port` of this broker's BrokerLogService, asked for when registering.
             hosted: The tiered partitions of this broker at the moment.
             delete_when_stopped: Whether the remote data of an announced partition is deleted,

@@ -229,7 +229,6 @@ class ManagerClient:
         """The plan alone.
 
         Args:
-            request: the fetch.
             deadline_s: for the response.
             reach_bytes: bytes that a reusable plan should cover; 0 for a single-use plan.
             fresh: bypass caches, because an earlier plan named a missing segment.

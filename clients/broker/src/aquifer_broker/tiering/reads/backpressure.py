@@ -58,7 +58,6 @@ class ReadBackpressure:
 
         Args:
             target_s: Target for the 90th percentile of the loop delay.
-            most_reads: Maximum concurrent reads.
             hot: The traffic that has priority.
             delay_s: Measures the event loop lag.
             cheap_bytes_per_s: Cold throughput below which reads are not throttled.

@@ -47,8 +47,6 @@ class LostLogs:
         """Initialize.
 
         Args:
-            partitions: The hosted and awaited partitions.
-            metadata: Lists the remote segments.
             storage: Provides their leader epochs and producer snapshots.
             completed: Called when a hosted log has all its leader epochs; must not block.
             released_tails: None if this broker cannot reach WAL files.

@@ -40,7 +40,6 @@ class IndexDirectory:
         """Create an empty index; files are created on the first write.
 
         Args:
-            path: directory of the partition.
             rotate_bytes: maximum size of one remote log index (`remote.log.index.rotate.bytes`).
             rotate_ms: maximum time span of its records (`remote.log.index.rotate.ms`).
         """
@@ -106,7 +105,6 @@ class IndexDirectory:
         """Append the next segment.
 
         Args:
-            metadata: the segment's metadata.
             entries: its chunks, in order.
             first_offset: first offset that the segment serves; above the covered range.
             last_offset: last offset that it serves, inclusive.

@@ -108,7 +108,6 @@ class IndexFile:
         """Truncate the active file after its last complete segment and rewrite its companion indexes.
 
         Args:
-            directory: the partition's directory.
             base_offset: the offset in the file names.
             below: segments that reach this offset are truncated as well.
 
@@ -143,7 +142,6 @@ class IndexFile:
         """Appends the chunks of the next segment. Recovery truncates a partial append.
 
         Args:
-            metadata: the segment's metadata.
             entries: its chunks that reach the first offset that is not covered yet.
             last_offset: last offset that the segment serves.
 

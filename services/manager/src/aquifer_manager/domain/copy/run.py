@@ -97,13 +97,7 @@ class CopyRun:
     """
 
     def __init__(self, parts: CopyParts, assignment: Assignment, log: LogDescription) -> None:
-        """Initialize.
-
-        Args:
-            parts: shared dependencies.
-            assignment: the leader to work for.
-            log: the leader's log.
-        """
+        """`assignment`: the leader to work for."""
         self._parts = parts
         self._assignment = assignment
         self._work = assignment.work

@@ -57,11 +57,8 @@ class SegmentCopy:
         """Initialize.
 
         Args:
-            metadata: where copies are recorded.
             deletion: rolls copies back.
-            uploads: watches uploads.
             indexes: notified of finished copies.
-            clock: the time source.
             backoff: delays between metadata retries.
             commit_timeout_s: how long one run retries a metadata write.
             require_store: raises if storage uses the wrong store.
@@ -140,7 +137,6 @@ class SegmentCopy:
         """Handles a stored segment whose predecessor was not committed.
 
         Args:
-            work: the partition's state.
             stored: the copy.
             keep: the previous commit's outcome is unknown; `settle` resolves it and then commits this copy.
                 If false, the copy is rolled back, now or in a later run.

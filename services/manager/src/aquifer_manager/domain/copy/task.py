@@ -40,13 +40,8 @@ class CopyTask:
         """Initialize.
 
         Args:
-            registry: provides partition assignments.
-            logs: describes the leader's log.
-            copies: copies single segments.
             turns: applies the copy quota.
             uploads: per-broker upload slots.
-            clock: wall clock.
-            telemetry: spans and counters.
             segments_per_run: the task is requeued after this many segments.
             segments_at_once: concurrent uploads per partition.
         """

@@ -60,7 +60,6 @@ class UploadSlots:
         Args:
             per_broker: maximum concurrent copy runs and extra uploads per broker.
             stalled_after_s: time without progress after which an upload counts as stalled.
-            clock: the time source.
         """
         self._per_broker = per_broker
         self._stalled_after_s = stalled_after_s
@@ -85,7 +84,6 @@ class UploadSlots:
 
         Args:
             on_free: called with a run that may start now.
-            on_lent: called when `lent` changes.
             has_room: whether the lane has a free slot and no waiting task.
         """
         self._on_free = on_free

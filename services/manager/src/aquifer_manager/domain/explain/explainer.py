@@ -58,19 +58,7 @@ class Explainer:
         pauses: PausedTasks,
         clock: Clock,
     ) -> None:
-        """Initialize.
-
-        Args:
-            registry: provides partition leaders.
-            scheduler: provides task states.
-            logs: describes the leader's log.
-            metadata: lists segments.
-            expiration: plans retention.
-            failures: tracks failing deletions.
-            reading: makes test reads.
-            pauses: active pauses.
-            clock: wall clock.
-        """
+        """`reading`: makes test reads."""
         self._registry = registry
         self._scheduler = scheduler
         self._logs = logs

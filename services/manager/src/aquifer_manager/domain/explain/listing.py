@@ -89,11 +89,9 @@ async def read_listing(
     """Reads a listing once.
 
     Args:
-        metadata: lists.
         tip: the partition; a deleted one has no segments.
         choice: selects the segments to explain.
         work: tracks the copies in progress.
-        log: the leader's log.
         kept_from_ms: segments newer than this have not expired; None if retention is unlimited or
             unknown.
         to_offset: segments that start above it are ignored; None for no limit.

@@ -68,10 +68,6 @@ class FetchService:
     async def plan(self, request: FetchRequest, timeout_s: float) -> FetchPlan:
         """Plans a fetch; the caller reads the data from storage, up to where its lineage leaves the segment.
 
-        Args:
-            request: the fetch.
-            timeout_s: the caller's timeout.
-
         Raises:
             OffsetOutOfRangeError: the offset is not remote.
             QuotaExceededError: the reader queue is full (READER_QUEUE_FULL) or the quota is
@@ -102,10 +98,6 @@ class FetchService:
 
         A gap at a segment's end is skipped, and the plan names the next segment. A plan without a
         segment has no data.
-
-        Args:
-            request: the fetch.
-            timeout_s: the caller's timeout.
 
         Raises:
             OffsetOutOfRangeError: the offset is not remote.

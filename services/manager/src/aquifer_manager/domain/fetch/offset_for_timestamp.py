@@ -74,10 +74,6 @@ class OffsetForTimestamp:
     async def find(self, query: TimestampQuery, timeout_s: float) -> FoundOffset | None:
         """The first remote record; None when the caller should search its local log.
 
-        Args:
-            query: the search parameters.
-            timeout_s: the caller's timeout.
-
         Raises:
             QuotaExceededError: too many remote reads are waiting (READER_QUEUE_FULL).
             RemoteStorageUnavailableError: metadata or storage did not respond in time.

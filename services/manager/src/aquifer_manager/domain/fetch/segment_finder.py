@@ -52,7 +52,6 @@ class SegmentFinder:
         Args:
             metadata: the primary source.
             indexes: the fallback.
-            clock: measures.
             telemetry: counts lookups served by the indexes.
             metadata_wait_s: how long to wait for metadata when an index is available.
         """
@@ -75,9 +74,7 @@ class SegmentFinder:
         """The finished segment that holds an offset for a leader epoch; None when there is none now.
 
         Args:
-            tip: partition.
             leader_epoch: the offset's epoch in the caller's lineage.
-            offset: the offset to find.
             local_log_start_offset: offsets from here on need not be remote.
             only_metadata: skip the index, because an earlier result was stale.
         """

@@ -55,9 +55,7 @@ class SegmentLookup:
         """The finished segment that holds the offset for the epoch; None when there is none now.
 
         Args:
-            tip: partition.
             leader_epoch: the offset's epoch in the caller's lineage.
-            offset: the offset to find.
             local_log_start_offset: see `SegmentFinder.at`.
             fresh: bypasses the cache.
         """

@@ -71,10 +71,8 @@ class BatchedBrokers:
         """Initialize.
 
         Args:
-            brokers: the connections.
             clock: measures the age of cached responses.
             keep_s: maximum age of a prefetched result.
-            max_logs: maximum logs per call.
         """
         self._brokers = brokers
         self._clock = clock

@@ -31,9 +31,7 @@ class ExpectedDescribes:
         """Initialize.
 
         Args:
-            registry: provides leaders and followers.
             due_within: returns a bounded number of tasks per type that are due within a given time.
-            clock: measures.
             horizon_s: how far to look ahead.
             copy_max_segments: how many segments a copy task asks for.
         """

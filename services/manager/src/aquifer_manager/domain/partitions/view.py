@@ -79,7 +79,6 @@ def copy_lag(
     Args:
         segments: rolled ones, oldest first.
         highest_remote_offset: the last copied offset.
-        now_ms: wall clock.
         lagging: see `PartitionWork`; needed because producer timestamps may be missing or in the
             future.
     """

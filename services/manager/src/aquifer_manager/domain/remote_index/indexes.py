@@ -54,10 +54,8 @@ class RemoteIndexes:
         """Initialize.
 
         Args:
-            metadata: lists the segments.
             storage: has their remote log indexes.
             store: on the local disk.
-            clock: measures.
             unused_for_s: indexes unused for this long are deleted.
         """
         self._metadata = metadata
@@ -85,7 +83,6 @@ class RemoteIndexes:
         """Set the range that a partition's index should cover. Cheap and idempotent.
 
         Args:
-            tip: partition.
             lineage: leader epochs of its log.
             log_start_offset: files entirely below it are deleted.
             highest_offset: highest remote offset of the lineage; -1: nothing is remote.

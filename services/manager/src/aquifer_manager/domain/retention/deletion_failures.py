@@ -66,7 +66,6 @@ class DeletionFailures:
         Args:
             storage: provides a segment's object keys.
             topic: where to publish; None keeps failures in memory only.
-            clock: wall clock.
         """
         self._storage = storage
         self._topic = topic

@@ -60,14 +60,8 @@ class ExpirationTask:
         """Initialize.
 
         Args:
-            registry: provides partition assignments.
-            logs: describes the leader's log.
-            metadata: decides.
-            deletion: deletes single segments.
             copies: resolves copies that no copy task owns any more.
             idle_partitions: tracks partitions with nothing to delete.
-            clock: wall clock.
-            telemetry: spans and counters.
             overrides: retention for topics that set none for remote segments.
             copy_abandoned_after_ms: age at which an unfinished copy is deleted.
             segments_per_run: the task is requeued after this many segments.

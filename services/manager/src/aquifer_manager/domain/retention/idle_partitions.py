@@ -23,14 +23,7 @@ class IdlePartitions:
     def __init__(
         self, registry: Registry, summaries: SummaryLookup, *, clock: Clock, confirmed_for_s: float
     ) -> None:
-        """Initialize.
-
-        Args:
-            registry: the registered partitions.
-            summaries: looks up partition summaries.
-            clock: measures.
-            confirmed_for_s: a version that was not confirmed for this long is not trusted.
-        """
+        """`confirmed_for_s`: a version that was not confirmed for this long is not trusted."""
         self._registry = registry
         self._summaries = summaries
         self._clock = clock

@@ -48,10 +48,7 @@ class PartitionDeletionTask:
         """Initialize.
 
         Args:
-            metadata: where the deletion is recorded.
-            deletion: deletes single segments.
             clock: for event times and the age of copies.
-            telemetry: traces runs.
             copy_abandoned_after_ms: an older copy writes no more objects.
             segments_per_run: the task is requeued after this many segments.
         """

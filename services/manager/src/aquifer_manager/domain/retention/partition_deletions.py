@@ -33,13 +33,7 @@ class PartitionDeletions:
         *,
         clock: Clock,
     ) -> None:
-        """Initialize.
-
-        Args:
-            metadata: where deletions are recorded.
-            schedule: adds a task that is due now, unless it exists.
-            clock: for event times.
-        """
+        """`schedule`: adds a task that is due now, unless it exists."""
         self._metadata = metadata
         self._schedule = schedule
         self._clock = clock

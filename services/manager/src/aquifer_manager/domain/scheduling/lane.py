@@ -77,10 +77,7 @@ class TaskLane:
         """Configures the lane; `run` starts it.
 
         Args:
-            name: name of the task type.
-            runner: runs one task.
             settings: size, interval, backoff, deadline.
-            clock: the time source.
             gate: blocks unrequested runs; None blocks nothing.
             lent: returns the slots lent by waiting runs minus those borrowed; call `wake` when it
                 changes.

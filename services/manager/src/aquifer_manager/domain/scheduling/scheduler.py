@@ -35,9 +35,6 @@ class Scheduler:
         """Creates one lane per task type.
 
         Args:
-            runners: the runner of each task type.
-            settings: the lane settings of each task type.
-            clock: the time source.
             stop_grace_s: runs still in progress this long after the end began are cancelled.
             lent: lent slots by task type (see `TaskLane`).
             on_asked: called with partitions whose tasks are triggered by a change.

@@ -55,8 +55,6 @@ async def partition_knowledge(
     """Load a partition's metadata other than its listed segments.
 
     Args:
-        metadata: the metadata plugin.
-        tip: the partition.
         epochs: leader epochs that may have had copies.
 
     Raises:

@@ -46,14 +46,9 @@ class ScrubRepair:
         """Initialize.
 
         Args:
-            registry: provides partition leaders.
-            logs: describes the leader's log.
             storage: where orphans are removed.
             metadata: where segments are looked up again.
-            copies: copies single segments.
             deletion: removes a lost copy from metadata.
-            quota: the copy quota.
-            clock: wall clock.
         """
         self._registry = registry
         self._logs = logs

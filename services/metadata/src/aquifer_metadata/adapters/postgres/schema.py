@@ -71,7 +71,6 @@ async def migrate(
     `migrations.online_indexes`.
 
     Args:
-        options: the database.
         revision: `head`, `base` or the name of one.
         lock_wait_s: how long to wait for a migration that another process carries out.
         index_wait_s: how long an index build waits for other transactions; it does not block them.

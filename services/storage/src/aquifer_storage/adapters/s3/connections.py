@@ -58,7 +58,6 @@ def connection_pools(
     Args:
         timeout: connect and inactivity timeouts.
         trust: trusted CAs, consulted for each new connection; None without TLS.
-        pool_options: further urllib3 options.
     """
     pools = urllib3.PoolManager(timeout=timeout, **pool_options)
     # A pool passes the arguments that it does not know to its connections.

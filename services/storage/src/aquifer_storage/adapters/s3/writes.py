@@ -61,8 +61,6 @@ class CheckedWrites(BucketRequests):
         """Write an object; returns whether the store has confirmed its checksum.
 
         Args:
-            key: the object.
-            data: its bytes.
             instead_of: ETag of the object to replace; the store returns 412 if it has changed, or
                 404 if it is missing.
         """

@@ -19,7 +19,6 @@ class TaskOwner:
         """Begin work; it must not raise anything but cancellation.
 
         Args:
-            work: the coroutine to run.
             if_cancelled: called on cancellation, even if the task never started and so ran no
                 cleanup.
         """

@@ -65,9 +65,6 @@ class LeftoverSweeper:
         """Initialize.
 
         Args:
-            objects: the store.
-            store_clock: its clock.
-            keys: the key layout.
             older_than_s: minimum age for deletion; at least twice the copy timeout.
             metadata: protects live segments whose manifest was lost.
         """

@@ -40,8 +40,6 @@ class ChunkBatches:
         """Choose the batches from the one that holds an offset, or the next, as many as fit.
 
         Args:
-            fetch_offset: the offset.
-            max_bytes: maximum bytes to select.
             min_one_batch: choose the first batch even when it is larger.
 
         Raises:

@@ -66,8 +66,6 @@ class ChunkReader:
         """Pin a chunk for the duration of the context.
 
         Args:
-            segment: the segment.
-            number: the chunk.
             wanted_end: position in the log up to which the caller will read, exclusive.
             is_bounded: the caller wants nothing after that position.
             next_segment: the segment after this one, if known.

@@ -46,11 +46,8 @@ class LogUpload:
         """Initialize.
 
         Args:
-            objects: the store.
-            key: the object key.
             max_size_bytes: upper bound of the object's size.
             budget: memory budget shared by all uploads.
-            options: sizes of requests.
             speed: decides how many parts are in flight, unless the options fix that.
             replaces: whether an object of the same size, left by a copy before, has the same bytes.
             is_copied: called if the object exists, to check whether that copy finished. None means

@@ -31,8 +31,6 @@ async def take(
     """Grants or renews a claim.
 
     Args:
-        connection: The transaction.
-        claim: The request.
         registered: The id's row in the broker table.
         length: Of the claim.
         longest: A claim that ends later than this dates from before the clock was set back.

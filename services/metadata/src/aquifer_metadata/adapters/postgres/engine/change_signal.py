@@ -83,7 +83,6 @@ class ChangeSignal:
         """Context manager that subscribes to changes of a key.
 
         Args:
-            key: the key to watch.
             polled: after missed notifications, the poll determines whether this key changed.
         """
         return Subscription(self._polled if polled else self._waiting, key)

@@ -47,7 +47,6 @@ def create_engine(
     """Create an engine whose transactions run with the given server settings.
 
     Args:
-        parameters: libpq connection parameters.
         pooling: whether a transaction pooler is in between.
         defaults: server settings that apply unless the DSN's `options` set them.
         overrides: server settings that always apply.

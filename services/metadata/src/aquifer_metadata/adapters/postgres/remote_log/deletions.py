@@ -110,10 +110,7 @@ async def mark_topic(
     Args:
         connection: the transaction that disables tiering or deletes the topic, before it removes
             the partitions.
-        topic_id: the topic.
-        topic: its name.
         tiered: also mark partitions without known segments, since a first copy may be in flight.
-        now_ms: wall clock.
         trace_id: for the history.
         reason: likewise.
 

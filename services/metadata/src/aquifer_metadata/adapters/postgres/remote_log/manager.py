@@ -64,9 +64,7 @@ class PostgresRemoteLogMetadataManager(RemoteLogMetadataManager):
         """Does no I/O.
 
         Args:
-            database: with the schema of this service.
             signal: wakes watches, here and in other processes.
-            clock: for history timestamps.
             trace_id: returns the current trace id, for the history; empty for none.
             page_size: segments read at once.
             watch_poll_s: interval at which watches poll for missed notifications.

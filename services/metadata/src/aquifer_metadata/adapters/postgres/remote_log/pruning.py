@@ -55,8 +55,6 @@ class RemoteLogPruning:
         """Initialize.
 
         Args:
-            database: with the schema of this service.
-            clock: the clock of the history timestamps.
             kept_ms: age at which a change may be pruned.
             batch_size: entries examined per transaction.
         """
