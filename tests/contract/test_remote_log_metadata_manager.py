@@ -14,9 +14,7 @@ from aquifer_core.runtime.clock import SystemClock
 from aquifer_metadata.adapters.managers import SqlRemoteLogMetadataManager
 from aquifer_metadata.adapters.postgres.engine.change_signal import ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database, DatabaseOptions
-from aquifer_metadata.adapters.postgres.remote_log.manager import (
-    PostgresRemoteLogMetadataManager,
-)
+from aquifer_metadata.adapters.postgres.remote_log.manager import PostgresRemoteLogMetadataManager
 from aquifer_metadata.app import running_server
 from aquifer_metadata.servicer.remote_log_metadata_servicer import RemoteLogMetadataServicer
 from aquifer_rpc.server.lifecycle import GrpcServer

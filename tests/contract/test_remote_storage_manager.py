@@ -8,10 +8,7 @@ from aquifer_client import GrpcRemoteStorageManager
 from aquifer_core.fakes.remote_storage import InMemoryRemoteStorageManager
 from aquifer_core.ports import RemoteStorageManager
 from aquifer_rpc.settings import GrpcServerSettings
-from aquifer_storage.adapters.managers import (
-    FilesystemRemoteStorageManager,
-    S3RemoteStorageManager,
-)
+from aquifer_storage.adapters.managers import FilesystemRemoteStorageManager, S3RemoteStorageManager
 from aquifer_storage.app import running_server
 from aquifer_storage.settings import (
     Backend,

@@ -10,20 +10,12 @@ from dataclasses import replace
 import builders
 import pytest
 import pytest_asyncio
-from aquifer.metadata.v1.metadata_topic_record_pb2 import (
-    COMMAND_KIND_RESTORE,
-    MetadataCommand,
-)
+from aquifer.metadata.v1.metadata_topic_record_pb2 import COMMAND_KIND_RESTORE, MetadataCommand
 from aquifer_client.topic_metadata.codec import decode
 from aquifer_client.topic_metadata.command_log import CommandLog
 from aquifer_client.topic_metadata.config import CACHE_FILE, TopicManagerConfig
 from aquifer_core.cluster_metadata.metadata_topic import DEFAULT_NAME, TopicState, state_of
-from aquifer_core.errors import (
-    AquiferError,
-    ErrorReason,
-    PreconditionError,
-    StaleLeaderEpochError,
-)
+from aquifer_core.errors import AquiferError, ErrorReason, PreconditionError, StaleLeaderEpochError
 from aquifer_core.fakes.remote_log_metadata import InMemoryRemoteLogMetadataManager
 from aquifer_metadata.adapters.managers import SqlRemoteLogMetadataManager
 from aquifer_rpc import convert

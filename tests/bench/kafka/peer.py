@@ -11,9 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from aquifer_standalone.kafka.cluster import KafkaCluster, KafkaSettings
-from aquifer_standalone.kafka.installation import (
-    KafkaUnavailableError,
-)
+from aquifer_standalone.kafka.installation import KafkaUnavailableError
 from aquifer_standalone.readiness import S3Target
 
 _JARS_VARIABLE: Final = "AQUIFER_BENCH_PEER"

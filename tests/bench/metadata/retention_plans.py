@@ -6,11 +6,7 @@ from typing import Any
 
 from aquifer_core.ports import RetentionPolicy
 from aquifer_metadata.adapters.postgres.remote_log.retention import plan_values
-from aquifer_metadata.adapters.postgres.remote_log.retention_statements import (
-    EXPIRY,
-    PLAN,
-    SURVEY,
-)
+from aquifer_metadata.adapters.postgres.remote_log.retention_statements import EXPIRY, PLAN, SURVEY
 from bench.metadata.databases import OFFSETS_PER_SEGMENT, SEGMENT_BYTES, Dataset
 
 _EPOCH = 0

@@ -10,13 +10,8 @@ from aquifer_core.errors import (
     PreconditionError,
     RemoteResourceNotFoundError,
 )
-from aquifer_core.ports import (
-    RetentionPolicy,
-    RetentionReason,
-)
-from aquifer_core.segment import (
-    RemotePartitionDeleteMetadata,
-)
+from aquifer_core.ports import RetentionPolicy, RetentionReason
+from aquifer_core.segment import RemotePartitionDeleteMetadata
 from aquifer_core.state import RemotePartitionDeleteState
 from contract.remote_log_metadata.steps import (
     DELETED,

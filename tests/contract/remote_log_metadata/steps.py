@@ -6,10 +6,7 @@ from typing import Any
 
 import builders
 from aquifer_core.ids import RemoteLogSegmentId, TopicIdPartition
-from aquifer_core.ports import (
-    PartitionChange,
-    RemoteLogMetadataManager,
-)
+from aquifer_core.ports import PartitionChange, RemoteLogMetadataManager
 from aquifer_core.segment import (
     RemoteLogSegmentMetadata,
     RemoteLogSegmentMetadataUpdate,

@@ -16,11 +16,7 @@ from fixtures.apache_kafka.cluster import (
 )
 from fixtures.apache_kafka.java_clients import JavaClients, JavaProducer, group_alone
 from fixtures.apache_kafka.java_process import JavaError
-from fixtures.apache_kafka.transactions import (
-    Seen,
-    seen_from_remote,
-    transaction_version,
-)
+from fixtures.apache_kafka.transactions import Seen, seen_from_remote, transaction_version
 from fixtures.kafka_wire import KafkaWire
 from fixtures.polling import eventually
 from kio.schema.errors import ErrorCode

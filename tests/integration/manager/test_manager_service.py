@@ -16,11 +16,7 @@ from aquifer_core.errors import (
 from aquifer_core.fakes.remote_log_metadata import InMemoryRemoteLogMetadataManager
 from aquifer_core.fakes.remote_storage import InMemoryRemoteStorageManager
 from aquifer_core.ids import TopicIdPartition
-from aquifer_core.segment import (
-    CopyResult,
-    RemoteLogSegmentMetadata,
-    RemotePartitionDeleteMetadata,
-)
+from aquifer_core.segment import CopyResult, RemoteLogSegmentMetadata, RemotePartitionDeleteMetadata
 from aquifer_core.state import RemoteLogSegmentState, RemotePartitionDeleteState
 from aquifer_rpc import convert
 from fixtures.manager.segments import Segment, batch, put

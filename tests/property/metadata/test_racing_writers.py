@@ -11,9 +11,7 @@ from aquifer_core.segment import RemoteLogSegmentMetadataUpdate
 from aquifer_core.state import RemoteLogSegmentState
 from aquifer_metadata.adapters.postgres.engine.change_signal import ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database, DatabaseOptions
-from aquifer_metadata.adapters.postgres.remote_log.manager import (
-    PostgresRemoteLogMetadataManager,
-)
+from aquifer_metadata.adapters.postgres.remote_log.manager import PostgresRemoteLogMetadataManager
 from aquifer_metadata.adapters.postgres.remote_log.rows import partition_key
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st

@@ -19,11 +19,7 @@ from aquifer_core.formats.indexes.remote_log_index import RemoteLogIndex, Remote
 from aquifer_core.ids import KafkaUuid
 from aquifer_core.segment import IndexType, RemoteLogSegmentMetadata, VerifyFinding
 from aquifer_storage.adapters.filesystem import FilesystemObjectStore
-from aquifer_storage.domain.manifest.codec import (
-    FORMAT_VERSION,
-    decode_manifest,
-    encode_manifest,
-)
+from aquifer_storage.domain.manifest.codec import FORMAT_VERSION, decode_manifest, encode_manifest
 from aquifer_storage.domain.manifest.custom_metadata import RemoteLogIndexLocation
 from aquifer_storage.domain.manifest.index_bundle import build_bundle
 from aquifer_storage.domain.manifest.model import BundlePart, Manifest, PartLocation, StoredLog

@@ -19,12 +19,7 @@ from aquifer_admin.metadata_topic.moving import (
 )
 from aquifer_admin.metadata_topic.topic import topic_id_text
 from aquifer_client.topic_metadata.codec import decode, encode
-from aquifer_client.topic_metadata.records import (
-    PartitionDelete,
-    Record,
-    Segment,
-    Update,
-)
+from aquifer_client.topic_metadata.records import PartitionDelete, Record, Segment, Update
 from aquifer_core.errors import CorruptRecordError
 from aquifer_core.ids import KafkaUuid
 from confluent_kafka import Uuid

@@ -6,10 +6,7 @@ import pytest
 from aquifer_core.errors import InvalidConfigurationError
 from aquifer_core.ports import RemoteStorageManager
 from aquifer_rpc.settings import load_settings
-from aquifer_storage.adapters.managers import (
-    FilesystemRemoteStorageManager,
-    S3RemoteStorageManager,
-)
+from aquifer_storage.adapters.managers import FilesystemRemoteStorageManager, S3RemoteStorageManager
 from aquifer_storage.app import s3_options, storage_options
 from aquifer_storage.domain.options import MIB, StorageOptions
 from aquifer_storage.settings import PREFIX, StorageSettings

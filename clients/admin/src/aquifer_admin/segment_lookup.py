@@ -7,11 +7,7 @@ from aquifer.common.v1 import partition_pb2, segment_pb2
 from aquifer_core.errors import ErrorReason, InvalidRequestError, RemoteResourceNotFoundError
 from aquifer_core.ids import KafkaUuid
 
-from aquifer_admin.cluster import (
-    in_parallel,
-    read_segments,
-    read_segments_of_all,
-)
+from aquifer_admin.cluster import in_parallel, read_segments, read_segments_of_all
 from aquifer_admin.connection import Role, Session
 from aquifer_admin.topic_lookup import locate_partitions
 

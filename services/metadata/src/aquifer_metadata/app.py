@@ -58,9 +58,7 @@ from aquifer_metadata.adapters.postgres.engine.database import Database, Databas
 from aquifer_metadata.adapters.postgres.engine.tracing import trace_statements
 from aquifer_metadata.adapters.postgres.recovery.positions import SqlPositionStore
 from aquifer_metadata.adapters.postgres.recovery.store import SqlRecoveryStore
-from aquifer_metadata.adapters.postgres.remote_log.manager import (
-    PostgresRemoteLogMetadataManager,
-)
+from aquifer_metadata.adapters.postgres.remote_log.manager import PostgresRemoteLogMetadataManager
 from aquifer_metadata.adapters.postgres.remote_log.remote_store import SqlRemoteStore
 from aquifer_metadata.adapters.postgres.schema import check_schema, migrate
 from aquifer_metadata.adapters.postgres.wal import epochs

@@ -2,10 +2,7 @@
 
 import pytest
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
-from aquifer_core.errors import (
-    PreconditionError,
-    RemoteResourceNotFoundError,
-)
+from aquifer_core.errors import PreconditionError, RemoteResourceNotFoundError
 from aquifer_core.ids import KafkaUuid
 from aquifer_metadata.app import running_server
 from aquifer_rpc.client.calls import call_unary

@@ -2,10 +2,7 @@
 
 import pytest
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
-from aquifer_core.errors import (
-    ConcurrentUpdateError,
-    InvalidRequestError,
-)
+from aquifer_core.errors import ConcurrentUpdateError, InvalidRequestError
 from aquifer_rpc.client.calls import call_unary
 from fixtures.metadata.cluster_calls import Stub
 

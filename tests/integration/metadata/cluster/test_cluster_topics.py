@@ -4,9 +4,7 @@ from typing import Any
 
 import pytest
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
-from aquifer_core.errors import (
-    InvalidConfigurationError,
-)
+from aquifer_core.errors import InvalidConfigurationError
 from aquifer_rpc.client.calls import call_unary
 from fixtures.metadata.cluster_calls import Stub, create, partition_of, register
 

@@ -12,9 +12,7 @@ import pytest
 from aquifer_core.runtime.clock import SystemClock
 from aquifer_metadata.adapters.postgres.engine.change_signal import ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database, DatabaseOptions
-from aquifer_metadata.adapters.postgres.remote_log.manager import (
-    PostgresRemoteLogMetadataManager,
-)
+from aquifer_metadata.adapters.postgres.remote_log.manager import PostgresRemoteLogMetadataManager
 from contract.remote_log_metadata.steps import brought_to, found
 from fixtures.polling import eventually
 from sqlalchemy import text

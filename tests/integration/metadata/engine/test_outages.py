@@ -15,9 +15,7 @@ from urllib.parse import urlsplit
 import builders
 import pytest
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
-from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import (
-    ClusterMetadataServiceStub,
-)
+from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadataServiceStub
 from aquifer_client import GrpcRemoteLogMetadataManager
 from aquifer_core.errors import (
     DeadlineExceededError,

@@ -13,9 +13,7 @@ from aquifer_core.ports import PartitionChange
 from aquifer_core.runtime.clock import SystemClock
 from aquifer_metadata.adapters.postgres.engine.change_signal import ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database
-from aquifer_metadata.adapters.postgres.remote_log.manager import (
-    PostgresRemoteLogMetadataManager,
-)
+from aquifer_metadata.adapters.postgres.remote_log.manager import PostgresRemoteLogMetadataManager
 from contract.remote_log_metadata.steps import tip
 from fixtures.polling import eventually
 from sqlalchemy import event, text

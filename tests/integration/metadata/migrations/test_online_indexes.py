@@ -12,9 +12,7 @@ from aquifer_core.errors import PreconditionError, RemoteStorageUnavailableError
 from aquifer_core.runtime.clock import SystemClock
 from aquifer_metadata.adapters.postgres.engine.change_signal import ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database, DatabaseOptions
-from aquifer_metadata.adapters.postgres.remote_log.manager import (
-    PostgresRemoteLogMetadataManager,
-)
+from aquifer_metadata.adapters.postgres.remote_log.manager import PostgresRemoteLogMetadataManager
 from aquifer_metadata.adapters.postgres.schema import check_schema, head_revision, migrate
 from contract.remote_log_metadata.steps import brought_to, listed
 from fixtures.polling import eventually

@@ -7,9 +7,7 @@ from aquifer_core.ids import TopicIdPartition
 from aquifer_core.runtime.clock import SystemClock
 from aquifer_metadata.adapters.postgres.engine.change_signal import ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database
-from aquifer_metadata.adapters.postgres.remote_log.manager import (
-    PostgresRemoteLogMetadataManager,
-)
+from aquifer_metadata.adapters.postgres.remote_log.manager import PostgresRemoteLogMetadataManager
 from aquifer_metadata.adapters.postgres.remote_log.rows import partition_key
 from contract.remote_log_metadata.steps import (
     DELETED,

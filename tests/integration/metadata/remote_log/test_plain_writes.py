@@ -16,9 +16,7 @@ from aquifer_core.runtime.clock import SystemClock
 from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_metadata.adapters.postgres.engine.change_signal import ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database, DatabaseOptions
-from aquifer_metadata.adapters.postgres.remote_log.manager import (
-    PostgresRemoteLogMetadataManager,
-)
+from aquifer_metadata.adapters.postgres.remote_log.manager import PostgresRemoteLogMetadataManager
 from aquifer_metadata.adapters.postgres.remote_log.rows import partition_key, segment_uuid
 from contract.remote_log_metadata.steps import FINISHED, found, update
 from fixtures.polling import eventually

@@ -9,9 +9,7 @@ import pytest
 from aquifer_core.runtime.clock import SystemClock
 from aquifer_metadata.adapters.postgres.engine.change_signal import ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database, DatabaseOptions
-from aquifer_metadata.adapters.postgres.remote_log.manager import (
-    PostgresRemoteLogMetadataManager,
-)
+from aquifer_metadata.adapters.postgres.remote_log.manager import PostgresRemoteLogMetadataManager
 from contract.remote_log_metadata.steps import DELETING, brought_to, move
 from sqlalchemy import event
 from sqlalchemy.util import await_only

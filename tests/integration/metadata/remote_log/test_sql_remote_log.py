@@ -20,9 +20,7 @@ from aquifer_metadata.adapters.postgres.remote_log.lookups import (
     LookupRequest,
     lookup_values,
 )
-from aquifer_metadata.adapters.postgres.remote_log.manager import (
-    PostgresRemoteLogMetadataManager,
-)
+from aquifer_metadata.adapters.postgres.remote_log.manager import PostgresRemoteLogMetadataManager
 from aquifer_metadata.adapters.postgres.remote_log.rows import partition_key
 from contract.remote_log_metadata.steps import brought_to, found, listed, move
 from sqlalchemy import text

@@ -7,9 +7,7 @@ from aquifer_core.ports import RetentionPolicy
 from aquifer_core.runtime.clock import SystemClock
 from aquifer_metadata.adapters.postgres.engine.change_signal import ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database
-from aquifer_metadata.adapters.postgres.remote_log.manager import (
-    PostgresRemoteLogMetadataManager,
-)
+from aquifer_metadata.adapters.postgres.remote_log.manager import PostgresRemoteLogMetadataManager
 from aquifer_metadata.adapters.postgres.remote_log.retention import (
     RemoteLogRetention,
     RetentionSizes,

@@ -1,9 +1,5 @@
 import pytest
-from aquifer_broker.log.config import (
-    LogConfig,
-    parse_log_config,
-    parse_server_defaults,
-)
+from aquifer_broker.log.config import LogConfig, parse_log_config, parse_server_defaults
 from aquifer_core.errors import InvalidConfigurationError
 from aquifer_core.formats.batches.record_batch import TimestampType
 

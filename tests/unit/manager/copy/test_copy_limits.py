@@ -1,10 +1,7 @@
 """Limits on copying: quota, settings and offset constraints (SR-16, SR-20)."""
 
 import pytest
-from aquifer_core.errors import (
-    ErrorReason,
-    PreconditionError,
-)
+from aquifer_core.errors import ErrorReason, PreconditionError
 from aquifer_core.remote_log.partition_role import TopicConfig
 from aquifer_core.runtime.backoff import Backoff
 from aquifer_manager.domain.copy.throttle import CopyThrottle

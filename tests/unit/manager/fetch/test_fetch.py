@@ -17,10 +17,7 @@ from aquifer_core.errors import (
 )
 from aquifer_core.fakes.remote_storage import InMemoryRemoteStorageManager
 from aquifer_core.leader_epoch import LeaderEpochEntry
-from aquifer_core.segment import (
-    IsolationLevel,
-    RemoteLogSegmentMetadata,
-)
+from aquifer_core.segment import IsolationLevel, RemoteLogSegmentMetadata
 from aquifer_manager.domain.fetch.plan import FetchRequest
 from fixtures.manager.fetches import Reads, aborted, committed, request
 from fixtures.manager.segments import batch

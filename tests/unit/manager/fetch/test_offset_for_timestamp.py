@@ -10,11 +10,7 @@ from aquifer_core.fakes.remote_log_metadata import InMemoryRemoteLogMetadataMana
 from aquifer_core.fakes.remote_storage import InMemoryRemoteStorageManager
 from aquifer_core.formats.batches.record_batch import CompressionCodec
 from aquifer_core.formats.batches.records import Record, encode_batch
-from aquifer_core.segment import (
-    IndexType,
-    RemoteLogSegmentMetadata,
-    RemoteLogSegmentMetadataUpdate,
-)
+from aquifer_core.segment import IndexType, RemoteLogSegmentMetadata, RemoteLogSegmentMetadataUpdate
 from aquifer_core.state import RemoteLogSegmentState
 from aquifer_manager.domain.fetch.fetcher import FETCH_BACKOFF
 from aquifer_manager.domain.fetch.offset_for_timestamp import (

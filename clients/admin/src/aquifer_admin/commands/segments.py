@@ -17,15 +17,7 @@ from aquifer_admin.command import command
 from aquifer_admin.connection import Role, Session
 from aquifer_admin.documents import Document
 from aquifer_admin.moments import moment_ms
-from aquifer_admin.render import (
-    Column,
-    Report,
-    as_bytes,
-    as_time,
-    details,
-    stacked,
-    table,
-)
+from aquifer_admin.render import Column, Report, as_bytes, as_time, details, stacked, table
 from aquifer_admin.rewrapping import rewrap_segments
 from aquifer_admin.segment_lookup import (
     FINISHED,

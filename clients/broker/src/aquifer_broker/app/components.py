@@ -12,7 +12,8 @@ from aquifer_broker.handlers.services import BrokerServices
 from aquifer_broker.peers.dispatch import PeerDispatcher
 from aquifer_broker.peers.messages import RequestKind
 from aquifer_broker.protocol.budget import ResponseBudget
-from aquifer_broker.replication.manager import ReplicaManager, ReplicationSettings
+from aquifer_broker.replication.manager import ReplicaManager
+from aquifer_broker.replication.settings import ReplicationSettings
 from aquifer_broker.security.components import Security
 
 if TYPE_CHECKING:

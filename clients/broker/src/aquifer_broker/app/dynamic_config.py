@@ -22,7 +22,6 @@ class DynamicConfig:
         view.on_change(self._changed)
 
     def current(self) -> BrokerConfig:
-        """The configuration in force."""
         return self._current
 
     def follow(self, apply: Callable[[BrokerConfig], None]) -> None:

@@ -24,11 +24,7 @@ from aquifer_rpc.clock_check import ClockCheck
 from aquifer_broker.app import parts
 from aquifer_broker.app.components import Components, start_components
 from aquifer_broker.app.dynamic_config import DynamicConfig
-from aquifer_broker.app.listening import (
-    advertised_endpoints,
-    inter_broker_listener,
-    listen,
-)
+from aquifer_broker.app.listening import advertised_endpoints, inter_broker_listener, listen
 from aquifer_broker.cluster.id_claim import BrokerIdClaim
 from aquifer_broker.cluster.metadata_client import GrpcClusterMetadata
 from aquifer_broker.cluster.metadata_link import BrokerLease, ClusterWatch

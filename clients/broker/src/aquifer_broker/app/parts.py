@@ -27,7 +27,7 @@ from aquifer_broker.peers.client import PeerClient
 from aquifer_broker.peers.identity import PeerIdentity
 from aquifer_broker.replication.hosted_partitions import HostedPartitions
 from aquifer_broker.replication.isr_updater import IsrUpdater
-from aquifer_broker.replication.manager import ReplicationSettings
+from aquifer_broker.replication.settings import ReplicationSettings
 from aquifer_broker.security.components import Security
 from aquifer_broker.share.manager import ShareManager
 from aquifer_broker.transactions.components import Transactions, TransactionSettings

@@ -30,7 +30,6 @@ class GrpcGroupStateStore:
         self._stub: GroupStateServiceAsyncStub = GroupStateServiceStub(channel)
 
     async def group_ids(self) -> list[str]:
-        """Lists the stored groups."""
         request = pb.ListGroupStatesRequest()
         try:
             response = await call_unary(self._stub.ListGroupStates, request, deadline_s=_DEADLINE_S)
@@ -41,7 +40,6 @@ class GrpcGroupStateStore:
         return list(response.group_ids)
 
     async def get(self, group_id: str) -> StoredGroup:
-        """Reads a group."""
         request = pb.GetGroupStateRequest(group_id=group_id)
         try:
             response = await call_unary(self._stub.GetGroupState, request, deadline_s=_DEADLINE_S)

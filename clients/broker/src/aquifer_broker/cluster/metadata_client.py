@@ -90,7 +90,6 @@ class GrpcClusterMetadata:
         return answer.lease_ms
 
     async def register_broker(self, broker: BrokerInfo) -> Lease:
-        """Registers this incarnation; idempotent."""
         defaults = broker.topic_defaults
         request = pb.RegisterBrokerRequest(
             broker=broker_to_pb(broker),
@@ -113,7 +112,6 @@ class GrpcClusterMetadata:
         return answer.lease_ms
 
     async def unregister_broker(self, broker_id: int, broker_epoch: int) -> None:
-        """Ends the lease. Idempotent."""
         await call_unary(
             self._stub.UnregisterBroker,
             pb.UnregisterBrokerRequest(broker_id=broker_id, broker_epoch=broker_epoch),
@@ -129,7 +127,6 @@ class GrpcClusterMetadata:
         )
 
     async def watch(self, from_version: int) -> AsyncIterator[ClusterUpdate]:
-        """The cluster's changes."""
         request = pb.WatchClusterMetadataRequest(from_version=from_version, accepts_parts=True)
         stream = call_stream(self._stub.WatchClusterMetadata, request, deadline_s=FOREVER)
         async with aclosing(whole_changes(stream)) as changes:
@@ -187,7 +184,6 @@ class GrpcClusterMetadata:
         *,
         validate_only: bool = False,
     ) -> None:
-        """Changes configs atomically."""
         await call_unary(
             self._stub.AlterConfigs,
             pb.AlterConfigsRequest(
@@ -253,7 +249,6 @@ class GrpcClusterMetadata:
         return [partition_result_from_pb(each) for each in response.results]
 
     async def allocate_producer_ids(self, broker_id: int, count: int) -> ProducerIdBlock:
-        """Reserves producer ids."""
         answer = await call_unary(
             self._stub.AllocateProducerIds,
             pb.AllocateProducerIdsRequest(broker_id=broker_id, count=count),
@@ -264,7 +259,6 @@ class GrpcClusterMetadata:
     async def commit_offsets(
         self, group_id: str, offsets: Sequence[GroupOffset], coordination: Coordination
     ) -> None:
-        """Stores offsets atomically."""
         await call_unary(
             self._stub.CommitOffsets,
             pb.CommitOffsetsRequest(
@@ -304,7 +298,6 @@ class GrpcClusterMetadata:
         )
 
     async def list_groups(self) -> list[str]:
-        """Groups that have offsets."""
         answer = await call_unary(
             self._stub.ListGroups, pb.ListGroupsRequest(), deadline_s=_OFFSETS_DEADLINE_S
         )

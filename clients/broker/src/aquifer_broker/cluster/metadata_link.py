@@ -99,7 +99,6 @@ class BrokerLease:
 
     @property
     def broker_epoch(self) -> int:
-        """Epoch of the registration."""
         return self._broker.broker_epoch
 
     async def __aenter__(self) -> Self:

@@ -62,7 +62,6 @@ class ClusterView:
 
     @property
     def topics(self) -> Mapping[str, TopicInfo]:
-        """All topics by name."""
         return self._topics
 
     def live_brokers(self) -> list[BrokerInfo]:
@@ -77,11 +76,9 @@ class ClusterView:
         return [(topic, each) for topic in self._topics.values() for each in topic.partitions]
 
     def topic(self, name: str) -> TopicInfo | None:
-        """A topic by name."""
         return self._topics.get(name)
 
     def topic_by_id(self, topic_id: KafkaUuid) -> TopicInfo | None:
-        """A topic by id."""
         return self._topics_by_id.get(topic_id)
 
     def broker_configs(self, broker_id: int) -> dict[str, str]:

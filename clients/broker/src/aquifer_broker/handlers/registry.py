@@ -18,10 +18,7 @@ from aquifer_broker.handlers.admin.log_dirs import (
     AlterReplicaLogDirsHandler,
     DescribeLogDirsHandler,
 )
-from aquifer_broker.handlers.admin.records import (
-    DeleteRecordsHandler,
-    OffsetForLeaderEpochHandler,
-)
+from aquifer_broker.handlers.admin.records import DeleteRecordsHandler, OffsetForLeaderEpochHandler
 from aquifer_broker.handlers.admin.scram_credentials import (
     ScramCredentialHandlers,
     describe_client_quotas,

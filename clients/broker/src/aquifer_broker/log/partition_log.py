@@ -125,12 +125,10 @@ class PartitionLog:
 
     @property
     def topic_id_partition(self) -> TopicIdPartition:
-        """The partition."""
         return self._state.topic_id_partition
 
     @property
     def directory(self) -> Path:
-        """The log's directory."""
         return self._state.directory
 
     @property

@@ -40,7 +40,6 @@ class Call(Generic[Body]):
 
     @property
     def version(self) -> int:
-        """Version of the API."""
         return self.request.api_version
 
 

@@ -70,7 +70,6 @@ class _KafkaConnection(asyncio.BufferedProtocol):
 
     @property
     def host(self) -> str:
-        """The client's host."""
         return self._client.host
 
     @property
@@ -319,7 +318,6 @@ class KafkaServer:
 
     @property
     def connection_count(self) -> int:
-        """Open connections."""
         return len(self._connections)
 
     @property

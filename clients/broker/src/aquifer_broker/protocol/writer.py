@@ -55,7 +55,6 @@ class Output:
         self.buffers: list[bytes | bytearray | memoryview] = [self.tail]
 
     def write(self, data: bytes | memoryview | BufferChain) -> None:
-        """Appends bytes."""
         if isinstance(data, BufferChain):
             self.buffers.extend(data.pieces)
         elif len(data) < _REFERENCE_FROM_BYTES:

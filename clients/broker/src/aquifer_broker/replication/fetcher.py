@@ -24,6 +24,7 @@ from aquifer_broker.replication import metrics
 from aquifer_broker.replication.fetch_sessions import SessionKey, next_session_epoch
 from aquifer_broker.replication.follower import FollowerLog, RemoteBootstrap
 from aquifer_broker.replication.partition import Partition
+from aquifer_broker.replication.settings import ReplicationSettings
 from aquifer_broker.replication.throttle import ReplicationThrottle
 
 logger = structlog.get_logger(__name__)
@@ -38,7 +39,7 @@ _QUIET_FAILURES: Final = 8
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FetcherContext:
-    """What all fetchers of a broker share; the numbers are the `replica.fetch.*` settings.
+    """What all fetchers of a broker share.
 
     Attributes:
         broker_epoch: This broker's current registration.
@@ -46,11 +47,7 @@ class FetcherContext:
         bootstrap: None when tiering is disabled.
     """
 
-    node_id: int
-    max_wait_ms: int
-    partition_max_bytes: int
-    response_max_bytes: int
-    backoff_s: float
+    settings: ReplicationSettings
     throttle: ReplicationThrottle
     broker_epoch: Callable[[], int]
     write_checkpoints: Callable[[], Awaitable[None]]
@@ -89,14 +86,16 @@ class ReplicaFetcher:
         self._is_polling = self._has_additions = False
         self._repairs: set[asyncio.Task[None]] = set()
         self._bootstraps = asyncio.Semaphore(_CONCURRENT_BOOTSTRAPS)
-        min_backoff_s = min(_MIN_BACKOFF_S, context.backoff_s)
-        self._backoff = Backoff.between(min_backoff_s, context.backoff_s)
+        self._settings = context.settings
+        self._backoff_max_s = context.settings.backoff_ms / 1000
+        min_backoff_s = min(_MIN_BACKOFF_S, self._backoff_max_s)
+        self._backoff = Backoff.between(min_backoff_s, self._backoff_max_s)
         self._fetch_loop = SupervisedLoop(
             f"replica fetcher {leader_id}",
             self._fetch_round,
             interval_s=_ROUND_S,
             backoff_min_s=min_backoff_s,
-            backoff_max_s=context.backoff_s,
+            backoff_max_s=self._backoff_max_s,
         )
         self._interrupt_loop = SupervisedLoop(
             f"replica fetch interrupter {leader_id}", self._interrupt_poll, interval_s=_ROUND_S
@@ -199,12 +198,12 @@ class ReplicaFetcher:
         self._changed.clear()
         return {
             "replica_state": {
-                "replica_id": context.node_id,
+                "replica_id": self._settings.node_id,
                 "replica_epoch": context.broker_epoch(),
             },
-            "max_wait": context.max_wait_ms if self._session else 0,
+            "max_wait": self._settings.max_wait_ms if self._session else 0,
             "min_bytes": 1,
-            "max_bytes": context.response_max_bytes,
+            "max_bytes": self._settings.response_max_bytes,
             "session_id": self._session_id,
             "session_epoch": self._session_epoch,
             "topics": [{"topic_id": key, "partitions": each} for key, each in named.items()],
@@ -223,10 +222,10 @@ class ReplicaFetcher:
             # The leader counts a position as replicated, so a truncation in progress must be durable first.
             self._delay(followed, _MIN_BACKOFF_S)
             return None
-        max_bytes = self._context.partition_max_bytes
-        if throttle.applies(follower.partition, self._context.node_id):
+        max_bytes = self._settings.partition_max_bytes
+        if throttle.applies(follower.partition, self._settings.node_id):
             if (delay_s := throttle.delay_s()) > 0:
-                self._delay(followed, min(delay_s, self._context.backoff_s))
+                self._delay(followed, min(delay_s, self._backoff_max_s))
                 return None
             max_bytes = throttle.limit(max_bytes)
         followed.sent_offset, followed.sent_start_offset = log.log_end_offset, log.log_start_offset
@@ -258,7 +257,7 @@ class ReplicaFetcher:
     async def _replicate(self, followed: _Followed, data: PartitionData) -> None:
         follower, log = followed.follower, followed.follower.log
         if data.records:
-            if self._context.throttle.applies(follower.partition, self._context.node_id):
+            if self._context.throttle.applies(follower.partition, self._settings.node_id):
                 self._context.throttle.record(len(data.records))
             await follower.append(data.records, followed.sent_offset)
         elif follower.last_fetched_epoch != follower.leader_epoch:

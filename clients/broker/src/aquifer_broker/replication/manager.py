@@ -3,8 +3,7 @@
 import asyncio
 from collections.abc import Callable
 from contextlib import AsyncExitStack
-from dataclasses import dataclass
-from typing import Annotated, Final, Self
+from typing import Final, Self
 
 from aquifer_rpc.process.supervised import SupervisedLoop
 
@@ -17,24 +16,10 @@ from aquifer_broker.replication.fetcher import FetcherContext, ReplicaFetcher
 from aquifer_broker.replication.follower import RemoteBootstrap
 from aquifer_broker.replication.hosted_partitions import HostedPartitions
 from aquifer_broker.replication.partition import Partition, Role
+from aquifer_broker.replication.settings import ReplicationSettings
 from aquifer_broker.replication.throttle import ReplicationThrottle
 
 _CHECK_INTERVAL_S: Final = 1.0
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class ReplicationSettings:
-    """The broker's settings for replication; the throttled rates are dynamic."""
-
-    node_id: Annotated[int, "node.id"]
-    max_lag_ms: Annotated[int, "replica.lag.time.max.ms"]
-    max_wait_ms: Annotated[int, "replica.fetch.wait.max.ms"]
-    partition_max_bytes: Annotated[int, "replica.fetch.max.bytes"]
-    response_max_bytes: Annotated[int, "replica.fetch.response.max.bytes"]
-    backoff_ms: Annotated[int, "replica.fetch.backoff.ms"]
-    socket_timeout_ms: Annotated[int, "replica.socket.timeout.ms"]
-    leader_throttled_rate: Annotated[int, "leader.replication.throttled.rate"]
-    follower_throttled_rate: Annotated[int, "follower.replication.throttled.rate"]
 
 
 class ReplicaManager:
@@ -136,13 +121,8 @@ class ReplicaManager:
             fetcher.add(partition)
 
     def _new_fetcher(self, leader_id: int) -> ReplicaFetcher:
-        settings = self._settings
         context = FetcherContext(
-            node_id=settings.node_id,
-            max_wait_ms=settings.max_wait_ms,
-            partition_max_bytes=settings.partition_max_bytes,
-            response_max_bytes=settings.response_max_bytes,
-            backoff_s=settings.backoff_ms / 1000,
+            settings=self._settings,
             throttle=self._follower_throttle,
             broker_epoch=lambda: self._view.broker_epoch,
             write_checkpoints=self._write_checkpoints,

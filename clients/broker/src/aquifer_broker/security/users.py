@@ -94,7 +94,6 @@ class StaticUsers:
         return hmac.compare_digest(self._sign(known or ""), self._sign(password)) and bool(known)
 
     def verifier(self, name: str, mechanism: str) -> ScramCredential | None:
-        """A user's SCRAM verifier."""
         return self._verifiers.get((name, mechanism))
 
     def decoy(self, name: str, mechanism: str) -> ScramCredential:

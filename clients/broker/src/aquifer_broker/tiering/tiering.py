@@ -5,9 +5,7 @@ from contextlib import AsyncExitStack
 from dataclasses import dataclass
 from typing import Annotated, Final
 
-from aquifer.broker.v1.broker_log_service_pb2_grpc import (
-    add_BrokerLogServiceServicer_to_server,
-)
+from aquifer.broker.v1.broker_log_service_pb2_grpc import add_BrokerLogServiceServicer_to_server
 from aquifer_client.topic_metadata.subscriptions import subscription_loop
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.ports import RemoteLogMetadataManager, RemoteStorageManager
@@ -26,10 +24,7 @@ from aquifer_broker.tiering.copy.broker_log_servicer import BrokerLogServicer
 from aquifer_broker.tiering.manager.announcer import Announcer
 from aquifer_broker.tiering.manager.client import ManagerClient
 from aquifer_broker.tiering.manager.hosted_roles import HostedRoles
-from aquifer_broker.tiering.plugin_properties import (
-    metadata_properties,
-    storage_properties,
-)
+from aquifer_broker.tiering.plugin_properties import metadata_properties, storage_properties
 from aquifer_broker.tiering.reads.backpressure import ReadBackpressure
 from aquifer_broker.tiering.reads.fetch_paths import DirectFetchPath, FetchPath, ManagerFetchPath
 from aquifer_broker.tiering.reads.purgatory import RemoteReads

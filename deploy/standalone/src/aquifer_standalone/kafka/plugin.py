@@ -7,12 +7,7 @@ import zipfile
 from pathlib import Path
 from typing import Final
 
-from aquifer_standalone.kafka.installation import (
-    CHECKOUT,
-    KafkaUnavailableError,
-    locked,
-    maven,
-)
+from aquifer_standalone.kafka.installation import CHECKOUT, KafkaUnavailableError, locked, maven
 
 _FOLDER: Final = CHECKOUT / "clients" / "kafka-plugin"
 _BUILT: Final = CHECKOUT / "build" / "kafka"

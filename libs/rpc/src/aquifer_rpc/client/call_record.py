@@ -68,7 +68,6 @@ class CallRecord:
         self._span.set_attribute(semconv.ENDPOINT.key, target)
 
     def retrying(self, error: AquiferError, attempt: int, pause_s: float) -> None:
-        """Records a retry."""
         _RETRIES.add(
             1,
             {semconv.RPC_METHOD.key: self._method, semconv.ERROR_REASON.key: error.reason.value},

@@ -4,9 +4,7 @@
 Kafka's enum numbers start at 0 and ours on the wire at 1, so enums shift by one.
 """
 
-from aquifer_rpc.convert._field import (
-    required,
-)
+from aquifer_rpc.convert._field import required
 from aquifer_rpc.convert._metadata import (
     partition_change_from_pb,
     partition_change_to_pb,

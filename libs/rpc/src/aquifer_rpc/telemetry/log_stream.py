@@ -18,7 +18,6 @@ class LogStream:
         self._lost = 0
 
     def write(self, text: str) -> int:
-        """Writes a line out."""
         try:
             if self._lost:
                 self._inner.write(self._notice(self._lost) + "\n")

@@ -9,12 +9,7 @@ from typing import TYPE_CHECKING, Final
 from aquifer.broker.v1 import broker_log_service_pb2 as pb
 from aquifer.broker.v1.broker_log_service_pb2_grpc import BrokerLogServiceStub
 from aquifer_core.cluster_metadata.wal import WalReport
-from aquifer_core.errors import (
-    DeadlineExceededError,
-    ErrorReason,
-    InternalError,
-    UnavailableError,
-)
+from aquifer_core.errors import DeadlineExceededError, ErrorReason, InternalError, UnavailableError
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.remote_log.local_log import LogDescription, LogQuery
 from aquifer_core.segment import CopyResult, RemoteLogSegmentMetadata

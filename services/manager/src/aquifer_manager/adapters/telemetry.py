@@ -69,9 +69,7 @@ class GaugeSource(Protocol):
         """Total lag per topic, with the maximum age."""
         ...
 
-    def task_states(self) -> list[TaskState]:
-        """All tasks."""
-        ...
+    def task_states(self) -> list[TaskState]: ...
 
     def readers(self) -> tuple[int, int]:
         """Remote reads in progress, and waiting."""

@@ -234,7 +234,6 @@ class RemoteLogManager:
         return found
 
     def task_states(self) -> list[TaskState]:
-        """State of all tasks."""
         return self._scheduler.all_states()
 
     async def watch_partitions(self, topic: str = "") -> AsyncGenerator[list[PartitionView], None]:

@@ -23,9 +23,7 @@ _PARTITIONS_A_MESSAGE: Final = 500
 
 class _OfPartition(Protocol):
     @property
-    def topic_id_partition(self) -> common.TopicIdPartition:
-        """The requested partition."""
-        ...
+    def topic_id_partition(self) -> common.TopicIdPartition: ...
 
 
 def tip_of(request: _OfPartition) -> TopicIdPartition:

@@ -16,6 +16,5 @@ class WalManagerServicer(WalManagerServiceServicer):
     async def RegisterWalFile(
         self, request: pb.RegisterWalFileRequest, context: object
     ) -> pb.RegisterWalFileResponse:
-        """Records an uploaded file."""
         await self._manager.register(file_from_pb(request.file))
         return pb.RegisterWalFileResponse()

@@ -19,9 +19,7 @@ from aquifer_metadata.adapters.postgres.engine.change_signal import ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database, DatabaseOptions
 from aquifer_metadata.adapters.postgres.engine.session import Pooling
 from aquifer_metadata.adapters.postgres.engine.tracing import trace_statements
-from aquifer_metadata.adapters.postgres.remote_log.manager import (
-    PostgresRemoteLogMetadataManager,
-)
+from aquifer_metadata.adapters.postgres.remote_log.manager import PostgresRemoteLogMetadataManager
 from aquifer_metadata.adapters.postgres.remote_log.ownership import SqlSegmentOwnership
 from aquifer_metadata.adapters.postgres.schema import check_schema, migrate
 

@@ -22,7 +22,6 @@ class AccessControlServicer(AccessControlServiceServicer):
     async def SyncAccessControl(
         self, request: pb.SyncAccessControlRequest, context: object
     ) -> AsyncIterator[pb.SyncAccessControlResponse]:
-        """Streams the state."""
         state = await self._store.sync(request.seen_version, cached=request.cached)
         if state is None:
             return
@@ -38,7 +37,6 @@ class AccessControlServicer(AccessControlServiceServicer):
     async def AlterAccessControl(
         self, request: pb.AlterAccessControlRequest, context: object
     ) -> pb.AlterAccessControlResponse:
-        """Applies a change."""
         await self._store.alter(
             AccessChange(
                 added_acls=list(map(acl_from_pb, request.added_acls)),
@@ -54,12 +52,10 @@ class AccessControlServicer(AccessControlServiceServicer):
     async def DescribeAccessControl(
         self, request: pb.DescribeAccessControlRequest, context: object
     ) -> pb.DescribeAccessControlResponse:
-        """Summarizes the state."""
         return pb.DescribeAccessControlResponse(**(await self._store.describe())._asdict())
 
     async def ConfirmAccessControl(
         self, request: pb.ConfirmAccessControlRequest, context: object
     ) -> pb.ConfirmAccessControlResponse:
-        """Ends a suspension."""
         await self._store.confirm()
         return pb.ConfirmAccessControlResponse()

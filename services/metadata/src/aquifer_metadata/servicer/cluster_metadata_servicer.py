@@ -81,7 +81,6 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
     async def RemoveBroker(
         self, request: pb.RemoveBrokerRequest, context: Context
     ) -> pb.RemoveBrokerResponse:
-        """Removes a decommissioned broker."""
         await self._stores.brokers.remove(request.broker_id)
         return pb.RemoveBrokerResponse()
 

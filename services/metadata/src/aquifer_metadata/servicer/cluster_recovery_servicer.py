@@ -27,7 +27,6 @@ class ClusterRecoveryServicer(ClusterRecoveryServiceServicer):
     async def ExportManifest(
         self, request: pb.ExportManifestRequest, context: object
     ) -> AsyncIterator[pb.ExportManifestResponse]:
-        """Streams the manifest."""
         sequence, data = await self._store.export(request.cluster_id, request.stored_sequence)
         for part in split_manifest(data):
             yield pb.ExportManifestResponse(sequence=sequence, data=part)
@@ -35,7 +34,6 @@ class ClusterRecoveryServicer(ClusterRecoveryServiceServicer):
     async def RestoreCluster(
         self, request_iterator: AsyncIterator[pb.RestoreClusterRequest], context: object
     ) -> pb.RestoreClusterResponse:
-        """Restores the cluster."""
         first, data = await join_manifest(request_iterator)
         if first is None:
             raise InvalidRequestError("the request stream is empty; send the options first")

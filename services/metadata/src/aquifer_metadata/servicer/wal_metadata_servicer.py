@@ -21,20 +21,17 @@ class WalMetadataServicer(WalMetadataServiceServicer):
     async def AddWalFile(
         self, request: pb.AddWalFileRequest, context: object
     ) -> pb.AddWalFileResponse:
-        """Records a file."""
         await self._catalog.add(file_from_pb(request.file))
         return pb.AddWalFileResponse()
 
     async def DescribeWal(
         self, request: pb.DescribeWalRequest, context: object
     ) -> pb.DescribeWalResponse:
-        """Returns the summary."""
         return pb.DescribeWalResponse(**asdict(await self._catalog.summary()))
 
     async def ListWalFiles(
         self, request: pb.ListWalFilesRequest, context: object
     ) -> AsyncIterator[pb.ListWalFilesResponse]:
-        """Lists files."""
         files = self._catalog.files(deletable=request.deletable, with_pins=request.with_pins)
         async for file in files:
             yield pb.ListWalFilesResponse(file=file_to_pb(file))
@@ -42,14 +39,12 @@ class WalMetadataServicer(WalMetadataServiceServicer):
     async def ListWalPins(
         self, request: pb.ListWalPinsRequest, context: object
     ) -> AsyncIterator[pb.ListWalPinsResponse]:
-        """Lists pins by partition."""
         for pins in await self._catalog.pins():
             yield pins_to_pb(pins)
 
     async def ApplyWalReport(
         self, request: pb.ApplyWalReportRequest, context: object
     ) -> pb.ApplyWalReportResponse:
-        """Applies a leader's report."""
         await self._catalog.apply(report_from_pb(request.report))
         return pb.ApplyWalReportResponse()
 

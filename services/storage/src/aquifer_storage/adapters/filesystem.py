@@ -72,7 +72,6 @@ class FilesystemObjectStore:
         return Written.YES if is_written else Written.NOT
 
     async def start_upload(self, key: str, part_size_bytes: int) -> ObjectUpload:
-        """Start a multipart upload."""
         target = self._path(key)
         path = self._temporary_file(key)
         await self.request("create_upload", key, lambda: _make_file(path))

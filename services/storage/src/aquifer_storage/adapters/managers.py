@@ -110,7 +110,6 @@ class PluggedRemoteStorageManager(RemoteStorageManager):
         )
 
     async def fetch_index(self, metadata: RemoteLogSegmentMetadata, index_type: IndexType) -> bytes:
-        """A whole index."""
         return await self.storage.fetch_index(metadata, index_type)
 
     async def delete_log_segment_data(self, metadata: RemoteLogSegmentMetadata) -> None:

@@ -44,7 +44,6 @@ class ClusterManifests:
             await self._objects.delete([self._key(cluster_id, each.sequence) for each in old])
 
     async def get(self, cluster_id: str, sequence: int) -> bytes:
-        """Reads a manifest."""
         return await self._objects.get(self._key(cluster_id, sequence))
 
     async def stored(self) -> list[StoredManifest]:

@@ -117,9 +117,7 @@ class ObjectStore(Protocol):
         """
         ...
 
-    async def start_upload(self, key: str, part_size_bytes: int) -> ObjectUpload:
-        """Start a multipart upload."""
-        ...
+    async def start_upload(self, key: str, part_size_bytes: int) -> ObjectUpload: ...
 
     async def abort_uploads(self, key: str) -> int:
         """Abort all unfinished uploads of a key; return the count."""

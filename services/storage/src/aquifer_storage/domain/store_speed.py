@@ -18,7 +18,6 @@ class Samples:
         self._sorted: list[float] | None = None
 
     def add(self, value: float) -> None:
-        """Record a value."""
         self._values.append(value)
         self._sorted = None
 

@@ -23,7 +23,6 @@ class ClusterManifestServicer(ClusterManifestServiceServicer):
     async def PutManifest(
         self, request_iterator: AsyncIterator[pb.PutManifestRequest], context: object
     ) -> pb.PutManifestResponse:
-        """Writes a manifest."""
         first, data = await join_manifest(request_iterator)
         if first is None or not data or len(data) != first.size_bytes:
             raise InvalidRequestError("the manifest is incomplete; send size_bytes bytes")
@@ -33,7 +32,6 @@ class ClusterManifestServicer(ClusterManifestServiceServicer):
     async def ListManifests(
         self, request: pb.ListManifestsRequest, context: object
     ) -> pb.ListManifestsResponse:
-        """Lists manifests."""
         return pb.ListManifestsResponse(
             manifests=[
                 pb.StoredManifest(**asdict(each)) for each in await self._manifests.stored()
@@ -47,7 +45,6 @@ class ClusterManifestServicer(ClusterManifestServiceServicer):
     async def GetManifest(
         self, request: pb.GetManifestRequest, context: object
     ) -> AsyncIterator[pb.GetManifestResponse]:
-        """Reads a manifest."""
         for part in split_manifest(await self._manifests.get(request.cluster_id, request.sequence)):
             yield pb.GetManifestResponse(data=part)
 

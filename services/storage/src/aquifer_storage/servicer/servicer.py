@@ -71,7 +71,6 @@ class RemoteStorageServicer(RemoteStorageServiceServicer):
     async def FetchRecords(
         self, request: pb.FetchRecordsRequest, context: Context
     ) -> AsyncIterator[pb.FetchRecordsResponse]:
-        """Reads whole record batches."""
         following = (
             convert.segment_metadata_from_pb(request.next_segment, "next_segment")
             if request.HasField("next_segment")
@@ -93,7 +92,6 @@ class RemoteStorageServicer(RemoteStorageServiceServicer):
     async def FetchIndex(
         self, request: pb.FetchIndexRequest, context: Context
     ) -> AsyncIterator[pb.FetchIndexResponse]:
-        """Reads a whole index."""
         metadata = convert.segment_metadata_from_pb(request.metadata)
         index_type = convert.index_type_from_pb(request.index_type)
         data = await self._storage.fetch_index(metadata, index_type)
@@ -103,7 +101,6 @@ class RemoteStorageServicer(RemoteStorageServiceServicer):
     async def DeleteLogSegmentData(
         self, request: pb.DeleteLogSegmentDataRequest, context: Context
     ) -> pb.DeleteLogSegmentDataResponse:
-        """Deletes a segment."""
         metadata = convert.segment_metadata_from_pb(request.metadata)
         await self._storage.delete_log_segment_data(metadata)
         return pb.DeleteLogSegmentDataResponse()
@@ -119,7 +116,6 @@ class RemoteStorageServicer(RemoteStorageServiceServicer):
     async def VerifySegment(
         self, request: pb.VerifySegmentRequest, context: Context
     ) -> AsyncIterator[pb.VerifySegmentResponse]:
-        """Verifies a segment."""
         metadata = convert.segment_metadata_from_pb(request.metadata)
         async for progress in self._storage.verify_segment(metadata):
             yield storage_convert.verify_progress_to_pb(progress)
@@ -163,7 +159,6 @@ class RemoteStorageServicer(RemoteStorageServiceServicer):
     async def CheckStore(
         self, request: pb.CheckStoreRequest, context: Context
     ) -> AsyncIterator[pb.CheckStoreResponse]:
-        """Checks the store."""
         if self._read_only:
             refuse_write()
         async with aclosing(self._store_check.run()) as results:

@@ -33,7 +33,6 @@ class WalStorageServicer(WalStorageServiceServicer):
     async def PutWalFile(
         self, request_iterator: AsyncIterator[pb.PutWalFileRequest | WirePiece], context: object
     ) -> pb.PutWalFileResponse:
-        """Writes a file."""
         requests = aiter(request_iterator)
         first = await anext(requests, None)
         if not isinstance(first, pb.PutWalFileRequest) or not first.HasField("header"):
@@ -48,7 +47,6 @@ class WalStorageServicer(WalStorageServiceServicer):
     async def ReadWalFile(
         self, request: pb.ReadWalFileRequest, context: object
     ) -> AsyncIterator[pb.ReadWalFileResponse]:
-        """Reads a range."""
         address = _address(request.cluster_id, request.name)
         data = await self._files.read(address, request.position, request.size_bytes)
         for piece in encoded_pieces(pb.ReadWalFileResponse, request.position, data):
@@ -57,14 +55,12 @@ class WalStorageServicer(WalStorageServiceServicer):
     async def ScanWalFiles(
         self, request: pb.ScanWalFilesRequest, context: object
     ) -> AsyncIterator[pb.ScanWalFilesResponse]:
-        """Lists files."""
         async for file in self._files.scan(request.cluster_id):
             yield pb.ScanWalFilesResponse(file=file_to_pb(file))
 
     async def DescribeWalFile(
         self, request: pb.DescribeWalFileRequest, context: object
     ) -> pb.DescribeWalFileResponse:
-        """Reads a footer."""
         address = _address(request.cluster_id, request.name)
         footer, corrupt = await self._files.describe(address, verify=request.verify)
         return pb.DescribeWalFileResponse(
@@ -75,7 +71,6 @@ class WalStorageServicer(WalStorageServiceServicer):
     async def DeleteWalFiles(
         self, request: pb.DeleteWalFilesRequest, context: object
     ) -> pb.DeleteWalFilesResponse:
-        """Deletes files."""
         await self._files.delete([_address(request.cluster_id, name) for name in request.names])
         return pb.DeleteWalFilesResponse()
 

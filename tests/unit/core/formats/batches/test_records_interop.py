@@ -6,9 +6,7 @@ from collections.abc import Callable
 import cramjam
 import pytest
 from aiokafka import codec as client_codec  # type: ignore[import-untyped]
-from aiokafka.record.default_records import (  # type: ignore[import-untyped]
-    DefaultRecordBatch as AiokafkaBatch,
-)
+from aiokafka.record.default_records import DefaultRecordBatch as AiokafkaBatch  # type: ignore[import-untyped]
 from aiokafka.record.default_records import DefaultRecordBatchBuilder as AiokafkaBuilder
 from aquifer_core.errors import CorruptRecordError
 from aquifer_core.formats.batches.record_batch import CompressionCodec, RecordBatch, validate_crc
@@ -17,9 +15,7 @@ from aquifer_core.formats.batches.snappy_framing import iter_snappy_blocks
 
 with warnings.catch_warnings():
     warnings.simplefilter("ignore", DeprecationWarning)  # its own, while it is imported
-    from kafka.record.default_records import (  # type: ignore[import-untyped]
-        DefaultRecordBatch as KafkaPythonBatch,
-    )
+    from kafka.record.default_records import DefaultRecordBatch as KafkaPythonBatch  # type: ignore[import-untyped]
     from kafka.record.default_records import DefaultRecordBatchBuilder as KafkaPythonBuilder
 
 RECORDS = [

@@ -45,7 +45,6 @@ class Group:
         self._sync_deadline_ms: int | None = None
 
     def join(self, request: JoinRequest, now_ms: int, reply: JoinReply) -> None:
-        """Handles JoinGroup."""
         error = self._refuse_join(request)
         if error is not ErrorCode.none:
             reply(JoinResult(error=error, member_id=request.identity.member_id))

@@ -17,11 +17,7 @@ from aquifer_broker.handlers.admin.config_entries import (
     group_entries,
     topic_entries,
 )
-from aquifer_broker.handlers.admin.config_resources import (
-    dynamic_of,
-    no_topic,
-    resource_type,
-)
+from aquifer_broker.handlers.admin.config_resources import dynamic_of, no_topic, resource_type
 from aquifer_broker.handlers.services import BrokerServices
 from aquifer_broker.protocol.config_resource import ResourceType
 from aquifer_broker.protocol.dispatch import Answer, Call

@@ -68,7 +68,6 @@ class Access:
     def check(
         self, operation: Operation, resource: ResourceType, name: str = CLUSTER_NAME
     ) -> ErrorCode:
-        """Checks an operation."""
         return self.record(
             (operation, resource, name), allowed=self.allows(operation, resource, name)
         )

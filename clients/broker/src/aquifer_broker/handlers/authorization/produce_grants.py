@@ -34,7 +34,6 @@ class ProduceGrants:
         self._grants: set[tuple[object, ...]] = set()
 
     def serve(self, call: Call[ProduceRequest]) -> Awaitable[ProduceAnswer]:
-        """Serves a Produce request."""
         if self._index is not self._cache.index or self._version != self._view.version:
             self._index, self._version = self._cache.index, self._view.version
             self._grants.clear()

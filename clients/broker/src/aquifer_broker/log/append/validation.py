@@ -8,9 +8,7 @@ from aquifer_core.formats.batches.record_batch import RecordBatch, iter_batches,
 
 from aquifer_broker.log.append.client_batch import check_batch_size, validate_client_batch
 from aquifer_broker.log.config import LogConfig
-from aquifer_broker.log.errors import (
-    RecordListTooLargeError,
-)
+from aquifer_broker.log.errors import RecordListTooLargeError
 from aquifer_broker.log.values import AppendOrigin
 
 

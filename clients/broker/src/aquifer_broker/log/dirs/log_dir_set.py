@@ -93,7 +93,6 @@ class LogDirSet:
 
     @property
     def online(self) -> list[LogDir]:
-        """The online dirs."""
         return [log_dir for log_dir in self._dirs if log_dir.guard.online]
 
     def states(self) -> list[tuple[Path, KafkaUuid, bool]]:

@@ -53,7 +53,6 @@ class IndexFile:
 
     @property
     def entry_count(self) -> int:
-        """Number of entries."""
         return self.size_bytes // self._entry_bytes
 
     def start_growing(self) -> None:

@@ -105,7 +105,6 @@ class LogFile:
         return buffer if got == size else memoryview(buffer)[:got]
 
     def truncate(self, size_bytes: int) -> None:
-        """Truncates the file."""
         self.truncations += 1
         os.ftruncate(self.descriptor, size_bytes)
         self.size_bytes = size_bytes

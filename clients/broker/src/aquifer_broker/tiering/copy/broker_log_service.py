@@ -15,11 +15,7 @@ from aquifer_core.errors import (
 )
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.ports import RemoteStorageManager
-from aquifer_core.remote_log.local_log import (
-    LogDescription,
-    LogQuery,
-    RolledSegment,
-)
+from aquifer_core.remote_log.local_log import LogDescription, LogQuery, RolledSegment
 from aquifer_core.segment import CopyResult, RemoteLogSegmentMetadata
 
 from aquifer_broker.replication.partition import Partition

@@ -6,12 +6,7 @@ from dataclasses import replace
 from typing import Final
 
 from aquifer_core.ports import RemoteStorageManager
-from aquifer_core.segment import (
-    CopyResult,
-    LogSegmentData,
-    LogSource,
-    RemoteLogSegmentMetadata,
-)
+from aquifer_core.segment import CopyResult, LogSegmentData, LogSource, RemoteLogSegmentMetadata
 
 _PROGRESS_INTERVAL_S: Final = 1.0
 

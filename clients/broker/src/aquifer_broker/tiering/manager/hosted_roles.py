@@ -25,7 +25,6 @@ class HostedRoles:
                 yield self.role_of(hosted)
 
     def role_of(self, hosted: Partition) -> PartitionRole:
-        """One partition."""
         return PartitionRole(
             topic_id_partition=hosted.topic_id_partition,
             is_leader=hosted.is_leader,

@@ -95,7 +95,6 @@ class ReadPermits(WeightedSemaphore):
         return Permit(self, reader)
 
     def reset_most_used(self) -> None:
-        """Reset the peak usage."""
         self.most_used = self.used
 
     def _fits(self, weight: int) -> bool:

@@ -8,11 +8,7 @@ from typing import Final
 
 import structlog
 from aquifer_core.capabilities.log_start import recorded_log_start
-from aquifer_core.errors import (
-    CorruptIndexError,
-    ErrorReason,
-    RemoteStorageUnavailableError,
-)
+from aquifer_core.errors import CorruptIndexError, ErrorReason, RemoteStorageUnavailableError
 from aquifer_core.leader_epoch import LeaderEpochEntry
 from aquifer_core.ports import RemoteLogMetadataManager, RemoteStorageManager
 from aquifer_core.segment import RemoteLogSegmentMetadata

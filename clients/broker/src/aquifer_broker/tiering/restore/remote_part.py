@@ -57,7 +57,6 @@ class RemotePart:
 
     @property
     def start_offset(self) -> int:
-        """The log start offset."""
         if self.recorded_start is not None:
             return self.recorded_start
         return self.finished[0].start_offset if self.finished else 0

@@ -3,11 +3,7 @@
 from collections.abc import Callable
 from typing import Final
 
-from aquifer_core.errors import (
-    AquiferError,
-    NotLeaderError,
-    RemoteResourceNotFoundError,
-)
+from aquifer_core.errors import AquiferError, NotLeaderError, RemoteResourceNotFoundError
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.ports import Clock, RemoteLogMetadataManager, RetentionPlan
 from aquifer_core.remote_log.local_log import LogDescription
@@ -123,7 +119,6 @@ class Explainer:
     async def _collect_evidence(
         self, tip: TopicIdPartition, choice: Choice, *, to_offset: int | None = None
     ) -> Evidence:
-        """Collect the current evidence."""
         partition = self._registry.get(tip)
         keys = [TaskKey(tip, kind) for kind in TaskType]
         assignment = self._registry.observed_leader(tip)

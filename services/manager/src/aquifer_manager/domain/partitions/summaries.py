@@ -3,10 +3,7 @@
 from collections.abc import Mapping, Sequence
 from typing import Final
 
-from aquifer_core.capabilities.partition_summary import (
-    PartitionSummaries,
-    PartitionSummary,
-)
+from aquifer_core.capabilities.partition_summary import PartitionSummaries, PartitionSummary
 from aquifer_core.errors import AquiferError
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.ports import RemoteLogMetadataManager

@@ -74,7 +74,6 @@ class DeletionFailures:
         self._unpublished: dict[str, FailedDeletion | None] = {}
 
     def failed(self, segment: RemoteLogSegmentMetadata, error: AquiferError) -> None:
-        """Records a failed deletion."""
         key, now_ms = str(segment.segment_id.id), self._clock.now_ms()
         known = self._failed.get(key) or FailedDeletion(
             segment=segment, reason="", attempts=0, first_failure_ms=now_ms, last_failure_ms=now_ms

@@ -43,7 +43,6 @@ class TaskEntry:
         return bool(self.waiters or self.waiting_for_turn)
 
     def state(self, now_s: float) -> TaskState:
-        """The task's state."""
         scheduled = self.ticket >= 0
         succeeded_s = self.last_success_s
         since_s = self.added_s if succeeded_s is None else succeeded_s
@@ -61,14 +60,12 @@ class TaskEntry:
         )
 
     def succeeded(self, outcome: TaskOutcome, now_s: float) -> None:
-        """Records a successful run."""
         self.last_success_s = now_s
         self.consecutive_failures = 0
         self.last_error_reason = self.last_error = ""
         self.removed = self.removed or outcome.finished
 
     def failed(self, error: BaseException) -> None:
-        """Records a failed run."""
         known = error if isinstance(error, AquiferError) else None
         self.consecutive_failures += 1
         self.last_error_reason = (known.reason if known else ErrorReason.INTERNAL).value

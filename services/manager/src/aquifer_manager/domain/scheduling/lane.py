@@ -153,14 +153,12 @@ class TaskLane:
         return await waiter
 
     def state(self, key: TaskKey) -> TaskState | None:
-        """A task's state."""
         entry = self._entries.get(key)
         if entry is None:
             return None
         return entry.state(self._clock.monotonic_s())
 
     def states(self) -> list[TaskState]:
-        """All tasks."""
         return [state for key in list(self._entries) if (state := self.state(key)) is not None]
 
     def due_within(self, horizon_s: float, most: int) -> list[TaskKey]:

@@ -127,7 +127,6 @@ class Scheduler:
         return [state for state in found if state is not None]
 
     def all_states(self) -> list[TaskState]:
-        """States of all tasks."""
         return [state for lane in self._lanes.values() for state in lane.states()]
 
     def resumed(self, partitions: Iterable[TopicIdPartition]) -> None:

@@ -20,7 +20,6 @@ class ClientText(TypeDecorator[str]):
         return value
 
     def process_result_value(self, value: str | None, dialect: Dialect) -> str | None:
-        """Decodes a stored value."""
         if value and value.startswith(_MARKER):
             return bytes.fromhex(value.removeprefix(_MARKER)).decode()
         return value

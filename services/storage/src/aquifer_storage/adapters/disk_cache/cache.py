@@ -75,7 +75,6 @@ class DiskCache:
         self._writer.submit(self._guarded, lambda: self._write(_name(key), data))
 
     async def drop(self, key: ChunkKey) -> None:
-        """Remove an entry."""
         await self._run(self._writer, lambda: self._guarded(lambda: self._remove_one(_name(key))))
 
     async def forget(self, segment_id: KafkaUuid) -> None:

@@ -97,7 +97,6 @@ class DiskCacheIndex:
             )
 
     def remove(self, name: str) -> None:
-        """Remove an entry."""
         self.open().execute("DELETE FROM entry WHERE name = ?", (name,))
 
     def oldest(self) -> str | None:

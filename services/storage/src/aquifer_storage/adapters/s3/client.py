@@ -221,7 +221,6 @@ class S3Client(CheckedWrites):
         return response
 
     def size_bytes(self, key: str) -> int:
-        """Size of an object."""
         return self.stat_object(self.bucket, self.stored_key(key)).size or 0
 
     def is_stamped(self, key: str) -> bool:
@@ -234,7 +233,6 @@ class S3Client(CheckedWrites):
         return self.send("HEAD", key).headers.get("x-amz-version-id", "null") != "null"
 
     def remove(self, key: str) -> None:
-        """Delete an object."""
         self.remove_object(self.bucket, self.stored_key(key))
 
     def list_page(self, prefix: str, start_after: str) -> list[Object]:

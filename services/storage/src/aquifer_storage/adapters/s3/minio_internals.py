@@ -60,7 +60,6 @@ class BucketRequests(Minio):
         return self._create_multipart_upload(self.bucket, self.stored_key(key), headers)
 
     def abort_upload(self, key: str, upload_id: str) -> None:
-        """Abort a multipart upload."""
         self._abort_multipart_upload(self.bucket, self.stored_key(key), upload_id)
 
     def list_uploads(self, prefix: str, after_key: str, limit: int) -> ListMultipartUploadsResult:

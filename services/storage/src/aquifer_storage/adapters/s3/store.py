@@ -125,7 +125,6 @@ class S3ObjectStore:
         return Written.CONFIRMED if is_confirmed else Written.YES
 
     async def start_upload(self, key: str, part_size_bytes: int) -> ObjectUpload:
-        """Start a multipart upload."""
         upload_id = await self.request(
             "create_upload", key, lambda client: client.begin_upload(key)
         )

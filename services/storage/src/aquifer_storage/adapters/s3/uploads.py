@@ -43,7 +43,6 @@ class S3Upload:
         self._parts: dict[int, WrittenPart] = {}
 
     async def put_part(self, number: int, data: Buffer) -> None:
-        """Write a part."""
         self._parts[number] = await self._store.request(
             "upload_part",
             self._key,
@@ -78,7 +77,6 @@ class S3Upload:
         )
 
     async def abort(self) -> None:
-        """Abort the upload."""
         try:
             await self._store.request(
                 "abort_upload",

@@ -116,7 +116,6 @@ class CheckedWrites(BucketRequests):
         return self.create_upload(key, {**STAMP, **self.sse_headers})
 
     def put_part(self, key: str, upload_id: str, number: int, data: Buffer) -> WrittenPart:
-        """Write a part."""
         answer = self._write(key, data, {}, {"partNumber": str(number), "uploadId": upload_id})
         etag = answer.headers.get("etag", "").replace('"', "")
         return WrittenPart(number=number, etag=etag, crc32c=answer.headers.get(CRC32C_HEADER))

@@ -38,7 +38,6 @@ class LimitedObjectStore:
             return await self._objects.replace(key, data, found=found)
 
     async def start_upload(self, key: str, part_size_bytes: int) -> ObjectUpload:
-        """Start a multipart upload."""
         async with self._gate.request():
             upload = await self._objects.start_upload(key, part_size_bytes)
         return _LimitedUpload(upload, self._gate)
@@ -98,7 +97,6 @@ class LimitedObjectStore:
         await self._objects.check()
 
     async def close(self) -> None:
-        """Release everything."""
         await self._objects.close()
 
 
@@ -110,7 +108,6 @@ class _LimitedUpload:
         self._gate = gate
 
     async def put_part(self, number: int, data: Buffer) -> None:
-        """Write a part."""
         async with self._gate.request():
             await self._gate.pay(len(data))
             await self._upload.put_part(number, data)

@@ -12,11 +12,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 import structlog
-from aquifer_core.errors import (
-    CorruptSegmentError,
-    PreconditionError,
-    RemoteResourceNotFoundError,
-)
+from aquifer_core.errors import CorruptSegmentError, PreconditionError, RemoteResourceNotFoundError
 
 from aquifer_storage.domain.maintenance.metadata_view import MetadataView
 from aquifer_storage.domain.manifest.codec import LARGEST_MARK_BYTES

@@ -66,7 +66,6 @@ class CheckContext:
 
     @property
     def key_prefix(self) -> str:
-        """The store's key prefix."""
         return self.all_checks.removesuffix(FOLDER)
 
     def key(self, name: str) -> str:

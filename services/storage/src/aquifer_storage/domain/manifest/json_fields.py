@@ -45,7 +45,6 @@ class JsonFields:
         return self._field(name) is None
 
     def names(self) -> list[str]:
-        """Names of all fields."""
         return list(self._fields)
 
     def fields(self, name: str) -> "JsonFields":
@@ -56,14 +55,12 @@ class JsonFields:
         return JsonFields(value, f"{self.where}, {name}")
 
     def text(self, name: str) -> str:
-        """A string."""
         value = self._field(name)
         if not isinstance(value, str):
             raise self._refused(name, "a string")
         return value
 
     def boolean(self, name: str) -> bool:
-        """A boolean field."""
         value = self._field(name)
         if not isinstance(value, bool):
             raise self._refused(name, "true or false")
@@ -92,14 +89,12 @@ class JsonFields:
         return None if self.is_null(name) else self.hex(name)
 
     def hex(self, name: str) -> bytes:
-        """Bytes in hex."""
         try:
             return bytes.fromhex(self.text(name))
         except ValueError as error:
             raise self._refused(name, "bytes in hex") from error
 
     def base64(self, name: str) -> bytes:
-        """Bytes in Base64."""
         try:
             return base64.b64decode(self.text(name), validate=True)
         except (binascii.Error, ValueError) as error:

@@ -108,7 +108,6 @@ class Manifest:
             return None
 
     def stored_segment(self, keys: SegmentKeys, manifest_bytes: int) -> StoredSegment:
-        """Convert to a `StoredSegment`."""
         sha256 = {str(part): location.sha256 for part, location in self.parts.items()}
         indexes = (keys.indexes,) if self.bundle is None else ()
         return StoredSegment(

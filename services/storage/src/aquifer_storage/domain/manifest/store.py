@@ -15,11 +15,7 @@ from aquifer_core.segment import RemoteLogSegmentMetadata, StoredSegment
 
 from aquifer_storage.domain.concurrency.in_order import in_order
 from aquifer_storage.domain.concurrency.loading_cache import LoadingCache
-from aquifer_storage.domain.manifest.codec import (
-    decode_manifest,
-    encode_abandoned,
-    encode_manifest,
-)
+from aquifer_storage.domain.manifest.codec import decode_manifest, encode_abandoned, encode_manifest
 from aquifer_storage.domain.manifest.model import Manifest
 from aquifer_storage.domain.object_key import (
     MANIFEST_SUFFIX,
@@ -44,7 +40,6 @@ class StoredManifest:
     size_bytes: int
 
     def stored_segment(self) -> StoredSegment:
-        """Convert to a `StoredSegment`."""
         return self.manifest.stored_segment(self.keys, self.size_bytes)
 
     @property

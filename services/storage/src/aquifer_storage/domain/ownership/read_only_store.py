@@ -27,27 +27,21 @@ class ReadOnlyObjectStore:
         self._probed = f"{key_prefix}{INTERNAL_FOLDER}store.json"
 
     async def put(self, key: str, data: Buffer) -> Written:
-        """Refused."""
         refuse_write()
 
     async def create(self, key: str, data: Buffer, *, sha256: str | None = None) -> Written:
-        """Refused."""
         refuse_write()
 
     async def replace(self, key: str, data: Buffer, *, found: bytes) -> Written:
-        """Refused."""
         refuse_write()
 
     async def start_upload(self, key: str, part_size_bytes: int) -> ObjectUpload:
-        """Refused."""
         refuse_write()
 
     async def abort_uploads(self, key: str) -> int:
-        """Refused."""
         refuse_write()
 
     async def delete(self, keys: Sequence[str]) -> None:
-        """Refused."""
         refuse_write()
 
     async def get(self, key: str, position: int = 0, length_bytes: int | None = None) -> bytes:
@@ -78,5 +72,4 @@ class ReadOnlyObjectStore:
             pass
 
     async def close(self) -> None:
-        """Release everything."""
         await self._objects.close()

@@ -6,10 +6,7 @@ from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 from aquifer_core.errors import CorruptRecordError
-from aquifer_core.formats.batches.batch_layout import (
-    BATCH_HEADER_BYTES,
-    LOG_OVERHEAD_BYTES,
-)
+from aquifer_core.formats.batches.batch_layout import BATCH_HEADER_BYTES, LOG_OVERHEAD_BYTES
 
 # Base offset, length and last offset delta. The other fields were validated during the copy.
 _HEADER: Final = struct.Struct(">qi11xi")

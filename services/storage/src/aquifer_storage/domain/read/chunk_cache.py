@@ -126,7 +126,6 @@ class ChunkCache:
             self._entries.move_to_end(entry.key)
 
     def unpin(self, entry: ChunkEntry) -> None:
-        """End a `pin`."""
         entry.pins -= 1
         self._release_if_done(entry)
         self._serve()

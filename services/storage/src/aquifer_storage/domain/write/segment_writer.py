@@ -14,12 +14,7 @@ from aquifer_core.errors import (
 )
 from aquifer_core.formats.indexes.remote_log_index import RemoteLogIndex
 from aquifer_core.ids import RemoteLogSegmentId
-from aquifer_core.segment import (
-    CopyResult,
-    LogSegmentData,
-    LogSource,
-    RemoteLogSegmentMetadata,
-)
+from aquifer_core.segment import CopyResult, LogSegmentData, LogSource, RemoteLogSegmentMetadata
 
 from aquifer_storage.domain.concurrency.cpu_threads import CpuThreads
 from aquifer_storage.domain.concurrency.keyed_locks import KeyedLocks

@@ -110,7 +110,6 @@ class PoolRecord:
         return {self._name: self._pool().size()}
 
     def waiting(self) -> dict[_Labels, int]:
-        """Number of waiters."""
         return {self._name: self._pending}
 
     def _pool(self) -> QueuePool:

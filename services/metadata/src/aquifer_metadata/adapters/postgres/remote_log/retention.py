@@ -13,12 +13,7 @@ from typing import Any, Final
 
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.leader_epoch import build_filtered_leader_epoch_map
-from aquifer_core.ports import (
-    RetentionCandidate,
-    RetentionPlan,
-    RetentionPolicy,
-    RetentionReason,
-)
+from aquifer_core.ports import RetentionCandidate, RetentionPlan, RetentionPolicy, RetentionReason
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.engine.database import Database
@@ -145,7 +140,6 @@ class _Chosen:
 
     @property
     def candidates(self) -> tuple[RetentionCandidate, ...]:
-        """The candidates found."""
         return tuple(candidate for _, _, candidate in self.found)
 
     @property
