@@ -40,6 +40,8 @@ _CONFIG: Final = {
 }
 _DESCRIBED_AT_ONCE: Final = 500
 _MESSAGES_AT_ONCE: Final = 1_000
+_POLL_S: Final = 0.1
+"""The last poll of a read always lasts this long, because it gets fewer messages than it asks for."""
 
 
 class MetadataTopic:
@@ -160,7 +162,7 @@ class MetadataTopic:
         values: dict[int, list[Record]] = {each: [] for each in waiting}
         news = time.monotonic()
         while waiting:
-            messages = consumer.consume(_MESSAGES_AT_ONCE, timeout=1.0)
+            messages = consumer.consume(_MESSAGES_AT_ONCE, timeout=_POLL_S)
             if messages:
                 news = time.monotonic()
             elif time.monotonic() - news > self._timeout_s:
