@@ -6,7 +6,7 @@ overrides `produce` and, if it promises more, `check`. Add either to `standard_w
 
 import threading
 import time
-from concurrent.futures import Future
+from concurrent.futures import Future, wait
 from contextlib import closing, contextmanager, suppress
 from functools import partial
 
@@ -406,7 +406,10 @@ def _rewind_tail(history, value):
 
 
 def _send_offset(producer, offset, group):
-    """Enforces the timeout, which librdkafka does not do while it waits for the group coordinator."""
+    """Enforces the timeout, which librdkafka does not do while it waits for the group coordinator.
+
+    It also keeps waiting for a coordinator that has stopped, so a missing broker ends the wait early.
+    """
     outcome = Future()
 
     def send():
@@ -416,7 +419,16 @@ def _send_offset(producer, offset, group):
             outcome.set_exception(error)
 
     threading.Thread(target=send, daemon=True).start()
+    deadline = time.monotonic() + 35
+    while not wait([outcome], 5).done:
+        if time.monotonic() > deadline or _lacks_a_broker(producer):
+            raise KafkaException(KafkaError(KafkaError._TIMED_OUT))
+    outcome.result()
+
+
+def _lacks_a_broker(producer):
+    """False while no broker answers, so that a transaction stays open through a full outage."""
     try:
-        outcome.result(35)
-    except TimeoutError:
-        raise KafkaException(KafkaError(KafkaError._TIMED_OUT)) from None
+        return len(producer.list_topics(timeout=2).brokers) < len(BROKER_IDS)
+    except KafkaException:
+        return False
