@@ -59,7 +59,7 @@ async def test_expiration_resumes_after_a_crash(
     await chaos_suite.kill(process)
     await chaos_suite.wait_ready(process)
     await topic.until_start_at_least(300)
-    await topic.until_settled()
+    await topic.until_expired_to(limit)
     offsets = await topic.offsets()
     remote = sum(segment.segment_size_bytes for segment in await topic.segments())
     assert limit <= remote + topic.local_bytes() + 64 * 1024

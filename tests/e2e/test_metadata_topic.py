@@ -110,7 +110,7 @@ async def test_copy_cold_read_commands_retention_and_deletion(suite, topics):
     before = await asyncio.to_thread(stored_objects, suite, topic.tip())
     await topic.alter(retention_bytes="200000")
     await topic.until_start_at_least(130)
-    await topic.until_settled()
+    await topic.until_expired_to(200_000)
     assert await asyncio.to_thread(stored_objects, suite, topic.tip()) < before
     await assert_readable(topic, records[(await topic.offsets()).log_start :])
 

@@ -64,7 +64,7 @@ async def test_retention_by_size_counts_both_tiers(suite: RunningSuite, topics: 
     limit = 5 * SMALL_SEGMENT_BYTES
     await topic.alter(retention_bytes=str(limit))
     await until_expired(topic)
-    await topic.until_settled()
+    await topic.until_expired_to(limit)
     remote = sum(each.segment_size_bytes for each in await topic.segments())
     # Nothing goes that the limit does not demand: one segment more would have been within it.
     assert limit <= remote + topic.local_bytes() + SMALL_SEGMENT_BYTES
