@@ -46,6 +46,7 @@ class Client:
         sasl: the authentication in progress.
         expires_s: monotonic time by which the client must authenticate again.
         is_rejected: authentication failed; the connection closes after the current response.
+        muted_until_s: monotonic time before which the connection starts no request, because of a quota.
         remote_until_s: until then, its local reads count as part of a cold read.
     """
 
@@ -59,6 +60,7 @@ class Client:
         "is_broker",
         "is_rejected",
         "listener",
+        "muted_until_s",
         "port",
         "principal",
         "remote_until_s",
@@ -77,6 +79,7 @@ class Client:
         self.failed_fetches = 0
         self.is_broker = False
         self.hurried = False
+        self.muted_until_s = 0.0
         self.remote_until_s = float("-inf")
         self._on_hurry: set[Callable[[], None]] = set()
 

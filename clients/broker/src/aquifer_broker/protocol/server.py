@@ -2,6 +2,7 @@
 
 import asyncio
 import ssl
+import time
 from collections import deque
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
@@ -189,6 +190,8 @@ class _KafkaConnection(asyncio.BufferedProtocol):
                 await self._wait_for_pending(
                     MAX_PENDING_WEIGHT - 1 if api == self._pending_api else 0
                 )
+            if self._client.muted_until_s:
+                await self._wait_until_unmuted()
             reply = await self._server.dispatch(frame, self._client)
             del frame
             if self._client.principal is not None:
@@ -205,6 +208,16 @@ class _KafkaConnection(asyncio.BufferedProtocol):
             self._dispatching = False
             self._touch()
             self._state.done(frame_bytes)
+
+    async def _wait_until_unmuted(self) -> None:
+        """Holds back a client that is over its quota, whether or not it honours the throttle time (KIP-219)."""
+        client = self._client
+        while not self._server.draining and (left_s := client.muted_until_s - time.monotonic()) > 0:
+            self._arrived.clear()
+            with suppress(TimeoutError):
+                async with asyncio.timeout(left_s):
+                    await self._arrived.wait()
+        client.muted_until_s = 0.0
 
     async def _wait_for_pending(self, max_weight: int) -> None:
         while self._pending_weight > max_weight:
