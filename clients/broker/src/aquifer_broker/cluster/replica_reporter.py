@@ -14,7 +14,7 @@ from aquifer_core.ids import KafkaUuid
 from aquifer_rpc.process.supervised import SupervisedLoop
 
 from aquifer_broker.cluster.ports import ClusterMetadata
-from aquifer_broker.cluster.view import ClusterView
+from aquifer_broker.cluster.view import ClusterChange, ClusterView
 from aquifer_broker.log.errors import LogStorageError
 from aquifer_broker.log.manager import LogManager
 from aquifer_broker.log.synced_epoch import read_log_end
@@ -32,40 +32,81 @@ class ReplicaReporter:
         self._view = view
         self._logs = logs
         self._metadata = metadata
-        self._version = -1
-        self._replicas: list[tuple[TopicInfo, PartitionInfo]] = []
-        # The log end offset when a (topic id, partition, partition epoch) was first seen.
-        self._first_ends: dict[tuple[KafkaUuid, int, int], int] = {}
+        # Topics to look at anew; None: all.
+        self._changed: set[KafkaUuid] | None = None
+        # Replicas that may need a report before their topic changes again.
+        self._unsettled: dict[KafkaUuid, list[PartitionInfo]] = {}
+        # By topic, the log end offset when a (partition, partition epoch) was first seen.
+        self._first_ends: dict[KafkaUuid, dict[tuple[int, int], int]] = {}
         self.loop = SupervisedLoop("replica reports", self._send, interval_s=1.0, backoff_max_s=1.0)
-        view.on_change(lambda _: self.loop.wake())
+        view.on_change(self._view_changed)
         event_loop = asyncio.get_running_loop()
 
-        def wake_from_any_thread(_: object) -> None:
-            event_loop.call_soon_threadsafe(self.loop.wake)
+        def from_any_thread(_: object) -> None:
+            event_loop.call_soon_threadsafe(self._log_dir_failed)
 
-        logs.on_log_dir_offline(wake_from_any_thread)
+        logs.on_log_dir_offline(from_any_thread)
+
+    def _view_changed(self, change: ClusterChange) -> None:
+        for topic in change.deleted_topics:
+            self._unsettled.pop(topic.topic_id, None)
+            self._first_ends.pop(topic.topic_id, None)
+        if self._changed is not None:
+            self._changed.update(topic.topic_id for topic in change.topics)
+        self.loop.wake()
+
+    def _log_dir_failed(self) -> None:
+        self._changed = None
+        self.loop.wake()
 
     async def _send(self) -> None:
         broker_epoch = self._view.broker_epoch
         if broker_epoch < 0 or not self._view.brokers[self._node_id].alive:
             return
-        if self._version != self._view.version:
-            self._refresh()
-        reports = [report for each in self._replicas if (report := self._report(*each))]
+        self._take_changes()
+        reports = self._reports()
         for start in range(0, len(reports), _BATCH_SIZE):
             await self._metadata.report_replicas(
                 self._node_id, broker_epoch, reports[start : start + _BATCH_SIZE]
             )
 
-    def _refresh(self) -> None:
-        self._version = self._view.version
-        self._replicas = [
-            (topic, info)
-            for topic, info in self._view.partitions()
-            if self._node_id in info.replicas
-        ]
-        current = {_state_key(*each) for each in self._replicas}
-        self._first_ends = {key: end for key, end in self._first_ends.items() if key in current}
+    def _take_changes(self) -> None:
+        changed, self._changed = self._changed, set()
+        topics = (
+            self._view.topics.values() if changed is None else map(self._view.topic_by_id, changed)
+        )
+        for topic in filter(None, topics):
+            replicas = [info for info in topic.partitions if self._node_id in info.replicas]
+            self._unsettled[topic.topic_id] = replicas
+            if ends := self._first_ends.pop(topic.topic_id, None):
+                current = ends.keys() & map(_state_key, replicas)
+                self._first_ends[topic.topic_id] = {key: ends[key] for key in current}
+
+    def _reports(self) -> list[ReplicaReport]:
+        reports: list[ReplicaReport] = []
+        for topic_id, replicas in tuple(self._unsettled.items()):
+            topic = self._view.topic_by_id(topic_id)
+            if topic and (left := [info for info in replicas if not self._is_settled(topic, info)]):
+                self._unsettled[topic_id] = left
+                reports += filter(None, (self._report(topic, info) for info in left))
+            else:
+                del self._unsettled[topic_id]
+        return reports
+
+    def _is_settled(self, topic: TopicInfo, info: PartitionInfo) -> bool:
+        """Whether there is nothing to report until the partition changes or a log dir fails."""
+        awaits_leader = info.leader_recovering or info.last_known_isr
+        if (
+            info.leader == NO_LEADER
+            or (info.leader == self._node_id and awaits_leader)
+            or self._node_id in info.offline_replicas
+        ):
+            return False
+        try:
+            log = self._logs.get(topic.name, info.partition)
+        except LogStorageError:
+            return False
+        return log is not None and log.topic_id_partition.topic_id == topic.topic_id
 
     def _report(self, topic: TopicInfo, info: PartitionInfo) -> ReplicaReport | None:
         report = partial(
@@ -91,11 +132,12 @@ class ReplicaReporter:
             is_checked = log.checked_epoch == info.leader_epoch
             return report(resume_offset=log.log_end_offset) if is_checked else None
         if info.leader == self._node_id and info.last_known_isr:
-            first_end = self._first_ends.setdefault(_state_key(topic, info), log.log_end_offset)
+            ends = self._first_ends.setdefault(topic.topic_id, {})
+            first_end = ends.setdefault(_state_key(info), log.log_end_offset)
             if log.high_watermark > first_end:
                 return report(committed_without_last_known_isr=True)
         return None
 
 
-def _state_key(topic: TopicInfo, info: PartitionInfo) -> tuple[KafkaUuid, int, int]:
-    return topic.topic_id, info.partition, info.partition_epoch
+def _state_key(info: PartitionInfo) -> tuple[int, int]:
+    return info.partition, info.partition_epoch

@@ -1,11 +1,11 @@
 """Manages all logs of a broker across its log dirs."""
 
 import asyncio
-from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import AsyncExitStack
 from pathlib import Path
 from typing import Final, Self
+from weakref import WeakValueDictionary
 
 import structlog
 from aquifer_core.errors import ErrorReason, RemoteResourceNotFoundError
@@ -67,7 +67,8 @@ class LogManager:
             lost=lost_log_dirs,
         )
         self._logs: dict[_Key, PartitionLog] = {}
-        self._opening: defaultdict[_Key, asyncio.Lock] = defaultdict(asyncio.Lock)
+        self._by_topic: dict[str, set[PartitionLog]] = {}
+        self._locks: WeakValueDictionary[_Key, asyncio.Lock] = WeakValueDictionary()
         self._cleaner = FileCleaner(self._clock)
         self._offline_listeners: list[Callable[[Path], None]] = []
         self._config_listeners: list[Callable[[str], None]] = []
@@ -112,6 +113,7 @@ class LogManager:
         await self._cleaner.remove_all()
         await on_disk(self._dirs.close, tuple(self._logs.values()), failed)
         self._logs.clear()
+        self._by_topic.clear()
 
     def previous_broker_epoch(self) -> int:
         """The broker epoch of the last clean shutdown; -1 if a log opened since is missing or shorter."""
@@ -156,7 +158,7 @@ class LogManager:
             LogStorageError: its log dir is offline, or all are; or it may be in a dir that is missing, or is in several.
         """
         key = (topic_id_partition.topic, topic_id_partition.partition)
-        async with self._opening[key]:
+        async with self._lock(key):
             log = self._logs.get(key)
             if log is not None and log.topic_id_partition != topic_id_partition:
                 await self._remove(key, DELETE_SUFFIX)
@@ -165,6 +167,7 @@ class LogManager:
                 home = await self._find_home(topic_id_partition, log_dir, is_new=is_new)
                 log = await self._load(topic_id_partition, config or self._default_config, home)
                 self._logs[key] = log
+                self._by_topic.setdefault(key[0], set()).add(log)
                 if log.recovery_point < log.active_base_offset:
                     # Segments that a crash left in the page cache need a flush, like newly rolled
                     # ones.
@@ -178,7 +181,7 @@ class LogManager:
 
     async def delete_log(self, topic: str, partition: int) -> None:
         """Renames the directory to `-delete`, which is removed later; idempotent."""
-        async with self._opening[topic, partition]:
+        async with self._lock((topic, partition)):
             await self._remove((topic, partition), DELETE_SUFFIX)
 
     async def delete_strays(self, known: Iterable[TopicIdPartition]) -> list[TopicIdPartition]:
@@ -191,7 +194,7 @@ class LogManager:
         for key, topic_id in self._dirs.stored().items():
             if key in ids and topic_id in (None, ids[key]):
                 continue
-            async with self._opening[key]:
+            async with self._lock(key):
                 logger.warning("stray_log_put_aside", topic=key[0], partition=key[1])
                 await self._remove(key, STRAY_SUFFIX)
             strays.append(TopicIdPartition(topic_id or KafkaUuid.ZERO, *key))
@@ -209,7 +212,7 @@ class LogManager:
             InvalidConfigurationError: the dir is not in `log.dirs`.
             LogStorageError: the log's dir or the new one is offline.
         """
-        async with self._opening[topic, partition]:
+        async with self._lock((topic, partition)):
             log = self.get(topic, partition)
             target = self._dirs.find(log_dir)
             if log is None:
@@ -233,11 +236,12 @@ class LogManager:
 
     def update_topic_config(self, topic: str, config: LogConfig) -> None:
         """Applies a changed configuration to the topic's open logs."""
-        for key, log in self._logs.items():
-            if key[0] == topic:
-                log.update_config(config)
-        for listener in self._config_listeners:
-            listener(topic)
+        outdated = [log for log in self._by_topic.get(topic, ()) if log.config != config]
+        for log in outdated:
+            log.update_config(config)
+        if outdated:
+            for listener in self._config_listeners:
+                listener(topic)
 
     def log_dir_states(self) -> Sequence[tuple[Path, KafkaUuid, bool]]:
         """(path, directory id, online) in the order configured."""
@@ -248,7 +252,7 @@ class LogManager:
         self._maintenance.on_rolled(listener)
 
     def on_config_changed(self, listener: Callable[[str], None]) -> None:
-        """Calls the listener with the topic whenever `update_topic_config` was called; it must not block."""
+        """Calls the listener with the topic whenever `update_topic_config` changed a log; it must not block."""
         self._config_listeners.append(listener)
 
     def on_log_dir_offline(self, listener: Callable[[Path], None]) -> None:
@@ -266,6 +270,10 @@ class LogManager:
     async def write_checkpoints(self) -> None:
         """Writes the checkpoint files of every log dir now."""
         await self._maintenance.write_checkpoints()
+
+    def _lock(self, key: _Key) -> asyncio.Lock:
+        """Held while a log is opened, deleted or starts to move."""
+        return self._locks.setdefault(key, asyncio.Lock())
 
     async def _find_home(
         self, topic_id_partition: TopicIdPartition, wanted: Path | None, *, is_new: bool
@@ -320,6 +328,9 @@ class LogManager:
         await self._moves.cancel(key)
         log = self._logs.pop(key, None)
         if log is not None:
+            self._by_topic[key[0]].remove(log)
+            if not self._by_topic[key[0]]:
+                del self._by_topic[key[0]]
             await log.retire()
         try:
             path = await on_disk(self._dirs.put_aside, key, suffix)

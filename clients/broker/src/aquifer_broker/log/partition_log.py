@@ -593,6 +593,9 @@ class PartitionLog:
 
     async def apply_local_retention(self) -> int:
         """One retention pass (Kafka's UnifiedLog); number of segments deleted."""
+        segments = self._state.segments
+        if len(segments) == 1 and not segments.size_bytes:
+            return 0
         async with self._restructuring:
             with self._guard:
                 deleted = sum(map(self._apply_retention_rule, RetentionReason))

@@ -75,6 +75,8 @@ class HostedPartitions:
         self._logs = logs
         self._defaults = defaults
         self._hosted: dict[tuple[str, int], Partition] = {}
+        # What each active partition was last brought in line with.
+        self._applied: dict[TopicIdPartition, tuple[PartitionInfo, LogConfig]] = {}
         self._dirty: dict[str, None] = {}
         self._deleted: list[TopicInfo] = []
         self._listeners: list[LeadershipListener] = []
@@ -192,6 +194,7 @@ class HostedPartitions:
         if tip in self.awaited:
             self._settled.clear()
             self.awaited.discard(tip)
+            self._applied.pop(tip, None)
             self._dirty[tip.topic] = None
             self.loop.wake()
 
@@ -271,6 +274,7 @@ class HostedPartitions:
         return broker.broker_epoch if broker is not None and broker.alive else None
 
     def _role_changed(self, hosted: Partition) -> None:
+        self._applied.pop(hosted.topic_id_partition, None)
         if hosted.role is not Role.INACTIVE:
             self.awaited.discard(hosted.topic_id_partition)
             logger.info(
@@ -325,19 +329,22 @@ class HostedPartitions:
     ) -> None:
         # The view moves on while logs are opened, and a replica must never be deleted on a stale assignment.
         info = self._current(topic_id_partition)
-        if info is None:
+        if info is None or self._applied.get(topic_id_partition) == (info, config):
             return
+        self._applied.pop(topic_id_partition, None)
         if self._node_id not in info.replicas:
             await self._remove(topic_id_partition, deleted=False)
             return
         try:
-            await self._host(topic_id_partition, info, config)
+            if await self._host(topic_id_partition, info, config):
+                self._applied[topic_id_partition] = (info, config)
         except LogStorageError as error:
             logger.warning("partition_offline", partition=str(topic_id_partition), error=str(error))
 
     async def _host(
         self, topic_id_partition: TopicIdPartition, info: PartitionInfo, config: LogConfig
-    ) -> None:
+    ) -> bool:
+        """Returns whether the partition now leads or follows."""
         key = (topic_id_partition.topic, topic_id_partition.partition)
         if key in self._hosted:
             log = self._hosted[key].log
@@ -349,7 +356,7 @@ class HostedPartitions:
         await log.wait_restructured()
         if self._current(topic_id_partition) != info:
             # It changed concurrently and will be applied again.
-            return
+            return False
         hosted = self._hosted.get(key)
         if hosted is not None and hosted.is_leader:
             # Metadata replicas of an older release do not pass on that a leader is recovering.
@@ -363,7 +370,7 @@ class HostedPartitions:
                     is_leader=info.leader == self._node_id and self._may_act(info),
                 )
             )
-            return
+            return False
         self.awaited.discard(topic_id_partition)
         if hosted is None:
             hosted = self._hosted[key] = Partition(log, info, self._context)
@@ -377,6 +384,7 @@ class HostedPartitions:
             listener.on_hosted(hosted)
         if hosted.is_leader:
             await log.save_leader_epochs()
+        return hosted.role is not Role.INACTIVE
 
     def _current(self, topic_id_partition: TopicIdPartition) -> PartitionInfo | None:
         topic = self._view.topic_by_id(topic_id_partition.topic_id)
@@ -405,6 +413,7 @@ class HostedPartitions:
 
     def _forget(self, topic_id_partition: TopicIdPartition) -> bool:
         self.awaited.discard(topic_id_partition)
+        self._applied.pop(topic_id_partition, None)
         key = (topic_id_partition.topic, topic_id_partition.partition)
         hosted = self._hosted.get(key)
         if hosted is None or hosted.topic_id_partition != topic_id_partition:

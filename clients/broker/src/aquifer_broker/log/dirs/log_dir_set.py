@@ -1,6 +1,6 @@
 """A broker's log dirs and the placement of partitions in them."""
 
-from collections import Counter, defaultdict
+from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Sequence
 from pathlib import Path
 from typing import NoReturn
@@ -55,8 +55,8 @@ class LogDirSet:
         self._missing: Sequence[str] = ()
         self._given_up: frozenset[KafkaUuid] = frozenset()
         self._homes: dict[_Key, LogDir] = {}
-        # Chosen for new logs that `prepare` has not finished.
-        self._chosen: dict[_Key, LogDir] = {}
+        # Includes new logs that `prepare` has not finished.
+        self._load: defaultdict[LogDir, set[_Key]] = defaultdict(set)
         self._topic_ids: dict[_Key, KafkaUuid | None] = {}
         self._rivals = ConflictingLogs(self._may_be_behind)
         self._refused: dict[_Key, str] = {}
@@ -153,7 +153,8 @@ class LogDirSet:
         except LogStorageError as error:
             self._refuse(key, error.message)
         if found is not None:
-            self._homes[key], self._topic_ids[key] = found.home, found.topic_id
+            self._set_home(key, found.home)
+            self._topic_ids[key] = found.topic_id
 
     def disown(self, key: _Key) -> None:
         """Puts directories of a partition that several dirs have aside, under names ending in `-stray`. Idempotent. Blocks."""
@@ -186,9 +187,8 @@ class LogDirSet:
             return self.find(wanted)
         if not self.online:
             raise LogStorageError("every log dir is offline")
-        # A copy, because threads prepare other logs meanwhile.
-        load = Counter((self._chosen | self._homes).values())
-        home = self._chosen[key] = min(self.online, key=load.__getitem__)
+        home = min(self.online, key=lambda each: len(self._load[each]))
+        self._count_in(home, key)
         return home
 
     def prepare(self, home: LogDir, topic_id_partition: TopicIdPartition) -> Path:
@@ -199,9 +199,8 @@ class LogDirSet:
         """
         key = (topic_id_partition.topic, topic_id_partition.partition)
         path = home.create_partition(*key, topic_id_partition.topic_id)
-        self._homes[key] = home
+        self._set_home(key, home)
         self._topic_ids[key] = topic_id_partition.topic_id
-        self._chosen.pop(key, None)
         self._refused.pop(key, None)
         return path
 
@@ -216,6 +215,7 @@ class LogDirSet:
         self._topic_ids.pop(key, None)
         if home is None:
             return None
+        self._load[home].discard(key)
         home.checkpoints.forget(key)
         with home.guard:
             path = home.path / partition_directory(*key)
@@ -239,7 +239,7 @@ class LogDirSet:
     def rehome(self, key: _Key, home: LogDir) -> None:
         """Records that a partition was moved to another dir."""
         self._homes[key].checkpoints.forget(key)
-        self._homes[key] = home
+        self._set_home(key, home)
 
     def close(self, logs: Collection[CheckpointedLog], failed: Collection[Path]) -> None:
         """Writes the checkpoints, marks dirs clean and unlocks them. Blocks.
@@ -256,6 +256,16 @@ class LogDirSet:
                 logger.error("log_dir_not_closed", log_dir=str(log_dir.path), error=str(error))
             finally:
                 log_dir.close()
+
+    def _set_home(self, key: _Key, home: LogDir) -> None:
+        self._homes[key] = home
+        self._count_in(home, key)
+
+    def _count_in(self, home: LogDir, key: _Key) -> None:
+        self._load[home].add(key)
+        for other in self._dirs:
+            if other is not home:
+                self._load[other].discard(key)
 
     def _finish(
         self, log_dir: LogDir, logs: Collection[CheckpointedLog], failed: Collection[Path]
@@ -295,12 +305,13 @@ class LogDirSet:
 
     def _adopt(self, key: _Key, places: Sequence[tuple[LogDir, Path]]) -> None:
         if len(places) == 1 and key not in self._moving:
-            self._homes[key] = places[0][0]
+            self._set_home(key, places[0][0])
             return
         del self._topic_ids[key]
         found = self._rivals.sort_out(key, [FoundLog.read(home, path) for home, path in places])
         if found is not None:
-            self._homes[key], self._topic_ids[key] = found.home, found.topic_id
+            self._set_home(key, found.home)
+            self._topic_ids[key] = found.topic_id
 
     def _may_be_behind(self, found: FoundLog) -> bool:
         """Whether the log may have continued in an offline dir."""
