@@ -1,6 +1,6 @@
 """`make bench`: measures the suite and writes build/bench.json, one flat object of `area.figure: number`.
 
-python -m bench [AREA ...]      all areas but `far`, `manager`, `metadata_topic`, `tracing` and `transactions` by default; figures of other areas in the file are kept
+python -m bench [AREA ...]      all areas but `far`, `growth`, `manager`, `metadata_topic`, `tracing` and `transactions` by default; figures of other areas in the file are kept
 python -m bench manager         takes about five minutes by itself
 python -m bench manager.idle    one part of an area that has parts: cold_1p, cold_8p, cold_64p, latency, outages, backlog, idle
 python -m bench far.seeks       the parts of `far` share one stack: cold_1p, cold_64p, large_segments, seeks
@@ -26,6 +26,7 @@ from bench.compaction import measure as measure_compaction
 from bench.diskless import PARTS as DISKLESS_PARTS
 from bench.e2e import measure as measure_e2e
 from bench.far import parts as far
+from bench.growth import measure as measure_growth
 from bench.kafka.plugin import measure as measure_kafka
 from bench.manager.parts import PARTS as MANAGER_PARTS
 from bench.metadata.service import measure as measure_metadata
@@ -53,11 +54,12 @@ AREAS: dict[str, dict[str, Measure]] = {
     "diskless": dict(DISKLESS_PARTS),
     "transactions": {"": measure_transactions},
     "share": {"": measure_share},
+    "growth": {"": measure_growth},
     "kafka": {"": measure_kafka},
     "far": {part: partial(far.measure, [part]) for part in far.PARTS},
 }
 """The parts of each area; a part without name is the whole area."""
-LONG = frozenset({"metadata_topic", "far", "manager", "tracing", "transactions"})
+LONG = frozenset({"metadata_topic", "far", "growth", "manager", "tracing", "transactions"})
 """Only measured when named, so that the others finish within ten minutes."""
 OUTPUT = Path("build/bench.json")
 
