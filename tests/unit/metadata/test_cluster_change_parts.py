@@ -1,6 +1,6 @@
 """Changes of the cluster in messages of bounded size, and whole again on the other side."""
 
-from collections.abc import AsyncGenerator, Iterable
+from collections.abc import AsyncGenerator, Callable, Iterable
 from contextlib import aclosing
 from dataclasses import replace
 
@@ -111,3 +111,48 @@ async def test_incomplete_change_is_dropped_when_stream_fails() -> None:
     ]
     parts = [*change_parts(first, 1), *list(change_parts(second, 1))[:1]]
     assert await joined(parts) == [change_to_pb(first)]
+
+
+def _with_large_items(make: Callable[..., ClusterUpdate]) -> ClusterUpdate:
+    large = replace(topic("large", 25), configs={"aquifer.a": "é" * 3_000, "k" * 2_500: "v"})
+    return replace(
+        make(topic("a", 3), large, replace(large, topic_id=KafkaUuid.random()), topic("z", 400)),
+        version=7,
+        wal_epoch=3,
+        wal_floor=2,
+        brokers=tuple(replace(BROKER, broker_id=number) for number in range(300)),
+        broker_configs={"": {"a": "b" * 5_000}, **{f"group/{n}": {"a": "b"} for n in range(300)}},
+    )
+
+
+@pytest.mark.parametrize("make", [snapshot, delta])
+async def test_fragments_keep_every_message_small(make: Callable[..., ClusterUpdate]) -> None:
+    change = _with_large_items(make)
+    parts = list(change_parts(change, 1_000, fragments=True))
+    assert max(part.ByteSize() for part in parts) < 1_100
+    assert await joined(parts * 2) == [change_to_pb(change)] * 2
+
+
+@pytest.mark.parametrize("make", [snapshot, delta])
+async def test_a_caller_that_does_not_accept_fragments_gets_none(
+    make: Callable[..., ClusterUpdate],
+) -> None:
+    """It would skip them, and take their topics for deleted."""
+    change = _with_large_items(make)
+    parts = list(change_parts(change, 1_000))
+    assert not any(part.fragment for part in parts)
+    assert await joined(parts) == [change_to_pb(change)]
+
+
+def test_brokers_are_never_hidden_from_redaction_in_fragments() -> None:
+    change = replace(snapshot(), version=1, brokers=(replace(BROKER, rack="r" * 100),))
+    parts = list(change_parts(change, 10, fragments=True))
+    assert [each.incarnation for part in parts for each in part.snapshot.brokers] == ["x"]
+
+
+async def test_many_deletions_are_split() -> None:
+    ids = tuple(KafkaUuid.random() for _ in range(25_000))
+    change = ClusterUpdate(version=2, deleted_topic_ids=ids)
+    parts = list(change_parts(change, 250_000))
+    assert len(parts) == 3
+    assert await joined(parts) == [change_to_pb(change)]

@@ -8,11 +8,16 @@ from typing import TYPE_CHECKING, Self
 
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
 from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadataServiceStub
-from aquifer_core.errors import InternalError
+from aquifer_core.errors import (
+    AquiferError,
+    ErrorReason,
+    InternalError,
+    RemoteResourceNotFoundError,
+)
 from aquifer_core.ids import KafkaUuid
 from aquifer_rpc.channel import Channel, connect
 from aquifer_rpc.client.calls import call_stream, call_unary
-from aquifer_rpc.cluster_parts import whole_changes
+from aquifer_rpc.cluster_parts import watch_request, whole_changes
 
 from aquifer_client._cluster_values import (
     ClusterSnapshot,
@@ -62,8 +67,7 @@ class ClusterMetadataClient:
 
     async def snapshot(self) -> ClusterSnapshot:
         """The current state of the cluster."""
-        request = pb.WatchClusterMetadataRequest(accepts_parts=True)
-        answers = call_stream(self._stub.WatchClusterMetadata, request)
+        answers = call_stream(self._stub.WatchClusterMetadata, watch_request())
         async with aclosing(whole_changes(answers)) as changes:
             async for answer in changes:
                 if answer.WhichOneof("change") == "snapshot":
@@ -145,7 +149,18 @@ class ClusterMetadataClient:
             ],
             validate_only=validate_only,
         )
-        return dict((await call_unary(self._stub.AlterConfigs, request)).configs)
+        answer = await call_unary(self._stub.AlterConfigs, request)
+        if not answer.omitted_configs:
+            return dict(answer.configs)
+        try:
+            stored = await self._configs_in_snapshot(resource, name)
+        except AquiferError as error:
+            if validate_only:
+                raise
+            text = f"the configs were changed, but could not be read back: {error.message}"
+            raise type(error)(text, reason=error.reason, metadata=error.metadata) from error
+        after = {**stored, **changes, **answer.configs}
+        return {key: value for key, value in after.items() if value is not None}
 
     async def describe_configs(self, resource: ConfigResource, name: str) -> dict[str, str]:
         """Explicitly set values, without defaults.
@@ -154,9 +169,28 @@ class ClusterMetadataClient:
             RemoteResourceNotFoundError: no such topic.
         """
         request = pb.DescribeConfigsRequest(
-            resource_type=pb.ConfigResourceType.ValueType(resource), resource_name=name
+            resource_type=pb.ConfigResourceType.ValueType(resource),
+            resource_name=name,
+            accepts_omissions=True,
         )
-        return dict((await call_unary(self._stub.DescribeConfigs, request)).configs)
+        answer = await call_unary(self._stub.DescribeConfigs, request)
+        if answer.omitted_configs:
+            return dict(await self._configs_in_snapshot(resource, name))
+        return dict(answer.configs)
+
+    async def _configs_in_snapshot(self, resource: ConfigResource, name: str) -> Mapping[str, str]:
+        """Only the watch can carry configs that an earlier release stored beyond one message."""
+        snapshot = await self.snapshot()
+        if resource != ConfigResource.TOPIC:
+            return snapshot.broker_configs.get(name, {})
+        for topic in snapshot.topics:
+            if topic.name == name:
+                return topic.configs
+        raise RemoteResourceNotFoundError(
+            f"topic {name!r} does not exist",
+            reason=ErrorReason.TOPIC_NOT_FOUND,
+            metadata={"topic": name},
+        )
 
     async def list_groups(self) -> list[str]:
         """Consumer groups that have offsets, sorted."""

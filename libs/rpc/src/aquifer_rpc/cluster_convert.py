@@ -4,6 +4,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import asdict
 
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
+from aquifer_core.bounds.stored import shortened
 from aquifer_core.cluster_metadata.topology import (
     BrokerInfo,
     ClusterUpdate,
@@ -292,7 +293,7 @@ def config_change_from_pb(message: pb.ConfigChange) -> ConfigChange:
     """
     operation = _OPERATIONS_FROM_PB.get(message.operation)
     if operation is None:
-        raise InvalidRequestError(f"operation of {message.key!r} is missing")
+        raise InvalidRequestError(f"operation of {shortened(message.key)!r} is missing")
     value = message.value if message.HasField("value") else None
     return ConfigChange(key=message.key, value=value, operation=operation)
 

@@ -6,20 +6,32 @@ from contextlib import aclosing
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
 
 
+def watch_request(from_version: int = 0) -> pb.WatchClusterMetadataRequest:
+    """The request for a watch that is read with `whole_changes`."""
+    return pb.WatchClusterMetadataRequest(
+        from_version=from_version, accepts_parts=True, accepts_fragments=True
+    )
+
+
 async def whole_changes(
     parts: AsyncGenerator[pb.WatchClusterMetadataResponse, None],
 ) -> AsyncGenerator[pb.WatchClusterMetadataResponse, None]:
-    """Reassembles multi-part changes from a watch with `accepts_parts`. Closing it closes the watch.
+    """Reassembles multi-part changes from a `watch_request`. Closing it closes the watch.
 
     An incomplete change is dropped if the stream fails; the caller resumes from the previous
     version.
     """
     whole: pb.WatchClusterMetadataResponse | None = None
+    fragments: list[bytes] = []
     async with aclosing(parts):
         async for part in parts:
             if whole is None:
                 whole = part
+            elif fragment := part.fragment:
+                fragments.append(fragment)
             else:
+                whole.MergeFromString(b"".join(fragments))
+                fragments.clear()
                 whole.MergeFrom(part)
             if not part.continues:
                 yield _joined(whole)

@@ -77,7 +77,8 @@ async def acquire_id(attempt: Callable[[], Awaitable[T]]) -> T:
     """Repeats a claim or registration through outages, and until the lease of a dead process has expired.
 
     Raises:
-        InvalidConfigurationError: The process that has the id keeps renewing it.
+        InvalidConfigurationError: The process that has the id keeps renewing it, or the
+            registration exceeds a limit.
     """
     backoff, failures = Backoff.between(0.1, 2.0), count(1)
     lease_ends: set[str] = set()
@@ -85,6 +86,8 @@ async def acquire_id(attempt: Callable[[], Awaitable[T]]) -> T:
         try:
             return await attempt()
         except AquiferError as error:
+            if "limit" in error.metadata:
+                raise InvalidConfigurationError(error.message, metadata=error.metadata) from error
             is_held = error.reason is ErrorReason.STALE_BROKER_EPOCH
             if is_held:
                 if not lease_ends:

@@ -40,7 +40,7 @@ from aquifer_rpc.cluster_convert import (
     topic_result_from_pb,
     update_from_pb,
 )
-from aquifer_rpc.cluster_parts import whole_changes
+from aquifer_rpc.cluster_parts import watch_request, whole_changes
 from aquifer_rpc.errors import is_unimplemented
 
 from aquifer_broker.cluster.access_client import GrpcAccessStore
@@ -127,7 +127,7 @@ class GrpcClusterMetadata:
         )
 
     async def watch(self, from_version: int) -> AsyncIterator[ClusterUpdate]:
-        request = pb.WatchClusterMetadataRequest(from_version=from_version, accepts_parts=True)
+        request = watch_request(from_version)
         stream = call_stream(self._stub.WatchClusterMetadata, request, deadline_s=FOREVER)
         async with aclosing(whole_changes(stream)) as changes:
             async for message in changes:

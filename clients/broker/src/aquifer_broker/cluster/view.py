@@ -94,7 +94,7 @@ class ClusterView:
 
     def configured_resources(self) -> list[str]:
         """The names for which `dynamic_configs` is not empty."""
-        return [name for name, configs in self._broker_configs.items() if configs]
+        return list(self._broker_configs)
 
     def on_change(self, listener: Callable[[ClusterChange], None]) -> None:
         """Calls the listener after every update that changed something."""
@@ -184,8 +184,10 @@ class ClusterView:
         return changed
 
     def _apply_broker_configs(self, update: ClusterUpdate) -> bool:
-        configs = {} if update.is_snapshot else dict(self._broker_configs)
-        configs.update(update.broker_configs)
+        if not (update.is_snapshot or update.broker_configs):
+            return False
+        merged = {**({} if update.is_snapshot else self._broker_configs), **update.broker_configs}
+        configs = {name: values for name, values in merged.items() if values}
         changed = configs != self._broker_configs
         self._broker_configs = configs
         return changed

@@ -1,11 +1,13 @@
 """Topic configs combined with this broker's defaults."""
 
 from collections.abc import Mapping
-from dataclasses import asdict, replace
+from dataclasses import fields, replace
 from typing import Final
 
 import structlog
+from aquifer_core.bounds.stored import shortened
 from aquifer_core.config.definitions import refusal
+from aquifer_core.config.sizes import check_config_sizes
 from aquifer_core.config.topic import (
     DISKLESS_ENABLE,
     REMOTE_STORAGE_ENABLE,
@@ -41,10 +43,13 @@ def validate_topic_configs(
     """Runs `check_topic_configs` with this broker's defaults; a value of None counts as unset.
 
     Raises:
-        InvalidConfigurationError: A key is unknown, or a value or combination is invalid.
+        InvalidConfigurationError: A key is unknown, or a value or combination is invalid or too large.
     """
     given = {key: value for key, value in configs.items() if value is not None}
-    values = {name.replace("_", "."): value for name, value in asdict(defaults).items()}
+    values = {
+        each.name.replace("_", "."): getattr(defaults, each.name) for each in fields(defaults)
+    }
+    check_config_sizes(given, before)
     check_topic_configs(given, before=before, defaults=values)
     config = parse_log_config(given | implied_configs(given, before), defaults)
     if config.remote_storage_enable and not remote_storage_available:
@@ -71,11 +76,15 @@ def effective_log_config(configs: Mapping[str, str], defaults: LogConfig) -> Log
     what the topic may be meant to keep: it pauses expiration instead.
     """
     config, must_keep = defaults, False
-    for key, value in {**configs, **implied_configs(configs)}.items():
+    implied = implied_configs(configs)
+    configs = {key: configs[key] for key in TOPIC_DEFINITIONS if key in configs}
+    for key, value in {**configs, **implied}.items():
         try:
             config = parse_log_config({key: value}, config)
         except InvalidConfigurationError as error:
-            logger.warning("topic_config_ignored", key=key, value=value, error=str(error))
+            logger.warning(
+                "topic_config_ignored", key=key, value=shortened(value), error=str(error)
+            )
             must_keep |= key in _DECIDE_EXPIRATION
     if config.remote_storage_enable and config.compact and "cleanup.policy" not in configs:
         logger.warning(

@@ -5,6 +5,7 @@ from dataclasses import KW_ONLY, dataclass
 from enum import StrEnum
 from typing import Any, Final
 
+from aquifer_core.bounds.stored import shortened
 from aquifer_core.errors import InvalidConfigurationError
 
 __all__ = [
@@ -95,6 +96,7 @@ define: Final = Definition
 
 def refusal(key: str, value: str, remedy: str) -> InvalidConfigurationError:
     """The error for an invalid value."""
+    key, value = shortened(key), shortened(value)
     return InvalidConfigurationError(
         f"{key}={value!r} is not valid: {remedy}", metadata={"key": key, "value": value}
     )

@@ -8,6 +8,7 @@ broker property.
 from collections.abc import Mapping
 from typing import Any, Final
 
+from aquifer_core.bounds.stored import shortened
 from aquifer_core.config.definitions import (
     LONG_MAX,
     ConfigType,
@@ -24,6 +25,7 @@ from aquifer_core.errors import InvalidConfigurationError
 __all__ = [
     "DEFAULT_PROPERTIES",
     "DISKLESS_ENABLE",
+    "DISKLESS_USED",
     "REMOTE_STORAGE_ENABLE",
     "TOPIC_DEFINITIONS",
     "UNCLEAN_ELECTION",
@@ -35,12 +37,12 @@ __all__ = [
 ]
 
 DISKLESS_ENABLE: Final = "diskless.enable"
+DISKLESS_USED: Final = "aquifer.diskless.used"
 REMOTE_STORAGE_ENABLE: Final = "remote.storage.enable"
 UNCLEAN_ELECTION: Final = "unclean.leader.election.enable"
 
 _B, _S, _I, _L = ConfigType.BOOLEAN, ConfigType.STRING, ConfigType.INT, ConfigType.LONG
 _LIST = ConfigType.LIST
-_DISKLESS_USED: Final = "aquifer.diskless.used"
 _SAME_AS_TOTAL: Final = -2
 _UNIT_MS: Final = {"minutes": 60_000, "hours": 3_600_000}
 _FREE_FORM_PREFIX: Final = "aquifer."
@@ -346,7 +348,7 @@ def is_true(configs: Mapping[str, str], key: str) -> bool:
 
 def may_have_placeholders(configs: Mapping[str, str]) -> bool:
     """Whether a topic is or was diskless, so that its logs may refer to WAL files."""
-    return is_true(configs, DISKLESS_ENABLE) or is_true(configs, _DISKLESS_USED)
+    return is_true(configs, DISKLESS_ENABLE) or is_true(configs, DISKLESS_USED)
 
 
 def implied_configs(
@@ -355,7 +357,7 @@ def implied_configs(
     """The configs to store in addition to `configs` for a topic that is or was diskless."""
     implied = {}
     if may_have_placeholders(before or {}) and not may_have_placeholders(configs):
-        implied[_DISKLESS_USED] = "true"
+        implied[DISKLESS_USED] = "true"
     if (implied or may_have_placeholders(configs)) and REMOTE_STORAGE_ENABLE not in configs:
         implied[REMOTE_STORAGE_ENABLE] = "true"
     return implied
@@ -381,14 +383,14 @@ def check_topic_configs(
     configs = {**configs, **implied_configs(configs, before)}
     values = dict(defaults or {})
     for key, text in configs.items():
-        if "\0" in key + text:
+        if "\0" in key or "\0" in text:
             raise refusal(key, text, "remove the NUL character")
         if key in TOPIC_DEFINITIONS:
             values[key] = TOPIC_DEFINITIONS[key].parse(text)
         elif not key.startswith(_FREE_FORM_PREFIX):
             raise InvalidConfigurationError(
-                f"Unknown topic config name: {key}; check its spelling or remove it",
-                metadata={"key": key, "value": text},
+                f"Unknown topic config name: {shortened(key)}; check its spelling or remove it",
+                metadata={"key": shortened(key), "value": shortened(text)},
             )
     if may_have_placeholders(configs):
         _check_diskless(values)

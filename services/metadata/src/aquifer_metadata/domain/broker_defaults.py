@@ -6,6 +6,7 @@ from dataclasses import replace
 from typing import Any
 
 from aquifer_core.cluster_metadata.topology import ConfigChange, ConfigOperation
+from aquifer_core.config.sizes import check_config_sizes
 from aquifer_core.config.topic import (
     DEFAULT_PROPERTIES,
     TOPIC_DEFINITIONS,
@@ -14,8 +15,9 @@ from aquifer_core.config.topic import (
 )
 from aquifer_core.errors import InvalidConfigurationError
 
+from aquifer_metadata.domain.topic_config import LIST_OPERATIONS
+
 _BUILT_IN = {key: each.default for key, each in TOPIC_DEFINITIONS.items()}
-_LIST_OPERATIONS = (ConfigOperation.APPEND, ConfigOperation.SUBTRACT)
 _POLICY = "cleanup.policy"
 
 
@@ -34,19 +36,22 @@ class BrokerDefaults:
             dynamic: Dynamic properties by decimal broker id; the empty key applies to all.
         """
         shared = dynamic.get("", {})
-        self._defaults = {
-            f"broker {broker_id}": _parsed(properties, shared, dynamic.get(str(broker_id), {}))
-            for broker_id, properties in sorted(static.items())
-        } or {"all brokers": _parsed(None, shared)}
+        # The first broker stands for all that have the same defaults.
+        self._defaults = {} if static else {"all brokers": _parsed(None, shared)}
+        for broker_id, properties in sorted(static.items()):
+            defaults = _parsed(properties, shared, dynamic.get(str(broker_id), {}))
+            if defaults not in self._defaults.values():
+                self._defaults[f"broker {broker_id}"] = defaults
 
     def check(self, configs: Mapping[str, str], before: Mapping[str, str] | None = None) -> None:
-        """Runs `check_topic_configs` as each broker would.
+        """Checks the sizes, and runs `check_topic_configs` as each broker would.
 
         A conflict that the topic already has, because a default changed, does not block other changes.
 
         Raises:
             InvalidConfigurationError: Names the broker if its defaults are the cause.
         """
+        check_config_sizes(configs, before)
         check_topic_configs(configs, before=before)
         for owner, defaults in self._defaults.items():
             conflict = _conflict(configs, defaults)
@@ -67,7 +72,7 @@ class BrokerDefaults:
             InvalidConfigurationError: The brokers have different defaults.
         """
         first = next((each for each in changes if each.key == _POLICY), None)
-        if _POLICY in before or first is None or first.operation not in _LIST_OPERATIONS:
+        if _POLICY in before or first is None or first.operation not in LIST_OPERATIONS:
             return list(changes)
         policies = {
             ",".join(sorted(each[_POLICY])) for each in self._defaults.values() if _POLICY in each

@@ -3,12 +3,13 @@
 from collections import Counter, defaultdict, deque
 from collections.abc import Collection, Mapping, Sequence
 
+from aquifer_core.bounds.stored import REPLICAS, shortened
 from aquifer_core.cluster_metadata.topology import REPLICATION_FEATURE, BrokerInfo
 from aquifer_core.errors import ErrorReason, InvalidRequestError
 
 
 def check_replica_count(count: int, most: int | None) -> None:
-    """Enforces `max_replication_factor`.
+    """Enforces `max_replication_factor` and the fixed limit on replicas.
 
     Raises:
         InvalidRequestError: The count is higher (INVALID_REPLICATION_FACTOR).
@@ -19,6 +20,7 @@ def check_replica_count(count: int, most: int | None) -> None:
             reason=ErrorReason.INVALID_REPLICATION_FACTOR,
             metadata={"max": str(most)},
         )
+    REPLICAS.check(count)
 
 
 def check_can_replicate(
@@ -99,7 +101,7 @@ def check_assignments(
     expected = list(range(first_partition, first_partition + len(assignments)))
     if sorted(assignments) != expected:
         raise InvalidRequestError(
-            f"assigned partitions {sorted(assignments)} are not {expected[0]} to {expected[-1]}",
+            f"assigned partitions {shortened(str(sorted(assignments)))} are not {expected[0]} to {expected[-1]}",
             reason=ErrorReason.INVALID_PARTITIONS,
         )
     for partition, replicas in assignments.items():
@@ -121,7 +123,7 @@ def check_replicas(partition: int, replicas: Sequence[int], known: frozenset[int
     if not replicas or len(set(replicas)) != len(replicas) or not known.issuperset(replicas):
         raise InvalidRequestError(
             f"replicas {list(replicas)} of partition {partition} must be distinct known brokers"
-            f" (known: {sorted(known)})",
+            f" (known: {shortened(str(sorted(known)))})",
             reason=ErrorReason.INVALID_REPLICATION_FACTOR,
         )
 

@@ -107,6 +107,11 @@ class ClockStore(Protocol):
 class TopicStore(Protocol):
     """Topics."""
 
+    @property
+    def max_partitions(self) -> int:
+        """The most partitions that a topic may have."""
+        ...
+
     async def create(self, topics: Sequence[NewTopic], *, validate_only: bool) -> TopicResults:
         """Creates topics, with one result each."""
         ...

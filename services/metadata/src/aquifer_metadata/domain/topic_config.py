@@ -2,8 +2,10 @@
 
 from collections.abc import Mapping, Sequence
 
+from aquifer_core.bounds.stored import LIST_CHANGES, shortened
 from aquifer_core.cluster_metadata.topology import ConfigChange, ConfigOperation
 from aquifer_core.config.definitions import ConfigType
+from aquifer_core.config.sizes import check_value_size
 from aquifer_core.config.topic import (
     REMOTE_STORAGE_ENABLE,
     TOPIC_DEFINITIONS,
@@ -21,6 +23,7 @@ __all__ = [
     "is_true",
 ]
 
+LIST_OPERATIONS = (ConfigOperation.APPEND, ConfigOperation.SUBTRACT)
 _LISTS = frozenset(
     name
     for each in TOPIC_DEFINITIONS.values()
@@ -41,22 +44,23 @@ def apply_changes(
 
     Raises:
         InvalidConfigurationError: APPEND or SUBTRACT on a setting that is not a list, or a value is missing.
+        InvalidRequestError: Too many changes edit lists.
     """
+    LIST_CHANGES.check(sum(each.operation in LIST_OPERATIONS for each in changes))
     configs = dict(current)
     for change in changes:
         if change.operation is ConfigOperation.DELETE:
             configs.pop(change.key, None)
             continue
         if change.value is None:
-            raise _refused(
-                change.key, f"{change.key} has no value; provide one or delete the setting"
-            )
+            raise _refused(change.key, "has no value; provide one or delete the setting")
         if change.operation is ConfigOperation.SET:
             configs[change.key] = change.value
         elif change.key in lists:
             configs[change.key] = _edited_list(configs.get(change.key, ""), change)
+            check_value_size(configs[change.key], current.get(change.key, ""))
         else:
-            raise _refused(change.key, f"{change.key} is not a list; set it instead")
+            raise _refused(change.key, "is not a list; set it instead")
     return configs
 
 
@@ -64,9 +68,12 @@ def _edited_list(value: str, change: ConfigChange) -> str:
     items = list_items(value)
     given = list_items(change.value or "")
     if change.operation is ConfigOperation.APPEND:
-        return ",".join([*items, *(item for item in given if item not in items)])
-    return ",".join(item for item in items if item not in given)
+        present = set(items)
+        return ",".join([*items, *(item for item in given if item not in present)])
+    removed = set(given)
+    return ",".join(item for item in items if item not in removed)
 
 
-def _refused(key: str, message: str) -> InvalidConfigurationError:
-    return InvalidConfigurationError(message, metadata={"key": key})
+def _refused(key: str, problem: str) -> InvalidConfigurationError:
+    key = shortened(key)
+    return InvalidConfigurationError(f"{key} {problem}", metadata={"key": key})

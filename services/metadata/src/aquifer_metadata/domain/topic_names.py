@@ -2,6 +2,7 @@
 
 import re
 
+from aquifer_core.bounds.stored import shortened
 from aquifer_core.errors import ErrorReason, InvalidRequestError
 
 _MAX_LENGTH = 249
@@ -17,7 +18,7 @@ def check_topic_name(name: str) -> None:
     problem = _problem(name)
     if problem:
         raise InvalidRequestError(
-            f"topic name {name!r} {problem}",
+            f"topic name {shortened(name)!r} {problem}",
             reason=ErrorReason.INVALID_TOPIC,
             metadata={"topic": name},
         )

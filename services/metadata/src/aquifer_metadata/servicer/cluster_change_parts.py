@@ -1,22 +1,31 @@
 """Changes of the cluster as messages of bounded size."""
 
-from collections.abc import Iterator, Mapping, MutableSequence
-from typing import Final
+from collections.abc import Iterator, Mapping
+from typing import Any, Final
 
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
 from aquifer_core.cluster_metadata.topology import ClusterUpdate, TopicInfo
 from aquifer_rpc.cluster_convert import broker_to_pb, topic_to_pb
 
 PART_BYTES: Final = 1024 * 1024
-"""A message ends with the topic that reaches this size; gRPC's default limit is 4 MiB."""
+"""The size of a part, unless one item alone is larger; gRPC's default limit is 4 MiB."""
 _PIECE_PARTITIONS: Final = 10_000
+_PIECE_IDS: Final = 10_000
+
+_Content = pb.ClusterSnapshot | pb.ClusterDelta
 
 
 def change_to_pb(value: ClusterUpdate) -> pb.WatchClusterMetadataResponse:
     """A change as one message, whatever its size, for callers that do not accept parts."""
-    whole = _without_topics(value)
-    if value.topics:
-        _topics_of(whole).extend(topic_to_pb(topic) for topic in value.topics)
+    whole = _first_part(value)
+    if whole.WhichOneof("change"):
+        content = _content_of(whole)
+        content.brokers.extend(map(broker_to_pb, value.brokers))
+        content.topics.extend(map(topic_to_pb, value.topics))
+        for name, configs in value.broker_configs.items():
+            content.broker_configs[name].CopyFrom(pb.BrokerConfigs(configs=configs))
+        if not value.is_snapshot:
+            whole.delta.deleted_topic_ids.extend(map(str, value.deleted_topic_ids))
     return whole
 
 
@@ -24,84 +33,103 @@ def change_parts(
     value: ClusterUpdate,
     part_bytes: int = PART_BYTES,
     piece_partitions: int = _PIECE_PARTITIONS,
+    *,
+    fragments: bool = False,
 ) -> Iterator[pb.WatchClusterMetadataResponse]:
-    """Splits a change into parts. A part exceeds the limit by at most one topic, or a piece of one."""
-    part = _without_topics(value)
-    size = 0
-    for topic in value.topics:
-        for piece in _pieces(topic, piece_partitions):
-            if size >= part_bytes:
-                part.continues = True
-                yield part
-                part, size = _next_part(part), 0
-            _add(part, piece)
-            size += piece.ByteSize()
+    """Splits a change into parts.
+
+    The configs of one resource are never spread over parts, because callers do not merge them. With
+    `fragments`, a part that they make too large is sent as slices of its encoding.
+    """
+    part = _first_part(value)
+    kind = pb.ClusterSnapshot if value.is_snapshot else pb.ClusterDelta
+    size_bytes = 0
+    for fields in _items(value, part_bytes, piece_partitions):
+        item = kind(**fields)
+        item_bytes = item.ByteSize()
+        # Brokers stay readable, for the authorizer to redact them.
+        is_sliced = fragments and item_bytes > part_bytes and not item.brokers
+        if is_sliced or (size_bytes and size_bytes + item_bytes > part_bytes):
+            part.continues = True
+            yield part
+            part, size_bytes = _next_part(value), 0
+        if is_sliced:
+            yield from _fragments(value, item, part_bytes)
+        else:
+            _add(part, item)
+            size_bytes += item_bytes
     yield part
 
 
-def _pieces(topic: TopicInfo, most: int) -> Iterator[pb.Topic]:
-    """Splits a topic with too many partitions into pieces with the same id."""
+def _items(
+    value: ClusterUpdate, part_bytes: int, piece_partitions: int
+) -> Iterator[Mapping[str, Any]]:
+    """What must stay together, as fields of a snapshot or delta."""
+    for broker in value.brokers:
+        yield {"brokers": [broker_to_pb(broker)]}
+    for name, configs in value.broker_configs.items():
+        yield {"broker_configs": {name: pb.BrokerConfigs(configs=configs)}}
+    deleted = () if value.is_snapshot else value.deleted_topic_ids
+    for first in range(0, len(deleted), _PIECE_IDS):
+        yield {"deleted_topic_ids": map(str, deleted[first : first + _PIECE_IDS])}
+    for topic in value.topics:
+        for piece in _pieces(topic, part_bytes, piece_partitions):
+            yield {"topics": [piece]}
+
+
+def _pieces(topic: TopicInfo, part_bytes: int, most: int) -> Iterator[pb.Topic]:
+    """Splits a large topic into pieces with the same id. Only the first has the configs."""
     whole = topic_to_pb(topic)
-    yield whole if len(topic.partitions) <= most else _piece(whole, 0, most)
-    for first in range(most, len(topic.partitions), most):
-        yield _piece(whole, first, most)
+    if len(topic.partitions) <= most and whole.ByteSize() <= part_bytes:
+        yield whole
+        return
+    yield pb.Topic(topic_id=whole.topic_id, name=whole.name, configs=topic.configs)
+    largest_bytes = max((each.ByteSize() for each in whole.partitions), default=0)
+    most = max(1, min(most, part_bytes // (largest_bytes + 1)))
+    for first in range(0, len(topic.partitions), most):
+        partitions = whole.partitions[first : first + most]
+        yield pb.Topic(topic_id=whole.topic_id, name=whole.name, partitions=partitions)
 
 
-def _piece(whole: pb.Topic, first: int, most: int) -> pb.Topic:
-    return pb.Topic(
-        topic_id=whole.topic_id,
-        name=whole.name,
-        partitions=whole.partitions[first : first + most],
-        configs=whole.configs,
-    )
+def _fragments(
+    value: ClusterUpdate, item: _Content, part_bytes: int
+) -> Iterator[pb.WatchClusterMetadataResponse]:
+    part = _next_part(value)
+    _add(part, item)
+    encoded = part.SerializeToString()
+    for first in range(0, len(encoded), part_bytes):
+        yield pb.WatchClusterMetadataResponse(
+            version=value.version, continues=True, fragment=encoded[first : first + part_bytes]
+        )
 
 
-def _add(part: pb.WatchClusterMetadataResponse, piece: pb.Topic) -> None:
-    topics = _topics_of(part)
-    if topics and topics[-1].topic_id == piece.topic_id:
-        topics[-1].partitions.extend(piece.partitions)
+def _add(part: pb.WatchClusterMetadataResponse, item: _Content) -> None:
+    content: Any = _content_of(part)
+    if item.topics and content.topics and content.topics[-1].topic_id == item.topics[0].topic_id:
+        content.topics[-1].partitions.extend(item.topics[0].partitions)
     else:
-        topics.append(piece)
+        content.MergeFrom(item)
 
 
-def _without_topics(value: ClusterUpdate) -> pb.WatchClusterMetadataResponse:
-    response = pb.WatchClusterMetadataResponse(version=value.version, wal_epoch=value.wal_epoch)
+def _first_part(value: ClusterUpdate) -> pb.WatchClusterMetadataResponse:
+    """A heartbeat, or a change without its lists."""
+    if value == ClusterUpdate(version=value.version):
+        return pb.WatchClusterMetadataResponse(version=value.version)
+    part = _next_part(value)
+    part.wal_epoch = value.wal_epoch
     if value.wal_floor >= 0:
-        response.wal_floor = value.wal_floor
+        part.wal_floor = value.wal_floor
     if value.is_snapshot:
-        response.snapshot.CopyFrom(
-            pb.ClusterSnapshot(
-                cluster_id=value.cluster_id or "",
-                brokers=map(broker_to_pb, value.brokers),
-                broker_configs=_configs_to_pb(value.broker_configs),
-            )
-        )
-    elif value != ClusterUpdate(version=value.version):
-        response.delta.CopyFrom(
-            pb.ClusterDelta(
-                brokers=map(broker_to_pb, value.brokers),
-                deleted_topic_ids=map(str, value.deleted_topic_ids),
-                broker_configs=_configs_to_pb(value.broker_configs),
-            )
-        )
-    return response
+        part.snapshot.cluster_id = value.cluster_id or ""
+    return part
 
 
-def _next_part(part: pb.WatchClusterMetadataResponse) -> pb.WatchClusterMetadataResponse:
-    """An empty part of the same change."""
-    following = pb.WatchClusterMetadataResponse(version=part.version)
-    if part.HasField("snapshot"):
-        following.snapshot.SetInParent()
-    else:
-        following.delta.SetInParent()
-    return following
+def _next_part(value: ClusterUpdate) -> pb.WatchClusterMetadataResponse:
+    """An empty part of a change."""
+    part = pb.WatchClusterMetadataResponse(version=value.version)
+    (part.snapshot if value.is_snapshot else part.delta).SetInParent()
+    return part
 
 
-def _topics_of(
-    part: pb.WatchClusterMetadataResponse,
-) -> MutableSequence[pb.Topic]:
-    return part.snapshot.topics if part.HasField("snapshot") else part.delta.topics
-
-
-def _configs_to_pb(configs: Mapping[str, Mapping[str, str]]) -> dict[str, pb.BrokerConfigs]:
-    return {name: pb.BrokerConfigs(configs=values) for name, values in configs.items()}
+def _content_of(part: pb.WatchClusterMetadataResponse) -> _Content:
+    return part.snapshot if part.HasField("snapshot") else part.delta

@@ -7,6 +7,7 @@ from typing import Any, TypeAlias
 import grpc.aio
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
 from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadataServiceServicer
+from aquifer_core.bounds import stored
 from aquifer_core.cluster_metadata.topology import BrokerInfo, TopicPartition
 from aquifer_core.errors import InvalidRequestError
 from aquifer_rpc import cluster_convert as convert
@@ -15,7 +16,9 @@ from aquifer_rpc.convert import uuid_from_pb
 from aquifer_metadata.domain import ports
 from aquifer_metadata.domain.cluster import BrokerClaim, ConfigResource, ConfigResourceType
 from aquifer_metadata.domain.producer_ids import check_block_size
+from aquifer_metadata.servicer import cluster_requests
 from aquifer_metadata.servicer.cluster_change_parts import change_parts, change_to_pb
+from aquifer_metadata.servicer.cluster_responses import fit_configs, fit_results
 
 # In quotes: the class is generic in its stub only.
 Context: TypeAlias = "grpc.aio.ServicerContext[Any, Any]"
@@ -58,6 +61,7 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
     async def RegisterBroker(
         self, request: pb.RegisterBrokerRequest, context: Context
     ) -> pb.RegisterBrokerResponse:
+        cluster_requests.check_registration(request)
         broker = _valid_broker(request.broker)
         if request.HasField("topic_defaults"):
             broker = replace(broker, topic_defaults=dict(request.topic_defaults.configs))
@@ -107,47 +111,56 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
     async def CreateTopics(
         self, request: pb.CreateTopicsRequest, context: Context
     ) -> pb.CreateTopicsResponse:
+        cluster_requests.check_assigned(request.topics, self._stores.topics.max_partitions)
         created = await self._stores.topics.create(
             [convert.new_topic_from_pb(topic) for topic in request.topics],
             validate_only=request.validate_only,
         )
-        return pb.CreateTopicsResponse(
+        response = pb.CreateTopicsResponse(
             results=[convert.topic_result_to_pb(result) for result in created.results],
             version=created.version,
         )
+        return fit_results(response)
 
     async def DeleteTopics(
         self, request: pb.DeleteTopicsRequest, context: Context
     ) -> pb.DeleteTopicsResponse:
+        stored.TOPICS_PER_REQUEST.check(len(request.names) + len(request.topic_ids))
+        cluster_requests.check_topic_names(request.names)
         deleted = await self._stores.topics.delete(
             request.names, [uuid_from_pb(text, "topic_ids") for text in request.topic_ids]
         )
-        return pb.DeleteTopicsResponse(
+        response = pb.DeleteTopicsResponse(
             results=[convert.topic_result_to_pb(result) for result in deleted.results],
             version=deleted.version,
         )
+        return fit_results(response)
 
     async def CreatePartitions(
         self, request: pb.CreatePartitionsRequest, context: Context
     ) -> pb.CreatePartitionsResponse:
+        cluster_requests.check_assigned(request.topics, self._stores.topics.max_partitions)
+        cluster_requests.check_topic_names(topic.name for topic in request.topics)
         grown = await self._stores.topics.add_partitions(
             [convert.new_partitions_from_pb(topic) for topic in request.topics],
             validate_only=request.validate_only,
         )
-        return pb.CreatePartitionsResponse(
+        response = pb.CreatePartitionsResponse(
             results=[convert.topic_result_to_pb(result) for result in grown.results],
             version=grown.version,
         )
+        return fit_results(response)
 
     async def AlterConfigs(
         self, request: pb.AlterConfigsRequest, context: Context
     ) -> pb.AlterConfigsResponse:
+        stored.CONFIG_CHANGES.check(len(request.changes))
         configs, version = await self._stores.configs.alter(
             _config_resource(request.resource_type, request.resource_name),
             [convert.config_change_from_pb(change) for change in request.changes],
             validate_only=request.validate_only,
         )
-        return pb.AlterConfigsResponse(configs=configs, version=version)
+        return fit_configs(pb.AlterConfigsResponse(version=version), configs)
 
     async def DescribeConfigs(
         self, request: pb.DescribeConfigsRequest, context: Context
@@ -155,11 +168,14 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
         configs = await self._stores.configs.describe(
             _config_resource(request.resource_type, request.resource_name)
         )
+        if request.accepts_omissions:
+            return fit_configs(pb.DescribeConfigsResponse(), configs)
         return pb.DescribeConfigsResponse(configs=configs)
 
     async def AlterPartition(
         self, request: pb.AlterPartitionRequest, context: Context
     ) -> pb.AlterPartitionResponse:
+        cluster_requests.check_isr_changes([request])
         [result] = await self._stores.partitions.change_isrs([convert.isr_change_from_pb(request)])
         if result.error is not None:
             raise result.error
@@ -168,14 +184,18 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
     async def AlterPartitions(
         self, request: pb.AlterPartitionsRequest, context: Context
     ) -> pb.AlterPartitionsResponse:
+        cluster_requests.check_isr_changes(request.changes)
         results = await self._stores.partitions.change_isrs(
             [convert.isr_change_from_pb(each) for each in request.changes]
         )
-        return pb.AlterPartitionsResponse(results=map(convert.partition_result_to_pb, results))
+        return fit_results(
+            pb.AlterPartitionsResponse(results=map(convert.partition_result_to_pb, results))
+        )
 
     async def ReportReplicas(
         self, request: pb.ReportReplicasRequest, context: Context
     ) -> pb.ReportReplicasResponse:
+        stored.CHANGED_PARTITIONS.check(len(request.reports))
         await self._stores.partitions.report_replicas(
             request.broker_id,
             request.broker_epoch,
@@ -186,19 +206,22 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
     async def ElectLeaders(
         self, request: pb.ElectLeadersRequest, context: Context
     ) -> pb.ElectLeadersResponse:
+        cluster_requests.check_named(request.partitions)
         results, version = await self._stores.partitions.elect_leaders(
             convert.topic_partitions_from_pb(request.partitions),
             unclean=request.unclean,
             per_partition=request.per_partition,
         )
-        return pb.ElectLeadersResponse(
+        response = pb.ElectLeadersResponse(
             version=version,
             results=map(convert.partition_result_to_pb, results) if request.per_partition else (),
         )
+        return fit_results(response)
 
     async def ReassignPartitions(
         self, request: pb.ReassignPartitionsRequest, context: Context
     ) -> pb.ReassignPartitionsResponse:
+        cluster_requests.check_named(request.reassignments)
         results, version = await self._stores.partitions.reassign(
             [
                 (TopicPartition(topic=each.topic, partition=each.partition), tuple(each.replicas))
@@ -206,17 +229,20 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
             ],
             per_partition=request.per_partition,
         )
-        return pb.ReassignPartitionsResponse(
+        response = pb.ReassignPartitionsResponse(
             version=version,
             results=map(convert.partition_result_to_pb, results) if request.per_partition else (),
         )
+        return fit_results(response)
 
     async def WatchClusterMetadata(
         self, request: pb.WatchClusterMetadataRequest, context: Context
     ) -> AsyncIterator[pb.WatchClusterMetadataResponse]:
         async for change in self._stores.watch.changes(request.from_version):
-            parts = change_parts(change) if request.accepts_parts else [change_to_pb(change)]
-            for part in parts:
+            if not request.accepts_parts:
+                yield change_to_pb(change)
+                continue
+            for part in change_parts(change, fragments=request.accepts_fragments):
                 yield part
 
     async def AllocateProducerIds(
@@ -296,6 +322,7 @@ def _valid_broker(message: pb.Broker) -> BrokerInfo:
 
 
 def _config_resource(kind: int, name: str) -> ConfigResource:
+    stored.check_no_nul(name, "the resource name")
     if kind == pb.CONFIG_RESOURCE_TYPE_TOPIC:
         return ConfigResource(type=ConfigResourceType.TOPIC, name=name)
     if kind == pb.CONFIG_RESOURCE_TYPE_BROKER:

@@ -2,12 +2,19 @@
 
 import asyncio
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from typing import Any, Final
 
+from aquifer_core.bounds.stored import CONFIG_CHANGES, CONFIG_KEY, CONFIG_VALUE, shortened, size_of
 from aquifer_core.cluster_metadata.topology import ConfigChange, ConfigOperation
 from aquifer_core.config.definitions import ConfigType
+from aquifer_core.config.sizes import check_config_sizes
 from aquifer_core.config.topic import TOPIC_DEFINITIONS, implied_configs
-from aquifer_core.errors import InvalidConfigurationError, InvalidRequestError
+from aquifer_core.errors import (
+    InvalidConfigurationError,
+    InvalidRequestError,
+    RemoteResourceNotFoundError,
+)
 
 from aquifer_broker.cluster.ports import ConfigResource
 from aquifer_broker.config.broker_keys import DEFINITIONS_BY_NAME
@@ -40,7 +47,7 @@ class ConfigAlteration:
             return self._services.view.dynamic_configs(resource.resource_name)
         topic = self._services.view.topic(resource.resource_name)
         if topic is None:
-            raise no_topic(resource.resource_name)
+            raise no_topic(shortened(resource.resource_name))
         return topic.configs
 
     async def alter(
@@ -49,6 +56,7 @@ class ConfigAlteration:
         """Validates the resulting configs, writes them, and waits briefly for this broker to see them."""
         name = resource.resource_name
         before = self.current(resource)
+        _check_input(changes, before)
         after = self._after(before, changes)
         timeout_s = self._services.config.request_timeout_ms / 1000
         if resource_type(resource) is ResourceType.TOPIC:
@@ -61,9 +69,11 @@ class ConfigAlteration:
             self._check_topic(before, after)
             kind = ConfigResource.TOPIC
         elif resource_type(resource) is ResourceType.GROUP:
+            check_config_sizes(after, before)
             check_group_configs(after, self._services.config.values)
             kind, name = ConfigResource.BROKER, config_name(name)
         else:
+            check_config_sizes(after, before)
             # Any broker can remove a key stored by another version.
             _check_dynamic(
                 [change for change in changes if change.operation is not ConfigOperation.DELETE]
@@ -78,9 +88,11 @@ class ConfigAlteration:
                 validate_only=validate_only,
             )
         if not validate_only:
-            await self._services.view.wait_until(
-                lambda: dict(self.current(resource)) == after, _VIEW_WAIT_S
-            )
+            # The change is stored, even if the topic is deleted meanwhile.
+            with suppress(RemoteResourceNotFoundError):
+                await self._services.view.wait_until(
+                    lambda: dict(self.current(resource)) == after, _VIEW_WAIT_S
+                )
 
     def _check_topic(self, before: Mapping[str, str], after: Mapping[str, str]) -> None:
         config = self._services.config
@@ -95,9 +107,9 @@ class ConfigAlteration:
     def _check_broker(self, name: str, after: Mapping[str, str]) -> None:
         """Validates the resulting configuration as a broker would."""
         view = self._services.view
-        if name and not (name.isdecimal() and int(name) in view.brokers):
+        if name and name not in map(str, view.brokers):
             raise InvalidRequestError(
-                f"broker {name} does not exist; use a broker id, or an empty name for all brokers"
+                f"broker {shortened(name)} does not exist; use a broker id, or an empty name for all brokers"
             )
         cluster_wide = view.dynamic_configs("") if name else {}
         self._services.config.with_dynamic({**cluster_wide, **after})
@@ -124,6 +136,16 @@ class ConfigAlteration:
         return {"cleanup.policy": policy, "log.cleanup.policy": policy}
 
 
+def _check_input(changes: Sequence[ConfigChange], before: Mapping[str, str]) -> None:
+    """Bounds what is parsed and quoted later. What is stored already may be sent again."""
+    CONFIG_CHANGES.check(len(changes))
+    for change in changes:
+        if change.value is not None and size_of(change.value) > size_of(before.get(change.key, "")):
+            CONFIG_VALUE.check(size_of(change.value))
+        if change.key not in before:
+            CONFIG_KEY.check(size_of(change.key))
+
+
 def _explicit(
     change: ConfigChange, before: Mapping[str, str], after: Mapping[str, str]
 ) -> ConfigChange:
@@ -145,8 +167,10 @@ def _changed_list(current: Mapping[str, str], change: ConfigChange) -> str:
     have = [part for part in text.split(",") if part]
     named = [part.strip() for part in (change.value or "").split(",") if part.strip()]
     if change.operation is ConfigOperation.APPEND:
-        return ",".join(have + [part for part in named if part not in have])
-    return ",".join(part for part in have if part not in named)
+        present = set(have)
+        return ",".join(have + [part for part in named if part not in present])
+    removed = set(named)
+    return ",".join(part for part in have if part not in removed)
 
 
 def _check_dynamic(changes: Sequence[ConfigChange]) -> None:

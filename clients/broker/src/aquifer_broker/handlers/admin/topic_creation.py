@@ -6,8 +6,9 @@ from collections.abc import Mapping, Sequence
 from typing import Final, Self
 
 import structlog
+from aquifer_core.bounds.stored import NEW_PARTITIONS, TOPICS_PER_REQUEST, shortened
 from aquifer_core.cluster_metadata.topology import NewTopic, TopicResult
-from aquifer_core.errors import ErrorReason, InvalidConfigurationError
+from aquifer_core.errors import AquiferError, ErrorReason, InvalidConfigurationError
 from kio.schema.errors import ErrorCode
 
 from aquifer_broker.config.topic_config import validate_topic_configs
@@ -19,6 +20,8 @@ logger = structlog.get_logger(__name__)
 _NAME: Final = re.compile(r"[a-zA-Z0-9._-]{1,249}")
 _VIEW_WAIT_S: Final = 2.0
 _AUTOMATIC_WAIT_S: Final = 2.0
+_TOPICS_PER_TURN: Final = 100
+_LOGGED_TOPICS: Final = 20
 
 
 def check_topic_name(name: str) -> str | None:
@@ -26,8 +29,18 @@ def check_topic_name(name: str) -> str | None:
     if name in (".", ".."):
         return f"Topic name cannot be {name!r}"
     if not _NAME.fullmatch(name):
-        return f"Topic name {name!r} is illegal: 1 to 249 characters out of ASCII letters, digits, '.', '_' and '-'"
+        return f"Topic name {shortened(name)!r} is illegal: 1 to 249 characters out of ASCII letters, digits, '.', '_' and '-'"
     return None
+
+
+def creation_error_code(
+    error: Exception, unavailable: ErrorCode = ErrorCode.request_timed_out
+) -> ErrorCode:
+    """The code for a request that failed as a whole. An oversized one violates a policy, as in Kafka."""
+    limit = error.metadata.get("limit") if isinstance(error, AquiferError) else None
+    if limit in (NEW_PARTITIONS.name, TOPICS_PER_REQUEST.name):
+        return ErrorCode.policy_violation
+    return error_code_of(error, unavailable=unavailable)
 
 
 class TopicCreation:
@@ -53,8 +66,14 @@ class TopicCreation:
 
         Raises:
             UnavailableError: the metadata service does not respond.
+            InvalidRequestError: there are too many topics or partitions; none is created.
         """
-        refused = [self._refuse(topic) for topic in topics]
+        TOPICS_PER_REQUEST.check(len(topics))
+        refused: list[TopicResult | None] = []
+        for topic in topics:
+            refused.append(self._refuse(topic))
+            if len(refused) % _TOPICS_PER_TURN == 0:
+                await asyncio.sleep(0)
         good = [topic for topic, no in zip(topics, refused, strict=True) if no is None]
         made: list[TopicResult] = []
         if good:
@@ -74,6 +93,8 @@ class TopicCreation:
         in the background.
         """
         new = [name for name in dict.fromkeys(names) if name not in self._automatic]
+        if len(new) > TOPICS_PER_REQUEST.most:
+            return _not_created(names, TOPICS_PER_REQUEST.refusal(len(new)))
         if new:
             task = asyncio.create_task(self._create_by_name(new), name="creation of topics")
             self._automatic.update(dict.fromkeys(new, task))
@@ -94,10 +115,8 @@ class TopicCreation:
                 self.with_defaults(topics), validate_only=False, timeout_s=timeout_s
             )
         except Exception as error:
-            logger.warning("topic_not_created", topics=list(names), error=str(error))
-            code = error_code_of(error, unavailable=ErrorCode.leader_not_available)
-            return dict.fromkeys(names, code)
-        return {result.name: _automatic_code(result) for result in results}
+            return _not_created(names, error)
+        return dict(zip(names, map(_automatic_code, results), strict=True))
 
     def with_defaults(self, topics: Sequence[NewTopic]) -> list[NewTopic]:
         """The same topics with -1 replaced by this broker's defaults."""
@@ -147,6 +166,12 @@ class TopicCreation:
             lambda: all(view.topic_by_id(topic_id) is not None for topic_id in made), limit_s
         ):
             await self._services.partitions.wait_settled(limit_s)
+
+
+def _not_created(names: Sequence[str], error: Exception) -> dict[str, ErrorCode]:
+    logged = [shortened(name) for name in names[:_LOGGED_TOPICS]]
+    logger.warning("topic_not_created", topics=logged, error=str(error))
+    return dict.fromkeys(names, creation_error_code(error, ErrorCode.leader_not_available))
 
 
 def _automatic_code(result: TopicResult) -> ErrorCode:

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 import structlog
+from aquifer_core.bounds.stored import TOPICS_PER_REQUEST
 from aquifer_core.cluster_metadata.topology import NewPartitions, NewTopic, TopicResult
 from aquifer_core.errors import AquiferError
 from aquifer_core.ids import KafkaUuid
@@ -13,7 +14,7 @@ from kio.schema.errors import ErrorCode
 
 from aquifer_broker.handlers.admin.config_entries import topic_entries
 from aquifer_broker.handlers.admin.config_resources import dynamic_of
-from aquifer_broker.handlers.admin.topic_creation import TopicCreation
+from aquifer_broker.handlers.admin.topic_creation import TopicCreation, creation_error_code
 from aquifer_broker.handlers.services import BrokerServices
 from aquifer_broker.protocol.dispatch import Answer, Call
 from aquifer_broker.protocol.entities import millis
@@ -25,6 +26,10 @@ _Named = tuple[str | None, KafkaUuid | None]
 """A topic's name or id in a DeleteTopics request."""
 
 _CREATED_CONFIG: Final = ("name", "value", "read_only", "config_source", "is_sensitive")
+_TOPICS_WITH_DEFAULTS: Final = 1_000
+"""A response for more topics lists only the configs that were set, not some fifty defaults for each."""
+_TOPICS_PER_TURN: Final = 100
+_TWICE: Final = "the topic appears twice in the request"
 
 
 class CreateTopicsHandler:
@@ -38,30 +43,30 @@ class CreateTopicsHandler:
         """Creates the valid topics, with one result per topic."""
         body = call.body
         counts = Counter(topic.name for topic in body.topics)
-        wanted = self._creation.with_defaults(
-            [_new_topic(topic) for topic in body.topics if counts[topic.name] == 1]
-        )
+        once = [topic for topic in body.topics if counts[topic.name] == 1]
         twice = [
-            _failed(name, ErrorCode.invalid_request, "the topic appears twice in the request")
+            _failed(name, ErrorCode.invalid_request, _TWICE)
             for name, count in counts.items()
             if count > 1
         ]
         try:
+            TOPICS_PER_REQUEST.check(len(once))
+            wanted = self._creation.with_defaults([_new_topic(topic) for topic in once])
             results = await self._creation.create(
                 wanted, validate_only=body.validate_only, timeout_s=_timeout_s(self._services, body)
             )
         except (AquiferError, TimeoutError) as error:
             logger.warning("topics_not_created", error=str(error))
-            code = error_code_of(error)
-            return {
-                "topics": [*(_failed(topic.name, code, str(error)) for topic in wanted), *twice]
-            }
-        answers = [
-            self._answer(topic, result) for topic, result in zip(wanted, results, strict=True)
-        ]
+            code = creation_error_code(error)
+            return {"topics": [*(_failed(topic.name, code, str(error)) for topic in once), *twice]}
+        answers = []
+        for topic, result in zip(wanted, results, strict=True):
+            answers.append(self._answer(topic, result, len(wanted) <= _TOPICS_WITH_DEFAULTS))
+            if len(answers) % _TOPICS_PER_TURN == 0:
+                await asyncio.sleep(0)
         return {"topics": answers + twice}
 
-    def _answer(self, topic: NewTopic, result: TopicResult) -> dict[str, Any]:
+    def _answer(self, topic: NewTopic, result: TopicResult, with_defaults: bool) -> dict[str, Any]:
         if result.reason is not None:
             return _failed(topic.name, _creation_code(topic, result), result.message)
         partitions = len(topic.assignments) or topic.num_partitions
@@ -78,7 +83,10 @@ class CreateTopicsHandler:
             "configs": [
                 {name: entry[name] for name in _CREATED_CONFIG}
                 for entry in topic_entries(
-                    self._services.config, dynamic_of(self._services), topic.configs
+                    self._services.config,
+                    dynamic_of(self._services),
+                    topic.configs,
+                    None if with_defaults else topic.configs,
                 )
             ],
         }
@@ -114,6 +122,7 @@ class DeleteTopicsHandler:
         ids = [topic_id for _, topic_id in asked if topic_id is not None]
         timeout_s = _timeout_s(self._services, body)
         try:
+            TOPICS_PER_REQUEST.check(len(asked))
             async with asyncio.timeout(timeout_s):
                 results = await self._services.metadata.delete_topics(names, ids)
         except (AquiferError, TimeoutError) as error:
@@ -152,6 +161,12 @@ class CreatePartitionsHandler:
     async def __call__(self, call: Call) -> Answer:
         """Adds partitions; the count may only rise."""
         body = call.body
+        counts = Counter(topic.name for topic in body.topics)
+        twice = [
+            _growth(name, ErrorCode.invalid_request, _TWICE)
+            for name, count in counts.items()
+            if count > 1
+        ]
         wanted = [
             NewPartitions(
                 name=topic.name,
@@ -162,31 +177,27 @@ class CreatePartitionsHandler:
                 },
             )
             for topic in body.topics
+            if counts[topic.name] == 1
         ]
         try:
+            TOPICS_PER_REQUEST.check(len(wanted))
             async with asyncio.timeout(_timeout_s(self._services, body)):
                 results = await self._services.metadata.create_partitions(
                     wanted, validate_only=body.validate_only
                 )
         except (AquiferError, TimeoutError) as error:
             logger.warning("partitions_not_created", error=str(error))
-            code = error_code_of(error)
-            return {
-                "results": [
-                    {"name": topic.name, "error_code": code, "error_message": str(error)}
-                    for topic in wanted
-                ]
-            }
-        return {
-            "results": [
-                {
-                    "name": result.name,
-                    "error_code": _creation_code(topic, result),
-                    "error_message": result.message,
-                }
-                for topic, result in zip(wanted, results, strict=True)
-            ]
-        }
+            code = creation_error_code(error)
+            return {"results": [*(_growth(each.name, code, str(error)) for each in wanted), *twice]}
+        answers = [
+            _growth(topic.name, _creation_code(topic, result), result.message)
+            for topic, result in zip(wanted, results, strict=True)
+        ]
+        return {"results": answers + twice}
+
+
+def _growth(name: str, code: ErrorCode, message: str | None) -> dict[str, Any]:
+    return {"name": name, "error_code": code, "error_message": message}
 
 
 def _creation_code(topic: NewTopic | NewPartitions, result: TopicResult) -> ErrorCode:

@@ -673,7 +673,7 @@ class TopicResult(_message.Message):
     """Error message; empty on success."""
     @_builtins.property
     def topic(self) -> Global___Topic:
-        """The topic after the call, where it exists."""
+        """The topic after the call, where it exists. Absent from all results if the response would exceed 4 MiB; the watch has it."""
 
     def __init__(
         self,
@@ -964,8 +964,11 @@ class AlterConfigsResponse(_message.Message):
 
     CONFIGS_FIELD_NUMBER: _builtins.int
     VERSION_FIELD_NUMBER: _builtins.int
+    OMITTED_CONFIGS_FIELD_NUMBER: _builtins.int
     version: _builtins.int
     """Version of the cluster metadata that holds the change."""
+    omitted_configs: _builtins.int
+    """Number of configs left out because the response would exceed 4 MiB. The watch has all."""
     @_builtins.property
     def configs(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """Explicitly set configs."""
@@ -975,10 +978,11 @@ class AlterConfigsResponse(_message.Message):
         *,
         configs: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         version: _builtins.int = ...,
+        omitted_configs: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["configs", b"configs", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["configs", b"configs", "omitted_configs", b"omitted_configs", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -992,19 +996,23 @@ class DescribeConfigsRequest(_message.Message):
 
     RESOURCE_TYPE_FIELD_NUMBER: _builtins.int
     RESOURCE_NAME_FIELD_NUMBER: _builtins.int
+    ACCEPTS_OMISSIONS_FIELD_NUMBER: _builtins.int
     resource_type: Global___ConfigResourceType.ValueType
     """Kind of resource."""
     resource_name: _builtins.str
     """Name of the resource."""
+    accepts_omissions: _builtins.bool
+    """Whether the caller reads `omitted_configs`. Without it, configs of more than 4 MiB fail the call."""
     def __init__(
         self,
         *,
         resource_type: Global___ConfigResourceType.ValueType = ...,
         resource_name: _builtins.str = ...,
+        accepts_omissions: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["resource_name", b"resource_name", "resource_type", b"resource_type"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepts_omissions", b"accepts_omissions", "resource_name", b"resource_name", "resource_type", b"resource_type"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1037,6 +1045,9 @@ class DescribeConfigsResponse(_message.Message):
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 
     CONFIGS_FIELD_NUMBER: _builtins.int
+    OMITTED_CONFIGS_FIELD_NUMBER: _builtins.int
+    omitted_configs: _builtins.int
+    """Number of configs left out because the response would exceed 4 MiB. The watch has all."""
     @_builtins.property
     def configs(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """Explicitly set configs."""
@@ -1045,10 +1056,11 @@ class DescribeConfigsResponse(_message.Message):
         self,
         *,
         configs: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        omitted_configs: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["configs", b"configs"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["configs", b"configs", "omitted_configs", b"omitted_configs"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1332,21 +1344,27 @@ class WatchClusterMetadataRequest(_message.Message):
 
     FROM_VERSION_FIELD_NUMBER: _builtins.int
     ACCEPTS_PARTS_FIELD_NUMBER: _builtins.int
+    ACCEPTS_FRAGMENTS_FIELD_NUMBER: _builtins.int
     from_version: _builtins.int
     """Last version received; 0 for none."""
     accepts_parts: _builtins.bool
     """Whether the caller reassembles changes sent in parts. Without it, a snapshot of about 100,000 partitions exceeds gRPC's
     default message size.
     """
+    accepts_fragments: _builtins.bool
+    """With `accepts_parts`, whether the caller also reads `fragment`. Without it, a resource with more than 4 MiB of configs,
+    which only earlier releases could store, fails the watch.
+    """
     def __init__(
         self,
         *,
         from_version: _builtins.int = ...,
         accepts_parts: _builtins.bool = ...,
+        accepts_fragments: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepts_parts", b"accepts_parts", "from_version", b"from_version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepts_fragments", b"accepts_fragments", "accepts_parts", b"accepts_parts", "from_version", b"from_version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1533,6 +1551,7 @@ class WatchClusterMetadataResponse(_message.Message):
     WAL_EPOCH_FIELD_NUMBER: _builtins.int
     WAL_FLOOR_FIELD_NUMBER: _builtins.int
     DATABASE_POSITION_FIELD_NUMBER: _builtins.int
+    FRAGMENT_FIELD_NUMBER: _builtins.int
     version: _builtins.int
     """Version after this message; strictly increasing."""
     continues: _builtins.bool
@@ -1545,6 +1564,10 @@ class WatchClusterMetadataResponse(_message.Message):
     """Leaders refuse batches from WAL files up to this epoch. Sent with `wal_epoch`; unset: -1."""
     database_position: _builtins.str
     """Covers this message, as the trailer `aquifer-database-position` covers a unary response."""
+    fragment: _builtins.bytes
+    """A slice of an encoded part that is too large for one message. Concatenate consecutive slices, and merge the result as a
+    part. Never in the first or last message of a change.
+    """
     @_builtins.property
     def snapshot(self) -> Global___ClusterSnapshot:
         """Replaces the receiver's state."""
@@ -1563,10 +1586,11 @@ class WatchClusterMetadataResponse(_message.Message):
         wal_epoch: _builtins.int = ...,
         wal_floor: _builtins.int | None = ...,
         database_position: _builtins.str = ...,
+        fragment: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_wal_floor", b"_wal_floor", "change", b"change", "delta", b"delta", "snapshot", b"snapshot", "wal_floor", b"wal_floor"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_wal_floor", b"_wal_floor", "change", b"change", "continues", b"continues", "database_position", b"database_position", "delta", b"delta", "snapshot", b"snapshot", "version", b"version", "wal_epoch", b"wal_epoch", "wal_floor", b"wal_floor"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_wal_floor", b"_wal_floor", "change", b"change", "continues", b"continues", "database_position", b"database_position", "delta", b"delta", "fragment", b"fragment", "snapshot", b"snapshot", "version", b"version", "wal_epoch", b"wal_epoch", "wal_floor", b"wal_floor"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__wal_floor: _TypeAlias = _typing.Literal["wal_floor"]  # noqa: Y015
     _WhichOneofArgType__wal_floor: _TypeAlias = _typing.Literal["_wal_floor", b"_wal_floor"]  # noqa: Y015
@@ -2096,7 +2120,7 @@ class PartitionResult(_message.Message):
     """False if the request was rejected or had nothing to do."""
     @_builtins.property
     def partition(self) -> Global___Partition:
-        """The current state, also after a rejection; absent if the partition does not exist."""
+        """The current state, also after a rejection; absent if the partition does not exist, or the response would exceed 4 MiB."""
 
     def __init__(
         self,

@@ -33,6 +33,7 @@ class ClusterMetadataServiceStub:
     * `UNAVAILABLE` (DATABASE_UNAVAILABLE, NOT_READY): retry after the delay in `RetryInfo`.
     * `DEADLINE_EXCEEDED` (DEADLINE_EXCEEDED): a write may have happened; retry.
     * `INVALID_ARGUMENT` (INVALID_REQUEST): a field is missing or malformed. Do not retry.
+    * `INVALID_ARGUMENT` with `limit` in the error metadata: the request exceeds that limit. Nothing was stored.
     * `INTERNAL` (INTERNAL): report the request id. RPCs on several topics return a `TopicResult` for
       each, with its own error reason.
     """
@@ -205,6 +206,7 @@ class ClusterMetadataServiceAsyncStub(ClusterMetadataServiceStub):
     * `UNAVAILABLE` (DATABASE_UNAVAILABLE, NOT_READY): retry after the delay in `RetryInfo`.
     * `DEADLINE_EXCEEDED` (DEADLINE_EXCEEDED): a write may have happened; retry.
     * `INVALID_ARGUMENT` (INVALID_REQUEST): a field is missing or malformed. Do not retry.
+    * `INVALID_ARGUMENT` with `limit` in the error metadata: the request exceeds that limit. Nothing was stored.
     * `INTERNAL` (INTERNAL): report the request id. RPCs on several topics return a `TopicResult` for
       each, with its own error reason.
     """
@@ -373,6 +375,7 @@ class ClusterMetadataServiceServicer(metaclass=_abc_1.ABCMeta):
     * `UNAVAILABLE` (DATABASE_UNAVAILABLE, NOT_READY): retry after the delay in `RetryInfo`.
     * `DEADLINE_EXCEEDED` (DEADLINE_EXCEEDED): a write may have happened; retry.
     * `INVALID_ARGUMENT` (INVALID_REQUEST): a field is missing or malformed. Do not retry.
+    * `INVALID_ARGUMENT` with `limit` in the error metadata: the request exceeds that limit. Nothing was stored.
     * `INTERNAL` (INTERNAL): report the request id. RPCs on several topics return a `TopicResult` for
       each, with its own error reason.
     """

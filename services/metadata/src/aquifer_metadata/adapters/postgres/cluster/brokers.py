@@ -5,6 +5,7 @@ from datetime import timedelta
 from functools import partial
 from typing import Any
 
+from aquifer_core.bounds.stored import BROKERS
 from aquifer_core.cluster_metadata.topology import BrokerInfo, Lease
 from aquifer_core.errors import (
     ErrorReason,
@@ -73,6 +74,9 @@ class SqlBrokerStore:
                 return await self._registered_again(changes, found, broker_)
             if found is not None:
                 _refuse_older(found, broker_)
+            else:
+                registered = await connection.execute(select(func.count()).select_from(broker))
+                BROKERS.check(registered.scalar_one() + 1)
             await broker_claims.redeem(connection, broker_, found, longest=self._longest_lease)
             return await self._registered(changes, found, broker_)
 

@@ -2,6 +2,7 @@
 
 from datetime import timedelta
 
+from aquifer_core.bounds.stored import SKEWED_CLOCKS
 from aquifer_core.ports import Clock
 from sqlalchemy import BigInteger, cast, delete, func, select
 from sqlalchemy.dialects.postgresql import insert
@@ -51,6 +52,8 @@ class SqlClockStore:
                 obsolete = (clock_skew.c.process == process) | ~_IS_RECENT
                 await connection.execute(delete(clock_skew).where(obsolete))
                 return
+            others = select(func.count()).where(clock_skew.c.process != process, _IS_RECENT)
+            SKEWED_CLOCKS.check((await connection.execute(others)).scalar_one() + 1)
             values = {"skew_ms": skew_ms, "reported_at": func.now()}
             await connection.execute(
                 insert(clock_skew)

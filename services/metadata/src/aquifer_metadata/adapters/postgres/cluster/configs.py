@@ -3,18 +3,21 @@
 from collections.abc import Callable, Mapping, Sequence
 from typing import TypedDict
 
+from aquifer_core.bounds.stored import shortened
 from aquifer_core.cluster_metadata.groups import GROUP_CONFIG_PREFIX
 from aquifer_core.cluster_metadata.topology import ConfigChange
+from aquifer_core.config.sizes import check_config_sizes
 from aquifer_core.config.topic import implied_configs
 from aquifer_core.errors import ErrorReason, InvalidRequestError, RemoteResourceNotFoundError
 from aquifer_core.ports import Clock
-from sqlalchemy import select, update
+from sqlalchemy import delete, select, update
 from sqlalchemy.dialects.postgresql import insert
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.cluster import change_log as cluster_log
 from aquifer_metadata.adapters.postgres.cluster import tiering_switch
 from aquifer_metadata.adapters.postgres.cluster.change_log import ClusterTransaction
+from aquifer_metadata.adapters.postgres.cluster.config_space import ConfigSpace
 from aquifer_metadata.adapters.postgres.cluster.partitions import apply_transition
 from aquifer_metadata.adapters.postgres.cluster.rows import load_broker_defaults
 from aquifer_metadata.adapters.postgres.engine.change_signal import CLUSTER, ChangeSignal
@@ -60,8 +63,12 @@ class SqlConfigStore:
         async def work(connection: AsyncConnection) -> tuple[Mapping[str, str], int]:
             transaction = await cluster_log.begin(connection)
             before = await _read(connection, resource)
+            space = ConfigSpace(connection)
             if resource.type is ConfigResourceType.BROKER:
                 configs = apply_changes(before, changes)
+                check_config_sizes(configs, before)
+                if configs and not before:
+                    await space.admit(resource.name)
             else:
                 defaults = await load_broker_defaults(connection)
                 configs = apply_changes(before, defaults.made_explicit(changes, before))
@@ -76,6 +83,7 @@ class SqlConfigStore:
                     after=configs,
                     validate_only=validate_only,
                 )
+            await space.take(configs, before)
             if not validate_only and configs != before:
                 await _write(transaction, resource, configs)
                 if resource.type is ConfigResourceType.TOPIC and is_true(configs, UNCLEAN_ELECTION):
@@ -130,7 +138,7 @@ async def _read(connection: AsyncConnection, resource: ConfigResource) -> Mappin
     )
     if configs is None:
         raise RemoteResourceNotFoundError(
-            f"topic {resource.name!r} does not exist",
+            f"topic {shortened(resource.name)!r} does not exist",
             reason=ErrorReason.TOPIC_NOT_FOUND,
             metadata={"topic": resource.name},
         )
@@ -142,12 +150,11 @@ async def _write(
 ) -> None:
     connection = transaction.connection
     if resource.type is ConfigResourceType.BROKER:
-        statement = insert(broker_config).values(name=resource.name, configs=configs)
-        await connection.execute(
-            statement.on_conflict_do_update(
-                index_elements=[broker_config.c.name], set_={"configs": configs}
+        await connection.execute(delete(broker_config).filter_by(name=resource.name))
+        if configs:
+            await connection.execute(
+                insert(broker_config).values(name=resource.name, configs=configs)
             )
-        )
         transaction.broker_configs.add(resource.name)
         return
     topic_id = await connection.scalar(
@@ -163,5 +170,5 @@ async def _write(
 def _check_broker_name(name: str) -> None:
     if name and not (name.isdecimal() or name.startswith(GROUP_CONFIG_PREFIX)):
         raise InvalidRequestError(
-            f"invalid broker id {name!r}; use a number, or an empty name for all brokers"
+            f"invalid broker id {shortened(name)!r}; use a number, or an empty name for all brokers"
         )

@@ -1,9 +1,16 @@
 """Partition count, replica assignment and initial leaders of new partitions."""
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 
-from aquifer_core.cluster_metadata.topology import NewPartitions, NewTopic, PartitionInfo, TopicInfo
+from aquifer_core.bounds.stored import new_partitions_bound
+from aquifer_core.cluster_metadata.topology import (
+    BrokerInfo,
+    NewPartitions,
+    NewTopic,
+    PartitionInfo,
+    TopicInfo,
+)
 from aquifer_core.config.topic import DISKLESS_ENABLE, is_true
 from aquifer_core.errors import ErrorReason, InvalidRequestError
 from sqlalchemy import func, select
@@ -30,10 +37,30 @@ class TopicDefaults:
 
 
 class PartitionFactory:
-    """Builds the partitions of new and growing topics; writes nothing."""
+    """Builds the partitions of new and growing topics in one transaction; writes nothing."""
 
     def __init__(self, defaults: TopicDefaults) -> None:
         self._defaults = defaults
+        self._brokers: tuple[BrokerInfo, ...] | None = None
+        self._present: int | None = None
+
+    def check_total(self, growths: Iterable[tuple[int, int]]) -> None:
+        """Checks a request, given as the partition counts of its topics before and after.
+
+        A topic with too many partitions does not count: it is refused on its own, without any work.
+
+        Raises:
+            InvalidRequestError: the request creates too many partitions (INVALID_PARTITIONS).
+        """
+        most = self._defaults.max_partitions
+        total = sum(after - before for before, after in growths if before < after <= most)
+        new_partitions_bound(most).check(total)
+
+    def count_of(self, new: NewTopic) -> int:
+        """The number of partitions that a new topic asks for."""
+        if new.assignments:
+            return len(new.assignments)
+        return self._defaults.num_partitions if new.num_partitions == -1 else new.num_partitions
 
     async def of_new(self, connection: AsyncConnection, new: NewTopic) -> tuple[PartitionInfo, ...]:
         """All partitions of a new topic.
@@ -58,9 +85,11 @@ class PartitionFactory:
     async def _placed(
         self, connection: AsyncConnection, replicas: Mapping[int, tuple[int, ...]]
     ) -> tuple[PartitionInfo, ...]:
-        brokers = await load_brokers(connection)
+        brokers = await self._all_brokers(connection)
         for each in set(replicas.values()):
             placement.check_can_replicate(each, brokers, self._defaults.max_replication_factor)
+        if self._present is not None:
+            self._present += len(replicas)
         live = {broker.broker_id for broker in brokers if broker.alive}
         return tuple(
             leadership.created(number, replicas[number], live) for number in sorted(replicas)
@@ -69,10 +98,13 @@ class PartitionFactory:
     async def _replicas_of_new(
         self, connection: AsyncConnection, new: NewTopic
     ) -> dict[int, tuple[int, ...]]:
+        count = self.count_of(new)
+        if not 0 < count <= self._defaults.max_partitions:
+            raise self._partitions_refused(new.name, self._out_of_range(count, 1))
         if new.assignments:
             if new.num_partitions not in (-1, len(new.assignments)):
                 raise self._partitions_refused(new.name, "the count contradicts the assignments")
-            known = frozenset(known.broker_id for known in await load_brokers(connection))
+            known = frozenset(known.broker_id for known in await self._all_brokers(connection))
             placement.check_assignments(
                 new.assignments,
                 first_partition=0,
@@ -80,11 +112,6 @@ class PartitionFactory:
                 most=self._defaults.max_replication_factor,
             )
             return dict(new.assignments)
-        count = self._defaults.num_partitions if new.num_partitions == -1 else new.num_partitions
-        if not 0 < count <= self._defaults.max_partitions:
-            raise self._partitions_refused(
-                new.name, f"{count} is not between 1 and {self._defaults.max_partitions}"
-            )
         factor = new.replication_factor
         return await self._spread(
             connection,
@@ -101,8 +128,7 @@ class PartitionFactory:
         count = new.total_count - present
         if count <= 0 or new.total_count > self._defaults.max_partitions:
             raise self._partitions_refused(
-                new.name,
-                f"{new.total_count} is not between {present + 1} and {self._defaults.max_partitions}",
+                new.name, self._out_of_range(new.total_count, present + 1)
             )
         if not new.assignments:
             factor = found.partitions[0].replication_factor
@@ -111,7 +137,7 @@ class PartitionFactory:
             )
         if len(new.assignments) != count:
             raise self._partitions_refused(new.name, "the count contradicts the assignments")
-        known = frozenset(known.broker_id for known in await load_brokers(connection))
+        known = frozenset(known.broker_id for known in await self._all_brokers(connection))
         placement.check_assignments(
             new.assignments,
             first_partition=present,
@@ -130,16 +156,28 @@ class PartitionFactory:
         factor: int,
     ) -> dict[int, tuple[int, ...]]:
         placement.check_replica_count(factor, self._defaults.max_replication_factor)
-        brokers = await load_brokers(connection)
-        present = await connection.scalar(select(func.count()).select_from(topic_partition))
+        brokers = await self._all_brokers(connection)
+        if self._present is None:
+            self._present = (
+                await connection.scalar(select(func.count()).select_from(topic_partition)) or 0
+            )
         return placement.spread(
             [broker for broker in brokers if broker.alive],
             first_partition=first_partition,
             count=count,
             replication_factor=factor,
-            start=(present or 0) - first_partition,
+            start=self._present - first_partition,
             fixed_followers=is_true(configs, DISKLESS_ENABLE),
         )
+
+    async def _all_brokers(self, connection: AsyncConnection) -> tuple[BrokerInfo, ...]:
+        if self._brokers is None:
+            self._brokers = await load_brokers(connection)
+        return self._brokers
+
+    def _out_of_range(self, count: int, least: int) -> str:
+        most = self._defaults.max_partitions
+        return f"{count} is not between {least} and {most} (max_partitions_per_topic)"
 
     @staticmethod
     def _partitions_refused(name: str, problem: str) -> InvalidRequestError:

@@ -3,6 +3,7 @@
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import Protocol, TypeVar
 
+from aquifer_core.bounds.stored import shortened
 from aquifer_core.cluster_metadata.topology import (
     LEADER_RECOVERY_FEATURE,
     NO_LEADER,
@@ -268,7 +269,7 @@ async def _by_name(
 
 
 def _not_found(request: IsrChange | ReplicaReport | TopicPartition) -> AquiferError:
-    of_topic = request.topic if isinstance(request, TopicPartition) else request.topic_id
+    of_topic = shortened(request.topic) if isinstance(request, TopicPartition) else request.topic_id
     name = f"{of_topic}-{request.partition}"
     return RemoteResourceNotFoundError(
         f"partition {name} does not exist",

@@ -3,7 +3,7 @@
 import asyncio
 import uuid
 from collections import defaultdict
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Sequence
 from dataclasses import asdict
 from typing import Any, NamedTuple
 
@@ -15,7 +15,7 @@ from aquifer_core.cluster_metadata.topology import (
     TopicInfo,
     TopicPartition,
 )
-from aquifer_core.config.topic import may_have_placeholders
+from aquifer_core.config.topic import DISKLESS_ENABLE, DISKLESS_USED, may_have_placeholders
 from aquifer_core.ids import KafkaUuid
 from sqlalchemy import (
     ColumnElement,
@@ -41,6 +41,7 @@ from aquifer_metadata.domain.topic_config import UNCLEAN_ELECTION, is_true
 PartitionKey = tuple[uuid.UUID, int]
 
 _ROWS_PER_STEP = 1_000
+_ELECTION_CONFIGS = (UNCLEAN_ELECTION, DISKLESS_ENABLE, DISKLESS_USED)
 
 
 class StoredPartition(NamedTuple):
@@ -66,6 +67,11 @@ def from_uuid(value: uuid.UUID) -> KafkaUuid:
 def has_id_of(column: ColumnElement[uuid.UUID], ids: Iterable[uuid.UUID]) -> ColumnElement[bool]:
     """Matches a column against an array of ids, avoiding the limit of 65,535 parameters."""
     return column == any_(literal(list(ids), ARRAY(Uuid)))
+
+
+def has_text_of(column: ColumnElement[str], texts: Iterable[str]) -> ColumnElement[bool]:
+    """As `has_id_of`, for text."""
+    return column == any_(literal(list(texts), ARRAY(Text)))
 
 
 def names_one_of(
@@ -209,31 +215,48 @@ async def load_partitions(
     # After a database rebuild, a replica that has yet to register is not known to be dead.
     registered = set(await connection.scalars(select(broker.c.broker_id)))
     query = (
-        select(topic_partition, topic.c.name, topic.c.configs)
+        select(topic_partition, topic.c.name)
         .join(topic, topic.c.topic_id == topic_partition.c.topic_id)
         .where(*conditions)
         .order_by(topic_partition.c.topic_id, topic_partition.c.partition)
+    )
+    rows = (await connection.execute(query)).all()
+    # Read once per topic: joined to the partitions, large configs would be unpacked for each of them.
+    topics = await load_some_configs(
+        connection, _ELECTION_CONFIGS, has_id_of(topic.c.topic_id, {row.topic_id for row in rows})
     )
     return [
         StoredPartition(
             (row.topic_id, row.partition),
             row.name,
             partition_from_row(row),
-            is_true(row.configs, UNCLEAN_ELECTION)
+            is_true(topics[row.topic_id], UNCLEAN_ELECTION)
             and registered.issuperset(row.replicas)
-            and not may_have_placeholders(row.configs),
-            may_have_placeholders(row.configs),
+            and not may_have_placeholders(topics[row.topic_id]),
+            may_have_placeholders(topics[row.topic_id]),
         )
-        for row in await connection.execute(query)
+        for row in rows
+        if row.topic_id in topics
     ]
 
 
+async def load_some_configs(
+    connection: AsyncConnection, keys: Sequence[str], condition: ColumnElement[bool]
+) -> dict[uuid.UUID, dict[str, str]]:
+    """By topic id, those of the given configs that are set on the topics that meet a condition."""
+    query = select(topic.c.topic_id, *(topic.c.configs[key].astext for key in keys))
+    return {
+        topic_id: {key: value for key, value in zip(keys, values, strict=True) if value is not None}
+        for topic_id, *values in await connection.execute(query.where(condition))
+    }
+
+
 async def insert_partitions(
-    connection: AsyncConnection, topic_id: uuid.UUID, partitions: Iterable[PartitionInfo]
+    connection: AsyncConnection, partitions: Iterable[tuple[uuid.UUID, PartitionInfo]]
 ) -> None:
-    """Adds partitions of a topic."""
+    """Adds partitions, each given with its topic's id."""
     await connection.execute(
-        insert(topic_partition), [partition_values(topic_id, value) for value in partitions]
+        insert(topic_partition), [partition_values(*each) for each in partitions]
     )
 
 

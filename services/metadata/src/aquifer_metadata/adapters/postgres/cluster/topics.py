@@ -1,8 +1,15 @@
-"""Creates, deletes and extends topics."""
+"""Creates, deletes and extends topics.
 
-from collections.abc import Callable, Sequence
-from dataclasses import replace
+Every other change of the cluster waits for these transactions, so a request costs few queries per topic.
+"""
 
+import asyncio
+import uuid
+from collections.abc import Callable, Collection, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+
+from aquifer_core.bounds.stored import shortened
+from aquifer_core.cluster_metadata.metadata_topic import STATE_CONFIG
 from aquifer_core.cluster_metadata.recovery import EXPIRATION_PAUSED
 from aquifer_core.cluster_metadata.topology import NewPartitions, NewTopic, TopicInfo, TopicResult
 from aquifer_core.config.topic import implied_configs
@@ -15,20 +22,25 @@ from aquifer_core.errors import (
 )
 from aquifer_core.ids import KafkaUuid
 from aquifer_core.ports import Clock
-from sqlalchemy import ColumnElement, delete, exists, select, update
+from sqlalchemy import delete, exists, select, update
 from sqlalchemy.dialects.postgresql import insert
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.cluster import change_log as cluster_log
 from aquifer_metadata.adapters.postgres.cluster import known_topics
 from aquifer_metadata.adapters.postgres.cluster.change_log import ClusterTransaction
+from aquifer_metadata.adapters.postgres.cluster.config_space import ConfigSpace
 from aquifer_metadata.adapters.postgres.cluster.new_partitions import (
     PartitionFactory,
     TopicDefaults,
 )
 from aquifer_metadata.adapters.postgres.cluster.rows import (
+    from_uuid,
+    has_id_of,
+    has_text_of,
     insert_partitions,
     load_broker_defaults,
+    load_some_configs,
     load_topics,
     to_uuid,
 )
@@ -50,6 +62,30 @@ from aquifer_metadata.domain.metadata_topic import check_protected_configs, in_u
 from aquifer_metadata.domain.topic_config import REMOTE_STORAGE_ENABLE
 from aquifer_metadata.domain.topic_names import check_topic_name, collision_name
 
+_TOPICS_PER_INSERT = 1_000
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Creation:
+    """One CreateTopics transaction.
+
+    Attributes:
+        taken: Name and id, by collision name, of the topics that the request could collide with.
+        unwritten: Accepted topics that are yet to be inserted.
+    """
+
+    changes: ClusterTransaction
+    defaults: BrokerDefaults
+    factory: PartitionFactory
+    space: ConfigSpace
+    validate_only: bool
+    taken: dict[str, tuple[str, KafkaUuid]]
+    unwritten: list[TopicInfo] = field(default_factory=list)
+
+    async def flush(self) -> None:
+        await insert_topics(self.changes, self.unwritten)
+        self.unwritten.clear()
+
 
 class SqlTopicStore:
     """Implements `TopicStore`."""
@@ -65,17 +101,36 @@ class SqlTopicStore:
     ) -> None:
         self._database = database
         self._signal = signal
-        self._maker = PartitionFactory(defaults)
+        self._defaults = defaults
         self._clock = clock
         self._trace_id = trace_id
 
+    @property
+    def max_partitions(self) -> int:
+        return self._defaults.max_partitions
+
     async def create(self, topics: Sequence[NewTopic], *, validate_only: bool) -> TopicResults:
+        counter = PartitionFactory(self._defaults)
+        counter.check_total((0, counter.count_of(new)) for new in topics)
 
         async def work(connection: AsyncConnection) -> TopicResults:
-            changes = await cluster_log.begin(connection)
-            defaults = await load_broker_defaults(connection)
-            results = [await self._created(changes, new, defaults, validate_only) for new in topics]
-            return TopicResults(results=tuple(results), version=await changes.finish())
+            creation = _Creation(
+                changes=await cluster_log.begin(connection),
+                defaults=await load_broker_defaults(connection),
+                factory=PartitionFactory(self._defaults),
+                space=ConfigSpace(connection),
+                validate_only=validate_only,
+                taken=await _taken_names(connection, topics),
+            )
+            results = []
+            for new in topics:
+                # The checks of a given id read the tables.
+                if new.topic_id is not None or len(creation.unwritten) >= _TOPICS_PER_INSERT:
+                    await creation.flush()
+                results.append(await self._created(creation, new))
+                await asyncio.sleep(0)
+            await creation.flush()
+            return TopicResults(results=tuple(results), version=await creation.changes.finish())
 
         return await self._write(work)
 
@@ -83,8 +138,30 @@ class SqlTopicStore:
 
         async def work(connection: AsyncConnection) -> TopicResults:
             changes = await cluster_log.begin(connection)
-            results = [await self._deleted(changes, name=name) for name in names]
-            results += [await self._deleted(changes, topic_id=topic_id) for topic_id in topic_ids]
+            named = has_text_of(topic.c.name, names)
+            named |= has_id_of(topic.c.topic_id, map(to_uuid, topic_ids))
+            found = await connection.execute(select(topic.c.topic_id, topic.c.name).where(named))
+            name_of = {row.topic_id: row.name for row in found}
+            id_of = {name: topic_id for topic_id, name in name_of.items()}
+            keys = (STATE_CONFIG, REMOTE_STORAGE_ENABLE)
+            configs = await load_some_configs(connection, keys, named)
+            gone: dict[uuid.UUID, str] = {}
+
+            def deleted(
+                topic_id: uuid.UUID | None, name: str, asked: KafkaUuid | None
+            ) -> TopicResult:
+                if topic_id is None or topic_id not in name_of or topic_id in gone:
+                    return TopicResult.failed(name, _no_topic(str(asked or name)), asked)
+                name = name_of[topic_id]
+                if error := in_use_error(name, configs[topic_id]):
+                    return TopicResult.failed(name, error, asked)
+                gone[topic_id] = name
+                return TopicResult(name=name, topic_id=from_uuid(topic_id))
+
+            results = [deleted(id_of.get(name), name, None) for name in names]
+            results += [deleted(to_uuid(each), "", each) for each in topic_ids]
+            tiered = {each for each in gone if REMOTE_STORAGE_ENABLE in configs[each]}
+            await self._remove(changes, gone, tiered)
             return TopicResults(results=tuple(results), version=await changes.finish())
 
         return await self._write(work)
@@ -95,7 +172,26 @@ class SqlTopicStore:
 
         async def work(connection: AsyncConnection) -> TopicResults:
             changes = await cluster_log.begin(connection)
-            results = [await self._grown(changes, new, validate_only) for new in topics]
+            named = has_text_of(topic.c.name, (new.name for new in topics))
+            found = {each.name: each for each in await load_topics(connection, named)}
+            factory = PartitionFactory(self._defaults)
+            factory.check_total(
+                (len(found[new.name].partitions), new.total_count)
+                for new in topics
+                if new.name in found
+            )
+            results, seen = [], set()
+            for new in topics:
+                if new.name not in found:
+                    result = TopicResult.failed(new.name, _no_topic(new.name))
+                elif new.name in seen:
+                    twice = InvalidRequestError("the topic appears twice in the request")
+                    result = TopicResult.failed(new.name, twice)
+                else:
+                    result = await _grown(changes, factory, found[new.name], new, validate_only)
+                seen.add(new.name)
+                results.append(result)
+                await asyncio.sleep(0)
             return TopicResults(results=tuple(results), version=await changes.finish())
 
         return await self._write(work)
@@ -105,65 +201,35 @@ class SqlTopicStore:
         self._signal.changed(CLUSTER)
         return results
 
-    async def _created(
-        self,
-        changes: ClusterTransaction,
-        new: NewTopic,
-        defaults: BrokerDefaults,
-        validate_only: bool,
-    ) -> TopicResult:
+    async def _created(self, creation: _Creation, new: NewTopic) -> TopicResult:
+        connection = creation.changes.connection
         new = replace(new, configs={**new.configs, **implied_configs(new.configs)})
         try:
             check_topic_name(new.name)
-            defaults.check(new.configs)
+            creation.defaults.check(new.configs)
             check_protected_configs({}, new.configs)
-            if (recovered := await _find_recovered(changes.connection, new)) is not None:
-                return await self._configure_recovered(
-                    changes, recovered, new, defaults, validate_only
-                )
-            await self._refuse_existing(changes.connection, new.name)
-            partitions = await self._maker.of_new(changes.connection, new)
+            if (recovered := await _find_recovered(connection, new)) is not None:
+                return await _configure_recovered(creation, recovered, new)
+            _refuse_existing(creation.taken, new.name)
+            partitions = await creation.factory.of_new(connection, new)
             if new.topic_id is not None:
-                partitions = await known_topics.attached(changes.connection, new, partitions)
+                partitions = await known_topics.attached(connection, new, partitions)
+            await creation.space.take(new.configs, {})
         except AquiferError as error:
             return TopicResult.failed(new.name, error, _existing_id(error))
         made = TopicInfo(
-            topic_id=KafkaUuid.ZERO if validate_only else new.topic_id or KafkaUuid.random(),
+            topic_id=KafkaUuid.ZERO
+            if creation.validate_only
+            else new.topic_id or KafkaUuid.random(),
             name=new.name,
             partitions=partitions,
-            configs=await _initial_configs(changes.connection, new),
+            configs=await _initial_configs(connection, new),
         )
-        if not validate_only:
-            await insert_topic(changes, made)
-            await self._take_deletion_back(changes, new)
+        if not creation.validate_only:
+            creation.taken[collision_name(made.name)] = made.name, made.topic_id
+            creation.unwritten.append(made)
+            await self._take_deletion_back(creation.changes, new)
         return TopicResult(name=new.name, topic_id=made.topic_id, topic=made)
-
-    async def _configure_recovered(
-        self,
-        changes: ClusterTransaction,
-        found: TopicInfo,
-        new: NewTopic,
-        defaults: BrokerDefaults,
-        validate_only: bool,
-    ) -> TopicResult:
-        """Creating a topic under its id succeeds if a rebuild has just restored it, and adds the given settings and partitions."""
-        configs = {**found.configs, **new.configs}
-        configs |= implied_configs(configs, found.configs)
-        defaults.check(configs, found.configs)
-        check_protected_configs(found.configs, configs)
-        if new.num_partitions > len(found.partitions):
-            more = NewPartitions(name=new.name, total_count=new.num_partitions)
-            grown = await self._grown(changes, more, validate_only)
-            if grown.topic is None:
-                return grown
-            found = grown.topic
-        if not validate_only:
-            statement = update(topic).where(topic.c.name == new.name).values(configs=configs)
-            await changes.connection.execute(statement)
-            changes.topic_ids.add(to_uuid(found.topic_id))
-        return TopicResult(
-            name=new.name, topic_id=found.topic_id, topic=replace(found, configs=configs)
-        )
 
     async def _take_deletion_back(self, changes: ClusterTransaction, new: NewTopic) -> None:
         if new.topic_id is not None:
@@ -174,80 +240,103 @@ class SqlTopicStore:
                 trace_id=self._trace_id(),
             )
 
-    async def _refuse_existing(self, connection: AsyncConnection, name: str) -> None:
-        query = select(topic.c.topic_id, topic.c.name).where(
-            topic.c.collision_name == collision_name(name)
-        )
-        found = (await connection.execute(query)).one_or_none()
-        if found is None:
+    async def _remove(
+        self, changes: ClusterTransaction, names: Mapping[uuid.UUID, str], tiered: set[uuid.UUID]
+    ) -> None:
+        """Deletes topics, given as names by id, and marks their remote partitions."""
+        if not names:
             return
-        if found.name == name:
-            raise AlreadyExistsError(
-                f"topic {name!r} exists",
-                metadata={"topic": name, "topicId": str(KafkaUuid(found.topic_id.bytes))},
-            )
-        raise InvalidRequestError(
-            f"topic {name!r} differs from {found.name!r} only in '.' and '_', which collide in metrics",
-            reason=ErrorReason.INVALID_TOPIC,
-            metadata={"topic": name},
+        connection, remote_id = changes.connection, remote_log_partition.c.topic_id
+        remote = await connection.scalars(
+            select(remote_id).where(has_id_of(remote_id, names)).distinct()
         )
-
-    async def _deleted(
-        self,
-        changes: ClusterTransaction,
-        *,
-        name: str = "",
-        topic_id: KafkaUuid = KafkaUuid.ZERO,
-    ) -> TopicResult:
-        query = select(topic.c.topic_id, topic.c.name, topic.c.configs)
-        query = query.where(topic.c.name == name if name else topic.c.topic_id == to_uuid(topic_id))
-        found = (await changes.connection.execute(query)).one_or_none()
-        if found is None:
-            return TopicResult.failed(
-                name, _no_topic(name or str(topic_id)), None if name else topic_id
+        for topic_id in sorted(tiered.union(remote)):
+            await mark_topic(
+                connection,
+                topic_id,
+                names[topic_id],
+                tiered=topic_id in tiered,
+                now_ms=self._clock.now_ms(),
+                trace_id=self._trace_id(),
             )
-        if error := in_use_error(found.name, found.configs):
-            return TopicResult.failed(found.name, error, None if name else topic_id)
-        connection = changes.connection
-        await mark_topic(
-            connection,
-            found.topic_id,
-            found.name,
-            tiered=REMOTE_STORAGE_ENABLE in found.configs,
-            now_ms=self._clock.now_ms(),
-            trace_id=self._trace_id(),
-        )
-        of_topic = topic_partition.c.topic_id == found.topic_id
-        await connection.execute(delete(topic_partition).where(of_topic))
-        await connection.execute(delete(topic).where(topic.c.topic_id == found.topic_id))
-        await connection.execute(delete(group_offset).where(group_offset.c.topic == found.name))
+        for table in (topic_partition, topic):
+            await connection.execute(delete(table).where(has_id_of(table.c.topic_id, names)))
         await connection.execute(
-            delete(share_state).where(share_state.c.topic_id == found.topic_id)
+            delete(group_offset).where(has_text_of(group_offset.c.topic, names.values()))
         )
-        changes.deleted_topic_ids.add(found.topic_id)
-        return TopicResult(name=found.name, topic_id=KafkaUuid(found.topic_id.bytes))
+        await connection.execute(
+            delete(share_state).where(has_id_of(share_state.c.topic_id, names))
+        )
+        changes.deleted_topic_ids.update(names)
 
-    async def _grown(
-        self, changes: ClusterTransaction, new: NewPartitions, validate_only: bool
-    ) -> TopicResult:
-        try:
-            found = await _topic(changes.connection, topic.c.name == new.name, new.name)
-            if refusal := in_use_error(found.name, found.configs):
-                raise refusal
-            added = await self._maker.of_grown(changes.connection, found, new)
-        except AquiferError as error:
-            return TopicResult.failed(new.name, error)
-        if not validate_only:
-            topic_id = to_uuid(found.topic_id)
-            await insert_partitions(changes.connection, topic_id, added)
-            changes.topic_ids.add(topic_id)
-        grown = TopicInfo(
-            topic_id=found.topic_id,
-            name=found.name,
-            partitions=found.partitions + added,
-            configs=found.configs,
+
+async def _configure_recovered(creation: _Creation, found: TopicInfo, new: NewTopic) -> TopicResult:
+    """Creating a topic under its id succeeds if a rebuild has just restored it, and adds the given settings and partitions."""
+    changes = creation.changes
+    configs = {**found.configs, **new.configs}
+    configs |= implied_configs(configs, found.configs)
+    creation.defaults.check(configs, found.configs)
+    check_protected_configs(found.configs, configs)
+    await creation.space.take(configs, found.configs)
+    if new.num_partitions > len(found.partitions):
+        more = NewPartitions(name=new.name, total_count=new.num_partitions)
+        grown = await _grown(changes, creation.factory, found, more, creation.validate_only)
+        if grown.topic is None:
+            return grown
+        found = grown.topic
+    if not creation.validate_only:
+        statement = update(topic).where(topic.c.name == new.name).values(configs=configs)
+        await changes.connection.execute(statement)
+        changes.topic_ids.add(to_uuid(found.topic_id))
+    return TopicResult(
+        name=new.name, topic_id=found.topic_id, topic=replace(found, configs=configs)
+    )
+
+
+async def _taken_names(
+    connection: AsyncConnection, topics: Sequence[NewTopic]
+) -> dict[str, tuple[str, KafkaUuid]]:
+    # A name with NUL is refused as illegal, without failing the other topics.
+    names = (collision_name(new.name) for new in topics if "\0" not in new.name)
+    query = select(topic.c.collision_name, topic.c.name, topic.c.topic_id)
+    rows = await connection.execute(query.where(has_text_of(topic.c.collision_name, names)))
+    return {row.collision_name: (row.name, from_uuid(row.topic_id)) for row in rows}
+
+
+def _refuse_existing(taken: Mapping[str, tuple[str, KafkaUuid]], name: str) -> None:
+    if (found := taken.get(collision_name(name))) is None:
+        return
+    found_name, found_id = found
+    if found_name == name:
+        raise AlreadyExistsError(
+            f"topic {name!r} exists", metadata={"topic": name, "topicId": str(found_id)}
         )
-        return TopicResult(name=new.name, topic_id=found.topic_id, topic=grown)
+    raise InvalidRequestError(
+        f"topic {name!r} differs from {found_name!r} only in '.' and '_', which collide in metrics",
+        reason=ErrorReason.INVALID_TOPIC,
+        metadata={"topic": name},
+    )
+
+
+async def _grown(
+    changes: ClusterTransaction,
+    factory: PartitionFactory,
+    found: TopicInfo,
+    new: NewPartitions,
+    validate_only: bool,
+) -> TopicResult:
+    try:
+        if refusal := in_use_error(found.name, found.configs):
+            raise refusal
+        added = await factory.of_grown(changes.connection, found, new)
+    except AquiferError as error:
+        return TopicResult.failed(new.name, error)
+    if not validate_only:
+        topic_id = to_uuid(found.topic_id)
+        await insert_partitions(changes.connection, [(topic_id, each) for each in added])
+        changes.topic_ids.add(topic_id)
+    grown = replace(found, partitions=found.partitions + added)
+    return TopicResult(name=new.name, topic_id=found.topic_id, topic=grown)
 
 
 async def _find_recovered(connection: AsyncConnection, new: NewTopic) -> TopicInfo | None:
@@ -275,31 +364,35 @@ async def _initial_configs(connection: AsyncConnection, new: NewTopic) -> dict[s
     return dict(new.configs)
 
 
+async def insert_topics(changes: ClusterTransaction, topics: Collection[TopicInfo]) -> None:
+    """Stores validated topics."""
+    if not topics:
+        return
+    by_id = {to_uuid(each.topic_id): each for each in topics}
+    rows = [
+        {
+            "topic_id": topic_id,
+            "name": made.name,
+            "collision_name": collision_name(made.name),
+            "configs": dict(made.configs),
+        }
+        for topic_id, made in by_id.items()
+    ]
+    await changes.connection.execute(insert(topic), rows)
+    await insert_partitions(
+        changes.connection,
+        [(topic_id, each) for topic_id, made in by_id.items() for each in made.partitions],
+    )
+    changes.topic_ids.update(by_id)
+
+
 async def insert_topic(changes: ClusterTransaction, made: TopicInfo) -> None:
     """Stores a validated topic."""
-    topic_id = to_uuid(made.topic_id)
-    await changes.connection.execute(
-        insert(topic).values(
-            topic_id=topic_id,
-            name=made.name,
-            collision_name=collision_name(made.name),
-            configs=dict(made.configs),
-        )
-    )
-    await insert_partitions(changes.connection, topic_id, made.partitions)
-    changes.topic_ids.add(topic_id)
-
-
-async def _topic(
-    connection: AsyncConnection, condition: ColumnElement[bool], name: str
-) -> TopicInfo:
-    found = await load_topics(connection, condition)
-    if not found:
-        raise _no_topic(name)
-    return found[0]
+    await insert_topics(changes, [made])
 
 
 def _no_topic(name: str) -> RemoteResourceNotFoundError:
+    name = shortened(name)
     return RemoteResourceNotFoundError(
         f"topic {name!r} does not exist",
         reason=ErrorReason.TOPIC_NOT_FOUND,

@@ -1,0 +1,65 @@
+"""Fits responses into one gRPC message, so that a committed change is never reported as failed."""
+
+from collections.abc import Mapping
+from typing import Final, TypeVar
+
+from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
+from aquifer_core.bounds.stored import size_of
+
+MESSAGE_BYTES: Final = 4 * 1024 * 1024
+"""gRPC's default limit."""
+
+_KEPT_CONFIG_BYTES: Final = 1024 * 1024
+_ENTRY_BYTES: Final = 12
+"""The tags and lengths of a map entry, at most."""
+_TOPIC_NAME_BYTES: Final = 249
+_ERROR_BYTES: Final = (300, 80, 30)
+"""The last fits any request within the limits on topics and partitions."""
+
+_Configs = TypeVar("_Configs", pb.AlterConfigsResponse, pb.DescribeConfigsResponse)
+_Results = TypeVar(
+    "_Results",
+    bound=pb.CreateTopicsResponse
+    | pb.DeleteTopicsResponse
+    | pb.CreatePartitionsResponse
+    | pb.AlterPartitionsResponse
+    | pb.ElectLeadersResponse
+    | pb.ReassignPartitionsResponse,
+)
+
+
+def fit_configs(response: _Configs, configs: Mapping[str, str]) -> _Configs:
+    """Adds the configs to a response; only the smallest if all do not fit."""
+    response.configs.update(configs)
+    if response.ByteSize() <= MESSAGE_BYTES:
+        return response
+    response.ClearField("configs")
+    left_bytes = _KEPT_CONFIG_BYTES
+    for size_bytes, key in sorted((size_of(k) + size_of(v), k) for k, v in configs.items()):
+        left_bytes -= size_bytes + _ENTRY_BYTES
+        if left_bytes < 0:
+            break
+        response.configs[key] = configs[key]
+    response.omitted_configs = len(configs) - len(response.configs)
+    return response
+
+
+def fit_results(response: _Results) -> _Results:
+    """Shortens error texts and then omits the new states, as far as needed. Every outcome stays."""
+    for step, error_bytes in enumerate(_ERROR_BYTES):
+        if response.ByteSize() <= MESSAGE_BYTES:
+            break
+        for result in response.results:
+            result.error_message = _cut(result.error_message, error_bytes)
+            if isinstance(result, pb.TopicResult):
+                # Only an illegal name is longer.
+                result.name = _cut(result.name, _TOPIC_NAME_BYTES)
+                if step:
+                    result.ClearField("topic")
+            elif step:
+                result.ClearField("partition")
+    return response
+
+
+def _cut(text: str, most_bytes: int) -> str:
+    return text.encode()[:most_bytes].decode(errors="ignore")
