@@ -1,6 +1,6 @@
 """Reassembles cluster changes that were split to fit gRPC's message size limit."""
 
-from collections.abc import AsyncGenerator, Iterable
+from collections.abc import AsyncGenerator, Callable, Iterable
 from contextlib import aclosing
 
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
@@ -15,11 +15,12 @@ def watch_request(from_version: int = 0) -> pb.WatchClusterMetadataRequest:
 
 async def whole_changes(
     parts: AsyncGenerator[pb.WatchClusterMetadataResponse, None],
+    on_part: Callable[[], None] | None = None,
 ) -> AsyncGenerator[pb.WatchClusterMetadataResponse, None]:
     """Reassembles multi-part changes from a `watch_request`. Closing it closes the watch.
 
     An incomplete change is dropped if the stream fails; the caller resumes from the previous
-    version.
+    version. `on_part` is called for each part that does not end its change.
     """
     whole: pb.WatchClusterMetadataResponse | None = None
     fragments: list[bytes] = []
@@ -36,6 +37,8 @@ async def whole_changes(
             if not part.continues:
                 yield _joined(whole)
                 whole = None
+            elif on_part is not None:
+                on_part()
 
 
 def _joined(whole: pb.WatchClusterMetadataResponse) -> pb.WatchClusterMetadataResponse:

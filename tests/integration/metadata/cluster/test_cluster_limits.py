@@ -154,10 +154,19 @@ async def test_oversized_and_unstorable_requests_are_refused(stub: Stub) -> None
         (pb.DeleteTopicsRequest(names=["t"] * 10_001), stored.TOPICS_PER_REQUEST),
         (alteration(TOPIC, "t", dict.fromkeys(notes(10_001, 0))), stored.CONFIG_CHANGES),
         (alteration(BROKER, "group/" + "g" * 2_501, {"a": "b"}), stored.CONFIG_RESOURCE_NAME),
-        (pb.ElectLeadersRequest(partitions=[{}] * many), stored.CHANGED_PARTITIONS),
-        (pb.ReassignPartitionsRequest(reassignments=[{}] * many), stored.CHANGED_PARTITIONS),
-        (pb.AlterPartitionsRequest(changes=[{}] * many), stored.CHANGED_PARTITIONS),
-        (pb.ReportReplicasRequest(reports=[{}] * many), stored.CHANGED_PARTITIONS),
+        (
+            pb.ElectLeadersRequest(partitions=[pb.TopicPartition()] * many),
+            stored.CHANGED_PARTITIONS,
+        ),
+        (
+            pb.ReassignPartitionsRequest(reassignments=[pb.PartitionReassignment()] * many),
+            stored.CHANGED_PARTITIONS,
+        ),
+        (
+            pb.AlterPartitionsRequest(changes=[pb.AlterPartitionRequest()] * many),
+            stored.CHANGED_PARTITIONS,
+        ),
+        (pb.ReportReplicasRequest(reports=[pb.ReplicaReport()] * many), stored.CHANGED_PARTITIONS),
         (pb.ReassignPartitionsRequest(reassignments=[moved]), stored.REPLICAS),
         (pb.AlterPartitionRequest(isr=range(1_001)), stored.BROKERS),
         (registration(endpoints=[{}] * 101), stored.BROKER_LISTENERS),
@@ -169,8 +178,8 @@ async def test_oversized_and_unstorable_requests_are_refused(stub: Stub) -> None
         (alteration(BROKER, "group/\0", {"a": "b"}), "contains a NUL"),
         (pb.DescribeConfigsRequest(resource_type=TOPIC, resource_name="\0"), "contains a NUL"),
         (pb.DeleteTopicsRequest(names=["t", "\0"]), "contains a NUL"),
-        (pb.CreatePartitionsRequest(topics=[{"name": "\0"}]), "contains a NUL"),
-        (pb.ElectLeadersRequest(partitions=[{"topic": "\0"}]), "contains a NUL"),
+        (pb.CreatePartitionsRequest(topics=[pb.NewPartitions(name="\0")]), "contains a NUL"),
+        (pb.ElectLeadersRequest(partitions=[pb.TopicPartition(topic="\0")]), "contains a NUL"),
     ]
     for request, problem in requests:
         await refused(stub, request, problem)
@@ -190,6 +199,15 @@ async def test_one_topic_past_a_limit_does_not_fail_the_others(stub: Stub) -> No
     ]
     assert "max_partitions_per_topic" in results[0].error_message
     assert [each.name for each in (await snapshot(stub)).snapshot.topics] == ["n4", "t"]
+
+
+async def test_a_request_extends_a_topic_once(stub: Stub) -> None:
+    """Each success returns the whole topic, so repeats would multiply the work."""
+    topics = [pb.NewPartitions(name="t", total_count=count) for count in (1, 2, 3)]
+    results = (
+        await call_unary(stub.CreatePartitions, pb.CreatePartitionsRequest(topics=topics))
+    ).results
+    assert [each.error_reason for each in results] == ["INVALID_PARTITIONS", "", "INVALID_REQUEST"]
 
 
 async def test_the_largest_topic_can_be_created(stub: Stub) -> None:
@@ -222,7 +240,7 @@ async def test_brokers_and_clock_reports_are_counted(
     await register(stub, 1)
     for _ in range(2):
         await call_unary(
-            stub.ReportClock, pb.ReportClockRequest(skew={"process": "a", "skew_ms": 9})
+            stub.ReportClock, pb.ReportClockRequest(skew=pb.ClockSkew(process="a", skew_ms=9))
         )
-    another = pb.ReportClockRequest(skew={"process": "b", "skew_ms": 9})
+    another = pb.ReportClockRequest(skew=pb.ClockSkew(process="b", skew_ms=9))
     await refused(stub, another, stored.SKEWED_CLOCKS)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import aclosing
 from typing import TYPE_CHECKING, Final
 
@@ -126,10 +126,12 @@ class GrpcClusterMetadata:
             deadline_s=_LEADERSHIP_DEADLINE_S,
         )
 
-    async def watch(self, from_version: int) -> AsyncIterator[ClusterUpdate]:
+    async def watch(
+        self, from_version: int, *, on_part: Callable[[], None] | None = None
+    ) -> AsyncIterator[ClusterUpdate]:
         request = watch_request(from_version)
         stream = call_stream(self._stub.WatchClusterMetadata, request, deadline_s=FOREVER)
-        async with aclosing(whole_changes(stream)) as changes:
+        async with aclosing(whole_changes(stream, on_part)) as changes:
             async for message in changes:
                 yield update_from_pb(message)
 

@@ -61,9 +61,15 @@ class ClusterWatch:
         """
         loop = asyncio.get_running_loop()
         ends_s = loop.time() + _ROUND_S
+        silence = asyncio.timeout(_SILENCE_S)
+
+        def heard() -> None:
+            if not silence.expired():
+                silence.reschedule(loop.time() + _SILENCE_S)
+
         # Every implementation is an async generator, which has to be closed in time.
-        stream = cast(Any, self._metadata.watch(self._view.version))
-        async with aclosing(stream), asyncio.timeout(_SILENCE_S) as silence:
+        stream = cast(Any, self._metadata.watch(self._view.version, on_part=heard))
+        async with aclosing(stream), silence:
             async for update in stream:
                 if is_from_replaced_database(update, self._view):
                     self._on_replaced()
@@ -71,7 +77,7 @@ class ClusterWatch:
                 self._view.apply(update)
                 if loop.time() >= ends_s or self.loop.failures_in_a_row:
                     return
-                silence.reschedule(loop.time() + _SILENCE_S)
+                heard()
 
 
 class BrokerLease:

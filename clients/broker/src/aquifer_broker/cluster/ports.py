@@ -1,6 +1,6 @@
 """Interface to the cluster metadata."""
 
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from enum import Enum
 from typing import Protocol
@@ -139,8 +139,13 @@ class ClusterMetadata(OffsetStore, Protocol):
         """Deletes the registration of a stopped broker without replicas."""
         ...
 
-    def watch(self, from_version: int) -> AsyncIterator[ClusterUpdate]:
-        """Snapshot first when `from_version` is 0 or too old, then every change; runs until the stream fails."""
+    def watch(
+        self, from_version: int, *, on_part: Callable[[], None] | None = None
+    ) -> AsyncIterator[ClusterUpdate]:
+        """Snapshot first when `from_version` is 0 or too old, then every change; runs until the stream fails.
+
+        `on_part` is called as a large change arrives, before it is complete.
+        """
         ...
 
     async def create_topics(

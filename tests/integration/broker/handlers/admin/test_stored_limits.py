@@ -162,6 +162,7 @@ async def test_the_client_reads_and_shrinks_oversized_configs(oversized, metadat
 async def test_the_command_shows_shrinks_and_deletes_oversized_configs(oversized, metadata_server):
     command = AdminCommand(metadata=f"127.0.0.1:{metadata_server.port}")
     assert (await command.json("topics", "describe", "t"))["topic"]["configs"] == OVERSIZED
+    assert "abridged" in (await command.run("topics", "describe", "t")).out
     altered = await command.json("topics", "alter", "t", "--unset=aquifer.note.0")
     assert (altered["omitted_configs"], len(altered["configs"])) == (1, len(OVERSIZED) - 2)
     await command.json("topics", "delete", "t", "--yes")

@@ -278,7 +278,7 @@ class ClusterMetadataServiceServicer:
     def CreatePartitions(self, request, context):
         """Adds partitions to topics.
 
-        Reasons per topic: TOPIC_NOT_FOUND, INVALID_PARTITIONS, INVALID_REPLICATION_FACTOR.
+        Reasons per topic: TOPIC_NOT_FOUND, INVALID_PARTITIONS, INVALID_REPLICATION_FACTOR, INVALID_REQUEST (extended earlier in this request).
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

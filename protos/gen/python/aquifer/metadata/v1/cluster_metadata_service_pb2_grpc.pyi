@@ -102,7 +102,7 @@ class ClusterMetadataServiceStub:
     CreatePartitions: _grpc.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.CreatePartitionsRequest, _cluster_metadata_service_pb2.CreatePartitionsResponse]
     """Adds partitions to topics.
 
-    Reasons per topic: TOPIC_NOT_FOUND, INVALID_PARTITIONS, INVALID_REPLICATION_FACTOR.
+    Reasons per topic: TOPIC_NOT_FOUND, INVALID_PARTITIONS, INVALID_REPLICATION_FACTOR, INVALID_REQUEST (extended earlier in this request).
     """
     AlterConfigs: _grpc.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.AlterConfigsRequest, _cluster_metadata_service_pb2.AlterConfigsResponse]
     """Changes settings of topics, brokers or the cluster's default for brokers.
@@ -272,7 +272,7 @@ class ClusterMetadataServiceAsyncStub(ClusterMetadataServiceStub):
     CreatePartitions: _aio.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.CreatePartitionsRequest, _cluster_metadata_service_pb2.CreatePartitionsResponse]  # type: ignore[assignment]
     """Adds partitions to topics.
 
-    Reasons per topic: TOPIC_NOT_FOUND, INVALID_PARTITIONS, INVALID_REPLICATION_FACTOR.
+    Reasons per topic: TOPIC_NOT_FOUND, INVALID_PARTITIONS, INVALID_REPLICATION_FACTOR, INVALID_REQUEST (extended earlier in this request).
     """
     AlterConfigs: _aio.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.AlterConfigsRequest, _cluster_metadata_service_pb2.AlterConfigsResponse]  # type: ignore[assignment]
     """Changes settings of topics, brokers or the cluster's default for brokers.
@@ -499,7 +499,7 @@ class ClusterMetadataServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_cluster_metadata_service_pb2.CreatePartitionsResponse, _abc.Awaitable[_cluster_metadata_service_pb2.CreatePartitionsResponse]]:
         """Adds partitions to topics.
 
-        Reasons per topic: TOPIC_NOT_FOUND, INVALID_PARTITIONS, INVALID_REPLICATION_FACTOR.
+        Reasons per topic: TOPIC_NOT_FOUND, INVALID_PARTITIONS, INVALID_REPLICATION_FACTOR, INVALID_REQUEST (extended earlier in this request).
         """
 
     @_abc_1.abstractmethod

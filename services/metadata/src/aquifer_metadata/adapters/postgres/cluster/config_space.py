@@ -6,7 +6,7 @@ from typing import Final
 from aquifer_core.bounds import stored
 from aquifer_core.cluster_metadata.groups import GROUP_CONFIG_PREFIX
 from aquifer_core.config.sizes import counted_bytes
-from sqlalchemy import func, select, text
+from sqlalchemy import delete, func, select, text
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.tables import broker_config
@@ -40,8 +40,8 @@ class ConfigSpace:
         stored.LARGE_CONFIGS_SIZE.check(self._used_bytes + added_bytes)
         self._used_bytes += added_bytes
 
-    async def admit(self, name: str) -> None:
-        """Call before a broker id or group gets its first config.
+    async def admit(self, name: str, *, validate_only: bool) -> None:
+        """Call before a broker id or group gets its first config. Drops the rows of others that have none left.
 
         Raises:
             InvalidRequestError: The name is too long, or too many have configs.
@@ -51,13 +51,13 @@ class ConfigSpace:
         is_group = name.startswith(GROUP_CONFIG_PREFIX)
         stored.CONFIG_RESOURCE_NAME.check(stored.size_of(name.removeprefix(GROUP_CONFIG_PREFIX)))
         of_groups = broker_config.c.name.startswith(GROUP_CONFIG_PREFIX, autoescape=True)
-        query = select(func.count()).where(
-            of_groups if is_group else ~of_groups,
-            broker_config.c.name != "",
-            broker_config.c.configs != {},
-        )
+        of_kind = (of_groups if is_group else ~of_groups) & (broker_config.c.name != "")
+        is_empty = broker_config.c.configs == {}
+        counted = await self._connection.execute(select(func.count()).where(of_kind, ~is_empty))
         bound = stored.CONFIGURED_GROUPS if is_group else stored.CONFIGURED_BROKERS
-        bound.check((await self._connection.execute(query)).scalar_one() + 1)
+        bound.check(counted.scalar_one() + 1)
+        if not validate_only:
+            await self._connection.execute(delete(broker_config).where(of_kind, is_empty))
 
 
 def _large_bytes(configs: Mapping[str, str]) -> int:

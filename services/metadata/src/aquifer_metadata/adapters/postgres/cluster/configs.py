@@ -10,7 +10,7 @@ from aquifer_core.config.sizes import check_config_sizes
 from aquifer_core.config.topic import implied_configs
 from aquifer_core.errors import ErrorReason, InvalidRequestError, RemoteResourceNotFoundError
 from aquifer_core.ports import Clock
-from sqlalchemy import delete, select, update
+from sqlalchemy import select, update
 from sqlalchemy.dialects.postgresql import insert
 from sqlalchemy.ext.asyncio import AsyncConnection
 
@@ -68,7 +68,7 @@ class SqlConfigStore:
                 configs = apply_changes(before, changes)
                 check_config_sizes(configs, before)
                 if configs and not before:
-                    await space.admit(resource.name)
+                    await space.admit(resource.name, validate_only=validate_only)
             else:
                 defaults = await load_broker_defaults(connection)
                 configs = apply_changes(before, defaults.made_explicit(changes, before))
@@ -150,11 +150,12 @@ async def _write(
 ) -> None:
     connection = transaction.connection
     if resource.type is ConfigResourceType.BROKER:
-        await connection.execute(delete(broker_config).filter_by(name=resource.name))
-        if configs:
-            await connection.execute(
-                insert(broker_config).values(name=resource.name, configs=configs)
+        statement = insert(broker_config).values(name=resource.name, configs=configs)
+        await connection.execute(
+            statement.on_conflict_do_update(
+                index_elements=[broker_config.c.name], set_={"configs": configs}
             )
+        )
         transaction.broker_configs.add(resource.name)
         return
     topic_id = await connection.scalar(

@@ -180,16 +180,17 @@ class SqlTopicStore:
                 for new in topics
                 if new.name in found
             )
-            results, seen = [], set()
+            results, extended = [], set()
             for new in topics:
                 if new.name not in found:
                     result = TopicResult.failed(new.name, _no_topic(new.name))
-                elif new.name in seen:
-                    twice = InvalidRequestError("the topic appears twice in the request")
+                elif new.name in extended:
+                    twice = InvalidRequestError("a request can extend a topic only once")
                     result = TopicResult.failed(new.name, twice)
                 else:
                     result = await _grown(changes, factory, found[new.name], new, validate_only)
-                seen.add(new.name)
+                if result.reason is None:
+                    extended.add(new.name)
                 results.append(result)
                 await asyncio.sleep(0)
             return TopicResults(results=tuple(results), version=await changes.finish())
