@@ -1,0 +1,24 @@
+"""Limits on what reaches logs and telemetry. Past one, the output is cut; no request fails."""
+
+from typing import Final
+
+from aquifer_core.bounds.bound import Bound
+
+_CUT: Final = "The rest is left out."
+
+LOG_VALUE: Final = Bound("Length of a value in the log", 4_096, "characters", _CUT)
+LOG_COLLECTION: Final = Bound("Size of a list or map in the log", 256_000, "characters", _CUT)
+QUOTED_SETTING: Final = Bound("Length of a setting quoted in an error", 512, "characters", _CUT)
+SPAN_ATTRIBUTE: Final = Bound("Length of a span attribute", 4_096, "characters", _CUT)
+AUDIT_RATE: Final = Bound(
+    "Audited refusals or repeats of a principal",
+    20,
+    "events per second",
+    "The next event counts the omitted ones in `suppressed`.",
+)
+METRIC_TOPICS: Final = Bound(
+    "Topics in the counters of a process",
+    50_000,
+    "topics",
+    "Further topics are counted as `(other)` until the process restarts.",
+)

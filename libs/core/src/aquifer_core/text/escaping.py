@@ -1,0 +1,39 @@
+"""Makes any text safe to show on one line of a terminal or log."""
+
+import shlex
+
+__all__ = ["escaped", "escaped_lines", "one_line", "shell_word", "shortened"]
+
+
+def escaped(text: str) -> str:
+    r"""Writes unprintable characters as Python does (`\n`, `\x1b`, `\u202e`), and keeps all others.
+
+    These are control and format characters, separators other than the space, and lone surrogates.
+    """
+    if text.isprintable():
+        return text
+    return "".join(each if each.isprintable() else ascii(each)[1:-1] for each in text)
+
+
+def escaped_lines(text: str, indent: str = "") -> str:
+    """Like `escaped`, for text that is meant to have several lines. Indents all but the first."""
+    return f"\n{indent}".join(map(escaped, text.split("\n")))
+
+
+def one_line(message: str) -> str:
+    """Like `escaped`, for a message whose line breaks only separate words."""
+    return escaped(" ".join(filter(None, message.replace("\n", " ").split(" "))))
+
+
+def shortened(text: str, most: int) -> str:
+    """The first `most` characters, and how many were left out."""
+    return text if len(text) <= most else f"{text[:most]}...[{len(text) - most} more characters]"
+
+
+def shell_word(text: str) -> str:
+    """Quotes an argument of a command to paste. Unprintable text takes the `$'...'` form of bash and zsh."""
+    if text.isprintable():
+        return shlex.quote(text)
+    data = text.encode(errors="surrogateescape")
+    plain = set(range(0x20, 0x7F)) - set(b"\\'!")
+    return "$'" + "".join(chr(each) if each in plain else f"\\x{each:02x}" for each in data) + "'"

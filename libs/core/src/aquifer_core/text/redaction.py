@@ -1,0 +1,40 @@
+"""Hides secrets that a mistake has put into a setting which errors otherwise quote."""
+
+import re
+from typing import Final
+
+from aquifer_core.bounds.text import QUOTED_SETTING
+
+__all__ = ["HIDDEN", "quotable", "without_url_passwords"]
+
+HIDDEN: Final = "[hidden]"
+
+# Up to the last `@`, because a password that is not percent-encoded may contain any character.
+_URL_PASSWORD: Final = re.compile(r"(://[^\s/@:]{0,256}:)\S{0,256}@")
+_ADDRESS_PASSWORD: Final = re.compile(r"^([^\s/@:]+:)(?!//)\S*@(?=[\w.-]+:\d)")
+_BEFORE_SECRET: Final = re.compile(
+    r"(password|secret[\w.]{0,32}|jaas\.config|dsn)\s*=|-----BEGIN", re.IGNORECASE
+)
+_KEY_OR_TOKEN: Final = re.compile(
+    r"(?=.*\d)(?=.*[A-Za-z])([\w+-][\w+/-]{31,}|[\w+/-]{22,}==?|eyJ[\w.-]{32,})", re.ASCII
+)
+
+
+def without_url_passwords(text: str) -> str:
+    """Hides the password of every `scheme://user:password@host` in a text."""
+    return _URL_PASSWORD.sub(rf"\1{HIDDEN}@", text) if "@" in text else text
+
+
+def quotable(value: str) -> str:
+    """What an error may show of the value of a setting that is not meant to be secret.
+
+    Hides the password of a URL, a key or token given in place of its file, and a secret setting
+    that was joined to the line. Cuts a long value.
+    """
+    text = value[: 2 * QUOTED_SETTING.most]
+    if _KEY_OR_TOKEN.fullmatch(text.strip()):
+        return HIDDEN
+    if found := _BEFORE_SECRET.search(text):
+        text = text[: found.end()] + HIDDEN
+    text = _ADDRESS_PASSWORD.sub(rf"\1{HIDDEN}@", without_url_passwords(text))
+    return text if len(text) <= QUOTED_SETTING.most else f"{text[: QUOTED_SETTING.most]}..."
