@@ -9,13 +9,14 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final, NoReturn
 
-import structlog
 import uvloop
 from aquifer_core import __version__
 from aquifer_core.errors import InvalidConfigurationError, PreconditionError
+from aquifer_core.text.escaping import one_line
+from aquifer_core.text.redaction import HIDDEN
 from aquifer_rpc.process.allocator import keep_freed_memory
 from aquifer_rpc.settings import LogFormat, LogLevel, LogSettings, TelemetrySettings
-from aquifer_rpc.telemetry.log_setup import configure_logging, log_unhandled
+from aquifer_rpc.telemetry.log_setup import configure_logging, log_failure, log_unhandled
 from aquifer_rpc.telemetry.setup import telemetry
 
 from aquifer_broker.app import BrokerNode
@@ -26,8 +27,6 @@ from aquifer_broker.config.properties import load_broker_config
 
 __all__ = ["main"]
 
-logger = structlog.get_logger(__name__)
-
 _NAME: Final = "aquifer-broker"
 _EXIT_CONFIGURATION: Final = 2
 
@@ -36,7 +35,12 @@ def main(argv: Sequence[str] | None = None) -> NoReturn:
     """Runs a broker node; exit code 0 after a clean stop, 2 with one line for an invalid
     configuration, 1 otherwise.
     """
-    arguments = _parser().parse_args(argv)
+    parser = _parser()
+    arguments, others = parser.parse_known_args(argv)
+    if others:
+        # argparse would quote them, and one may be the value of an override.
+        shown = (each.partition("=")[0] if each.startswith("--") else HIDDEN for each in others)
+        parser.error(one_line(f"unrecognized arguments: {' '.join(shown)}"))
     keep_freed_memory()
     try:
         config = load_broker_config(arguments.properties, arguments.override)
@@ -58,12 +62,12 @@ def main(argv: Sequence[str] | None = None) -> NoReturn:
         ):
             runner.run(_serve(config))
     except InvalidConfigurationError as error:
-        print(f"{_NAME}: {' '.join(error.message.split())}", file=sys.stderr)
+        print(f"{_NAME}: {one_line(error.message)}", file=sys.stderr)
         sys.exit(_EXIT_CONFIGURATION)
     except KeyboardInterrupt:
         sys.exit(130)
     except Exception as error:
-        logger.critical("broker_failed", exc_info=error)
+        log_failure("broker_failed", error, _NAME)
         sys.exit(1)
     sys.exit(0)
 

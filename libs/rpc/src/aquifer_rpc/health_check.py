@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from aquifer_core.errors import AquiferError
+from aquifer_core.text.escaping import one_line
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 
 from aquifer_rpc.channel import connect
@@ -75,7 +76,7 @@ def main(arguments: list[str] | None = None) -> int:
         )
     )
     if wrong is not None:
-        print(wrong, file=sys.stderr)  # noqa: T201
+        print(one_line(wrong), file=sys.stderr)  # noqa: T201
     return int(wrong is not None)
 
 

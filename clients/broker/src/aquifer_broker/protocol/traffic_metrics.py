@@ -3,6 +3,7 @@
 from typing import Final
 
 from aquifer_rpc.telemetry import semconv
+from aquifer_rpc.telemetry.topic_labels import TOPIC_LABELS
 from opentelemetry import metrics
 
 from aquifer_broker.protocol.versions import ApiKey
@@ -23,12 +24,12 @@ def request_served(api_key: ApiKey, seconds: float) -> None:
 
 def produced(topic: str, size_bytes: int) -> None:
     """Records produced bytes."""
-    _PRODUCED.add(size_bytes, {semconv.TOPIC.key: topic})
+    _PRODUCED.add(size_bytes, TOPIC_LABELS[topic])
 
 
 def fetched(topic: str, size_bytes: int) -> None:
     """Records fetched bytes."""
-    _FETCHED.add(size_bytes, {semconv.TOPIC.key: topic})
+    _FETCHED.add(size_bytes, TOPIC_LABELS[topic])
 
 
 class _OpenConnections:

@@ -1,10 +1,14 @@
 """The audit log: `audit` events in the process's log, written at every log level."""
 
+import itertools
 import logging
 from collections import Counter, defaultdict
+from collections.abc import Iterator
+from functools import lru_cache
 from typing import Any, Final
 
 import structlog
+from aquifer_core.bounds.text import AUDIT_RATE, LOG_COLLECTION
 from aquifer_core.runtime.limits import TokenBucket
 from google.protobuf.message import Message
 
@@ -14,9 +18,11 @@ logger = structlog.wrap_logger(
     None, wrapper_class=structlog.make_filtering_bound_logger(logging.INFO)
 )
 
-_REFUSALS_PER_S: Final = 20
-_REFUSAL_BURST_S: Final = 100
-_MAX_PRINCIPALS: Final = 1024
+_BURST_S: Final = 100
+_EVENT_CHARACTERS: Final = 512
+"""A longer event counts as several."""
+_MAX_BUDGETS: Final = 2048
+_RECENT_EVENTS: Final = 4096
 _MAX_ITEMS: Final = 1000
 _MAX_CHARACTERS: Final = 256
 # An allow list, so that a new field with a secret or with records is never logged.
@@ -28,29 +34,39 @@ _TARGET_FIELDS: Final = frozenset(
     | {"principal", "host", "operation", "permission_type", "pattern_type", "mechanism"}
 )
 
-_refusals: Final[defaultdict[str, TokenBucket]] = defaultdict(
-    lambda: TokenBucket(_REFUSALS_PER_S, burst_s=_REFUSAL_BURST_S)
+_budgets: Final[defaultdict[tuple[str, bool], TokenBucket]] = defaultdict(
+    lambda: TokenBucket(AUDIT_RATE.most, burst_s=_BURST_S)
 )
-_suppressed: Final[Counter[str]] = Counter()
+_suppressed: Final[Counter[tuple[str, bool]]] = Counter()
 
 
 def audit(*, principal: str, action: str, allowed: bool, **fields: Any) -> None:
     """Writes an event. Without a trace, the request id serves as the trace id.
 
-    Refusals are rate limited per principal, so that they cannot fill the disk; the next one written
-    counts the dropped ones in `suppressed`.
+    Refusals are rate limited per principal, so that they cannot fill the disk, and so are allowed
+    calls that repeat a recent one. Other allowed calls are always written: a flood must not hide a
+    deletion. The next event of its kind counts the dropped ones in `suppressed`.
     """
-    if not allowed:
-        key = principal if principal in _refusals or len(_refusals) < _MAX_PRINCIPALS else ""
-        if _refusals[key].delay_s():
+    key = (principal, allowed)
+    if key not in _budgets and len(_budgets) >= _MAX_BUDGETS:
+        key = ("", allowed)
+    text = ascii(fields)
+    if not allowed or next(_occurrences(hash((principal, action, text)))):
+        if _budgets[key].delay_s():
             _suppressed[key] += 1
             return
-        _refusals[key].take(1)
-        if suppressed := _suppressed.pop(key, 0):
-            fields["suppressed"] = suppressed
+        _budgets[key].take(1 + min(len(text), LOG_COLLECTION.most) // _EVENT_CHARACTERS)
+    if suppressed := _suppressed.pop(key, 0):
+        fields["suppressed"] = suppressed
     fields.setdefault("trace_id", current_trace_id() or REQUEST_ID.get() or new_request_id())
     level = logging.INFO if allowed else logging.WARNING
     logger.log(level, "audit", principal=principal, action=action, allowed=allowed, **fields)
+
+
+@lru_cache(_RECENT_EVENTS)
+def _occurrences(_fingerprint: int) -> Iterator[int]:
+    """Counts from 0, and starts again for an event that is no longer recent."""
+    return itertools.count()
 
 
 def describe_target(request: Message) -> dict[str, Any]:

@@ -14,6 +14,7 @@ from aquifer_core.errors import (
     PreconditionError,
     RemoteStorageUnavailableError,
 )
+from aquifer_core.text.escaping import one_line
 
 from aquifer_rpc.process.allocator import keep_freed_memory
 from aquifer_rpc.process.environment import load_settings, suspicious_secrets
@@ -21,7 +22,7 @@ from aquifer_rpc.process.gc_tuning import spare_what_was_loaded
 from aquifer_rpc.process.supervised import SupervisedLoop
 from aquifer_rpc.process.workers import Heartbeat, WorkerProcesses, shared_address
 from aquifer_rpc.settings import ServiceSettings
-from aquifer_rpc.telemetry.log_setup import configure_logging, log_unhandled
+from aquifer_rpc.telemetry.log_setup import configure_logging, log_failure, log_unhandled
 from aquifer_rpc.telemetry.setup import telemetry
 
 logger = structlog.get_logger(__name__)
@@ -70,7 +71,7 @@ def run_service(
         ):
             _run(serve(own), heartbeat)
     except InvalidConfigurationError as error:
-        print(f"{name}: {error.message}", file=sys.stderr)  # noqa: T201 - before logging is set up
+        print(f"{name}: {one_line(error.message)}", file=sys.stderr)  # noqa: T201 - before logging is set up
         sys.exit(EXIT_CONFIGURATION)
     except KeyboardInterrupt:
         sys.exit(130)
@@ -78,7 +79,7 @@ def run_service(
         logger.critical("service_failed", error=error.message, reason=error.reason.name)
         sys.exit(1)
     except Exception as error:
-        logger.critical("service_failed", exc_info=error)
+        log_failure("service_failed", error, name)
         sys.exit(1)
     sys.exit(0)
 

@@ -1,5 +1,6 @@
 """Rate limit for repeated failure lines, so that an outage does not flood the log."""
 
+import logging
 import threading
 import time
 from collections.abc import Callable
@@ -16,8 +17,9 @@ _KIND_FIELDS: Final = ("event", "method", "code", "loop")
 class FailureLogLimit:
     """A structlog processor that passes a burst of each kind of failure, then one line per interval.
 
-    A failure is a line with `error` or `exc_info`. The next line that passes carries the number
-    dropped in `suppressed`. Other lines, such as records of deletions, are never dropped.
+    A failure is a line with `error` or `exc_info`, or one about a `client`, who can provoke it at
+    will. The next line that passes carries the number dropped in `suppressed`. Other lines, such as
+    records of deletions, are never dropped. Audit events have a limit of their own.
     """
 
     def __init__(self, now_s: Callable[[], float] = time.monotonic) -> None:
@@ -30,7 +32,8 @@ class FailureLogLimit:
         self, _logger: Any, level: str, event: structlog.typing.EventDict
     ) -> structlog.typing.EventDict:
         """Returns the event, or raises `DropEvent`."""
-        if level == "critical" or not (event.get("error") or event.get("exc_info")):
+        is_failure = event.get("error") or event.get("exc_info") or event.get("client")
+        if level == "critical" or not is_failure or event.get("event") == "audit":
             return event
         kind = tuple(str(event.get(field)) for field in _KIND_FIELDS)
         with self._lock:
@@ -45,3 +48,27 @@ class FailureLogLimit:
             if suppressed := self._suppressed.pop(kind, 0):
                 event["suppressed"] = suppressed
         return event
+
+
+class LibraryLogLimit(logging.Filter):
+    """The same limit for each statement of a library that logs a warning or an error.
+
+    A caller can provoke some of them with every request, for example with an invalid `tracestate`.
+    """
+
+    def __init__(self, now_s: Callable[[], float] = time.monotonic) -> None:
+        super().__init__()
+        self._limit = FailureLogLimit(now_s)
+
+    def filter(self, record: logging.LogRecord) -> bool:
+        """Whether the record is written."""
+        if record.levelno < logging.WARNING:
+            return True
+        kind = {"event": f"{record.pathname}:{record.lineno}", "error": True}
+        try:
+            event = self._limit(None, record.levelname.lower(), kind)
+        except structlog.DropEvent:
+            return False
+        if "suppressed" in event:
+            record.suppressed = event["suppressed"]
+        return True

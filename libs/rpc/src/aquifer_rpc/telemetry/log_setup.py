@@ -3,13 +3,15 @@
 import asyncio
 import logging
 import sys
+import threading
 from typing import Any, Final, TextIO, cast
 
 import structlog
 from opentelemetry import trace
 
-from aquifer_rpc.settings import LogFormat, LogSettings
-from aquifer_rpc.telemetry.log_limit import FailureLogLimit
+from aquifer_rpc.settings import LogSettings
+from aquifer_rpc.telemetry.log_limit import FailureLogLimit, LibraryLogLimit
+from aquifer_rpc.telemetry.log_rendering import renderers
 from aquifer_rpc.telemetry.log_stream import LogStream
 
 logger = structlog.get_logger(__name__)
@@ -30,8 +32,9 @@ def configure_logging(settings: LogSettings, service_name: str = "") -> None:
     ]
     if service_name:
         shared.append(_adder_of("service", service_name))
+    rendering = renderers(settings.format, colors=bool(sys.stderr and sys.stderr.isatty()))
     # Our own lines do not pass through the standard library, which costs more than all the rest of a log line.
-    processors = [*shared, *_renderers(settings.format)]
+    processors = [*shared, *rendering]
     stream = LogStream(sys.stderr or sys.stdout, lambda lines: _lines_lost(processors, lines))
     structlog.configure(
         processors=processors if level == logging.DEBUG else [FailureLogLimit(), *processors],
@@ -43,17 +46,20 @@ def configure_logging(settings: LogSettings, service_name: str = "") -> None:
         foreign_pre_chain=[*shared, structlog.stdlib.ExtraAdder()],
         processors=[
             structlog.stdlib.ProcessorFormatter.remove_processors_meta,
-            *_renderers(settings.format),
+            *rendering,
         ],
     )
     handler = logging.StreamHandler(sys.stderr)
     handler.setFormatter(formatter)
+    if level != logging.DEBUG:
+        handler.addFilter(LibraryLogLimit())
     root = logging.getLogger()
     root.handlers[:] = [handler]
     root.setLevel(level)
     for name in _NOISY:
         logging.getLogger(name).setLevel(max(level, logging.WARNING))
     logging.getLogger(_GRPC_CORE).addFilter(_is_news)
+    _log_uncaught()
 
 
 def add_trace_context(
@@ -85,12 +91,26 @@ def log_unhandled(loop: asyncio.AbstractEventLoop) -> None:
     loop.set_exception_handler(handle)
 
 
-def _renderers(log_format: LogFormat) -> list[structlog.typing.Processor]:
-    if log_format is LogFormat.JSON:
-        return [structlog.processors.format_exc_info, structlog.processors.JSONRenderer()]
-    plain = structlog.dev.plain_traceback
-    colors = sys.stderr.isatty()
-    return [structlog.dev.ConsoleRenderer(colors=colors, exception_formatter=plain)]
+def log_failure(event: str, error: BaseException, service_name: str) -> None:
+    """Logs the exception that ends a process, even before its settings have been read.
+
+    Unconfigured, structlog would print the local variables of every frame, with their secrets.
+    """
+    if not structlog.is_configured():
+        configure_logging(LogSettings(), service_name)
+    logger.critical(event, exc_info=error)
+
+
+def _log_uncaught() -> None:
+    """Logs what Python would write to standard error unescaped."""
+    logging.captureWarnings(capture=True)
+    sys.excepthook = lambda *exc_info: logger.critical("uncaught_exception", exc_info=exc_info)
+
+    def in_thread(uncaught: threading.ExceptHookArgs) -> None:
+        if uncaught.exc_type is not SystemExit:
+            logger.error("uncaught_in_thread", exc_info=uncaught.exc_value)
+
+    threading.excepthook = in_thread
 
 
 def _lines_lost(processors: list[structlog.typing.Processor], lines: int) -> str:

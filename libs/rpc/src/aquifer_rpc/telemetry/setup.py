@@ -14,6 +14,7 @@ from typing import TypeVar
 
 import structlog
 from aquifer_core import __version__
+from aquifer_core.bounds.text import SPAN_ATTRIBUTE
 from opentelemetry import metrics, trace
 from opentelemetry.propagators.composite import CompositePropagator
 from opentelemetry.sdk.metrics import Histogram, MeterProvider
@@ -24,7 +25,7 @@ from opentelemetry.sdk.metrics.export import (
 )
 from opentelemetry.sdk.metrics.view import ExplicitBucketHistogramAggregation, View
 from opentelemetry.sdk.resources import OTELResourceDetector, Resource
-from opentelemetry.sdk.trace import TracerProvider
+from opentelemetry.sdk.trace import SpanLimits, TracerProvider
 from opentelemetry.sdk.trace.export import BatchSpanProcessor, ConsoleSpanExporter, SpanExporter
 from opentelemetry.sdk.trace.sampling import ParentBased, TraceIdRatioBased
 
@@ -114,7 +115,13 @@ def _tracer_provider(
     sampler = None  # the SDK then reads OTEL_TRACES_SAMPLER
     if "sample_ratio" in settings.model_fields_set or not variables.variable("OTEL_TRACES_SAMPLER"):
         sampler = ParentBased(TraceIdRatioBased(settings.sample_ratio))
-    provider = TracerProvider(resource=resource, sampler=sampler, shutdown_on_exit=False)
+    length = variables.number("OTEL_ATTRIBUTE_VALUE_LENGTH_LIMIT", SPAN_ATTRIBUTE.most)
+    provider = TracerProvider(
+        resource=resource,
+        sampler=sampler,
+        shutdown_on_exit=False,
+        span_limits=SpanLimits(max_attribute_length=int(length)),
+    )
     queue = variables.setting(settings, "max_queue_spans", "OTEL_BSP_MAX_QUEUE_SIZE")
     batch = variables.number("OTEL_BSP_MAX_EXPORT_BATCH_SIZE", _MAX_BATCH_SPANS)
     delay_ms = variables.number("OTEL_BSP_SCHEDULE_DELAY", _SPAN_DELAY_MS)

@@ -11,6 +11,7 @@ from urllib.parse import urlsplit
 
 import structlog
 from aquifer_core.errors import InvalidConfigurationError
+from aquifer_core.text.redaction import quotable
 
 from aquifer_rpc.settings import TelemetrySettings
 
@@ -89,7 +90,7 @@ def destination(settings: TelemetrySettings, signal: Signal) -> Destination | No
     if (url := settings.otlp_endpoint) is not None:
         if not _is_url(url) or not urlsplit(url).port:
             raise InvalidConfigurationError(
-                f"invalid collector address {url!r}; use http://host:port, or https://host:port for TLS",
+                f"invalid collector address {quotable(url)!r}; use http://host:port, or https://host:port for TLS",
                 metadata={"key": "telemetry.otlp_endpoint"},
             )
         return Destination(signal=signal, url=url, is_grpc=True, timeout_s=timeout_s)
