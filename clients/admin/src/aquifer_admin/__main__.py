@@ -1,12 +1,20 @@
 """Entry point of the `aquifer` command."""
 
+import io
 import sys
+
+from aquifer_rpc.settings import LogFormat, LogLevel, LogSettings
+from aquifer_rpc.telemetry.log_setup import configure_logging
 
 from aquifer_admin import cli
 
 
 def main() -> None:
     """Runs the command line and exits."""
+    # Unconfigured, the libraries would log to standard output, and without escapes.
+    configure_logging(LogSettings(format=LogFormat.CONSOLE, level=LogLevel.WARNING))
+    if isinstance(sys.stdout, io.TextIOWrapper):
+        sys.stdout.reconfigure(errors="backslashreplace")
     sys.exit(cli.main())
 
 

@@ -21,7 +21,7 @@ from aquifer_admin.commands import (
     wal,
     why,
 )
-from aquifer_admin.render import OutputError
+from aquifer_admin.render import OutputError, print_error
 
 app = typer.Typer(
     name="aquifer",
@@ -104,6 +104,5 @@ def _refuse(error: typer.TyperException) -> int:
 
 
 def _fail(text: str) -> int:
-    line = " ".join(text.split())
-    print(f"aquifer: {line}", file=sys.stderr)
+    print_error(text)
     return 1

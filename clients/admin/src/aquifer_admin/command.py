@@ -3,12 +3,14 @@
 import asyncio
 import functools
 import inspect
+import os
 import re
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Annotated, Any, Concatenate, ParamSpec
 
 import typer
+from aquifer_core.text.redaction import quotable
 from aquifer_rpc.settings import TlsClientSettings
 
 from aquifer_admin.bounds import MAX_SECONDS
@@ -40,11 +42,23 @@ def _addresses(role: Role) -> Any:
     ]
 
 
+def _existing(path: Path | None) -> Path | None:
+    """Typer's own check would quote a token or key that was given in place of its file."""
+    if path is not None and not os.path.exists(path):
+        raise typer.BadParameter(f"File {quotable(str(path))!r} does not exist.")
+    return path
+
+
 def _file(name: str, variable: str, text: str) -> Any:
     return Annotated[
         Path | None,
         typer.Option(
-            name, envvar=variable, exists=True, dir_okay=False, help=text, rich_help_panel=_PANEL
+            name,
+            envvar=variable,
+            callback=_existing,
+            dir_okay=False,
+            help=text,
+            rich_help_panel=_PANEL,
         ),
     ]
 
@@ -150,6 +164,6 @@ def _parse_addresses(role: Role, text: str) -> tuple[str, ...]:
     for part in parts or ("",):
         if _ADDRESS.fullmatch(part) is None:
             raise typer.BadParameter(
-                f"invalid address {part!r}; {role.option} takes a comma-separated list of host:port"
+                f"invalid address {quotable(part)!r}; {role.option} takes a comma-separated list of host:port"
             )
     return parts

@@ -1,4 +1,4 @@
-"""Output rendering: tables, JSON and progress bars."""
+"""All output of the command: tables, JSON, errors and progress bars. Unprintable characters are shown as escapes."""
 
 import json
 import sys
@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from typing import Any, Literal
 
+from aquifer_core.text.escaping import escaped, one_line
 from rich.cells import cell_len
 from rich.console import Console, Group, RenderableType
 from rich.measure import Measurement
@@ -17,13 +18,14 @@ from rich.progress import (
     MofNCompleteColumn,
     Progress,
     ProgressColumn,
-    TextColumn,
+    Task,
     TimeRemainingColumn,
     TransferSpeedColumn,
 )
 from rich.table import Table
 from rich.text import Text
 
+from aquifer_admin.console import EscapingConsole
 from aquifer_admin.documents import Document
 
 # Do not wrap piped output.
@@ -103,13 +105,14 @@ class Column:
     """A column of a table: a field of the rows' documents, and how it is shown.
 
     Attributes:
+        show: returns the text of a value, or a list of its lines.
         wraps: wraps long text; other columns never wrap, even in a narrow terminal.
         bad: values to be marked.
     """
 
     key: str
     header: str
-    show: Callable[[Any], str] = as_text
+    show: Callable[[Any], str | list[str]] = as_text
     justify: Literal["left", "right"] = "left"
     wraps: bool = False
     bad: Callable[[Any], bool] = field(default=lambda _: False)
@@ -120,11 +123,11 @@ def table(
 ) -> RenderableType:
     """One line per row, or `none` if there are no rows."""
     if not rows:
-        return Text(f"{title}: none")
+        return Text(escaped(f"{title}: none"))
     made = Table(
-        title=Text(title, style="table.title"),
+        title=Text(escaped(title), style="table.title"),
         title_justify="left",
-        caption=None if caption is None else Text(caption, style="table.caption"),
+        caption=None if caption is None else Text(escaped(caption), style="table.caption"),
         caption_justify="left",
         header_style="bold",
         box=None,
@@ -132,7 +135,7 @@ def table(
     )
     cells = [[_cell(column, row[column.key]) for column in columns] for row in rows]
     for number, column in enumerate(columns):
-        widest = max(cell_len(column.header), *(row[number].cell_len for row in cells))
+        widest = max(cell_len(escaped(column.header)), *(row[number].cell_len for row in cells))
         made.add_column(
             column.header,
             justify=column.justify,
@@ -149,7 +152,7 @@ def table(
 def details(title: str, columns: Sequence[Column], document: Document) -> RenderableType:
     """One line per field."""
     made = Table(
-        title=Text(title, style="table.title"),
+        title=Text(escaped(title), style="table.title"),
         title_justify="left",
         show_header=False,
         box=None,
@@ -166,7 +169,7 @@ def stacked(*parts: RenderableType) -> RenderableType:
     """Stacks parts with blank lines between them. Strings are not parsed as markup."""
     spaced: list[RenderableType] = []
     for part in parts:
-        spaced.extend((Text(part) if isinstance(part, str) else part, Text()))
+        spaced.extend((Text(escaped(part)) if isinstance(part, str) else part, Text()))
     return Group(*spaced[:-1])
 
 
@@ -181,11 +184,16 @@ def emit(report: Report, *, as_json: bool) -> None:
         _write(report, as_json=as_json)
         sys.stdout.flush()
         for text in report.errors:
-            print("aquifer:", text if text.isprintable() else repr(text), file=sys.stderr)
+            print_error(text)
     except BrokenPipeError:
         raise
     except OSError as error:
         raise OutputError(f"standard output: {error.strerror or error}") from error
+
+
+def print_error(text: str) -> None:
+    """Writes one line to standard error."""
+    print(f"aquifer: {one_line(text)}", file=sys.stderr)
 
 
 def _write(report: Report, *, as_json: bool) -> None:
@@ -209,20 +217,27 @@ def progress_by_count() -> AbstractContextManager[Progress]:
     return _progress(MofNCompleteColumn())
 
 
+class _Description(ProgressColumn):
+    def render(self, task: Task) -> Text:
+        return Text(escaped(task.description), no_wrap=True)
+
+
 @contextmanager
 def _progress(*amounts: ProgressColumn) -> Iterator[Progress]:
     console = _console(stderr=True)
-    columns = (TextColumn("{task.description}"), BarColumn(), *amounts, TimeRemainingColumn())
+    columns = (_Description(), BarColumn(), *amounts, TimeRemainingColumn())
     disable = not console.is_terminal
     with Progress(*columns, console=console, disable=disable, transient=True) as progress:
         yield progress
 
 
 def _cell(column: Column, value: Any) -> Text:
-    return Text(column.show(value), style="bold red" if column.bad(value) else "")
+    shown = column.show(value)
+    text = escaped(shown) if isinstance(shown, str) else "\n".join(map(escaped, shown))
+    return Text(text, style="bold red" if column.bad(value) else "")
 
 
 def _console(*, stderr: bool) -> Console:
     stream = sys.stderr if stderr else sys.stdout
     width = None if stream.isatty() else _WIDTH_WITHOUT_TERMINAL
-    return Console(file=stream, width=width, highlight=False, soft_wrap=False)
+    return EscapingConsole(file=stream, width=width, markup=False, highlight=False, soft_wrap=False)

@@ -27,7 +27,7 @@ _VERIFIED = (
     Column(
         key="findings",
         header="FINDINGS",
-        show=lambda findings: "\n".join(_finding_line(each) for each in findings) or "intact",
+        show=lambda findings: [_finding_line(each) for each in findings] or "intact",
         wraps=True,
         bad=bool,
     ),

@@ -2,11 +2,14 @@
 
 import argparse
 import asyncio
+import io
 import sys
 from pathlib import Path
 
 from aquifer_core import __version__
 from aquifer_core.errors import AquiferError
+from aquifer_core.text.escaping import escaped_lines
+from aquifer_core.text.redaction import without_url_passwords
 from aquifer_rpc.settings import LogLevel, LogSettings
 from aquifer_rpc.telemetry.log_setup import configure_logging
 from confluent_kafka import KafkaException
@@ -24,10 +27,13 @@ def main() -> None:
     """Runs the command line; exit code 1 with one line when it fails."""
     arguments = _parser().parse_args()
     configure_logging(LogSettings(level=LogLevel(arguments.log_level)), "aquifer-standalone")
+    if isinstance(sys.stdout, io.TextIOWrapper):
+        sys.stdout.reconfigure(errors="backslashreplace")
     try:
         code = arguments.run(arguments)
     except (AquiferError, KafkaException, OSError, TimeoutError, ValueError) as error:
-        sys.exit(f"aquifer-standalone: {error}")
+        # Some errors end with lines of a process's log.
+        sys.exit(escaped_lines(without_url_passwords(f"aquifer-standalone: {error}"), "  "))
     except KeyboardInterrupt:
         sys.exit(130)
     sys.exit(code)

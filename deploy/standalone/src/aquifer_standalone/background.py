@@ -9,8 +9,8 @@ import time
 from pathlib import Path
 from typing import Any
 
+from aquifer_admin.console import EscapingConsole
 from aquifer_core.errors import PreconditionError, UnavailableError
-from rich.console import Console
 from rich.table import Table
 
 from aquifer_standalone.backends import Backends
@@ -25,7 +25,7 @@ STOP_S = 180.0
 _POLL_S = 0.1
 _TAIL_LINES = 15
 
-_console = Console()
+_console = EscapingConsole(markup=False)
 
 
 def up(
@@ -80,7 +80,7 @@ def down(data_dir: Path) -> int:
         if time.monotonic() > deadline:
             raise UnavailableError(f"process {pid} has not stopped within {STOP_S:.0f} s")
         time.sleep(_POLL_S)
-    _console.print("stopped; the data stays in", data_dir)
+    _console.print(f"stopped; the data stays in {data_dir}")
     return 0
 
 
@@ -98,9 +98,7 @@ def status(data_dir: Path) -> int:
         table.add_row(name.replace("_", "."), str(value))
     _console.print(table)
     if "credentials" in state:
-        _console.out(
-            client_instructions(Credentials(data_dir), state["bootstrap_servers"]), highlight=False
-        )
+        _console.out_lines(client_instructions(Credentials(data_dir), state["bootstrap_servers"]))
     return 0
 
 

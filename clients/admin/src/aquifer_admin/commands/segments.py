@@ -60,7 +60,7 @@ _DESCRIBED = (
     Column(key="txn_index_empty", header="NO ABORTED TRANSACTION"),
 )
 _STORED = (
-    Column(key="object_keys", header="OBJECTS", show="\n".join),
+    Column(key="object_keys", header="OBJECTS", show=list),
     Column(key="stored_bytes", header="STORED", show=as_bytes),
     Column(key="original_bytes", header="ORIGINAL", show=as_bytes),
     Column(key="chunk_count", header="CHUNKS"),
@@ -69,7 +69,7 @@ _STORED = (
     Column(
         key="sha256",
         header="SHA-256",
-        show=lambda digests: "\n".join(f"{digest} {part}" for part, digest in digests.items()),
+        show=lambda digests: [f"{digest} {part}" for part, digest in digests.items()],
     ),
     Column(key="writer_version", header="WRITER"),
 )

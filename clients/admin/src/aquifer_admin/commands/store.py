@@ -8,6 +8,7 @@ from aquifer.metadata.v1 import remote_store_service_pb2 as store_pb2
 from aquifer.metadata.v1.remote_store_service_pb2_grpc import RemoteStoreServiceStub
 from aquifer.storage.v1 import remote_storage_service_pb2 as storage_pb2
 from aquifer.storage.v1.remote_storage_service_pb2_grpc import RemoteStorageServiceStub
+from aquifer_core.text.escaping import shell_word
 
 from aquifer_admin import documents
 from aquifer_admin.command import command
@@ -50,7 +51,7 @@ async def adopt(
         binding=store_pb2.StoreBinding(location=location), expected=previous
     )
     await peer.ask(stub.PutStoreBinding, request)
-    undo = f" To undo this, adopt {previous.location}." if previous else ""
+    undo = f" To undo this, adopt {shell_word(previous.location)}." if previous else ""
     return Report(
         document={
             "location": location,

@@ -11,6 +11,7 @@ from aquifer.metadata.v1 import cluster_metadata_service_pb2 as cluster_pb2
 from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadataServiceStub
 from aquifer_core.config.topic import DISKLESS_ENABLE
 from aquifer_core.errors import AquiferError, PreconditionError
+from aquifer_core.text.escaping import escaped
 
 from aquifer_admin import documents
 from aquifer_admin.bounds import MAX_INT32, MAX_REPLICAS
@@ -315,6 +316,6 @@ def _confirm(question: str) -> None:
     # The event loop would defer an interrupt until the prompt is answered.
     before = signal.signal(signal.SIGINT, signal.default_int_handler)
     try:
-        typer.confirm(question, abort=True, err=True)
+        typer.confirm(escaped(question), abort=True, err=True)
     finally:
         signal.signal(signal.SIGINT, before)

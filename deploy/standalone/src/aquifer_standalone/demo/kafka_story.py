@@ -1,6 +1,7 @@
 """`aquifer-standalone demo-kafka`: a real Apache Kafka broker tiers a log through the plugin and reads it back."""
 
 import asyncio
+import shlex
 import sys
 import time
 from pathlib import Path
@@ -137,12 +138,12 @@ async def _show_segments(suite: Stack) -> bool:
 
 async def _aquifer(*arguments: str, quiet: bool = False) -> bool:
     if not quiet:
-        console.print(f"[bold]$ aquifer {' '.join(arguments)}")
+        console.print(f"$ aquifer {shlex.join(arguments)}", style="bold", markup=False)
     ended = await run_program(
         (sys.executable, "-m", "aquifer_admin", *arguments), timeout_s=_COMMAND_S
     )
     if not quiet or ended.exit_code:
-        console.out(ended.output.decode().rstrip())
+        console.out_lines(ended.output.decode(errors="backslashreplace").rstrip())
     return ended.exit_code == 0
 
 

@@ -8,9 +8,9 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
+from aquifer_admin.console import EscapingConsole
 from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource
 from confluent_kafka.cimpl import NewTopic
-from rich.console import Console
 from rich.progress import (
     BarColumn,
     DownloadColumn,
@@ -33,9 +33,9 @@ _MIN_SEGMENTS: Final = 3
 _MAX_SEGMENT_MIB: Final = 8
 _LOCAL_RETENTION: Final = {"local.retention.bytes": "1"}
 
-console = Console()
+console = EscapingConsole()
 if not console.is_terminal:
-    console = Console(width=_MIN_WIDTH)
+    console = EscapingConsole(width=_MIN_WIDTH)
 
 
 @contextmanager
@@ -75,9 +75,8 @@ def create_topic(
     new = NewTopic(topic, partitions, replicas, config=config)
     for future in admin.create_topics([new], request_timeout=CLIENT_S).values():
         future.result(CLIENT_S)
-    console.print(
-        f"topic [bold]{topic}[/]: {partitions} partitions, replication factor {replicas}\n  {short_config(config)}"
-    )
+    console.print(f"topic [bold]{topic}[/]: {partitions} partitions, replication factor {replicas}")
+    console.print(f"  {short_config(config)}")
 
 
 def set_topic_config(bootstrap: str, topic: str, config: dict[str, str]) -> None:

@@ -1,5 +1,6 @@
 """Renders a distributed trace as a tree."""
 
+from rich.markup import escape
 from rich.tree import Tree
 
 from aquifer_standalone.trace_collector import Span, Trace, TraceCollector
@@ -60,4 +61,4 @@ def _label(span: Span) -> str:
     statement = " ".join(statement.split())[:_MAX_STATEMENT]
     details = " ".join(part for part in (shown, statement) if part)
     mark = "" if span.ok else " [red]failed[/]"
-    return f"[cyan]{span.service}[/] {span.name}{mark} [dim]{span.duration_ms:.1f} ms {details}[/]"
+    return f"[cyan]{escape(span.service)}[/] {escape(span.name)}{mark} [dim]{span.duration_ms:.1f} ms {escape(details)}[/]"

@@ -1,7 +1,6 @@
 """The client configuration that a secure stack prints."""
 
-import shlex
-
+from aquifer_core.text.escaping import shell_word
 from aquifer_rpc.auth.identities import Role
 
 from aquifer_standalone.security.credentials import Credentials
@@ -11,15 +10,15 @@ def client_instructions(credentials: Credentials, bootstrap: str) -> str:
     """Shell commands to paste. They name the files with the secrets, because output often ends up in logs."""
     lines = ["# The aquifer command, as operator (viewer.token is read-only)"]
     variables = credentials.cli_environment(Role.OPERATOR)
-    lines += [f"export {name}={shlex.quote(value)}" for name, value in variables.items()]
+    lines += [f"export {name}={shell_word(value)}" for name, value in variables.items()]
     if bootstrap:
-        java = shlex.quote(str(credentials.java_client_file))
+        java = shell_word(str(credentials.java_client_file))
         lines += [
             "# Kafka clients, as super user admin (SASL_SSL, SCRAM-SHA-512)",
             f"kafka-topics.sh --bootstrap-server {bootstrap} --command-config {java} --list",
-            f"kcat -F {shlex.quote(str(credentials.librdkafka_file))} -L",
+            f"kcat -F {shell_word(str(credentials.librdkafka_file))} -L",
         ]
     lines.append(
-        f"# Apache Kafka with the plugin: append {credentials.plugin_file} to server.properties"
+        f"# Apache Kafka with the plugin: append {shell_word(str(credentials.plugin_file))} to server.properties"
     )
     return "\n".join(lines)
