@@ -22,3 +22,9 @@ def test_unusable_input_is_rejected(tmp_path, size, message):
     (tmp_path / "in").write_bytes(b"x" * size)
     with pytest.raises(ValueError, match=message):
         load_lines(tmp_path / "in")
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "utf-32"])
+def test_records_are_utf8_whatever_the_file_is(tmp_path, encoding):
+    (tmp_path / "in").write_bytes("één\r\ntwo\r\n".encode(encoding))
+    assert [line.value.decode() for line in load_lines(tmp_path / "in")] == ["één", "two"]

@@ -4,6 +4,8 @@ import os
 from collections.abc import Callable
 from pathlib import Path
 
+from aquifer_core.config.text import decode_edited_text
+
 
 def kept_text(file: Path, make: Callable[[], str]) -> str:
     """Read an owner-only file, creating it if it is missing.
@@ -14,11 +16,16 @@ def kept_text(file: Path, make: Callable[[], str]) -> str:
         fresh = file.with_name(f"{file.name}.new")
         write_private(fresh, make())
         fresh.replace(file)
-    return file.read_text().strip()
+    try:
+        return decode_edited_text(file.read_bytes()).strip()
+    except ValueError as error:
+        raise ValueError(f"{file}: {error}") from None
 
 
 def write_private(file: Path, text: str) -> None:
     """Write or replace an owner-only file."""
     file.unlink(missing_ok=True)
-    with os.fdopen(os.open(file, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w") as handle:
+    with os.fdopen(
+        os.open(file, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w", encoding="utf-8"
+    ) as handle:
         handle.write(text)

@@ -4,7 +4,7 @@ import asyncio
 import io
 import ssl
 import struct
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from uuid import uuid4
 
 import grpc
@@ -31,7 +31,7 @@ class S3Target:
 
     endpoint: str
     access_key: str
-    secret_key: str
+    secret_key: str = field(repr=False)
     secure: bool = False
     region: str = "us-east-1"
 

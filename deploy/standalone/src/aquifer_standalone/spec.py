@@ -37,7 +37,7 @@ class ProcessSpec:
     argv: tuple[str, ...]
     readiness: Readiness
     depends_on: tuple[str, ...] = ()
-    env: Mapping[str, str] = field(default_factory=dict)
+    env: Mapping[str, str] = field(default_factory=dict, repr=False)
     cwd: Path | None = None
     prepare: Preparation | None = None
     ports: tuple[LoopbackPort, ...] = ()

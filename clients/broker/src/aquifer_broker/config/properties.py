@@ -3,12 +3,17 @@
 import re
 from collections.abc import Iterable, Iterator
 from pathlib import Path
+from typing import Final
 
 from aquifer_core.config.text import decode_edited_text, find_quotes_or_comment
 from aquifer_core.errors import InvalidConfigurationError
 from aquifer_core.formats.log_dir.properties import iter_properties
+from aquifer_core.text.redaction import HIDDEN
 
 from aquifer_broker.config.broker_config import BrokerConfig, is_known_key
+
+_PROPERTY_NAME: Final = re.compile(r"[a-z]+(\.[a-z0-9_-]+)+")
+_SECRET_NAME: Final = re.compile(r"(password|secret\.key|secret|jaas\.config)(?=[^.])")
 
 
 def load_broker_config(path: Path, overrides: Iterable[str] = ()) -> BrokerConfig:
@@ -17,7 +22,7 @@ def load_broker_config(path: Path, overrides: Iterable[str] = ()) -> BrokerConfi
     Raises:
         InvalidConfigurationError: Names the cause, and the line if the value came from the file.
     """
-    entries = list(_read(path))
+    entries = [(line, _shown_key(line, key, value), value) for line, key, value in _read(path)]
     overridden = dict(map(parse_override, overrides))
     try:
         return BrokerConfig.parse({key: value for _, key, value in entries} | overridden)
@@ -48,7 +53,8 @@ def parse_override(text: str) -> tuple[str, str]:
     """
     key, separator, value = text.partition("=")
     if not separator or not key.strip():
-        raise InvalidConfigurationError(f"override {text!r} is not of the form key=value")
+        shown = _up_to_secret(re.split(r"[\s:]", text.strip())[0])
+        raise InvalidConfigurationError(f"override {shown!r} is not of the form key=value")
     return key.strip(), value.strip()
 
 
@@ -60,6 +66,20 @@ def _read(path: Path) -> Iterator[tuple[int, str, str]]:
             yield line, entry.key, entry.value.strip()
     except (OSError, ValueError) as error:
         raise InvalidConfigurationError(f"cannot read {path}: {error}") from error
+
+
+def _shown_key(line: int, key: str, value: str) -> str:
+    """Renames an unknown key, which is logged, if it may hold a secret whose `=` is missing."""
+    if value and is_known_key(key):
+        return key
+    if value or is_known_key(key) or _PROPERTY_NAME.fullmatch(key):
+        return _up_to_secret(key)
+    return f"{HIDDEN} in line {line}"
+
+
+def _up_to_secret(key: str) -> str:
+    found = _SECRET_NAME.search(key)
+    return key[: found.end()] + HIDDEN if found else key
 
 
 def _find_mistake(key: str, value: str, source: str) -> str | None:

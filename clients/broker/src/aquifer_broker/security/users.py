@@ -33,6 +33,8 @@ def read_users(path: Path) -> dict[str, str]:
         for line, entry in iter_properties(decode_edited_text(path.read_bytes())):
             password = entry.value.strip()
             problem = _find_mistake(entry.source)
+            if not problem and re.search("[\ud800-\udfff]", password):
+                problem = r"a \uXXXX escape is half of a surrogate pair; write the character itself"
             if not problem and users.setdefault(entry.key, password) != password:
                 problem = "the user already has another password; keep one"
             if problem:

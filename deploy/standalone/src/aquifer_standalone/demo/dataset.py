@@ -6,6 +6,8 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
+from aquifer_core.text.encoding import as_utf8
+
 MIB = 1024 * 1024
 _DEFAULT_BYTES = 256 * MIB
 _DEFAULT_MAX_RECORDS = 500_000
@@ -30,7 +32,7 @@ def load_lines(source: Path | None = None) -> list[Line]:
 
     Raises:
         OSError: the file cannot be read.
-        ValueError: it is empty, or a line is too long for a record.
+        ValueError: it is empty, its UTF-16 or UTF-32 is damaged, or a line is too long for a record.
     """
     lines = list(_lines_of(source) if source else _standard_library())
     if not lines:
@@ -72,7 +74,11 @@ def _standard_library() -> Iterator[Line]:
 
 def _lines_of(file: Path) -> Iterator[Line]:
     name = bytes(Path(*file.parts[-2:]))
-    for number, value in enumerate(file.read_bytes().splitlines(), start=1):
+    try:
+        data = as_utf8(file.read_bytes())
+    except ValueError as error:
+        raise ValueError(f"{file}: {error}") from None
+    for number, value in enumerate(data.splitlines(), start=1):
         if len(value) > _MAX_LINE_BYTES:
             raise ValueError(
                 f"{file}:{number}: the line has {len(value):,} bytes; split it into lines of at most {_MAX_LINE_BYTES:,}"

@@ -53,7 +53,7 @@ class KafkaSettings:
     metadata: str = ""
     otlp_endpoint: str | None = None
     log_dirs: int = 1
-    properties: Mapping[str, str | None] = field(default_factory=dict)
+    properties: Mapping[str, str | None] = field(default_factory=dict, repr=False)
     jvm: Sequence[str] = ("-Xms256m", "-Xmx512m", "-XX:+UseSerialGC")
 
 

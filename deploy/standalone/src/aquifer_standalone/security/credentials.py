@@ -10,9 +10,11 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Final
 
+from aquifer_broker.security.users import read_users
 from aquifer_core.errors import InvalidConfigurationError
-from aquifer_core.formats.log_dir.properties import format_properties, parse_properties
+from aquifer_core.formats.log_dir.properties import format_properties
 from aquifer_rpc.auth.identities import Role, token_digest
+from aquifer_rpc.auth.tokens import read_lines
 from aquifer_rpc.settings import GrpcClientSettings, TlsClientSettings
 
 from aquifer_standalone.kept_text import kept_text, write_private
@@ -56,7 +58,7 @@ class Credentials:
 
     def password(self, user: str) -> str:
         """The SASL password of a user in the users file."""
-        users = parse_properties(self.users_file.read_bytes(), str(self.users_file))
+        users = read_users(self.users_file)
         if user not in users:
             raise InvalidConfigurationError(
                 f"{self.users_file} has no user {user}; add {user}=PASSWORD"
@@ -160,7 +162,7 @@ class Credentials:
         lines = ["# NAME ROLE CREDENTIAL; changes apply without a restart. See docs/security.md."]
         lines += [f"{name} {role} cert:{name}" for name, role in _PROCESS_ROLES.items()]
         for role in Role:
-            digest = token_digest(self.token_file(role).read_text().strip())
+            digest = token_digest("".join(read_lines(self.token_file(role)).values()))
             lines.append(f"{role}-token {role} sha256:{digest}")
         return "\n".join(lines)
 

@@ -9,6 +9,7 @@ from typing import Final
 import structlog
 from aquifer_core.config.text import decode_edited_text
 from aquifer_core.errors import InvalidConfigurationError
+from aquifer_core.text.redaction import quotable
 
 logger = structlog.get_logger(__name__)
 
@@ -37,10 +38,10 @@ def read_lines(path: Path) -> dict[int, str]:
         text = decode_edited_text(data)
     except OSError as error:
         raise InvalidConfigurationError(
-            f"{path} cannot be read: {error.strerror}; specify a readable file"
-        ) from error
-    except ValueError:
-        raise InvalidConfigurationError(f"{path} is not text; save it as UTF-8") from None
+            f"{quotable(str(path))} cannot be read: {error.strerror}; specify a readable file"
+        ) from None
+    except ValueError as error:
+        raise InvalidConfigurationError(f"{path} is not text: {error}") from None
     lines = (_COMMENT.sub("", line).strip() for line in text.split("\n"))
     return {number: line for number, line in enumerate(lines, start=1) if line}
 

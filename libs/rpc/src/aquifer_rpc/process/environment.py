@@ -39,9 +39,9 @@ def load_settings(
     except ValidationError as error:
         first = error.errors(include_url=False, include_input=False)[0]
         name = prefix + NESTED_DELIMITER.join(str(part) for part in first["loc"]).upper()
-        raise _refused(name, f"{name}: {first['msg']}") from error
+        raise _refused(name, f"{name}: {first['msg']}") from None
     except SettingsError as error:
-        raise _refused(prefix, f"{prefix}*: {error}") from error
+        raise _refused(prefix, f"{prefix}*: {error}") from None
 
 
 def refuse_unknown_variables(

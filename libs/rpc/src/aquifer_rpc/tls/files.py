@@ -10,6 +10,7 @@ from typing import Final
 
 import structlog
 from aquifer_core.errors import InvalidConfigurationError
+from aquifer_core.text.redaction import quotable
 from opentelemetry import metrics
 
 from aquifer_rpc.settings import TlsClientSettings, TlsServerSettings
@@ -165,7 +166,7 @@ def _state(path: Path) -> tuple[int, int, int, int, int]:
     try:
         found = path.stat()
     except OSError as error:
-        raise _unreadable(path, error) from error
+        raise _unreadable(path, error) from None
     # Include ctime, so that corrected permissions are detected.
     return found.st_dev, found.st_ino, found.st_size, found.st_mtime_ns, found.st_ctime_ns
 
@@ -176,7 +177,7 @@ def _bytes(path: Path | None) -> bytes | None:
     try:
         data = path.read_bytes()
     except OSError as error:
-        raise _unreadable(path, error) from error
+        raise _unreadable(path, error) from None
     if b"\0" in data and b"-----BEGIN" not in data:
         raise _invalid(f"{path} is UTF-16 or binary (DER, JKS, PKCS#12); save it as PEM in UTF-8")
     # OpenSSL skips a leading byte order mark, but gRPC's BoringSSL would skip the whole block.
@@ -193,7 +194,9 @@ def _bytes(path: Path | None) -> bytes | None:
 
 
 def _unreadable(path: Path, error: OSError) -> InvalidConfigurationError:
-    return _invalid(f"{path} cannot be read: {error.strerror}; specify a readable PEM file")
+    return _invalid(
+        f"{quotable(str(path))} cannot be read: {error.strerror}; specify a readable PEM file"
+    )
 
 
 def _check_authorities(path: Path) -> None:

@@ -6,7 +6,7 @@ from typing import Final
 import structlog
 from aquifer_core.config.text import parse_edited_json
 from aquifer_core.errors import InvalidConfigurationError
-from pydantic import BaseModel, ConfigDict, PositiveInt, TypeAdapter
+from pydantic import BaseModel, ConfigDict, PositiveInt, TypeAdapter, ValidationError
 
 from aquifer_storage.domain.limits.work_limits import Work, WorkLimit, WorkLimits
 
@@ -46,6 +46,13 @@ class LimitsFile:
             if data == self._applied:
                 return
             found = _LIMITS.validate_python(parse_edited_json(data))
+        except ValidationError as error:
+            # Its own text quotes the input, and the path may be that of a file with secrets.
+            first = error.errors(include_input=False)[0]
+            where = ".".join(map(str, first["loc"])) or "the document"
+            raise InvalidConfigurationError(
+                f"limits file {self._path}: {where}: {first['msg']}"
+            ) from None
         except (OSError, ValueError) as error:
             text = " ".join(str(error).split())
             raise InvalidConfigurationError(f"limits file {self._path}: {text}") from error

@@ -96,7 +96,7 @@ def test_partition_metadata_is_kafkas_text() -> None:
         (b"version: 0\n", "not a uuid"),
         (b"version: 0\ntopic_id: short", "not a uuid"),
         (b"version: 0\ntopic_id: AAAAAAAAAAAAAAAAAAAAAA", "zero"),
-        (b"version", "line 1: malformed property 'version'"),
+        (b"version", "line 1: malformed property; expected key=value"),
     ],
 )
 def test_malformed_partition_metadata_says_what_is_wrong(text: bytes, what: str) -> None:

@@ -34,15 +34,15 @@ def parse_properties(data: Buffer, name: str) -> dict[str, str]:
     """Parses a file in which every entry has a key and a separator; later keys win.
 
     Raises:
-        CorruptIndexError: A line is malformed; the message starts with `name`.
+        CorruptIndexError: A line is malformed; the message starts with `name`, and does not quote the line.
     """
     try:
         entries = list(iter_properties(decode_text(data, name)))
     except ValueError as error:
         raise CorruptIndexError(f"{name}: {error}") from error
     for line, entry in entries:
-        if entry.key in ("", source := entry.source.strip()):
-            raise CorruptIndexError(f"{name}: line {line}: malformed property {source!r}")
+        if entry.key in ("", entry.source.strip()):
+            raise CorruptIndexError(f"{name}: line {line}: malformed property; expected key=value")
     return {entry.key: entry.value.rstrip() for _, entry in entries}
 
 

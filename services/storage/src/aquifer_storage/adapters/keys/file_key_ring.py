@@ -9,6 +9,7 @@ from typing import Final
 import structlog
 from aquifer_core.config.text import parse_edited_json
 from aquifer_core.errors import InvalidConfigurationError
+from aquifer_core.text.redaction import quotable
 
 from aquifer_storage.adapters.keys.wrapping_keys import WrappingKey, parse_wrapping_key
 from aquifer_storage.domain.transform.envelope import WrappedKey, key_unavailable
@@ -138,20 +139,26 @@ class FileKeyRing:
 
     def _read_files(self, look: _FileStates) -> _Loaded:
         look.at(self._path)
-        active, names = _parse(self._read(self._path, look), self._path)
+        active, names = _parse(self._read(self._path, look, str(self._path)), self._path)
         files = {key_id: self._path.parent / name for key_id, name in names.items()}
         look.at(*files.values())
         keys = {
-            key_id: parse_wrapping_key(self._read(file, look), f"key {key_id!r} in {file}")
+            key_id: parse_wrapping_key(
+                self._read(file, look, names[key_id]), f"key {key_id!r} in {file}"
+            )
             for key_id, file in files.items()
         }
         return _Loaded(active=active, keys=keys)
 
-    def _read(self, path: Path, look: _FileStates) -> bytes:
+    def _read(self, path: Path, look: _FileStates, given: str) -> bytes:
         try:
             return path.read_bytes()
         except OSError as error:
             look.seen = _UNREAD
+            if quotable(given) != given:
+                raise InvalidConfigurationError(
+                    f"key ring {quotable(str(self._path))}: a file cannot be read, and its name looks like a key; give the name of a file that holds the key"
+                ) from None
             raise InvalidConfigurationError(
                 f"{path} of key ring {self._path} cannot be read: {error.strerror}"
             ) from error
@@ -171,7 +178,7 @@ def _parse(content: bytes, path: Path) -> tuple[str, dict[str, str]]:
         ) from error
     if not isinstance(active, str) or active not in names:
         raise InvalidConfigurationError(
-            f"the active key {active!r} is not among the keys of key ring {path}"
+            f"the active key {quotable(str(active))!r} is not among the keys of key ring {path}"
         )
     return active, names
 

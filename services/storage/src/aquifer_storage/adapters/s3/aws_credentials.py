@@ -15,9 +15,11 @@ from typing import Final
 
 import structlog
 import urllib3
+from aquifer_core.config.text import decode_edited_text
 from aquifer_core.errors import InvalidConfigurationError, RemoteStorageUnavailableError
 from aquifer_core.ports import Clock
 from aquifer_core.runtime.clock import SystemClock
+from aquifer_core.text.redaction import quotable, without_url_passwords
 from aquifer_rpc.telemetry.semconv import CREDENTIALS_SPAN
 from minio.credentials.credentials import Credentials
 from minio.credentials.providers import (
@@ -132,7 +134,8 @@ class RefreshingCredentials(Provider):
                 self.current, longest_s = found, _MAX_AGE_S
             except Exception as error:  # minio lets parser errors of any type through
                 # minio quotes the URL, whose query holds the identity token.
-                self._problem = re.sub(r"\?\S+", "", f"{type(error).__name__}: {error}")
+                problem = without_url_passwords(f"{type(error).__name__}: {error}")
+                self._problem = re.sub(r"\?\S+", "", problem)
                 span.set_status(trace.StatusCode.ERROR, self._problem)
                 logger.warning(
                     "credentials_not_refreshed", source=self._source, error=self._problem
@@ -166,6 +169,8 @@ def _container(url: str, http: urllib3.PoolManager) -> Credentials:
         if file
         else os.environ.get("AWS_CONTAINER_AUTHORIZATION_TOKEN", "").strip()
     )
+    if not token.isprintable():  # The HTTP client's error would quote it.
+        raise ValueError("AWS_CONTAINER_AUTHORIZATION_TOKEN must hold one token on one line")
     return IamAwsProvider(http_client=http).fetch(url, {"Authorization": token} if token else None)
 
 
@@ -188,7 +193,12 @@ def _instance(url: str, http: urllib3.PoolManager) -> Credentials:
 
 
 def _token(file: Path) -> str:
-    token = file.read_text("utf-8-sig").strip()
+    try:
+        token = decode_edited_text(file.read_bytes()).strip()
+    except OSError as error:
+        raise ValueError(f"{quotable(str(file))} cannot be read: {error.strerror}") from None
+    except ValueError as error:
+        raise ValueError(f"{file}: {error}") from None
     if not token or not token.isprintable():
         raise ValueError(f"{file} must hold one token on one line")
     return token

@@ -57,7 +57,8 @@ def _parse(dsn: str) -> dict[str, Any]:
         cause = str(error).strip()
     with suppress(ArgumentError, psycopg.ProgrammingError, ValueError):
         return _parse_sqlalchemy(dsn)
-    if not cause.startswith("invalid URI query parameter"):
+    # Before an `@`, what looks like a query is part of the password.
+    if not cause.startswith("invalid URI query parameter") or re.search(r"\?.*(@|password=)", dsn):
         cause = re.sub(r'(?<= )"(?!=").*"', '"..."', cause, flags=re.DOTALL)  # may be the password
     raise InvalidConfigurationError(
         f"the database DSN is invalid: {cause}; use postgresql://user:password@host:port/database with special"
@@ -72,6 +73,8 @@ def _parse_libpq(dsn: str) -> dict[str, Any]:
         raise ValueError("the port is not a number")
     if re.fullmatch(r"[\w.-]+:\d+|[^/@]+@.*", parameters.get("host", "")):
         raise ValueError("the host contains ':' or '@'")
+    if re.search(r"@[\w.-]+(/|:\d)", parameters.get("dbname", "")):
+        raise ValueError("the password contains '/'")
     return parameters
 
 

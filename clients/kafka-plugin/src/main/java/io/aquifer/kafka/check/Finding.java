@@ -1,5 +1,7 @@
 package io.aquifer.kafka.check;
 
+import io.aquifer.kafka.config.ShownText;
+
 /**
  * The result of a check.
  *
@@ -16,6 +18,6 @@ record Finding(boolean isProblem, String text) {
     }
 
     String line() {
-        return (isProblem ? "problem: " : "ok: ") + text.replaceAll("\\s+", " ");
+        return (isProblem ? "problem: " : "ok: ") + ShownText.of(text.replaceAll("\\s+", " "));
     }
 }

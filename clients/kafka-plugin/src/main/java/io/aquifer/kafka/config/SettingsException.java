@@ -4,8 +4,8 @@ package io.aquifer.kafka.config;
 public final class SettingsException extends RuntimeException {
     private static final long serialVersionUID = 1L;
 
-    /** An exception with its one line. */
+    /** An exception with its one line, as {@link ShownText} shows it. */
     public SettingsException(String message) {
-        super(message);
+        super(ShownText.of(message));
     }
 }
