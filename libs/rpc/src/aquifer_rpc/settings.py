@@ -104,6 +104,8 @@ class GrpcServerSettings(Group):
     """Clients that ping more often are disconnected."""
     max_connection_s: PositiveFloat | None = None
     """Maximum connection age (±10 %), after which clients reconnect and present their certificates again; unset: no limit."""
+    max_connections: PositiveInt = 10_000
+    """Maximum connections per address and process, and at most half of the limit of open files; the excess is closed."""
     max_concurrent_rpcs: PositiveInt | None = None
     """Maximum concurrent RPCs; the excess fails with RESOURCE_EXHAUSTED. Unset: no limit."""
     reuse_port: bool = False

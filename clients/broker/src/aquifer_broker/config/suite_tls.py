@@ -7,6 +7,7 @@ from typing import Any, Final
 
 from aquifer_core.config.definitions import refusal
 from aquifer_core.errors import InvalidConfigurationError
+from aquifer_rpc.process.open_files import open_files_limit
 from aquifer_rpc.settings import (
     AuthSettings,
     GrpcClientSettings,
@@ -15,6 +16,7 @@ from aquifer_rpc.settings import (
     TlsServerSettings,
 )
 
+_MAX_CONNECTIONS: Final = 1024
 _PREFIX: Final = "aquifer."
 _CA: Final = "aquifer.tls.ca.file"
 _CERTIFICATE: Final = "aquifer.tls.certificate.file"
@@ -84,7 +86,9 @@ def server_settings(values: Mapping[str, Any], listen: str) -> GrpcServerSetting
         )
     if values[_IDENTITIES]:
         auth = AuthSettings(identities_file=Path(values[_IDENTITIES]), enforce=values[_ENFORCE])
-    return GrpcServerSettings(listen=listen, tls=tls, auth=auth)
+    # Only managers connect, and the descriptors are needed for logs and Kafka clients.
+    connections = min(_MAX_CONNECTIONS, open_files_limit() // 16)
+    return GrpcServerSettings(listen=listen, tls=tls, auth=auth, max_connections=connections)
 
 
 def role_tls(values: Mapping[str, Any]) -> dict[str, str]:

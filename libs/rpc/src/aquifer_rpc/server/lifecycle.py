@@ -17,6 +17,7 @@ from aquifer_rpc.auth.authorizer import Authorizer
 from aquifer_rpc.auth.exposure import is_exposed
 from aquifer_rpc.flow_control import window_options
 from aquifer_rpc.process.supervised import SupervisedLoop
+from aquifer_rpc.server.connection_limits import connection_options
 from aquifer_rpc.server.guard import CallGuard
 from aquifer_rpc.server.health import Probe, Readiness
 from aquifer_rpc.server.methods import Decoder, ServedMethods
@@ -33,11 +34,6 @@ _BUILT_IN_ENDLESS: Final = frozenset(
     }
 )
 _SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
-_UNAUTHENTICATED_LIMITS: Final = (
-    ("grpc.server_handshake_timeout_ms", 10_000),
-    ("grpc.max_connection_idle_ms", 120_000),
-    ("grpc.absolute_max_metadata_size", 16 * 1024),
-)
 
 ServicerT = TypeVar("ServicerT")
 
@@ -282,7 +278,7 @@ def _options(settings: GrpcServerSettings) -> list[tuple[str, int]]:
         ("grpc.keepalive_timeout_ms", int(settings.keepalive_timeout_s * 1000)),
         ("grpc.keepalive_permit_without_calls", 1),
         *_connection_age(settings),
-        *(() if settings.auth is None else _UNAUTHENTICATED_LIMITS),
+        *connection_options(settings),
         (
             "grpc.http2.min_ping_interval_without_data_ms",
             int(settings.min_ping_interval_s * 1000),
