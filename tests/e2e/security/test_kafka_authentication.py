@@ -130,6 +130,10 @@ async def test_an_invalid_or_incomplete_exchange_grants_nothing(start_broker, fr
         ("SCRAM-SHA-256", b"n,,n=admin,r=nonce,tokenauth=true", True),
         ("SCRAM-SHA-256", b"n,,n=admin,r=nonce", False),
         ("SCRAM-SHA-256", b"n,,n=unknown,r=nonce", False),
+        ("SCRAM-SHA-256", b"n,,n=" + b"=2C" * 1024 + b",r=nonce", False),
+        ("SCRAM-SHA-256", b"n,,n=" + b"x" * 1025 + b",r=nonce", True),
+        ("SCRAM-SHA-256", b"n,,n=" + "\ufdfa".encode() * 60 + b",r=nonce", True),
+        ("SCRAM-SHA-256", b"n,,n=admin,r=" + b"x" * 4096, True),
     ):
         async with KafkaWire(port) as wire:
             await wire.ask(ApiKey.SASL_HANDSHAKE, 1, {"mechanism": mechanism})

@@ -104,10 +104,14 @@ class Authenticator:
     async def _step(self, client: Client, token: bytes) -> bytes | None:
         exchange, listener = client.sasl, self._config.listeners[client.listener]
         assert exchange is not None
-        response = exchange.step(token) if len(token) <= listener.max_login_bytes else None
+        reason = f"invalid {exchange.mechanism} credentials"
+        try:
+            response = exchange.step(token) if len(token) <= listener.max_login_bytes else None
+        except InvalidRequestError as error:
+            response, reason = None, error.message
         principal = f"User:{exchange.user}"
         if response is None or client.principal not in (None, principal):
-            _reject(client, principal, f"invalid {exchange.mechanism} credentials")
+            _reject(client, principal, reason)
             await asyncio.sleep(listener.failed_login_delay_ms / 1000)
             return None
         if exchange.is_complete:

@@ -1,8 +1,10 @@
 """Both sides of SASL PLAIN (RFC 4616) and SCRAM (RFC 5802, through scramp)."""
 
+import unicodedata
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any
 
+from aquifer_core.bounds.connections import SCRAM_LOGIN_NAME, SCRAM_MESSAGE
 from aquifer_core.cluster_metadata.access import ScramCredential
 from scramp import ScramClient, ScramException, ScramMechanism  # type: ignore[import-untyped]
 
@@ -31,7 +33,11 @@ class SaslExchange:
         self._scram: Any = None
 
     def step(self, token: bytes) -> bytes | None:
-        """The response to a token; None if authentication failed."""
+        """The response to a token; None if authentication failed.
+
+        Raises:
+            InvalidRequestError: A SCRAM token is past a limit.
+        """
         try:
             text = token.decode()
             return (
@@ -49,6 +55,11 @@ class SaslExchange:
         return b"" if self.is_complete else None
 
     def _scram_step(self, text: str) -> str:
+        # The library checks names one character at a time: 16 KiB would take half a second.
+        SCRAM_MESSAGE.check(len(text.encode()))
+        names = (part[2:] for part in text.split(",") if part.startswith("n="))
+        unescaped = "".join(names).replace("=2C", ",").replace("=3D", "=")
+        SCRAM_LOGIN_NAME.check(len(unicodedata.normalize("NFKC", unescaped)))
         if self._scram is None:
             self._scram = ScramMechanism(self.mechanism).make_server(self._verifier)
             self._scram.set_client_first(text)
