@@ -1,54 +1,150 @@
-"""Clients that stop in the middle of a request, as a machine without power does."""
+"""Clients that hold request budget: stalled in mid-request, not reading, in a long poll, or muted."""
 
 import asyncio
-import struct
-from contextlib import AsyncExitStack, suppress
+import time
 
-from aquifer_broker.protocol.client import Client, Reply
-from aquifer_broker.protocol.server import KafkaServer
-from aquifer_core.runtime.limits import WeightedSemaphore
+from aquifer_broker.protocol.client import Client, Deferred, Reply
+from fixtures.broker.listener import ANSWER, Listeners, answer, under_both_loops
 from fixtures.polling import eventually
 
-ANSWER = b"\0\0\0\2ok"
-BUDGET_BYTES = 300_000
 
-
-async def answer(frame: memoryview, client: Client) -> Reply | None:
-    return Reply([ANSWER])
-
-
-async def test_stalled_request_does_not_block_other_clients() -> None:
+@under_both_loops
+async def test_stalled_request_does_not_block_other_clients(net: Listeners) -> None:
     """Otherwise a few hundred disconnected producers could hold the whole budget for ten minutes."""
-    budget = WeightedSemaphore(BUDGET_BYTES)
-    server = KafkaServer(
-        answer,
-        listener="PLAINTEXT",
-        host="127.0.0.1",
-        port=0,
-        max_request_bytes=BUDGET_BYTES,
-        request_budget=budget,
-        max_stall_s=0.0,
-    )
-    async with server, AsyncExitStack() as stack:
+    server = await net.listen(max_stall_s=0.0)
+    budget = server.request_budget
+    stalled = await net.connect(server)
+    stalled.send(bytes(2_900_000), announced=3_000_000)
+    await eventually(lambda: budget.used == 2_900_000)
+    await server.close_idle()
+    assert server.connection_count == 1
 
-        async def connect() -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-            reader, writer = await asyncio.open_connection("127.0.0.1", server.port)
-            stack.callback(writer.close)
-            return reader, writer
+    other = await net.connect(server)
+    assert await other.is_served(bytes(200_000))
+    served = asyncio.create_task(other.is_served(bytes(3_000_000)))
+    await eventually(lambda: server.budget.waiting)
+    await server.close_idle()
+    assert await served
+    await stalled.closed()
+    await eventually(lambda: budget.used == 0)
+    assert server.connection_count == 1
 
-        stalled, to_stalled = await connect()
-        to_stalled.write(struct.pack(">i", 250_000) + bytes(1000))
-        await eventually(lambda: budget.used == 250_000)
-        await server.close_idle()
-        assert server.connection_count == 1
 
-        reader, writer = await connect()
-        writer.write(struct.pack(">i", 200_000) + bytes(200_000))
-        await eventually(lambda: budget.waiting > 0)
-        await server.close_idle()
-        async with asyncio.timeout(60):
-            assert await reader.readexactly(len(ANSWER)) == ANSWER
-            with suppress(ConnectionResetError):
-                assert await stalled.read() == b""
-        await eventually(lambda: budget.used == 0)
-        assert server.connection_count == 1
+@under_both_loops
+async def test_a_client_that_does_not_read_its_response_holds_no_budget(net: Listeners) -> None:
+    answered = asyncio.Event()
+
+    async def long_answer(frame: memoryview, client: Client) -> Reply:
+        answered.set()
+        return Reply([bytes(30_000_000)])
+
+    server = await net.listen(long_answer)
+    (await net.connect(server)).send(bytes(900_000))
+    await answered.wait()
+    assert (server.request_budget.used, server.busy_count) == (0, 1)
+
+
+@under_both_loops
+async def test_a_large_long_poll_ends_when_others_wait_for_its_memory(net: Listeners) -> None:
+    async def long_poll(frame: memoryview, client: Client) -> Reply | None:
+        if frame[0]:
+            await eventually(lambda: client.hurried)
+        else:
+            assert not client.hurried
+        return await answer(frame, client)
+
+    server = await net.listen(long_poll, max_stall_s=0.0)
+    polling, other = await net.connect(server), await net.connect(server)
+    polled = asyncio.create_task(polling.is_served(b"p" * 3_000_000))
+    await eventually(lambda: server.busy_count)
+    served = asyncio.create_task(other.is_served(bytes(3_000_000)))
+    await eventually(lambda: server.budget.waiting)
+    await server.close_stalled()
+    assert await polled
+    assert await served
+    assert await polling.is_served(b"\0")
+
+
+@under_both_loops
+async def test_a_request_behind_unread_responses_is_stalled(net: Listeners) -> None:
+    async def long_answer() -> Reply:
+        return Reply([bytes(30_000_000)])
+
+    async def dispatch(frame: memoryview, client: Client) -> Reply | Deferred[Reply] | None:
+        return Deferred(long_answer) if frame == b"deferred" else await answer(frame, client)
+
+    server = await net.listen(dispatch, max_stall_s=0.0)
+    deaf, other = await net.connect(server), await net.connect(server)
+    deaf.send(b"deferred")
+    deaf.send(bytes(3_000_000))
+    await eventually(lambda: server.request_budget.used == 3_000_000)
+    served = asyncio.create_task(other.is_served(bytes(3_000_000)))
+
+    async def is_answered() -> bool:
+        await server.close_stalled()
+        return served.done()
+
+    await eventually(is_answered)
+    assert await served
+    assert server.connection_count == 1
+
+
+class Muting:
+    """A dispatch that mutes the sender of a request that starts with `m`."""
+
+    def __init__(self, seconds: float = 3600) -> None:
+        self.seconds = seconds
+        self.started_s: list[float] = []
+
+    async def __call__(self, frame: memoryview, client: Client) -> Reply | None:
+        self.started_s.append(time.monotonic())
+        if frame[:1] == b"m":
+            client.muted_until_s = time.monotonic() + self.seconds
+        return await answer(frame, client)
+
+
+@under_both_loops
+async def test_a_muted_client_is_served_after_its_throttle_time(net: Listeners) -> None:
+    muting = Muting(0.05)
+    muted = await net.connect(await net.listen(muting))
+    muted.send(b"m")
+    muted.send(bytes(900_000))
+    assert await muted.reader.readexactly(2 * len(ANSWER)) == 2 * ANSWER
+    assert muting.started_s[1] >= muting.started_s[0] + 0.05
+
+
+@under_both_loops
+async def test_muted_clients_stay_open_and_block_neither_others_nor_shutdown(
+    net: Listeners,
+) -> None:
+    muting = Muting()
+    server = await net.listen(muting, max_idle_s=0.0, max_stall_s=0.0, drain_timeout_s=3600)
+    for size in (0, 900_000, 900_000, 5_000_000):
+        muted = await net.connect(server)
+        assert await muted.is_served(b"m")
+        if size:
+            muted.send(bytes(size))
+    await eventually(lambda: server.request_budget.used >= 500_000)
+    await server.close_idle()
+    other = await net.connect(server)
+    assert await other.is_served(bytes(400_000))
+    assert await other.is_served(bytes(5_000_000))
+    assert (server.connection_count, len(muting.started_s)) == (5, 6)
+    assert server.request_budget.used < 600_000
+    await server.__aexit__()
+    assert server.worker_count == 0
+
+
+@under_both_loops
+async def test_the_worker_of_a_muted_client_ends_when_it_leaves(net: Listeners) -> None:
+    """With 40 requests the socket is no longer being read."""
+    muting = Muting()
+    server = await net.listen(muting)
+    for requests in (0, 1, 40):
+        muted = await net.connect(server)
+        assert await muted.is_served(b"m")
+        muting.started_s.clear()
+        muted.writer.write(b"\0\0\0\1m" * requests)
+        muted.writer.write_eof()
+        await eventually(lambda: server.worker_count == 0)
+        assert len(muting.started_s) == requests

@@ -38,10 +38,14 @@ class DynamicConfig:
     def _resolve(self) -> BrokerConfig:
         taken: dict[str, str] = {}
         config = self._static
-        for key, value in sorted(self._view.broker_configs(config.node_id).items()):
-            try:
-                config = self._static.with_dynamic({**taken, key: value})
-                taken[key] = value
-            except InvalidConfigurationError as error:
-                logger.warning("dynamic_config_ignored", key=key, error=str(error))
+        left = dict(sorted(self._view.broker_configs(config.node_id).items()))
+        # A setting may be valid only together with a later one, so a rejected one gets a second try.
+        for is_last_try in (False, True):
+            for key, value in tuple(left.items()):
+                try:
+                    config = self._static.with_dynamic({**taken, key: value})
+                    taken[key] = left.pop(key)
+                except InvalidConfigurationError as error:
+                    if is_last_try:
+                        logger.warning("dynamic_config_ignored", key=key, error=str(error))
         return config

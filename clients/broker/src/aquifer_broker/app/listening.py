@@ -11,12 +11,17 @@ from aquifer_core.cluster_metadata.topology import BrokerInfo, Endpoint
 from aquifer_core.runtime.limits import WeightedSemaphore
 from aquifer_rpc.process.supervised import SupervisedLoop
 
+from aquifer_broker.app.address_overrides import AddressOverrides
+from aquifer_broker.app.dynamic_config import DynamicConfig
 from aquifer_broker.config.broker_config import BrokerConfig
 from aquifer_broker.peers.identity import INTER_BROKER_ENDPOINT
+from aquifer_broker.protocol.admission import Admission
+from aquifer_broker.protocol.request_budget import RequestBudget
 from aquifer_broker.protocol.server import Dispatch, KafkaServer
 from aquifer_broker.security.components import Security
 
 _REAPER_INTERVAL_S: Final = 10.0
+_STALL_CHECK_INTERVAL_S: Final = 0.5
 
 
 def inter_broker_listener(config: BrokerConfig) -> str:
@@ -45,17 +50,22 @@ def peer_endpoint(config: BrokerConfig, broker: BrokerInfo) -> Endpoint | None:
 
 
 async def listen(
-    starting: AsyncExitStack, dispatch: Dispatch, config: BrokerConfig, security: Security
+    starting: AsyncExitStack,
+    dispatch: Dispatch,
+    config: BrokerConfig,
+    security: Security,
+    dynamic: DynamicConfig | None = None,
 ) -> dict[str, KafkaServer]:
-    """Opens every listener, by name; `starting` closes them."""
-    budget = WeightedSemaphore(config.queued_request_bytes)
+    """Opens every listener, by name; `starting` closes them. The connection limits follow `dynamic`."""
+    admission = await _admission(starting, config, dynamic)
+    budget = RequestBudget(WeightedSemaphore(config.queued_request_bytes))
     max_idle_s = config.connections_max_idle_ms / 1000
     servers: dict[str, KafkaServer] = {}
     inter_broker = inter_broker_listener(config)
     listeners = {listener.name: listener for listener in config.listeners}
     listeners.setdefault(inter_broker, replace(config.listeners[0], name=inter_broker, port=0))
     # Producers that fill the clients' budget wait for followers, which must not wait for that budget in turn.
-    inter_broker_budget = WeightedSemaphore(config.queued_request_bytes)
+    inter_broker_budget = RequestBudget(WeightedSemaphore(config.queued_request_bytes))
     for listener in listeners.values():
         settings = config.security.listeners.get(listener.name, config.security.inter_broker)
         server = KafkaServer(
@@ -66,7 +76,8 @@ async def listen(
             max_request_bytes=config.max_request_bytes,
             request_budget=inter_broker_budget if listener.name == inter_broker else budget,
             max_idle_s=max_idle_s,
-            max_connections=config.max_connections,
+            admission=admission,
+            has_sasl=bool(settings.jaas),
             ssl_context=security.tls[settings.name].context if settings.has_tls else None,
             identify=security.authenticator.identify,
             max_login_bytes=settings.max_login_bytes,
@@ -79,7 +90,44 @@ async def listen(
             interval_s=min(_REAPER_INTERVAL_S, max_idle_s),
         )
         await starting.enter_async_context(reaper)
+        await starting.enter_async_context(
+            SupervisedLoop(
+                f"stalled requests {listener.name}",
+                server.close_stalled,
+                interval_s=_STALL_CHECK_INTERVAL_S,
+            )
+        )
     return servers
+
+
+async def _admission(
+    starting: AsyncExitStack, config: BrokerConfig, dynamic: DynamicConfig | None
+) -> Admission:
+    admission = Admission(config.connection_limits, protected=_protected_listener(config))
+    overrides = AddressOverrides(admission)
+
+    def apply(current: BrokerConfig) -> None:
+        admission.configure(current.connection_limits)
+        overrides.configure(current.connection_limits.overrides)
+
+    if dynamic is None:
+        apply(config)
+    else:
+        dynamic.follow(apply)
+    await overrides.resolve()
+    await starting.enter_async_context(overrides.loop)
+    return admission
+
+
+def _protected_listener(config: BrokerConfig) -> str | None:
+    """The inter-broker listener, unless it is the only one or merely the first: clients use those too."""
+    is_chosen = any(
+        config.values[key]
+        for key in ("inter.broker.listener.name", "security.inter.broker.protocol")
+    )
+    if config.security.opens_extra_port or (is_chosen and len(config.listeners) > 1):
+        return inter_broker_listener(config)
+    return None
 
 
 async def advertised_endpoints(

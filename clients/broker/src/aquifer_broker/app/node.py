@@ -151,7 +151,7 @@ class BrokerNode:
             incarnation=self._incarnation,
         )
         services = self._made_services = components.services
-        await self._listen(starting, services, components.peer_requests)
+        await self._listen(starting, services, components.peer_requests, dynamic)
         starting.callback(self._serving.set)
         # Before draining connections, so that none is blocked on a rebalance.
         starting.callback(services.groups.close)
@@ -245,7 +245,11 @@ class BrokerNode:
         self._serving.set()
 
     async def _listen(
-        self, starting: AsyncExitStack, services: BrokerServices, peer_requests: PeerDispatcher
+        self,
+        starting: AsyncExitStack,
+        services: BrokerServices,
+        peer_requests: PeerDispatcher,
+        dynamic: DynamicConfig,
     ) -> None:
         creation = await starting.enter_async_context(TopicCreation(services))
         dispatch = Dispatcher(
@@ -263,7 +267,9 @@ class BrokerNode:
                 return await peer_requests(frame, client)
             return await dispatch(frame, client)
 
-        self.servers = await listen(starting, dispatch_when_serving, self.config, self._security)
+        self.servers = await listen(
+            starting, dispatch_when_serving, self.config, self._security, dynamic
+        )
 
     async def _describe(self, components: Components) -> BrokerInfo:
         logs = components.services.logs

@@ -10,7 +10,8 @@ from aquifer_core.config.topic import DEFAULT_PROPERTIES
 from aquifer_core.errors import InvalidConfigurationError, InvalidRequestError
 from aquifer_core.ids import KafkaUuid
 
-from aquifer_broker.config.broker_keys import BROKER_DEFINITIONS, DEFINITIONS_BY_NAME
+from aquifer_broker.config.broker_keys import BROKER_DEFINITIONS, definition_of
+from aquifer_broker.config.connection_keys import limited_listener, parse_connection_limits
 from aquifer_broker.config.fallbacks import with_fallbacks
 from aquifer_broker.config.group_keys import check_group_configs
 from aquifer_broker.config.listeners import (
@@ -25,6 +26,7 @@ from aquifer_broker.config.security_keys import listener_of
 from aquifer_broker.config.settings import fields_from
 from aquifer_broker.config.suite_tls import check_tls
 from aquifer_broker.log.config import LogConfig, parse_server_defaults
+from aquifer_broker.protocol.admission import ConnectionLimits
 
 _Settings = TypeVar("_Settings")
 _EVERYWHERE: Final = ("0.0.0.0", "::")
@@ -90,6 +92,7 @@ class BrokerConfig:
     log_level: Annotated[str, "aquifer.log.level"]
     telemetry_endpoint: Annotated[str | None, "aquifer.telemetry.endpoint"]
     fallbacks: Mapping[str, str] = field(default_factory=dict)
+    connection_limits: ConnectionLimits = field(default_factory=ConnectionLimits)
 
     @classmethod
     def parse(cls, properties: Mapping[str, str]) -> Self:
@@ -118,7 +121,11 @@ class BrokerConfig:
         listeners = _broker_listeners("listeners", values)
         map_key = "listener.security.protocol.map"
         protocols = parse_protocol_map(map_key, values[map_key], listeners)
-        unknown = tuple(key for key in properties if not is_known_key(key))
+        unknown = tuple(
+            key
+            for key in properties
+            if not is_known_key(key) or limited_listener(key) not in (None, *protocols)
+        )
         return cls(
             **fields_from(cls, values),
             values=values,
@@ -130,6 +137,7 @@ class BrokerConfig:
                 if each.counts_elsewhere is not None and each.name in properties
             },
             fallbacks=fallbacks,
+            connection_limits=parse_connection_limits(properties, values),
             listeners=listeners,
             advertised_listeners=_advertised(values, listeners),
             security_protocols=protocols,
@@ -176,7 +184,7 @@ class BrokerConfig:
 def is_known_key(key: str) -> bool:
     """Whether the broker or one of its plugins reads a property."""
     return (
-        key in DEFINITIONS_BY_NAME
+        definition_of(key) is not None
         or listener_of(key) is not None
         or key.startswith((STORAGE_PREFIX, METADATA_PREFIX))
     )

@@ -12,6 +12,7 @@ from aquifer_core.config.definitions import (
     not_empty,
 )
 
+from aquifer_broker.config.connection_keys import CONNECTION_DEFINITIONS, listener_limit_definition
 from aquifer_broker.config.diskless_keys import DISKLESS_DEFINITIONS
 from aquifer_broker.config.group_keys import GROUP_BROKER_DEFINITIONS
 from aquifer_broker.config.log_keys import LOG_DEFINITIONS
@@ -81,16 +82,10 @@ _NODE: Final = (
         "queued.max.request.bytes",
         _L,
         268_435_456,
-        "Memory for requests in flight; the broker stops reading sockets at this limit.",
+        "Memory for requests in flight, counted as they arrive. At this limit the broker reads only one request at a time.",
         validator=at_least(1),
     ),
-    define(
-        "max.connections",
-        _I,
-        INT_MAX,
-        "Maximum open connections per listener.",
-        validator=at_least(1),
-    ),
+    *CONNECTION_DEFINITIONS,
     define(
         "connections.max.idle.ms",
         _L,
@@ -237,3 +232,8 @@ DEFINITIONS_BY_NAME: Final = {
     name: each for each in BROKER_DEFINITIONS for name in (each.name, *each.aliases)
 }
 """By name and alias."""
+
+
+def definition_of(key: str) -> Definition | None:
+    """The definition of a key, which may be a listener's limit on connections."""
+    return DEFINITIONS_BY_NAME.get(key) or listener_limit_definition(key)

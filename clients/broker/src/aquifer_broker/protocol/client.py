@@ -30,7 +30,7 @@ class Authentication(Protocol):
     is_complete: bool
 
     def step(self, token: bytes) -> bytes | None:
-        """The response to a token; None if authentication failed."""
+        """The response to a token; None if authentication failed. `InvalidRequestError`: it is past a limit."""
 
 
 class Client:
@@ -39,8 +39,8 @@ class Client:
     Attributes:
         failed_fetches: consecutive fetches that failed or were throttled without records.
         gone: the connection is closed.
-        hurried: long polls should return now, because the client disconnected or the broker is
-            stopping.
+        hurried: long polls should return now, because the client disconnected, the broker is
+            stopping, or others wait for the memory of this request.
         is_broker: another broker has authenticated itself on this connection.
         principal: None until the client has authenticated.
         sasl: the authentication in progress.

@@ -1,68 +1,105 @@
 """Request buffering and flow control of one connection, without I/O."""
 
+import time
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Hashable
 from typing import Final
 
 from aquifer_core.runtime.limits import WeightedSemaphore
 
 from aquifer_broker.protocol.framing import FrameDecoder
+from aquifer_broker.protocol.request_budget import Claim, RequestBudget
 
 _MAX_QUEUED_FRAMES: Final = 16
 _MAX_QUEUED_BYTES: Final = 4 * 1024 * 1024
+_PROGRESS_STEPS: Final = 16
+"""Progress is measured in parts of the request, so that a trickle cannot extend it without end."""
 
 
 class ConnectionState:
     """Frames received and not answered yet, in order.
 
     The requests of a connection start one at a time, which keeps appends in order; a short queue
-    lets the socket be read while a request is processed. Every frame is accounted in the shared
-    `WeightedSemaphore` from the moment its size is known until it was answered or deferred.
+    lets the socket be read while a request is processed. Every frame counts in the shared
+    `RequestBudget` from when it leaves the decoder's chunk until it was answered or deferred.
+
+    Attributes:
+        sender: Connections with the same value share one place in the queues of the budget.
     """
 
     __slots__ = (
         "_budget",
+        "_claim",
         "_decoder",
+        "_is_closed",
+        "_is_serving",
+        "_may_read",
+        "_progress_bytes",
+        "_progress_s",
         "_queue",
         "_queued_bytes",
         "_resume",
         "_taken_bytes",
-        "_waiting",
+        "_turn_holder",
+        "sender",
     )
 
     def __init__(
-        self, *, max_request_bytes: int, budget: WeightedSemaphore, resume: Callable[[], None]
+        self,
+        *,
+        max_request_bytes: int,
+        budget: RequestBudget | WeightedSemaphore,
+        resume: Callable[[], None],
     ) -> None:
         """`resume` is called when reading may continue after `wants_bytes` was False."""
+        self.sender: Hashable = None
         self._decoder = FrameDecoder(max_request_bytes)
-        self._budget = budget
+        self._budget = RequestBudget.of(budget)
         self._resume = resume
         self._queue: deque[memoryview] = deque()
         self._queued_bytes = 0
         self._taken_bytes = 0
-        self._waiting = False
+        self._is_serving = self._is_closed = False
+        self._may_read = True
+        self._claim: Claim | None = None
+        self._turn_holder: Claim | None = None
+        self._progress_bytes = 0
+        self._progress_s = 0.0
 
     @property
     def wants_bytes(self) -> bool:
         """Whether the socket should be read."""
         return (
-            not self._waiting
+            self._may_read
             and len(self._queue) < _MAX_QUEUED_FRAMES
             and self._queued_bytes < _MAX_QUEUED_BYTES
         )
 
     @property
+    def has_turn(self) -> bool:
+        """Whether the request in progress must end before the next one may exceed the budget."""
+        return self._turn_holder is not None
+
+    @property
     def holds_up_others(self) -> bool:
         """Whether an incomplete request holds budget that other connections are waiting for."""
-        waits_for_rest = not self._waiting and self._decoder.partial_frame_bytes > 0
-        return waits_for_rest and self._budget.waiting > 0
+        waits_for_rest = self._claim is not None and self._may_read and not self._is_ahead
+        return waits_for_rest and bool(self._budget.waiting)
+
+    def is_stalled_since(self, oldest_s: float) -> bool:
+        """Whether it holds up others, and has made no progress since that monotonic time."""
+        return self.holds_up_others and self._progress_s <= oldest_s
 
     def limit_requests(self, max_bytes: int, setting: str) -> None:
         self._decoder.limit(max_bytes, setting)
 
     def buffer(self) -> memoryview:
         """Where the next received bytes go."""
-        return self._decoder.buffer()
+        claim = self._claim
+        if claim is None:
+            return self._decoder.buffer()
+        buffer = self._decoder.buffer(preallocate=claim.is_preallocated)
+        return buffer[: claim.read_limit(is_ahead=self._is_ahead)]
 
     def received(self, size_bytes: int) -> bool:
         """Consumes bytes written to `buffer()`; True when a request became complete.
@@ -70,18 +107,21 @@ class ConnectionState:
         Raises:
             FrameTooLargeError: the connection must be closed.
         """
-        was_partial_bytes = self._decoder.partial_frame_bytes
-        frames = self._decoder.advance(size_bytes)
+        if self._is_closed:  # TLS may still deliver bytes while it shuts down
+            return False
+        decoder, claim = self._decoder, self._claim
+        frames = decoder.advance(size_bytes)
         for frame in frames:
-            if was_partial_bytes:
-                was_partial_bytes = 0
-            else:
-                self._account(len(frame))
             self._queue.append(frame)
             self._queued_bytes += len(frame)
-        partial_bytes = self._decoder.partial_frame_bytes
-        if partial_bytes and not was_partial_bytes:
-            self._account_or_wait(partial_bytes)
+            self._taken_bytes += len(frame)
+            if claim is None:
+                # It is in memory already, so it counts even beyond the budget.
+                self._budget.memory.used += len(frame)
+            else:
+                self._complete(claim)
+        if decoder.overflows_chunk:
+            self._continue_frame()
         return bool(frames)
 
     def next_frame(self) -> memoryview | None:
@@ -90,38 +130,68 @@ class ConnectionState:
             return None
         frame = self._queue.popleft()
         self._queued_bytes -= len(frame)
+        self._is_serving = True
         return frame
 
-    def done(self, frame_bytes: int) -> None:
-        """Releases the budget of a completed request."""
+    def release(self, frame_bytes: int) -> None:
+        """Releases the budget of the request in progress before it is `done`."""
         self._taken_bytes -= frame_bytes
         self._budget.release(frame_bytes)
+        if self._turn_holder is not None:
+            self._turn_holder.end_turn()
+            self._turn_holder = None
+
+    def done(self, frame_bytes: int = 0) -> None:
+        """Ends the request in progress, and releases its budget unless `release` did."""
+        if frame_bytes:
+            self.release(frame_bytes)
+        self._is_serving = False
+        if self._claim is not None:
+            self._progress_s = time.monotonic()
+            self._may_read = self._claim.may_read(is_ahead=self._is_ahead)
         if self.wants_bytes:
             self._resume()
 
     def close(self) -> None:
         """Releases all budget and buffers; idempotent."""
+        self._is_closed = True
         # A closed connection is in a reference cycle and may not be collected soon.
         self._decoder.discard()
-        self._budget.cancel(self._granted)
-        self._budget.release(self._taken_bytes)
-        self._taken_bytes = 0
         self._queue.clear()
         self._queued_bytes = 0
+        claim, self._claim = self._claim, None
+        if claim is not None:
+            claim.end_receiving()
+            claim.end_turn()
+            self._taken_bytes += claim.held_bytes
+        self.release(self._taken_bytes)
 
-    def _account(self, size_bytes: int) -> None:
-        """Small frames are in memory already: they are counted, and the budget is settled later."""
-        self._taken_bytes += size_bytes
-        self._budget.used += size_bytes
+    @property
+    def _is_ahead(self) -> bool:
+        """Whether the incomplete request could not start yet if it were complete."""
+        return self._is_serving or bool(self._queue)
 
-    def _account_or_wait(self, size_bytes: int) -> None:
-        if self._budget.request(size_bytes, self._granted):
-            self._taken_bytes += size_bytes
-        else:
-            self._waiting = True
+    def _continue_frame(self) -> None:
+        claim, received_bytes = self._claim, self._decoder.overflow_bytes
+        if claim is None:
+            size_bytes = self._decoder.partial_frame_bytes
+            claim = self._claim = Claim(self._budget, size_bytes, self.sender, self._wait_ended)
+            self._progress_bytes = 0
+        claim.hold(received_bytes)
+        if received_bytes >= self._progress_bytes:
+            self._progress_bytes = received_bytes + claim.size_bytes // _PROGRESS_STEPS
+            self._progress_s = time.monotonic()
+        self._may_read = claim.may_read(is_ahead=self._is_ahead)
 
-    def _granted(self) -> None:
-        self._taken_bytes += self._decoder.partial_frame_bytes
-        self._waiting = False
-        if self.wants_bytes:
+    def _complete(self, claim: Claim) -> None:
+        claim.end_receiving()
+        claim.hold(claim.size_bytes)
+        self._claim, self._may_read = None, True
+        if claim.has_turn:
+            self._turn_holder = claim
+
+    def _wait_ended(self) -> None:
+        if not self._may_read:
+            self._may_read = True
+            self._progress_s = time.monotonic()
             self._resume()

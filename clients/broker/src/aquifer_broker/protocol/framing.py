@@ -1,12 +1,16 @@
 """Splits a byte stream into Kafka frames: int32 size, then that many bytes."""
 
+import mmap
 from typing import Final
 
 from aquifer_core.errors import InvalidRequestError
 from kio.serial.readers import read_int32
 
 SIZE_BYTES: Final = 4
-_CHUNK_BYTES: Final = 64 * 1024
+CHUNK_BYTES: Final = 64 * 1024
+ORDINARY_FRAME_BYTES: Final = 2 * 1024 * 1024
+"""Twice what producers send at most by default."""
+_FIRST_CHUNK_BYTES: Final = 2 * 1024
 
 
 class FrameTooLargeError(InvalidRequestError):
@@ -17,9 +21,8 @@ class FrameDecoder:
     """Incremental decoder without I/O.
 
     The caller writes received bytes into `buffer()` and calls `advance`. Small frames are sliced from one
-    reused chunk. An incomplete frame gets a buffer of its exact size, so large requests are received without
-    copying. That buffer is allocated lazily: declaring a large frame costs no memory until the caller reads
-    it.
+    reused chunk. A frame that overflows the chunk moves to a buffer of its own, and the rest of it is
+    received there without copying. So announcing a large frame costs no memory.
     """
 
     __slots__ = (
@@ -35,10 +38,10 @@ class FrameDecoder:
     def __init__(self, max_frame_bytes: int) -> None:
         self._max_frame_bytes = max_frame_bytes
         self._setting = "socket.request.max.bytes"
-        self._chunk = bytearray(_CHUNK_BYTES)
+        self._chunk = bytearray(_FIRST_CHUNK_BYTES)
         self._filled = 0
         self._partial_bytes = 0
-        self._frame: bytearray | None = None
+        self._frame: bytearray | mmap.mmap | None = None
         self._frame_filled = 0
 
     @property
@@ -46,16 +49,34 @@ class FrameDecoder:
         """Full size of the frame that is being received; 0 between frames."""
         return self._partial_bytes
 
+    @property
+    def overflows_chunk(self) -> bool:
+        """Whether further bytes go to a frame's own buffer."""
+        return self._frame is not None or self._filled == CHUNK_BYTES
+
+    @property
+    def overflow_bytes(self) -> int:
+        """Bytes received in the own buffer of an incomplete frame."""
+        return self._frame_filled
+
     def limit(self, max_bytes: int, setting: str) -> None:
         """Sets the maximum size of later frames, and the setting that an error names."""
         self._max_frame_bytes, self._setting = max_bytes, setting
 
-    def buffer(self) -> memoryview:
-        """Where the next received bytes go; never empty."""
-        if not self._partial_bytes:
-            return memoryview(self._chunk)[self._filled :]
-        frame = self._frame if self._frame is not None else self._begin_frame()
-        return memoryview(frame)[self._frame_filled :]
+    def buffer(self, *, preallocate: bool = True) -> memoryview:
+        """Where the next received bytes go; never empty.
+
+        Without `preallocate`, a frame's buffer doubles as it fills: that costs a copy, but takes at most
+        twice the memory of what was received.
+        """
+        if self.overflows_chunk:
+            frame = self._frame
+            if frame is None or self._frame_filled == len(frame):
+                frame = self._grow_frame(preallocate=preallocate)
+            return memoryview(frame)[self._frame_filled :]
+        if self._partial_bytes:
+            return memoryview(self._chunk)[self._filled : SIZE_BYTES + self._partial_bytes]
+        return memoryview(self._chunk)[self._filled :]
 
     def advance(self, received_bytes: int) -> list[memoryview]:
         """Consumes bytes written into `buffer()` and returns the frames they complete, read-only.
@@ -65,36 +86,39 @@ class FrameDecoder:
         """
         if self._frame is None:
             self._filled += received_bytes
+            if self._filled == len(self._chunk) < CHUNK_BYTES:
+                self._chunk = self._chunk.ljust(CHUNK_BYTES, b"\0")
             return self._cut_chunk()
         self._frame_filled += received_bytes
         if self._frame_filled < self._partial_bytes:
             return []
         frame = memoryview(self._frame).toreadonly()
-        self._frame, self._partial_bytes = None, 0
+        self._frame = None
+        self._partial_bytes = self._frame_filled = 0
         return [frame]
 
     def discard(self) -> None:
         """Drop buffered bytes and stop decoding. Idempotent."""
         self._chunk = bytearray(SIZE_BYTES)
-        self._filled = self._partial_bytes = 0
+        self._filled = self._partial_bytes = self._frame_filled = 0
         self._frame = None
 
     def _cut_chunk(self) -> list[memoryview]:
         frames: list[memoryview] = []
         view = memoryview(self._chunk).toreadonly()
-        position = 0
+        position = self._partial_bytes = 0
         while self._filled - position >= SIZE_BYTES:
             size = self._checked_size(view, position)
             start = position + SIZE_BYTES
             if self._filled - start < size:
                 self._partial_bytes = size
-                position = start
                 break
             frames.append(memoryview(bytes(view[start : start + size])))
             position = start + size
-        rest = self._filled - position
-        self._chunk[:rest] = self._chunk[position : self._filled]
-        self._filled = rest
+        if position:
+            rest = self._filled - position
+            self._chunk[:rest] = self._chunk[position : self._filled]
+            self._filled = rest
         return frames
 
     def _checked_size(self, view: memoryview, position: int) -> int:
@@ -105,9 +129,15 @@ class FrameDecoder:
             )
         return size
 
-    def _begin_frame(self) -> bytearray:
-        """Move a partial frame into its own buffer."""
-        frame = self._frame = bytearray(self._partial_bytes)
-        frame[: self._filled] = self._chunk[: self._filled]
-        self._frame_filled, self._filled = self._filled, 0
-        return frame
+    def _grow_frame(self, *, preallocate: bool) -> bytearray | mmap.mmap:
+        """Moves the incomplete frame to a larger buffer."""
+        received = memoryview(self._chunk)[SIZE_BYTES:] if self._frame is None else self._frame
+        size = self._partial_bytes if preallocate else min(self._partial_bytes, 2 * len(received))
+        if preallocate or size <= ORDINARY_FRAME_BYTES:
+            self._frame = bytearray(size)
+        else:
+            # The kernel supplies each page when it is first written.
+            self._frame = mmap.mmap(-1, self._partial_bytes, flags=mmap.MAP_PRIVATE)
+        memoryview(self._frame)[: len(received)] = received
+        self._frame_filled, self._filled = len(received), 0
+        return self._frame

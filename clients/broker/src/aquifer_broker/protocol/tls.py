@@ -31,7 +31,7 @@ class ListenerTls:
 
     Attributes:
         interval_s: minimum interval between checks of the files.
-        context: for `create_server`.
+        context: for accepted connections.
     """
 
     def __init__(self, value: Callable[[str], Any], *, interval_s: float = 5.0) -> None:

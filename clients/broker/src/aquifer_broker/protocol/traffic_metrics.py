@@ -13,6 +13,7 @@ _DURATION: Final = _METER.create_histogram(**semconv.KAFKA_REQUEST_DURATION.argu
 _PRODUCED: Final = _METER.create_counter(**semconv.KAFKA_PRODUCE_BYTES.arguments)
 _FETCHED: Final = _METER.create_counter(**semconv.KAFKA_FETCH_BYTES.arguments)
 _CONNECTIONS: Final = _METER.create_gauge(**semconv.KAFKA_CONNECTIONS.arguments)
+_REFUSED: Final = _METER.create_counter(**semconv.KAFKA_CONNECTIONS_REFUSED.arguments)
 
 _API_ATTRIBUTES: Final = {api_key: {semconv.KAFKA_API.key: api_key.name} for api_key in ApiKey}
 
@@ -30,6 +31,13 @@ def produced(topic: str, size_bytes: int) -> None:
 def fetched(topic: str, size_bytes: int) -> None:
     """Records fetched bytes."""
     _FETCHED.add(size_bytes, TOPIC_LABELS[topic])
+
+
+def connection_refused(listener: str, limit: str) -> None:
+    """Records a connection that was refused, or closed to make room."""
+    _REFUSED.add(
+        1, {semconv.KAFKA_LISTENER.key: listener, semconv.CONNECTION_LIMIT.key: str(limit)}
+    )
 
 
 class _OpenConnections:

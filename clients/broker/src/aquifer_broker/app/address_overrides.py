@@ -1,0 +1,69 @@
+"""Resolves the hosts of `max.connections.per.ip.overrides`."""
+
+import asyncio
+import socket
+from collections.abc import Mapping
+from typing import Final
+
+import structlog
+from aquifer_rpc.process.supervised import SupervisedLoop
+
+from aquifer_broker.protocol.admission import Admission
+
+logger = structlog.get_logger(__name__)
+
+_REFRESH_S: Final = 60.0
+_LOOKUP_TIMEOUT_S: Final = 5.0
+
+
+class AddressOverrides:
+    """Keeps the overrides of an `Admission` current while `loop` runs.
+
+    An address applies at once, and wins over a name. A name that cannot be resolved keeps its last addresses.
+    """
+
+    def __init__(self, admission: Admission) -> None:
+        self.loop = SupervisedLoop("connection overrides", self.resolve, interval_s=_REFRESH_S)
+        self._admission = admission
+        self._by_name: dict[str, int] = {}
+        self._by_address: dict[str, int] = {}
+        self._resolved: dict[str, set[str]] = {}
+
+    def configure(self, overrides: Mapping[str, int]) -> None:
+        """Replaces the overrides, which are by IP address or host name."""
+        self._by_name, self._by_address = {}, {}
+        for host, count in overrides.items():
+            try:
+                (address,) = _addresses(host, socket.AI_NUMERICHOST)
+                self._by_address[address] = count
+            except (OSError, ValueError):
+                self._by_name[host] = count
+        self._resolved = {name: self._resolved.get(name, set()) for name in self._by_name}
+        self._apply()
+        if not all(self._resolved.values()):
+            self.loop.wake()
+
+    async def resolve(self) -> None:
+        """Looks up the names, one at a time, so that a slow resolver occupies few threads."""
+        for name in tuple(self._by_name):
+            try:
+                async with asyncio.timeout(_LOOKUP_TIMEOUT_S):
+                    self._resolved[name] = await asyncio.to_thread(_addresses, name, 0)
+            except (OSError, ValueError) as error:
+                logger.warning("override_not_resolved", host=name, error=repr(error))
+            self._apply()
+
+    def _apply(self) -> None:
+        named = {
+            address: count
+            for name, count in self._by_name.items()
+            for address in self._resolved[name]
+        }
+        self._admission.override(named | self._by_address)
+
+
+def _addresses(host: str, flags: int) -> set[str]:
+    """Spelt as `accept` reports them. IPv4 clients never arrive on an IPv6 socket."""
+    found = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM, flags=flags)
+    texts = (str(each[4][0]) for each in found)
+    return {text.removeprefix("::ffff:") if "." in text else text for text in texts}

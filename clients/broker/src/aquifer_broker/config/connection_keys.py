@@ -1,0 +1,120 @@
+"""The keys of `server.properties` that limit connections."""
+
+import re
+from collections.abc import Mapping
+from dataclasses import replace
+from typing import Any, Final
+
+from aquifer_core.config.definitions import (
+    INT_MAX,
+    ConfigType,
+    Definition,
+    at_least,
+    define,
+    refusal,
+)
+
+from aquifer_broker.protocol.admission import ConnectionLimits
+
+_CONNECTIONS: Final = "max.connections"
+_PER_IP: Final = "max.connections.per.ip"
+_OVERRIDES: Final = "max.connections.per.ip.overrides"
+_RATE: Final = "max.connection.creation.rate"
+_OVERRIDE: Final = re.compile(r"(?P<host>[0-9A-Za-z%._:-]+)\s*:\s*(?P<count>[+-]?[0-9]{1,10})")
+_LISTENER_KEY: Final = re.compile(
+    rf"listener\.name\.(?P<listener>[a-z0-9_.-]+?)\.(?P<key>{re.escape(_CONNECTIONS)}|{re.escape(_RATE)})"
+)
+
+
+def _parse_overrides(text: str) -> dict[str, int] | None:
+    """Counts by host; None if the text is malformed."""
+    overrides = {}
+    for entry in filter(None, map(str.strip, text.split(","))):
+        match = _OVERRIDE.fullmatch(entry)
+        if match is None or abs(int(match["count"])) > INT_MAX:
+            return None
+        overrides[match["host"]] = int(match["count"])
+    return overrides
+
+
+def _check_overrides(text: str) -> str | None:
+    if _parse_overrides(text) is None:
+        return "expected host:count pairs separated by commas; write IPv6 without brackets"
+    return None
+
+
+CONNECTION_DEFINITIONS: Final = (
+    define(
+        _CONNECTIONS,
+        ConfigType.INT,
+        INT_MAX,
+        "Maximum connections of the broker, and at most half of its limit of open files. With the prefix `listener.name.<listener>.`, of one listener.",
+        validator=at_least(1),
+        dynamic=True,
+    ),
+    define(
+        _PER_IP,
+        ConfigType.INT,
+        INT_MAX,
+        "Maximum connections from one IP address; 0 admits only the addresses that have an override.",
+        validator=at_least(0),
+        dynamic=True,
+    ),
+    define(
+        _OVERRIDES,
+        ConfigType.STRING,
+        "",
+        "Replaces `max.connections.per.ip` for some addresses or host names, as in `app.example.com:100,10.0.0.1:200,::1:50`.",
+        validator=_check_overrides,
+        dynamic=True,
+    ),
+    define(
+        _RATE,
+        ConfigType.INT,
+        INT_MAX,
+        "New connections that the broker accepts per second; further ones wait. With the prefix `listener.name.<listener>.`, of one listener.",
+        validator=at_least(0),
+        dynamic=True,
+    ),
+)
+
+
+def limited_listener(key: str) -> str | None:
+    """The listener whose connections a `listener.name.` key limits."""
+    match = _LISTENER_KEY.fullmatch(key)
+    return match["listener"].upper() if match else None
+
+
+def listener_limit_definition(key: str) -> Definition | None:
+    """The definition of a `listener.name.` key that limits connections."""
+    match = _LISTENER_KEY.fullmatch(key)
+    if match is None:
+        return None
+    shared = next(each for each in CONNECTION_DEFINITIONS if each.name == match["key"])
+    return replace(shared, name=key, validator=at_least(0))
+
+
+def parse_connection_limits(
+    properties: Mapping[str, str], values: Mapping[str, Any]
+) -> ConnectionLimits:
+    """Collects the limits of the broker and its listeners.
+
+    Raises:
+        InvalidConfigurationError: A listener's value is invalid, or no address could connect.
+    """
+    overrides = _parse_overrides(values[_OVERRIDES]) or {}
+    if values[_PER_IP] == 0 and not overrides:
+        raise refusal(_PER_IP, "0", f"no client could connect; also set {_OVERRIDES}")
+    connections: dict[str, int] = {}
+    rates: dict[str, int] = {}
+    for key, text in properties.items():
+        if (listener := limited_listener(key)) and (definition := listener_limit_definition(key)):
+            (rates if key.endswith(_RATE) else connections)[listener] = definition.parse(text)
+    return ConnectionLimits(
+        connections=values[_CONNECTIONS],
+        per_address=values[_PER_IP],
+        overrides=overrides,
+        rate=values[_RATE],
+        listener_connections=connections,
+        listener_rates=rates,
+    )

@@ -1,0 +1,205 @@
+"""Accepts a listener's sockets and takes them through TLS.
+
+The event loop's own servers show a connection only after its handshake, and cannot pause accepting.
+"""
+
+import asyncio
+import errno
+import socket
+import ssl
+import time
+from collections.abc import Callable
+from contextlib import ExitStack, suppress
+from typing import Final
+
+import structlog
+
+from aquifer_broker.protocol.admission import Admission, Slot
+
+logger = structlog.get_logger(__name__)
+
+_BACKLOG: Final = 512
+_ACCEPTS_PER_ITERATION: Final = 16
+"""Few, so that a flood of handshakes leaves the event loop time for requests."""
+_RETRY_S: Final = 0.1
+_UNSUPPORTED_ADDRESS: Final = (errno.EAFNOSUPPORT, errno.EADDRNOTAVAIL)
+
+
+class _Opening:
+    """An accepted socket that has no protocol yet. Implements `Occupant`.
+
+    Attributes:
+        stop_waiting: set while it waits for the first byte of TLS, without buffers or a task.
+    """
+
+    __slots__ = ("last_active_s", "slot", "socket", "stop_waiting")
+
+    def __init__(self, accepted: socket.socket, listener: str, host: str) -> None:
+        self.socket = accepted
+        self.slot = Slot(listener, host, self)
+        self.last_active_s = time.monotonic()
+        self.stop_waiting: Callable[[], None] | None = None
+
+    def abort(self) -> None:
+        if self.stop_waiting is not None:
+            self.stop_waiting()
+            return
+        # The transport owns the descriptor, and closes it when it sees the end.
+        with suppress(OSError):
+            self.socket.shutdown(socket.SHUT_RDWR)
+
+
+class Acceptor:
+    """Gives each admitted connection a protocol, which must take over its `Slot` in `connection_made`."""
+
+    def __init__(
+        self,
+        listener: str,
+        admission: Admission,
+        protocol: Callable[[Slot], asyncio.BufferedProtocol],
+        *,
+        ssl_context: ssl.SSLContext | None,
+        handshake_timeout_s: float,
+        has_sasl: bool,
+    ) -> None:
+        self.port = 0
+        self._listener = listener
+        self._admission = admission
+        self._protocol = protocol
+        self._ssl_context = ssl_context
+        self._has_sasl = has_sasl
+        self._handshake_timeout_s = handshake_timeout_s
+        self._sockets: list[socket.socket] = []
+        self._pause: asyncio.TimerHandle | None = None
+        self._silent: dict[_Opening, asyncio.TimerHandle] = {}
+        self._handshakes: dict[_Opening, asyncio.Task[None]] = {}
+        self._loop: asyncio.AbstractEventLoop
+
+    async def start(self, host: str, port: int) -> None:
+        """Listens on every address of the host. Raises `OSError` if that fails."""
+        self._loop = asyncio.get_running_loop()
+        self._sockets = await _bind(host, port)
+        self.port = self._sockets[0].getsockname()[1]
+        self._resume()
+
+    async def stop(self) -> None:
+        """Stops listening, and closes the connections that have no protocol yet. Idempotent."""
+        if self._pause is not None:
+            self._pause.cancel()
+        while self._sockets:
+            listening = self._sockets.pop()
+            self._loop.remove_reader(listening.fileno())
+            listening.close()
+        for opening in (*self._silent, *self._handshakes):
+            opening.abort()
+        if self._handshakes:
+            await asyncio.wait(tuple(self._handshakes.values()))
+
+    def _resume(self) -> None:
+        self._pause = None
+        for listening in self._sockets:
+            self._loop.add_reader(listening.fileno(), self._accept, listening)
+
+    def _pause_for(self, delay_s: float) -> None:
+        for listening in self._sockets:
+            self._loop.remove_reader(listening.fileno())
+        self._pause = self._loop.call_later(delay_s, self._resume)
+
+    def _accept(self, listening: socket.socket) -> None:
+        for _ in range(_ACCEPTS_PER_ITERATION):
+            if delay_s := self._admission.delay_s(self._listener):
+                self._pause_for(delay_s)
+                return
+            try:
+                accepted, address = listening.accept()
+            except (BlockingIOError, ConnectionAbortedError):
+                return
+            except OSError as error:
+                logger.warning("accept_failed", listener=self._listener, error=str(error))
+                self._pause_for(_RETRY_S)
+                return
+            accepted.setblocking(False)
+            opening = _Opening(accepted, self._listener, address[0])
+            if not self._admission.admit(opening.slot, accepted.fileno()):
+                accepted.close()
+            elif self._ssl_context is None:
+                self._open(opening, None)
+                if not self._has_sasl:
+                    self._admission.logged_in(opening.slot)
+            else:
+                self._await_first_byte(opening)
+
+    def _await_first_byte(self, opening: _Opening) -> None:
+        opening.stop_waiting = lambda: self._close_silent(opening)
+        self._silent[opening] = self._loop.call_later(self._handshake_timeout_s, opening.abort)
+        self._loop.add_reader(opening.socket.fileno(), self._first_byte_arrived, opening)
+
+    def _first_byte_arrived(self, opening: _Opening) -> None:
+        try:
+            has_left = not opening.socket.recv(1, socket.MSG_PEEK)
+        except BlockingIOError:
+            return
+        except OSError:
+            has_left = True
+        left_s = opening.last_active_s + self._handshake_timeout_s - time.monotonic()
+        if has_left or left_s <= 0:
+            self._close_silent(opening)
+        else:
+            self._end_silence(opening)
+            self._admission.heard_from(opening.slot)
+            self._open(opening, left_s)
+
+    def _end_silence(self, opening: _Opening) -> None:
+        opening.stop_waiting = None
+        self._silent.pop(opening).cancel()
+        self._loop.remove_reader(opening.socket.fileno())
+
+    def _close_silent(self, opening: _Opening) -> None:
+        self._end_silence(opening)
+        self._admission.release(opening.slot)
+        opening.socket.close()
+
+    def _open(self, opening: _Opening, timeout_s: float | None) -> None:
+        self._handshakes[opening] = self._loop.create_task(self._handshake(opening, timeout_s))
+
+    async def _handshake(self, opening: _Opening, timeout_s: float | None) -> None:
+        slot = opening.slot
+        try:
+            with suppress(OSError):
+                opening.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            await self._loop.connect_accepted_socket(
+                lambda: self._protocol(slot),
+                opening.socket,
+                ssl=self._ssl_context,
+                ssl_handshake_timeout=timeout_s,
+            )
+        except OSError as error:
+            logger.debug(
+                "handshake_failed", listener=self._listener, client=slot.host, error=repr(error)
+            )
+        finally:
+            del self._handshakes[opening]
+            if slot.occupant is opening:
+                self._admission.release(slot)
+
+
+async def _bind(host: str, port: int) -> list[socket.socket]:
+    """Skips addresses that this machine lacks, such as `::1` without IPv6, if the host has others."""
+    found = await asyncio.get_running_loop().getaddrinfo(
+        host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
+    )
+    sockets: list[socket.socket] = []
+    addresses = list(dict.fromkeys((each[0], each[4]) for each in found))
+    with ExitStack() as undo:
+        for family, address in addresses:
+            try:
+                listening = socket.create_server(address, family=family, backlog=_BACKLOG)
+            except OSError as error:
+                has_others = sockets or (family, address) != addresses[-1]
+                if error.errno in _UNSUPPORTED_ADDRESS and has_others:
+                    continue
+                raise
+            sockets.append(undo.enter_context(listening))
+            listening.setblocking(False)
+        undo.pop_all()
+    return sockets

@@ -1,0 +1,263 @@
+"""Decides which connections a broker keeps, over all its listeners (Kafka's ConnectionQuotas)."""
+
+import heapq
+import time
+from collections import Counter, OrderedDict, defaultdict
+from collections.abc import Collection, Iterable, Mapping
+from dataclasses import dataclass, field
+from enum import StrEnum
+from typing import Final, Protocol
+
+import structlog
+from aquifer_core.bounds.connections import LOGINS_IN_PROGRESS
+from aquifer_core.config.definitions import INT_MAX
+from aquifer_core.runtime.limits import TokenBucket
+from aquifer_rpc.process.open_files import open_files_limit
+
+from aquifer_broker.protocol.traffic_metrics import connection_refused, connections_changed
+
+logger = structlog.get_logger(__name__)
+
+_LOG_INTERVAL_S: Final = 10.0
+_FEW_CONNECTIONS: Final = 32
+"""So many are accepted even when descriptors are short, so that an operator can still delete topics."""
+
+
+class Limit(StrEnum):
+    """Why a connection was refused or closed."""
+
+    BROKER = "max.connections"
+    LISTENER = "listener.max.connections"
+    ADDRESS = "max.connections.per.ip"
+    OPEN_FILES = "open files"
+    LOGINS = "logins in progress"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ConnectionLimits:
+    """The settings that limit connections. Rates are per second.
+
+    Attributes:
+        overrides: replace `per_address`, by IP address or host name.
+        listener_connections: by listener name.
+        listener_rates: by listener name.
+    """
+
+    connections: int = INT_MAX
+    per_address: int = INT_MAX
+    overrides: Mapping[str, int] = field(default_factory=dict)
+    rate: int = INT_MAX
+    listener_connections: Mapping[str, int] = field(default_factory=dict)
+    listener_rates: Mapping[str, int] = field(default_factory=dict)
+
+
+class Occupant(Protocol):
+    """A connection in any of its stages."""
+
+    last_active_s: float
+
+    def abort(self) -> None:
+        """Closes it without waiting for the client."""
+
+
+@dataclass(slots=True, eq=False)
+class Slot:
+    """The place of one connection, from accept until it is closed."""
+
+    listener: str
+    host: str
+    occupant: Occupant
+    has_sent: bool = False
+    is_released: bool = False
+
+
+class _Logins:
+    """The connections of a listener that have not logged in, oldest first."""
+
+    def __init__(self) -> None:
+        self.slots: OrderedDict[Slot, None] = OrderedDict()
+        self._alike: defaultdict[tuple[str, bool], OrderedDict[Slot, None]] = defaultdict(
+            OrderedDict
+        )
+
+    def add(self, slot: Slot) -> None:
+        self.slots[slot] = self._alike[slot.host, slot.has_sent][slot] = None
+
+    def discard(self, slot: Slot) -> None:
+        if slot in self.slots:
+            key = (slot.host, slot.has_sent)
+            del self.slots[slot], self._alike[key][slot]
+            if not self._alike[key]:
+                del self._alike[key]
+
+    def suspects(self, host: str) -> list[OrderedDict[Slot, None]]:
+        """Groups that a flood would be in: those of a new connection's host, and the oldest one's."""
+        if not self.slots:
+            return []
+        hosts = (next(iter(self.slots)).host, host)
+        keys = [(each, has_sent) for each in hosts for has_sent in (False, True)]
+        return [self._alike[key] for key in keys if key in self._alike]
+
+
+class Admission:
+    """Counts connections from accept, and enforces `ConnectionLimits`.
+
+    When the broker or a listener is full, a new connection replaces one that has not logged in; if
+    there is none, it is refused. Connections take at most half of the limit of open files, and none of
+    the last eighth.
+
+    The `protected` listener, which is the brokers' own, is exempt from the broker-wide count and rate.
+    Its connections count once they have logged in, and then displace the least recently used others.
+    """
+
+    def __init__(self, limits: ConnectionLimits, *, protected: str | None = None) -> None:
+        self._protected = protected
+        self._slots: defaultdict[str, set[Slot]] = defaultdict(set)
+        self._logins: defaultdict[str, _Logins] = defaultdict(_Logins)
+        self._by_host: Counter[str] = Counter()
+        self._overrides: Mapping[str, int] = {}
+        self._rates: dict[str | None, TokenBucket] = {}
+        self._logged_s: dict[tuple[str, Limit], float] = {}
+        self.configure(limits)
+
+    def configure(self, limits: ConnectionLimits) -> None:
+        """Applies all but the overrides. As in Kafka, only a lower broker-wide count closes connections."""
+        self._limits = limits
+        rates: dict[str | None, int] = {None: limits.rate}
+        rates.update(limits.listener_rates.items())
+        former, self._rates = self._rates, {}
+        for name, rate in rates.items():
+            if rate < INT_MAX:
+                # Kafka delays a connection by one second at most.
+                bucket = self._rates[name] = former.get(name) or TokenBucket(max(1, rate))
+                bucket.set_rate(max(1, rate))
+        self._close_excess()
+
+    def override(self, by_address: Mapping[str, int]) -> None:
+        """Sets the overrides, with their host names resolved."""
+        self._overrides = by_address
+
+    def count(self, listener: str) -> int:
+        """Open connections of a listener."""
+        return len(self._slots[listener])
+
+    def delay_s(self, listener: str) -> float:
+        """How long the creation rates keep a listener from accepting."""
+        return min(1.0, max((each.delay_s() for each in self._buckets(listener)), default=0.0))
+
+    def admit(self, slot: Slot, descriptor: int) -> bool:
+        """Counts a new connection until `release`. False: the caller must close it."""
+        listener, host = slot.listener, slot.host
+        for bucket in self._buckets(listener):
+            bucket.take(1)
+        per_address = self._overrides.get(host, self._limits.per_address)
+        if self._by_host[host] >= per_address:
+            self._report(slot, Limit.ADDRESS, per_address)
+            return False
+        if reached := self._limit_reached(listener, descriptor):
+            limit, most, rivals = reached
+            groups = [group for name in rivals for group in self._logins[name].suspects(host)]
+            if not groups:
+                self._report(slot, limit, most)
+                return False
+            self._evict(next(iter(max(groups, key=len))), limit, most)
+        self._slots[listener].add(slot)
+        self._logins[listener].add(slot)
+        self._by_host[host] += 1
+        connections_changed(1)
+        return True
+
+    def heard_from(self, slot: Slot) -> None:
+        """Notes the first bytes, which set a connection apart from a flood of silent ones."""
+        logins = self._logins[slot.listener]
+        if slot in logins.slots:
+            logins.discard(slot)
+            slot.has_sent = True
+            logins.add(slot)
+
+    def logged_in(self, slot: Slot) -> None:
+        """The connection has a principal, so new ones no longer replace it."""
+        self._logins[slot.listener].discard(slot)
+        if slot.listener == self._protected:
+            self._close_excess()
+
+    def release(self, slot: Slot) -> None:
+        """Stops counting a connection. Idempotent."""
+        if slot.is_released:
+            return
+        slot.is_released = True
+        self._slots[slot.listener].discard(slot)
+        self._logins[slot.listener].discard(slot)
+        self._by_host[slot.host] -= 1
+        if not self._by_host[slot.host]:
+            del self._by_host[slot.host]
+        connections_changed(-1)
+
+    def _buckets(self, listener: str) -> Iterable[TokenBucket]:
+        names = (listener,) if listener == self._protected else (listener, None)
+        return (self._rates[name] for name in names if name in self._rates)
+
+    def _limit_reached(
+        self, listener: str, descriptor: int
+    ) -> tuple[Limit, int, Collection[str]] | None:
+        """A limit that leaves no room, its value, and the listeners whose connections could make some."""
+        files, count = open_files_limit(), self.count(listener)
+        own = (listener,)
+        if count >= (most := self._limits.listener_connections.get(listener, INT_MAX)):
+            return Limit.LISTENER, most, own
+        most = LOGINS_IN_PROGRESS.most
+        if listener == self._protected:
+            most = min(most, max(_FEW_CONNECTIONS, min(files // 16, self._limits.connections // 2)))
+        if len(self._logins[listener].slots) >= most:
+            return Limit.LOGINS, most, own
+        if listener == self._protected:
+            return (Limit.OPEN_FILES, files // 4, own) if count >= files // 4 else None
+        total, (limit, most) = self._total(), self._broker_limit(files)
+        if total >= most:
+            return limit, most, self._unprotected()
+        # A new descriptor has the lowest free number, so all below it are in use.
+        if descriptor >= files - files // 8 and total >= _FEW_CONNECTIONS:
+            return Limit.OPEN_FILES, total, self._unprotected()
+        return None
+
+    def _broker_limit(self, files: int) -> tuple[Limit, int]:
+        if self._limits.connections <= files // 2:
+            return Limit.BROKER, self._limits.connections
+        return Limit.OPEN_FILES, files // 2
+
+    def _unprotected(self) -> list[str]:
+        return [name for name in self._slots if name != self._protected]
+
+    def _total(self) -> int:
+        uncounted = len(self._logins[self._protected].slots) if self._protected else 0
+        return sum(map(len, self._slots.values())) - uncounted
+
+    def _close_excess(self) -> None:
+        limit, most = self._broker_limit(open_files_limit())
+        if (excess := self._total() - most) <= 0:
+            return
+
+        def worth(slot: Slot) -> tuple[bool, float]:
+            return slot not in self._logins[slot.listener].slots, slot.occupant.last_active_s
+
+        slots = (slot for name in self._unprotected() for slot in self._slots[name])
+        for slot in heapq.nsmallest(excess, slots, key=worth):
+            self._evict(slot, limit, most)
+
+    def _evict(self, slot: Slot, limit: Limit, most: int) -> None:
+        self._report(slot, limit, most)
+        self.release(slot)
+        slot.occupant.abort()
+
+    def _report(self, slot: Slot, limit: Limit, most: int) -> None:
+        connection_refused(slot.listener, limit)
+        key, now_s = (slot.listener, limit), time.monotonic()
+        if key not in self._logged_s or now_s - self._logged_s[key] >= _LOG_INTERVAL_S:
+            self._logged_s[key] = now_s
+            logger.warning(
+                "connections_refused",
+                listener=slot.listener,
+                limit=limit.value,
+                max_connections=most,
+                client=slot.host,
+            )

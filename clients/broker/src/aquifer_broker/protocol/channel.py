@@ -1,0 +1,371 @@
+"""One Kafka connection: an asyncio transport around `ConnectionState`, and the worker that serves it."""
+
+import asyncio
+import select
+import time
+from collections import deque
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import Final, Protocol, cast
+
+import structlog
+from aquifer_core.bounds.connections import REQUESTS_BEFORE_LOGIN
+from aquifer_core.errors import AquiferError
+
+from aquifer_broker.protocol.admission import Admission, Slot
+from aquifer_broker.protocol.client import DEFAULT_WEIGHT, Client, Deferred, Reply
+from aquifer_broker.protocol.connection import ConnectionState
+from aquifer_broker.protocol.framing import CHUNK_BYTES, SIZE_BYTES, FrameTooLargeError
+from aquifer_broker.protocol.request_budget import RequestBudget
+from aquifer_broker.protocol.write_turns import WriteScheduler, slices_of
+
+logger = structlog.get_logger(__name__)
+
+_WRITE_HIGH_WATER_BYTES: Final = 1024 * 1024
+_LARGE_REPLY_BYTES: Final = 256 * 1024
+_SLICE_BYTES: Final = 1024 * 1024 + 64 * 1024
+"""The default partition fetch size plus overhead, which takes about 0.3 ms to write. Smaller slices
+cost readers more.
+"""
+_REQUESTS_PER_ITERATION: Final = 16
+"""Requests that never wait would otherwise keep the event loop from everything else."""
+_HANG_UP_POLL_S: Final = 1.0
+_HANG_UP: Final = getattr(select, "POLLRDHUP", select.POLLHUP)
+
+
+class Dispatch(Protocol):
+    """Returns one frame."""
+
+    def __call__(
+        self, frame: memoryview, client: Client
+    ) -> Awaitable[Reply | Deferred[Reply] | None]:
+        """None: no response is sent (Produce with acks=0). `AquiferError`: the connection is closed."""
+        ...
+
+
+class Server(Protocol):
+    """What a connection needs from its `KafkaServer`."""
+
+    admission: Admission
+    budget: RequestBudget
+    dispatch: Dispatch
+    draining: bool
+    identify: Callable[[Client, bytes | None], None]
+    listener: str
+    login_gate: asyncio.Semaphore
+    login_timeout_s: float
+    max_login_bytes: int
+    max_request_bytes: int
+    turns: WriteScheduler
+
+    def adopt(self, connection: "KafkaChannel") -> None:
+        """Starts the worker of a new connection."""
+
+    def forget(self, connection: "KafkaChannel") -> None:
+        """Removes a closed connection."""
+
+
+class KafkaChannel(asyncio.BufferedProtocol):
+    """A connection after its TLS handshake, if any. Implements `Occupant`."""
+
+    def __init__(self, server: Server, slot: Slot, max_pending_weight: int) -> None:
+        self.last_active_s = 0.0
+        self._server = server
+        self._slot = slot
+        self._max_pending_weight = max_pending_weight
+        self._state = ConnectionState(
+            max_request_bytes=server.max_request_bytes,
+            budget=server.budget,
+            resume=self._resume_reading,
+        )
+        self._arrived = asyncio.Event()
+        self._drained = asyncio.Event()
+        self._drained.set()
+        self._paused = False
+        self._dispatching = False
+        self._pending: deque[Reply | Deferred[Reply]] = deque()
+        self._pending_weight = 0
+        self._pending_api = b""
+        self._pending_sent = asyncio.Event()
+        self._sender: asyncio.Task[None] | None = None
+        self._transport: asyncio.Transport
+        self._client: Client
+        self._requests = 0
+        self._request_bytes = 0
+        self._request_started_s = 0.0
+        self._login_deadline: asyncio.TimerHandle | None = None
+
+    @property
+    def host(self) -> str:
+        return self._client.host
+
+    @property
+    def busy(self) -> bool:
+        """Whether a request is in flight."""
+        return self._dispatching or bool(self._pending)
+
+    def is_idle_since(self, oldest_s: float) -> bool:
+        """No traffic since then, no request in progress and no response being read."""
+        waits_for_client = not self.busy or not self._drained.is_set()
+        return (
+            waits_for_client
+            and self.last_active_s < oldest_s
+            and self._client.muted_until_s < time.monotonic()
+        )
+
+    def holds_up_others_since(self, oldest_s: float) -> bool:
+        """Holds request budget, and has neither sent nor read enough since then to release it."""
+        return self._state.is_stalled_since(oldest_s) or (
+            not self._drained.is_set() and self._has_large_request_since(oldest_s)
+        )
+
+    def hurry_large_request(self, oldest_s: float) -> None:
+        """Ends a long poll that has held request budget since then."""
+        if self._has_large_request_since(oldest_s):
+            self._client.hurry()
+
+    def _has_large_request_since(self, oldest_s: float) -> bool:
+        is_large = self._request_bytes > CHUNK_BYTES - SIZE_BYTES
+        return is_large and self._request_started_s < oldest_s
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        # uvloop's transports do not derive from asyncio's.
+        self._transport = cast(asyncio.Transport, transport)
+        self._transport.set_write_buffer_limits(high=_WRITE_HIGH_WATER_BYTES)
+        self._slot.occupant = self
+        peer = self._transport.get_extra_info("peername") or (self._slot.host, 0)
+        self._client = Client(host=peer[0], port=peer[1], listener=self._server.listener)
+        self._client.watch(self._arrived.set)  # a handler can end the connection with `leave`
+        self._touch()
+        if self._slot.is_released:
+            self.abort()
+            return
+        self._server.adopt(self)
+        self._identify()
+
+    def _identify(self) -> None:
+        """Limits a connection in size and time until it has a principal."""
+        server, tls = self._server, self._transport.get_extra_info("ssl_object")
+        server.identify(self._client, tls.getpeercert(binary_form=True) if tls else None)
+        if self._client.principal is None:
+            self._state.limit_requests(server.max_login_bytes, "sasl.server.max.receive.size")
+            self._login_deadline = asyncio.get_running_loop().call_later(
+                server.login_timeout_s, self.abort
+            )
+        else:
+            self._logged_in()
+
+    def _logged_in(self) -> None:
+        self._cancel_login_deadline()
+        self._state.limit_requests(self._server.max_request_bytes, "socket.request.max.bytes")
+        self._state.sender = (self._client.principal, self._client.host)
+        self._server.admission.logged_in(self._slot)
+
+    def _cancel_login_deadline(self) -> None:
+        if self._login_deadline is not None:
+            self._login_deadline.cancel()
+            self._login_deadline = None
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        del exc
+        self._cancel_login_deadline()
+        self._server.admission.release(self._slot)
+        self._client.leave()
+        self._drained.set()
+        self._arrived.set()
+        self._server.forget(self)
+
+    def get_buffer(self, sizehint: int) -> memoryview:
+        del sizehint
+        return self._state.buffer()
+
+    def buffer_updated(self, nbytes: int) -> None:
+        self._touch()
+        if self._login_deadline is not None and not self._slot.has_sent:
+            self._server.admission.heard_from(self._slot)
+        try:
+            complete = self._state.received(nbytes)
+        except FrameTooLargeError as error:
+            logger.warning("request_refused", client=self._client.host, error=str(error))
+            self._transport.abort()
+            return
+        if complete:
+            self._arrived.set()
+        if not self._state.wants_bytes and not self._paused:
+            self._paused = True
+            self._transport.pause_reading()
+
+    def eof_received(self) -> bool:
+        return False
+
+    def pause_writing(self) -> None:
+        self._drained.clear()
+
+    def resume_writing(self) -> None:
+        # A client that reads a large response slowly is still active.
+        self._touch()
+        self._drained.set()
+
+    def abort(self) -> None:
+        self._transport.abort()
+
+    async def serve(self) -> None:
+        """Starts requests in order, including those that arrived before the client left, and responds in the same order."""
+        try:
+            await self._serve_requests()
+            await self._wait_for_pending(0)
+        finally:
+            if self._sender is not None:
+                self._sender.cancel()
+            self._transport.close()
+            self._state.close()
+
+    async def _serve_requests(self) -> None:
+        try:
+            while not (self._server.draining or self._client.is_rejected):
+                frame = self._state.next_frame()
+                if frame is not None:
+                    answering = self._answer(frame)
+                    # The frame's memory must be free by the time its budget is.
+                    del frame
+                    await answering
+                    self._requests += 1
+                    if not self._requests % _REQUESTS_PER_ITERATION:
+                        await asyncio.sleep(0)
+                elif self._client.gone:
+                    break
+                else:
+                    self._arrived.clear()
+                    await self._arrived.wait()
+        except AquiferError as error:
+            logger.info("connection_closed", client=self._client.host, error=str(error))
+        except Exception:
+            logger.exception("request_failed", client=self._client.host)
+
+    async def _answer(self, frame: memoryview) -> None:
+        self._dispatching = True
+        self._request_bytes, self._request_started_s = len(frame), time.monotonic()
+        client, api = self._client, bytes(frame[:2])
+        try:
+            if self._login_deadline is not None:
+                REQUESTS_BEFORE_LOGIN.check(self._requests + 1)
+                async with self._server.login_gate:
+                    await asyncio.sleep(0)
+            if self._pending:
+                # A request of another API sees the completed effect of those before it, as in Kafka.
+                await self._wait_for_pending(
+                    self._max_pending_weight - 1 if api == self._pending_api else 0
+                )
+            # Muted by a deferred response; others must not wait for the turn meanwhile.
+            if client.muted_until_s and not self._state.has_turn:
+                await self._wait_until_unmuted()
+            reply = await self._server.dispatch(frame, client)
+            del frame
+            self._release_request()
+            if self._login_deadline is not None and client.principal is not None:
+                self._logged_in()
+            if isinstance(reply, Reply) and not self._pending:
+                await self._send(reply)
+            elif reply is not None:
+                if not self._pending:
+                    self._sender = asyncio.create_task(self._send_pending())
+                self._pending.append(reply)
+                self._pending_weight += _weight(reply)
+                self._pending_api = api
+            del reply
+            # Before `done`, so that what a muted client sends counts as read ahead.
+            if client.muted_until_s:
+                await self._wait_until_unmuted()
+        finally:
+            self._dispatching = False
+            self._touch()
+        self._state.done()
+
+    def _release_request(self) -> None:
+        self._state.release(self._request_bytes)
+        self._request_bytes = 0
+        # Undoes `hurry_large_request`.
+        self._client.hurried = self._client.gone or self._server.draining
+
+    async def _wait_until_unmuted(self) -> None:
+        """Holds back a client that is over its quota, whether or not it honours the throttle time (KIP-219).
+
+        The requests of a client that has left are served at once: they are in memory already, and with
+        acks=0 it will not send them again.
+        """
+        client = self._client
+        while (left_s := client.muted_until_s - time.monotonic()) > 0:
+            if self._server.draining or client.gone or self._has_hung_up():
+                break
+            self._arrived.clear()
+            with suppress(TimeoutError):
+                async with asyncio.timeout(min(left_s, _HANG_UP_POLL_S)):
+                    await self._arrived.wait()
+        client.muted_until_s = 0.0
+
+    def _has_hung_up(self) -> bool:
+        """A transport does not notice the end of a connection while it is paused."""
+        if not self._paused:
+            return False
+        connected = self._transport.get_extra_info("socket")
+        if connected is None or connected.fileno() < 0:
+            return True
+        poll = select.poll()
+        poll.register(connected.fileno(), _HANG_UP)
+        return bool(poll.poll(0))
+
+    async def _wait_for_pending(self, max_weight: int) -> None:
+        while self._pending_weight > max_weight:
+            self._pending_sent.clear()
+            await self._pending_sent.wait()
+
+    async def _send_pending(self) -> None:
+        while self._pending:
+            reply = self._pending[0]
+            try:
+                await self._send(reply if isinstance(reply, Reply) else await reply.complete())
+            except Exception:
+                logger.exception("request_failed", client=self._client.host)
+                self._client.leave()
+                self._transport.abort()
+            self._pending_weight -= _weight(self._pending.popleft())
+            self._pending_sent.set()
+            self._touch()
+
+    async def _send(self, reply: Reply) -> None:
+        try:
+            if sum(map(len, reply.buffers)) > _LARGE_REPLY_BYTES:
+                await self._send_in_slices(reply)
+            elif not self._client.gone:
+                self._transport.writelines(reply.buffers)
+                await self._drained.wait()
+        finally:
+            if reply.sent is not None:
+                reply.sent()
+
+    async def _send_in_slices(self, reply: Reply) -> None:
+        for piece in slices_of(reply.buffers, _SLICE_BYTES):
+            await self._server.turns.next()
+            if self._client.gone:
+                return
+            self._transport.writelines(piece)
+            await self._drained.wait()
+
+    def drain(self) -> None:
+        """Finishes the requests in progress and accepts no more."""
+        self._client.hurry()
+        self._arrived.set()
+
+    def _touch(self) -> None:
+        self.last_active_s = time.monotonic()
+
+    def _resume_reading(self) -> None:
+        if self._paused and not self._client.gone and not self._transport.is_closing():
+            # The delay was the broker's.
+            self._touch()
+            self._paused = False
+            self._transport.resume_reading()
+
+
+def _weight(reply: Reply | Deferred[Reply]) -> int:
+    return reply.weight if isinstance(reply, Deferred) else DEFAULT_WEIGHT
