@@ -160,7 +160,8 @@ class Admission:
             if not groups:
                 self._report(slot, limit, most)
                 return False
-            self._evict(next(iter(max(groups, key=len))), limit, most)
+            largest = max(groups, key=len)
+            self._evict(next(iter(largest)), limit, most)
         self._slots[listener].add(slot)
         self._logins[listener].add(slot)
         self._by_host[host] += 1
