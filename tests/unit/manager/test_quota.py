@@ -16,16 +16,14 @@ def test_without_a_limit_everything_passes() -> None:
         free.try_reserve(10**12)
 
 
-async def test_a_debt_is_paid_before_anything_else_passes() -> None:
+def test_a_debt_is_paid_before_anything_else_passes() -> None:
     clock = HastyClock()
     limited = quota(clock, 100)
     limited.try_reserve(700)
     with pytest.raises(QuotaExceededError) as raised:
         limited.try_reserve(1)
     assert raised.value.retry_after_ms == pytest.approx(5010)
-    before_s = clock.monotonic_s()
-    await limited.reserve(1)
-    assert clock.monotonic_s() - before_s == pytest.approx(5.01)
+    assert limited.charge(1) == pytest.approx(5.01)
 
 
 def test_unused_bytes_are_refunded_once() -> None:

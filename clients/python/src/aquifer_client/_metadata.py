@@ -34,6 +34,7 @@ from aquifer_core.segment import (
 )
 from aquifer_rpc import convert
 from aquifer_rpc.client.calls import FOREVER, call_stream, call_unary
+from aquifer_rpc.client.halving import in_halves_if_too_large
 
 from aquifer_client._connected import Connection
 from aquifer_client._leadership import leadership_requests, stop_requests
@@ -223,6 +224,11 @@ class GrpcRemoteLogMetadataManager(RemoteLogMetadataManager):
         self, partitions: Sequence[tuple[TopicIdPartition, int | None]]
     ) -> list[PartitionSummary | None]:
         """Implements the capability `PartitionSummaries`."""
+        return await in_halves_if_too_large(self._summarize, partitions)
+
+    async def _summarize(
+        self, partitions: Sequence[tuple[TopicIdPartition, int | None]]
+    ) -> list[PartitionSummary | None]:
         request = summaries_request(partitions)
         answer = await call_unary(self._stub.SummarizePartitions, request)
         return summaries_from_pb(answer, len(partitions))

@@ -97,6 +97,7 @@ _OURS_TO_SAY: Final = frozenset(
     }
 )
 
+RESPONSE_TOO_LARGE: Final = "the response is too large"
 _TOO_LARGE: Final = "message larger than max"
 _REQUESTS_TOO_LARGE: Final = ("CLIENT: Sent", "SERVER: Received")
 
@@ -224,7 +225,7 @@ def _too_large(text: str) -> AquiferError:
         return core.InvalidRequestError(
             f"the request is too large; split it into smaller ones: {text}"
         )
-    return core.InternalError(f"the response is too large: {text}")
+    return core.InternalError(f"{RESPONSE_TOO_LARGE}: {text}")
 
 
 def _is_unknown(code: StatusCode, message: str) -> bool:

@@ -100,9 +100,9 @@ class ManagerSettings(ServiceSettings):
     """`remote.log.retention.bytes`: overrides `retention.bytes` of topics for remote segments."""
 
     copy_max_bytes_per_second: int | None = Field(default=None, ge=1)
-    """`remote.log.manager.copy.max.bytes.per.second`; unset: no limit."""
+    """Rate limit for this manager's copies from all brokers together, besides each broker's `remote.log.manager.copy.max.bytes.per.second`; unset: no limit."""
     fetch_max_bytes_per_second: int | None = Field(default=None, ge=1)
-    """`remote.log.manager.fetch.max.bytes.per.second`; unset: no limit."""
+    """Rate limit for this manager's remote reads for all brokers together, besides each broker's `remote.log.manager.fetch.max.bytes.per.second`; unset: no limit."""
     quota_window_seconds: int = Field(default=11, ge=1)
     """Averaging window of the quotas: `remote.log.manager.copy.quota.window.num` times the window size."""
 

@@ -32,7 +32,11 @@ async def cold(tiered: TieredBroker) -> Partition:
 
 
 async def fetch(
-    tiered: TieredBroker, hosted: Partition, max_bytes: int, partition_max_bytes: int
+    tiered: TieredBroker,
+    hosted: Partition,
+    max_bytes: int,
+    partition_max_bytes: int,
+    throttle_ms: int = 0,
 ) -> tuple[list[PartitionRead], list[list[int]]]:
     """Fetch offset 0 and offset 10 of the partition in one request; return the reads and what came."""
     services = cast(
@@ -60,7 +64,7 @@ async def fetch(
         )
         for offset in (0, 10)
     ]
-    assert await read_remote(services, reads) == 0
+    assert await read_remote(services, reads) == throttle_ms
     return reads, [
         [batch.base_offset for batch in iter_batches(bytes(b"".join(_pieces(read))))]
         for read in reads
@@ -86,3 +90,17 @@ async def test_a_client_that_allows_no_bytes_gets_the_first_cold_batch(
 async def test_fetch_fills_both_limits(tiered: TieredBroker, cold: Partition) -> None:
     _, offsets = await fetch(tiered, cold, 1 << 20, 1 << 18)
     assert offsets == [[0, 2, 4, 6, 8], [10, 12, 14, 16, 18]]
+
+
+async def test_fetches_follow_the_dynamic_rate_limit(tiered: TieredBroker, cold: Partition) -> None:
+    """KIP-956: the first read is paid off after minutes, unless the limit is removed."""
+    key = "remote.log.manager.fetch.max.bytes.per.second"
+    tiered.tiering.reconfigure(tiered.config.with_dynamic({key: "1"}))
+    _, offsets = await fetch(tiered, cold, 1 << 20, 1 << 18, throttle_ms=500)
+    assert [] in offsets
+    reads, offsets = await fetch(tiered, cold, 1 << 20, 1 << 18, throttle_ms=500)
+    assert [] in offsets
+    assert {read.error for read in reads} == {ErrorCode.none}
+    tiered.tiering.reconfigure(tiered.config)
+    _, offsets = await fetch(tiered, cold, 1 << 20, 1 << 18)
+    assert all(offsets)

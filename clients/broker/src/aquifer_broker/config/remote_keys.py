@@ -133,17 +133,17 @@ REMOTE_DEFINITIONS: Final = (
         "remote.log.manager.copy.max.bytes.per.second",
         _L,
         LONG_MAX,
-        "Rate limit for copying segments.",
+        "Rate limit for copying this broker's segments to remote storage.",
         validator=at_least(1),
-        counts_elsewhere="AQUIFER_MANAGER_COPY_MAX_BYTES_PER_SECOND of the manager",
+        dynamic=True,
     ),
     define(
         "remote.log.manager.fetch.max.bytes.per.second",
         _L,
         LONG_MAX,
-        "Rate limit for remote reads.",
+        "Rate limit for this broker's reads of remote segments for consumers.",
         validator=at_least(1),
-        counts_elsewhere="AQUIFER_MANAGER_FETCH_MAX_BYTES_PER_SECOND of the manager",
+        dynamic=True,
     ),
 )
 """Other keys under `STORAGE_PREFIX` and `METADATA_PREFIX` are the plugins' and go to them untouched."""

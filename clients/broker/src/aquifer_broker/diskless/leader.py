@@ -66,7 +66,8 @@ class CommitHandler:
     async def receive(self, sender: int, payload: memoryview) -> bytes:
         """Handles COMMIT_BATCHES."""
         work = []
-        for commit in decode_commits(payload):
+        # Decoded first, so that a malformed request commits nothing.
+        for commit in list(decode_commits(payload)):
             stored = coordinates_of(commit.placeholder)
             if (stored, commit.leader_epoch) not in self._in_progress:
                 self._in_progress.add((stored, commit.leader_epoch))

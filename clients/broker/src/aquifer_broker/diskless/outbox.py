@@ -1,6 +1,7 @@
 """Groups the messages of one event loop iteration into one request per broker."""
 
 from collections.abc import Awaitable, Callable
+from typing import Final
 
 import structlog
 from aquifer_core.errors import UnavailableError
@@ -9,8 +10,12 @@ from aquifer_broker.diskless.tasks import BackgroundTasks
 
 logger = structlog.get_logger(__name__)
 
+_REQUEST_BYTES: Final = 4 << 20
+"""Well below what a broker accepts."""
+
 Send = Callable[[int, bytes], Awaitable[None]]
 """Delivers a payload to a broker, possibly this one, or raises `UnavailableError`."""
+_Posted = tuple[bytes, Callable[[str], None] | None]
 
 
 class Outbox:
@@ -19,7 +24,7 @@ class Outbox:
     def __init__(self, send: Send, tasks: BackgroundTasks) -> None:
         self._send = send
         self._tasks = tasks
-        self._queues: dict[int, list[tuple[bytes, Callable[[str], None] | None]]] = {}
+        self._queues: dict[int, list[_Posted]] = {}
 
     def post(
         self, broker_id: int, message: bytes, on_failure: Callable[[str], None] | None = None
@@ -32,6 +37,14 @@ class Outbox:
 
     async def _flush(self, broker_id: int) -> None:
         queue = self._queues.pop(broker_id)
+        start = size_bytes = 0
+        for end, (message, _) in enumerate(queue, 1):
+            size_bytes += len(message)
+            if size_bytes >= _REQUEST_BYTES or end == len(queue):
+                await self._deliver(broker_id, queue[start:end])
+                start, size_bytes = end, 0
+
+    async def _deliver(self, broker_id: int, queue: list[_Posted]) -> None:
         try:
             await self._send(broker_id, b"".join(message for message, _ in queue))
         except UnavailableError as error:

@@ -3,6 +3,7 @@
 from collections.abc import Awaitable, Callable
 from typing import Final
 
+from aquifer_core.bounds.services import PEER_REQUEST
 from aquifer_rpc.auth.audit import audit
 from kio.schema.errors import ErrorCode
 from opentelemetry import propagate, trace
@@ -38,7 +39,7 @@ class PeerDispatcher:
         """Handles a request.
 
         Raises:
-            MalformedRequestError: The sender is not a registered broker.
+            MalformedRequestError: The sender is not a registered broker, or the request is too large.
         """
         kind, version, correlation_id, id_bytes, trace_bytes = REQUEST_HEADER.unpack_from(frame)
         rest = frame[REQUEST_HEADER.size :]
@@ -52,6 +53,8 @@ class PeerDispatcher:
                 client=client.host,
             )
             raise MalformedRequestError(f"api key {kind} is reserved for registered brokers")
+        if len(frame) > PEER_REQUEST.most:
+            raise MalformedRequestError(PEER_REQUEST.refusal(len(frame)).message)
         handler = self._handlers.get(kind)
         if handler is None or version != 0:
             return _reply(correlation_id, b"", ErrorCode.unsupported_version)

@@ -7,6 +7,7 @@ from typing import Annotated, Final
 
 from aquifer.broker.v1.broker_log_service_pb2_grpc import add_BrokerLogServiceServicer_to_server
 from aquifer_client.topic_metadata.subscriptions import subscription_loop
+from aquifer_core.config.definitions import LONG_MAX
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.ports import RemoteLogMetadataManager, RemoteStorageManager
 from aquifer_rpc.channel import connect
@@ -28,6 +29,7 @@ from aquifer_broker.tiering.plugin_properties import metadata_properties, storag
 from aquifer_broker.tiering.reads.backpressure import ReadBackpressure
 from aquifer_broker.tiering.reads.fetch_paths import DirectFetchPath, FetchPath, ManagerFetchPath
 from aquifer_broker.tiering.reads.purgatory import RemoteReads
+from aquifer_broker.tiering.reads.rate_limit import RateLimitedFetchPath
 from aquifer_broker.tiering.reads.remote_log import TieredRemoteLog
 from aquifer_broker.tiering.reads.stall_detection import StallDetector, WatchedFetchPath
 from aquifer_broker.tiering.restore.log_restoration import LogRestoration
@@ -50,6 +52,8 @@ class TieringSettings:
     max_reads: Annotated[int, "remote.log.reader.max.pending.tasks"]
     read_ahead_bytes: Annotated[int, "aquifer.remote.fetch.read.ahead.bytes"]
     max_loop_delay_ms: Annotated[int, "aquifer.remote.fetch.max.loop.delay.ms"]
+    copy_bytes_per_s: Annotated[int, "remote.log.manager.copy.max.bytes.per.second"]
+    fetch_bytes_per_s: Annotated[int, "remote.log.manager.fetch.max.bytes.per.second"]
 
 
 class TieringComponents:
@@ -108,6 +112,7 @@ class TieringComponents:
         self._running = AsyncExitStack()
         self._server: GrpcServer | None = None
         self._announcer: Announcer | None = None
+        self._limited_path: RateLimitedFetchPath | None = None
 
     @property
     def registered(self) -> bool:
@@ -122,6 +127,13 @@ class TieringComponents:
         host, _, port = self._settings.listener.rpartition(":")
         bound = self._server.port if self._server is not None else int(port)
         return f"{host}:{bound}"
+
+    def reconfigure(self, config: BrokerConfig) -> None:
+        """Applies the dynamic settings: the rate limits of copies and remote reads."""
+        settings = config.read(TieringSettings)
+        if self._announcer is not None and self._limited_path is not None:
+            self._announcer.limit_copies(_limit(settings.copy_bytes_per_s))
+            self._limited_path.set_rate(_limit(settings.fetch_bytes_per_s))
 
     async def __aenter__(self) -> "TieringComponents":
         """Starts.
@@ -161,13 +173,17 @@ class TieringComponents:
         )
         stalls = StallDetector(_STALLED_AFTER_S)
         backpressure = await self._start_backpressure(starting)
+        path = self._limited_path = RateLimitedFetchPath(
+            WatchedFetchPath(self._fetch_path(manager, storage), stalls)
+        )
         reads = RemoteReads(
-            WatchedFetchPath(self._fetch_path(manager, storage), stalls),
+            path,
             max_reads=self._settings.max_reads,
             budget_bytes=_READ_BUDGET_BYTES,
             deadline_s=_READ_DEADLINE_S,
             read_ahead_bytes=self._settings.read_ahead_bytes,
             backpressure=backpressure,
+            allows_read_ahead=path.allows_read_ahead,
         )
         starting.push_async_callback(reads.close)
         roles = HostedRoles(self._partitions)
@@ -182,6 +198,7 @@ class TieringComponents:
             delete_when_stopped=roles.lost_tiering_with_deletion,
         )
         self.remote_log = TieredRemoteLog(manager, reads, announcer, stalls)
+        self.reconfigure(config)
         await starting.enter_async_context(announcer.loop)
         self._listen(announcer)
         self.bootstrap = LogRestoration(metadata, storage).bootstrap_follower
@@ -240,3 +257,7 @@ class TieringComponents:
         self._partitions.add_listener(LeadershipListener(on_hosted=hosted, on_stopped=stopped))
         self._logs.on_rolled(announcer.rolled)
         self._logs.on_config_changed(lambda _: announcer.changed())
+
+
+def _limit(bytes_per_s: int) -> int | None:
+    return None if bytes_per_s == LONG_MAX else bytes_per_s

@@ -4,6 +4,7 @@ from collections.abc import AsyncIterator, Collection
 from dataclasses import dataclass
 from typing import Final, Protocol, TypeAlias, runtime_checkable
 
+from aquifer_core.bounds.services import PAUSE_OVERHEAD_BYTES, TASK_PAUSES, check_topic_names
 from aquifer_core.errors import InternalError, InvalidRequestError
 from aquifer_core.ids import TopicIdPartition
 
@@ -83,7 +84,7 @@ def check_new_pauses(targets: Collection[PauseTarget], paused_by: str, reason: s
     """Validates pauses before they are stored.
 
     Raises:
-        InvalidRequestError: a topic has no name, or a text is too long or holds a NUL.
+        InvalidRequestError: a topic has no name, a name or text is too long or holds a NUL, or the pauses are too large together.
     """
     if "" in targets:
         raise InvalidRequestError("a pause requires a topic name")
@@ -93,3 +94,7 @@ def check_new_pauses(targets: Collection[PauseTarget], paused_by: str, reason: s
                 f"{name} must have at most {_MOST_CHARACTERS} characters and no NUL",
                 metadata={"field": name},
             )
+    topics = [each if isinstance(each, str) else each.topic for each in set(targets)]
+    check_topic_names(*topics)
+    each_bytes = PAUSE_OVERHEAD_BYTES + len((paused_by + reason).encode(errors="replace"))
+    TASK_PAUSES.check(sum(each_bytes + len(topic) for topic in topics))

@@ -1,4 +1,4 @@
-"""Wraps RPC handlers with authorization, deadlines, error mapping, request ids and telemetry.
+"""Wraps RPC handlers with authorization, limits, deadlines, error mapping, request ids and telemetry.
 
 A streaming handler is driven here with `context.write`, not handed to gRPC as a generator: so a
 deadline that passes while a message is being written, and a failure after the first message, are
@@ -24,7 +24,15 @@ from google.protobuf.message import DecodeError
 
 from aquifer_rpc.auth.authorizer import Authorizer, CallAccess
 from aquifer_rpc.server.guard import CallGuard, GuardedCall
+from aquifer_rpc.server.request_limits import check_elements
+from aquifer_rpc.server.response_size import DEFAULT_MESSAGE_BYTES, split_page
 from aquifer_rpc.server.rpc_record import RpcRecord
+from aquifer_rpc.server.stream_limits import (
+    READ_WITHOUT_PAUSE,
+    OpenStreams,
+    TimelyRequests,
+    unless_stalled,
+)
 from aquifer_rpc.settings import GrpcServerSettings
 from aquifer_rpc.telemetry.code_location import innermost_frame
 
@@ -125,6 +133,8 @@ class ServedMethods(grpc.GenericRpcHandler):
         streams = handler.request_streaming
         behavior: Any = handler.stream_stream if streams else handler.unary_stream
         guard = self._guard_of(method)
+        most_bytes = min(self._settings.max_message_bytes, DEFAULT_MESSAGE_BYTES)
+        must_keep_up = method in READ_WITHOUT_PAUSE
 
         async def drive(request: Any, context: Context, access: CallAccess | None) -> None:
             answers = behavior(request, context)
@@ -140,8 +150,10 @@ class ServedMethods(grpc.GenericRpcHandler):
                 async for answer in answers:
                     if access is not None:
                         access.check()  # a revoked credential ends its open streams
+                    visible = answer if access is None else access.visible(answer)
                     try:
-                        await write(answer if access is None else access.visible(answer))
+                        for part in split_page(visible, most_bytes):
+                            await (unless_stalled(write(part)) if must_keep_up else write(part))
                     except grpc.aio.InternalError:
                         # The write failed because the caller disconnected; the cancellation follows
                         # shortly.
@@ -214,6 +226,7 @@ class ServedMethods(grpc.GenericRpcHandler):
 
     def _rebuilt(self, behavior: Behavior, method: str, handler: Handler) -> Handler:
         streams = handler.request_streaming
+        behavior = _limited(behavior, method, handler)
         if self._authorizer is not None and not streams:
             behavior, streams = _with_deferred_request(behavior), True
 
@@ -235,6 +248,23 @@ def _guarded(method: str, context: Context, access: CallAccess | None) -> Guarde
         context=context,
         is_viewer=access is not None and access.is_viewer,
     )
+
+
+def _limited(behavior: Behavior, method: str, handler: Handler) -> Behavior:
+    """Applies the limits that all methods share, to authorized calls only."""
+    streams = OpenStreams(method)
+    # A tool that uses reflection keeps its stream open while its user thinks.
+    is_upload = handler.request_streaming and not method.startswith("/grpc.")
+
+    def unary(request: Any, context: Context, access: CallAccess | None) -> Any:
+        check_elements(request)
+        return behavior(request, context, access)
+
+    async def streaming(request: Any, context: Context, access: CallAccess | None) -> Any:
+        with streams.one_more():
+            return await unary(TimelyRequests(request) if is_upload else request, context, access)
+
+    return streaming if handler.request_streaming or handler.response_streaming else unary
 
 
 def _with_deferred_request(behavior: Behavior) -> Behavior:

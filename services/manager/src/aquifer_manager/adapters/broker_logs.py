@@ -16,6 +16,7 @@ from aquifer_core.segment import CopyResult, RemoteLogSegmentMetadata
 from aquifer_rpc import convert, wal_convert
 from aquifer_rpc.channel import Channel, check_credentials, connect
 from aquifer_rpc.client.calls import call_stream, call_unary
+from aquifer_rpc.client.halving import in_halves_if_too_large
 from aquifer_rpc.convert.broker_log import log_description_from_pb, log_query_to_pb
 from aquifer_rpc.settings import GrpcClientSettings
 
@@ -46,6 +47,9 @@ class GrpcBrokerLogs:
 
     async def describe_logs(self, queries: Sequence[LogQuery]) -> list[LogDescription | None]:
         """See `BrokerLogs`. A broker that just did not respond is not asked again for a moment (PEER_UNAVAILABLE)."""
+        return await in_halves_if_too_large(self._describe_logs, queries)
+
+    async def _describe_logs(self, queries: Sequence[LogQuery]) -> list[LogDescription | None]:
         request = pb.DescribeLogsRequest(logs=map(log_query_to_pb, queries))
         with self._unresponsive.watched():
             answer = await call_unary(

@@ -2,13 +2,12 @@
 
 from collections.abc import Awaitable, Callable
 
-from aquifer_core.errors import ErrorReason
 from aquifer_core.ports import Clock, RemoteLogMetadataManager, RemoteStorageManager
 from aquifer_core.runtime.backoff import Backoff
 
+from aquifer_manager.domain.copy.rate_limits import CopyRateLimits
 from aquifer_manager.domain.copy.segment_copy import SegmentCopy
 from aquifer_manager.domain.copy.task import CopyTask
-from aquifer_manager.domain.copy.throttle import CopyThrottle
 from aquifer_manager.domain.copy.upload_slots import UploadSlots
 from aquifer_manager.domain.explain.explainer import Explainer
 from aquifer_manager.domain.explain.reading import ReadExplainer
@@ -21,7 +20,6 @@ from aquifer_manager.domain.partitions.registry import Registry
 from aquifer_manager.domain.partitions.summaries import SummaryLookup
 from aquifer_manager.domain.partitions.topic_config import RetentionOverrides
 from aquifer_manager.domain.ports import Telemetry
-from aquifer_manager.domain.quota import ByteQuota
 from aquifer_manager.domain.remote_index.follower_task import FollowerTask
 from aquifer_manager.domain.remote_index.indexes import RemoteIndexes
 from aquifer_manager.domain.remote_log_manager import ManagerParts
@@ -116,11 +114,8 @@ class PartsFactory:
             backoff=FETCH_BACKOFF,
             require_store=require_store,
         )
-        self._copy_quota = ByteQuota(
-            settings.copy_max_bytes_per_second,
-            reason=ErrorReason.COPY_QUOTA,
-            clock=clock,
-            window_s=settings.quota_window_seconds,
+        self._copy_limits = CopyRateLimits(
+            settings.copy_max_bytes_per_second, clock=clock, window_s=settings.quota_window_seconds
         )
 
     def build(self) -> ManagerParts:
@@ -134,6 +129,7 @@ class PartsFactory:
             deletions=PartitionDeletions(self._metadata, scheduler.add, clock=self._clock),
             expiration=expiration,
             idle_partitions=self._idle_partitions,
+            copy_limits=self._copy_limits,
             scrub=self._scrub(),
             observer=LogObserver(self._registry, self._brokers, clock=self._clock),
             explainer=Explainer(
@@ -210,7 +206,7 @@ class PartsFactory:
             self._metadata,
             copies=self._copies,
             deletion=self._deletion,
-            quota=self._copy_quota,
+            limits=self._copy_limits,
             clock=self._clock,
         )
         return ScrubTask(
@@ -227,7 +223,7 @@ class PartsFactory:
             self._registry,
             self._logs,
             self._copies,
-            CopyThrottle(self._copy_quota, clock=self._clock),
+            self._copy_limits,
             uploads=self._uploads,
             clock=self._clock,
             telemetry=self._telemetry,

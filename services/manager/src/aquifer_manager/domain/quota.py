@@ -24,12 +24,20 @@ class ByteQuota:
         """
         self._bucket = TokenBucket(bytes_per_second, burst_s=window_s, now_s=clock.monotonic_s)
         self._reason = reason
-        self._clock = clock
 
     @property
     def is_limited(self) -> bool:
         """Whether there is a limit at all."""
         return self._bucket.rate is not None
+
+    @property
+    def bytes_per_second(self) -> float | None:
+        """None: no limit."""
+        return self._bucket.rate
+
+    def set_rate(self, bytes_per_second: int | None) -> None:
+        """Changes the limit; a debt is paid at the new rate."""
+        self._bucket.set_rate(bytes_per_second)
 
     def try_reserve(self, size_bytes: int) -> "Reservation":
         """Takes bytes out of the bucket.
@@ -52,17 +60,6 @@ class ByteQuota:
         wait_s = self._bucket.delay_s()
         self._bucket.take(size_bytes)
         return wait_s
-
-    async def reserve(self, size_bytes: int) -> "Reservation":
-        """Takes bytes out of the bucket and waits until they may be used."""
-        wait_s = self.charge(size_bytes)
-        try:
-            if wait_s > 0:
-                await self._clock.sleep(wait_s)
-        except BaseException:
-            self.give_back(size_bytes)
-            raise
-        return Reservation(self, size_bytes)
 
     def give_back(self, size_bytes: int) -> None:
         """Refunds unused bytes; a negative number charges more."""

@@ -12,6 +12,7 @@ from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.ports import Clock
 from aquifer_core.remote_log.partition_role import PartitionRole, TopicConfig
 
+from aquifer_manager.domain.copy.rate_limits import CopyRateLimits
 from aquifer_manager.domain.explain.explainer import Explainer
 from aquifer_manager.domain.explain.reasons import Explanation
 from aquifer_manager.domain.partitions.assignment import RegisteredPartition
@@ -43,6 +44,7 @@ class ManagerParts:
     deletions: PartitionDeletions
     expiration: ExpirationTask
     idle_partitions: IdlePartitions
+    copy_limits: CopyRateLimits
     scrub: ScrubTask
     observer: LogObserver
     explainer: Explainer
@@ -62,6 +64,7 @@ class RemoteLogManager:
         self._brokers = parts.brokers
         self._deletions = parts.deletions
         self._expiration = parts.expiration
+        self._copy_limits = parts.copy_limits
         self._scrub = parts.scrub
         self._observer = parts.observer
         self._explainer = parts.explainer
@@ -89,6 +92,11 @@ class RemoteLogManager:
         self._scheduler.due_now(TaskKey(tip, TaskType.COPY) for tip in rolled)
         return self._registry.lease_ms
 
+    def limit_copies(self, broker_id: int, bytes_per_second: int | None) -> None:
+        """Sets a broker's copy rate limit (None: no limit), also for copies that are waiting. Idempotent."""
+        waiting = self._copy_limits.set_broker_rate(broker_id, bytes_per_second)
+        self._scheduler.due_now(key for key in waiting if key.type is TaskType.COPY)
+
     def on_leadership_change(
         self,
         broker_id: int,
@@ -100,8 +108,10 @@ class RemoteLogManager:
 
         Raises:
             RemoteResourceNotFoundError: not registered here (BROKER_NOT_FOUND).
+            InvalidRequestError: see `Registry.check_room`.
         """
         self._registry.broker(broker_id, incarnation)
+        self._registry.check_room({role.topic_id_partition for role in (*leaders, *followers)})
         changed = self._registry.follow(broker_id, followers)
         led = self._registry.lead(broker_id, leaders)
         changed |= led
@@ -133,6 +143,7 @@ class RemoteLogManager:
         Raises:
             RemoteStorageUnavailableError: the deletion could not be recorded in metadata; the tasks are stopped anyway.
         """
+        partitions = list(dict.fromkeys(partitions))
         changed = self._registry.stop(broker_id, partitions)
         self._reschedule(changed)
         if delete_remote:
@@ -241,6 +252,7 @@ class RemoteLogManager:
         seen: dict[TopicIdPartition, PartitionView] = {}
         while True:
             changed = []
+            seen = {tip: view for tip, view in seen.items() if self._registry.get(tip)}
             for number, view in enumerate(self.list_partitions(topic), 1):
                 if number % _VIEWS_AT_A_TIME == 0:
                     await asyncio.sleep(0)  # yield to other tasks
@@ -257,6 +269,7 @@ class RemoteLogManager:
         gone, changed = self._registry.expire()
         self._reschedule(changed)
         for broker in gone:
+            self.limit_copies(broker.broker_id, None)
             logger.warning("broker_lease_expired", broker_id=broker.broker_id)
         for address in self._registry.take_left_addresses():
             await self._brokers.forget(address)
@@ -267,7 +280,8 @@ class RemoteLogManager:
 
     def _resumed(self, targets: Collection[PauseTarget]) -> None:
         registered = (partition.topic_id_partition for partition in self._registry.partitions())
-        self._scheduler.resumed(tip for tip in registered if tip in targets or tip.topic in targets)
+        named = set(targets)
+        self._scheduler.resumed(tip for tip in registered if tip in named or tip.topic in named)
 
     def _view(self, partition: RegisteredPartition) -> PartitionView:
         tip = partition.topic_id_partition

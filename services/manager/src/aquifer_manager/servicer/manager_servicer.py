@@ -12,6 +12,7 @@ from aquifer_core.remote_log.fetch_plan import FetchPlan
 from aquifer_rpc import convert
 from aquifer_rpc.convert.manager import fetch_plan_to_pb, role_from_pb, topic_config_from_pb
 from aquifer_rpc.large_messages import encoded_data
+from aquifer_rpc.server.response_size import first_that_fit
 
 from aquifer_manager.domain.fetch.fetcher import FetchService
 from aquifer_manager.domain.fetch.offset_for_timestamp import OffsetForTimestamp
@@ -64,10 +65,12 @@ class RemoteLogManagerServicer(pb_grpc.RemoteLogManagerServiceServicer):
         lease_ms = self._manager.register_broker(
             request.broker_id, request.incarnation, request.broker_log_address
         )
+        self._manager.limit_copies(request.broker_id, request.copy_max_bytes_per_second or None)
         return pb.RegisterBrokerResponse(
             lease_ms=lease_ms,
             manager_incarnation=self._incarnation,
             uses_metadata_topic=self._uses_metadata_topic,
+            limits_copies=True,
         )
 
     async def Heartbeat(
@@ -76,6 +79,7 @@ class RemoteLogManagerServicer(pb_grpc.RemoteLogManagerServiceServicer):
         del context
         rolled = [convert.tip_from_pb(tip) for tip in request.rolled]
         lease_ms = self._manager.heartbeat(request.broker_id, request.incarnation, rolled)
+        self._manager.limit_copies(request.broker_id, request.copy_max_bytes_per_second or None)
         return pb.HeartbeatResponse(lease_ms=lease_ms)
 
     async def OnLeadershipChange(
@@ -181,9 +185,9 @@ class RemoteLogManagerServicer(pb_grpc.RemoteLogManagerServiceServicer):
             outcome = await self._manager.scrub(tip, deep=deep, heal=heal)
         else:
             outcome = await self._manager.run_task(tip, kind, dry_run=request.dry_run)
+        actions = first_that_fit(map(messages.action_to_pb, outcome.actions))
         return pb.RunTaskResponse(
-            actions=[messages.action_to_pb(action) for action in outcome.actions],
-            more=outcome.more_work,
+            actions=actions, more=outcome.more_work or len(actions) < len(outcome.actions)
         )
 
     async def Explain(self, request: pb.ExplainRequest, context: Context) -> pb.ExplainResponse:

@@ -9,15 +9,19 @@ from aquifer.metadata.v1 import remote_log_metadata_service_pb2 as pb
 from aquifer.metadata.v1.remote_log_metadata_service_pb2_grpc import (
     RemoteLogMetadataServiceServicer,
 )
+from aquifer_core.bounds import services as bounds
 from aquifer_core.capabilities.log_start import LogStarts, recorded_log_start
 from aquifer_core.capabilities.partition_summary import PartitionSummaries
 from aquifer_core.capabilities.segment_listings import segments_from
 from aquifer_core.capabilities.segment_run import SegmentRuns
-from aquifer_core.errors import PreconditionError
+from aquifer_core.cluster_metadata.database_position import RECOVERY_HEADER
+from aquifer_core.errors import InvalidRequestError, PreconditionError
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.ports import RemoteLogMetadataManager
 from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_rpc import convert
+from aquifer_rpc.request_context import text_metadata
+from aquifer_rpc.server.response_size import first_that_fit
 
 from aquifer_metadata.domain.metadata_topic import SegmentOwnership
 from aquifer_metadata.servicer.partition_summaries import summaries_from_request, summary_to_pb
@@ -28,6 +32,9 @@ Context: TypeAlias = "grpc.aio.ServicerContext[Any, Any]"
 
 PAGE_SIZE = 500
 """Entries per listing message, as specified in the .proto file."""
+
+_RUN_BYTES = 1 << 20
+"""A fetch plan holds a run, one of its segments again, and aborted transactions."""
 
 
 class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
@@ -50,10 +57,27 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
         await self._check_owned(tip, write=write)
         return tip
 
+    async def _check_name_unless_stored(self, tip: TopicIdPartition) -> None:
+        """A partition that an earlier release stored under a longer name can still expire and be deleted."""
+        if len(tip.topic) > bounds.TOPIC_NAME.most:
+            async for _ in self._manager.list_remote_log_segments(tip):
+                return
+            async for deletion in self._manager.list_partition_deletions():
+                if deletion.topic_id_partition == tip:
+                    return
+        bounds.check_topic_names(tip.topic)
+
     async def AddRemoteLogSegmentMetadata(
         self, request: pb.AddRemoteLogSegmentMetadataRequest, context: Context
     ) -> pb.AddRemoteLogSegmentMetadataResponse:
         segment = convert.segment_metadata_from_pb(request.metadata)
+        try:
+            bounds.check_topic_names(segment.topic_id_partition.topic)
+            bounds.SEGMENT_EPOCHS.check(len(segment.segment_leader_epochs))
+        except InvalidRequestError:
+            # A rebuild adds whatever an earlier release stored.
+            if RECOVERY_HEADER not in text_metadata(context.invocation_metadata()):
+                raise
         await self._check_owned(segment.topic_id_partition, write=True)
         await self._manager.add_remote_log_segment_metadata(
             segment, leader_epoch=_leader_epoch(request)
@@ -64,6 +88,7 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
         self, request: pb.UpdateRemoteLogSegmentMetadataRequest, context: Context
     ) -> pb.UpdateRemoteLogSegmentMetadataResponse:
         update = convert.segment_update_from_pb(request.update)
+        bounds.UPDATE_REASON.check(len(update.reason))
         await self._check_owned(update.segment_id.topic_id_partition, write=True)
         await self._manager.update_remote_log_segment_metadata(
             update, leader_epoch=_leader_epoch(request)
@@ -89,9 +114,9 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
     async def PutRemotePartitionDeleteMetadata(
         self, request: pb.PutRemotePartitionDeleteMetadataRequest, context: Context
     ) -> pb.PutRemotePartitionDeleteMetadataResponse:
-        await self._manager.put_remote_partition_delete_metadata(
-            convert.partition_delete_from_pb(request)
-        )
+        deletion = convert.partition_delete_from_pb(request)
+        await self._check_name_unless_stored(deletion.topic_id_partition)
+        await self._manager.put_remote_partition_delete_metadata(deletion)
         return pb.PutRemotePartitionDeleteMetadataResponse()
 
     async def ListPartitionDeletions(
@@ -152,7 +177,9 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
             request.max_bytes,
         )
         return pb.GetSegmentRunResponse(
-            segments=map(convert.segment_metadata_to_pb, found.segments),
+            segments=first_that_fit(
+                map(convert.segment_metadata_to_pb, found.segments), _RUN_BYTES
+            ),
             may_have_transactions=found.may_have_transactions,
         )
 
@@ -170,13 +197,13 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
     async def OnPartitionLeadershipChanges(
         self, request: pb.OnPartitionLeadershipChangesRequest, context: Context
     ) -> pb.OnPartitionLeadershipChangesResponse:
-        await self._manager.on_partition_leadership_changes(
-            {
-                convert.tip_from_pb(lead.topic_id_partition): lead.leader_epoch
-                for lead in request.leaders
-            },
-            [convert.tip_from_pb(tip) for tip in request.followers],
-        )
+        leaders = {
+            convert.tip_from_pb(lead.topic_id_partition): lead.leader_epoch
+            for lead in request.leaders
+        }
+        followers = [convert.tip_from_pb(tip) for tip in request.followers]
+        bounds.check_topic_names(*(tip.topic for tip in (*leaders, *followers)))
+        await self._manager.on_partition_leadership_changes(leaders, followers)
         return pb.OnPartitionLeadershipChangesResponse()
 
     async def OnStopPartitions(
@@ -207,6 +234,7 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
         self, request: pb.UpdateEarliestLogOffsetRequest, context: Context
     ) -> pb.UpdateEarliestLogOffsetResponse:
         tip = await self._owned(request.topic_id_partition, write=True)
+        await self._check_name_unless_stored(tip)
         offset, epoch = request.offset, request.leader_epoch
         if request.HasField("replaces") and isinstance(self._manager, LogStarts):
             await self._manager.replace_log_start(tip, request.replaces, offset, epoch)
@@ -223,7 +251,10 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
             convert.retention_policy_from_pb(request.policy),
             request.now_ms,
         )
-        return convert.retention_plan_to_pb(plan)
+        response = convert.retention_plan_to_pb(plan)
+        # The next run selects the rest.
+        del response.candidates[len(first_that_fit(response.candidates)) :]
+        return response
 
     async def SummarizePartitions(
         self, request: pb.SummarizePartitionsRequest, context: Context
@@ -265,9 +296,10 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
         segment_id = convert.segment_id_from_pb(request.segment_id)
         await self._check_owned(segment_id.topic_id_partition)
         events = await self._manager.segment_history(segment_id)
-        return pb.GetSegmentHistoryResponse(
-            events=[convert.segment_event_to_pb(event) for event in events]
-        )
+        newest_first = [convert.segment_event_to_pb(event) for event in reversed(events)]
+        for event in newest_first:  # earlier releases stored reasons of any length
+            event.reason = event.reason[: bounds.UPDATE_REASON.most]
+        return pb.GetSegmentHistoryResponse(events=reversed(first_that_fit(newest_first)))
 
 
 def _leader_epoch(

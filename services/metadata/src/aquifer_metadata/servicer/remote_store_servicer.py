@@ -5,11 +5,15 @@ from dataclasses import asdict
 
 from aquifer.metadata.v1 import remote_store_service_pb2 as pb
 from aquifer.metadata.v1.remote_store_service_pb2_grpc import RemoteStoreServiceServicer
+from aquifer_core.bounds.services import STORE_BINDING
 from aquifer_core.cluster_metadata.store_binding import StoreBinding
 from aquifer_rpc import convert
+from aquifer_rpc.server.response_size import first_that_fit
 
 from aquifer_metadata.domain.remote_store import RemoteStore
 from aquifer_metadata.servicer.remote_log_metadata_servicer import Context
+
+_SAMPLE_BYTES = 3 << 20
 
 
 class RemoteStoreServicer(RemoteStoreServiceServicer):
@@ -38,6 +42,7 @@ class RemoteStoreServicer(RemoteStoreServiceServicer):
     async def PutStoreBinding(
         self, request: pb.PutStoreBindingRequest, context: Context
     ) -> pb.PutStoreBindingResponse:
+        STORE_BINDING.check(max(len(request.binding.store_id), len(request.binding.location)))
         expected = _binding(request.expected) if request.HasField("expected") else None
         await self._store.bind(_binding(request.binding), expected)
         return pb.PutStoreBindingResponse()
@@ -48,7 +53,7 @@ class RemoteStoreServicer(RemoteStoreServiceServicer):
         segments = await self._store.sample_segments()
         cluster_id, wal_files = await self._store.sample_wal_files()
         return pb.SampleSegmentsResponse(
-            segments=map(convert.segment_metadata_to_pb, segments),
+            segments=first_that_fit(map(convert.segment_metadata_to_pb, segments), _SAMPLE_BYTES),
             cluster_id=cluster_id,
             wal_files=wal_files,
         )

@@ -5,6 +5,7 @@ from dataclasses import asdict
 
 from aquifer.metadata.v1 import wal_metadata_service_pb2 as pb
 from aquifer.metadata.v1.wal_metadata_service_pb2_grpc import WalMetadataServiceServicer
+from aquifer_core.bounds.services import WAL_PARTITION_LIST, check_topic_names
 from aquifer_core.cluster_metadata.wal import WalFileId
 from aquifer_core.ids import KafkaUuid
 from aquifer_rpc.wal_convert import file_from_pb, file_to_pb, pins_to_pb, report_from_pb
@@ -21,7 +22,10 @@ class WalMetadataServicer(WalMetadataServiceServicer):
     async def AddWalFile(
         self, request: pb.AddWalFileRequest, context: object
     ) -> pb.AddWalFileResponse:
-        await self._catalog.add(file_from_pb(request.file))
+        WAL_PARTITION_LIST.check(request.file.ByteSize())
+        file = file_from_pb(request.file)
+        check_topic_names(*(each.topic for each in file.partitions))
+        await self._catalog.add(file)
         return pb.AddWalFileResponse()
 
     async def DescribeWal(

@@ -1,9 +1,11 @@
 """Validates a copy request stream and exposes it as segment data."""
 
+from collections import deque
 from collections.abc import AsyncIterator
 from typing import Final, TypeAlias
 
 from aquifer.storage.v1 import remote_storage_service_pb2 as pb
+from aquifer_core.bounds.services import SEGMENT_EPOCHS
 from aquifer_core.errors import CorruptSegmentError, InvalidRequestError
 from aquifer_core.formats.batches.checksum import crc32c
 from aquifer_core.segment import LogSegmentData, RemoteLogSegmentMetadata
@@ -11,6 +13,8 @@ from aquifer_rpc import convert
 from aquifer_rpc.large_messages import MAX_DATA_BYTES, WireChunk, decode_chunk_or
 
 _MAX_SMALL_PARTS_BYTES: Final = 64 << 20
+_EARLY_BYTES: Final = 256 << 10
+_EARLY_MESSAGES: Final = 1024
 _REQUIRED: Final = (
     pb.SEGMENT_PART_OFFSET_INDEX,
     pb.SEGMENT_PART_TIME_INDEX,
@@ -36,6 +40,7 @@ class CopyStream:
 
     def __init__(self, requests: AsyncIterator[CopyMessage]) -> None:
         self._requests = requests
+        self._early: deque[CopyMessage] = deque()
         self._position = 0
         self._small_parts: dict[pb.SegmentPart.ValueType, int] = {}
         self.size_bytes = 0
@@ -46,9 +51,19 @@ class CopyStream:
         if isinstance(first, WireChunk) or first.WhichOneof("message") != "spec":
             raise InvalidRequestError("the first message of a copy must be its spec")
         metadata = convert.segment_metadata_from_pb(first.spec.metadata, "spec.metadata")
+        SEGMENT_EPOCHS.check(len(metadata.segment_leader_epochs))
         self._small_parts = _checked_sizes(first.spec)
         self.size_bytes = self._small_parts.pop(pb.SEGMENT_PART_SEGMENT)
         return metadata
+
+    async def await_data(self) -> None:
+        """Wait for the first bytes, so that a caller who only announces a copy reserves no memory."""
+        size_bytes = 0
+        while size_bytes < _EARLY_BYTES and len(self._early) < _EARLY_MESSAGES:
+            self._early.append(message := await self._received())
+            if not isinstance(message, WireChunk):
+                return
+            size_bytes += len(message.data)
 
     @property
     def small_bytes(self) -> int:
@@ -92,6 +107,9 @@ class CopyStream:
         return data
 
     async def _next(self) -> CopyMessage:
+        return self._early.popleft() if self._early else await self._received()
+
+    async def _received(self) -> CopyMessage:
         try:
             message = await anext(self._requests)
         except StopAsyncIteration:

@@ -52,6 +52,7 @@ class RemoteStorageServicer(RemoteStorageServiceServicer):
         """Copies a segment while its bytes arrive."""
         stream = CopyStream(aiter(request_iterator))
         metadata = await stream.begin()
+        await stream.await_data()
         result = await self._storage.copy_received(metadata, stream.small_bytes, stream.receive)
         return storage_convert.copy_result_to_pb(result)
 

@@ -1,21 +1,24 @@
 """gRPC front end of `WalFiles`."""
 
-from collections.abc import AsyncIterator
-from contextlib import aclosing
+from collections.abc import AsyncIterator, Iterable
+from contextlib import aclosing, asynccontextmanager
 from typing import Final
 
 from aquifer.storage.v1 import wal_storage_service_pb2 as pb
 from aquifer.storage.v1.wal_storage_service_pb2_grpc import WalStorageServiceServicer
-from aquifer_core.cluster_metadata.wal import WalFileId
+from aquifer_core.bounds import services as bounds
+from aquifer_core.cluster_metadata.wal import MAX_WAL_FILE_BYTES, WalFileId
 from aquifer_core.errors import InvalidRequestError
 from aquifer_rpc.convert import tip_from_pb, tip_to_pb
 from aquifer_rpc.large_messages import WirePiece, decode_piece, encoded_pieces
+from aquifer_rpc.server.stream_limits import busy
 from aquifer_rpc.wal_convert import file_to_pb, verified_data
 
 from aquifer_storage.domain.wal.files import WalFiles
 from aquifer_storage.domain.wal.keys import WalAddress
 
 PUT_WAL_FILE: Final = "/aquifer.storage.v1.WalStorageService/PutWalFile"
+_PIECE_OVERHEAD_BYTES: Final = 512
 
 
 def decode_put_message(wire: bytes) -> pb.PutWalFileRequest | WirePiece:
@@ -29,6 +32,7 @@ class WalStorageServicer(WalStorageServiceServicer):
 
     def __init__(self, files: WalFiles) -> None:
         self._files = files
+        self._received_bytes = 0
 
     async def PutWalFile(
         self, request_iterator: AsyncIterator[pb.PutWalFileRequest | WirePiece], context: object
@@ -40,9 +44,43 @@ class WalStorageServicer(WalStorageServiceServicer):
         header = first.header
         address = _address(header.cluster_id, header.name)
         sizes = [(tip_from_pb(s.topic_id_partition), s.size_bytes) for s in header.sections]
-        async with aclosing(verified_data(requests, address.file, 0)) as data:
-            await self._files.put(address, sizes, data)
+        bounds.WAL_PARTITION_LIST.check(header.ByteSize())
+        # Metadata could not record such a file, so it would never be deleted.
+        bounds.check_topic_names(*(partition.topic for partition, _ in sizes))
+        async with (
+            aclosing(verified_data(requests, address.file, 0)) as data,
+            self._received(data, sum(size for _, size in sizes)) as pieces,
+        ):
+            await self._files.put(address, sizes, _stream_of(pieces))
         return pb.PutWalFileResponse()
+
+    @asynccontextmanager
+    async def _received(
+        self, data: AsyncIterator[memoryview], size_bytes: int
+    ) -> AsyncIterator[list[memoryview]]:
+        """Receives a file before it takes an upload slot, so that a stalled sender holds only what it has sent.
+
+        Stops as soon as `WalFiles.put` is certain to refuse the file.
+        """
+        pieces: list[memoryview] = []
+        data_bytes = held_bytes = 0
+        try:
+            while data_bytes <= size_bytes <= MAX_WAL_FILE_BYTES and size_bytes:
+                if (piece := await anext(data, None)) is None:
+                    break
+                if not piece:
+                    raise InvalidRequestError("only the first message may have no data")
+                pieces.append(piece)
+                data_bytes += len(piece)
+                # A piece keeps its whole message in memory.
+                weight = memoryview(piece.obj).nbytes + _PIECE_OVERHEAD_BYTES
+                held_bytes += weight
+                self._received_bytes += weight
+                if self._received_bytes > bounds.RECEIVED_WAL_BYTES.most:
+                    raise busy(bounds.RECEIVED_WAL_BYTES, self._received_bytes)
+            yield pieces
+        finally:
+            self._received_bytes -= held_bytes
 
     async def ReadWalFile(
         self, request: pb.ReadWalFileRequest, context: object
@@ -71,7 +109,9 @@ class WalStorageServicer(WalStorageServiceServicer):
     async def DeleteWalFiles(
         self, request: pb.DeleteWalFilesRequest, context: object
     ) -> pb.DeleteWalFilesResponse:
-        await self._files.delete([_address(request.cluster_id, name) for name in request.names])
+        await self._files.delete(
+            [_address(request.cluster_id, name) for name in dict.fromkeys(request.names)]
+        )
         return pb.DeleteWalFilesResponse()
 
     async def RewrapWalFiles(
@@ -79,6 +119,11 @@ class WalStorageServicer(WalStorageServiceServicer):
     ) -> pb.RewrapWalFilesResponse:
         """Moves files to the active key."""
         return pb.RewrapWalFilesResponse(rewrapped=await self._files.rewrap(request.key_id))
+
+
+async def _stream_of(pieces: Iterable[memoryview]) -> AsyncIterator[memoryview]:
+    for piece in pieces:
+        yield piece
 
 
 def _address(cluster_id: str, name: str) -> WalAddress:

@@ -186,11 +186,31 @@ async def test_invalid_broker_setting_does_not_disable_others(
     assert broker.services.config.log_defaults.retention_ms == 5000
 
 
+@pytest.mark.parametrize("kind", ["copy", "fetch"])
+async def test_tiering_rate_limits_are_dynamic(broker: BrokerNode, kind: str) -> None:
+    """KIP-956, with the precedence of all broker settings."""
+    key = f"remote.log.manager.{kind}.max.bytes.per.second"
+
+    async def is_described_as(value: int, source: ConfigSource) -> None:
+        await eventually(lambda: broker.services.config.values[key] == value)
+        entry = (await in_thread(describe, bootstrap(broker), "1", ResourceType.BROKER))[key]
+        assert (entry.value, ConfigSource(entry.source)) == (str(value), source)
+        assert not entry.is_read_only
+
+    for invalid in ("0", "-1", "fast", str(2**63)):
+        assert (await alter_brokers(broker, "1", **{key: invalid}))[0] is ErrorCode.invalid_config
+    await is_described_as(2**63 - 1, ConfigSource.DEFAULT_CONFIG)
+    await alter_brokers(broker, "1", **{key: "100"})
+    await alter_brokers(broker, "", **{key: "200"})
+    await is_described_as(100, ConfigSource.DYNAMIC_BROKER_CONFIG)
+    delete = (key, None, AlterConfigOpType.DELETE)
+    await in_thread(lambda: alter(bootstrap(broker), "1", delete, broker=True))
+    await is_described_as(200, ConfigSource.DYNAMIC_DEFAULT_BROKER_CONFIG)
+
+
 @pytest.mark.parametrize(
     ("key", "instead"),
     [
-        ("remote.log.manager.copy.max.bytes.per.second", "COPY_MAX_BYTES_PER_SECOND"),
-        ("remote.log.manager.fetch.max.bytes.per.second", "FETCH_MAX_BYTES_PER_SECOND"),
         ("remote.log.index.file.cache.total.size.bytes", "INDEX_CACHE_BYTES"),
         ("remote.log.reader.threads", "READER_THREADS"),
     ],
@@ -198,7 +218,7 @@ async def test_invalid_broker_setting_does_not_disable_others(
 async def test_manager_setting_is_rejected_with_its_proper_location(
     broker: BrokerNode, cluster_metadata: InMemoryClusterMetadata, key: str, instead: str
 ) -> None:
-    """An operator who limits copying would wait in vain for what was reported as done."""
+    """An operator who resizes the cache would wait in vain for what was reported as done."""
     code, message = await alter_brokers(broker, "", **{key: "100"})
     assert code is ErrorCode.invalid_config
     assert f"set AQUIFER_MANAGER_{instead} of the manager" in (message or "")

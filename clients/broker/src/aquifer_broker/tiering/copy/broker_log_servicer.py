@@ -7,6 +7,7 @@ from typing import Any
 import grpc.aio
 from aquifer.broker.v1 import broker_log_service_pb2 as pb
 from aquifer.broker.v1.broker_log_service_pb2_grpc import BrokerLogServiceServicer
+from aquifer_core.bounds.services import LOG_DESCRIPTIONS
 from aquifer_core.segment import CopyResult
 from aquifer_rpc import convert, wal_convert
 from aquifer_rpc.convert.broker_log import log_description_to_pb, log_query_from_pb
@@ -27,12 +28,12 @@ class BrokerLogServicer(BrokerLogServiceServicer):
     ) -> pb.DescribeLogsResponse:
         del context
         queries = [log_query_from_pb(each) for each in request.logs]
-        return pb.DescribeLogsResponse(
-            logs=[
-                log_description_to_pb(query.topic_id_partition, self._logs.describe(query))
-                for query in queries
-            ]
-        )
+        logs, size_bytes = [], 0
+        for query in queries:
+            logs.append(log_description_to_pb(query.topic_id_partition, self._logs.describe(query)))
+            size_bytes += logs[-1].ByteSize()
+            LOG_DESCRIPTIONS.check(size_bytes)
+        return pb.DescribeLogsResponse(logs=logs)
 
     async def CopySegment(
         self, request: pb.CopySegmentRequest, context: Context
@@ -76,7 +77,7 @@ class BrokerLogServicer(BrokerLogServiceServicer):
         self, request: pb.ReportWalReferencesRequest, context: Context
     ) -> AsyncIterator[pb.ReportWalReferencesResponse]:
         del context
-        partitions = [convert.tip_from_pb(each) for each in request.partitions]
+        partitions = list(dict.fromkeys(map(convert.tip_from_pb, request.partitions)))
         for report in await self._logs.wal_reports(partitions):
             yield pb.ReportWalReferencesResponse(report=wal_convert.report_to_pb(report))
 

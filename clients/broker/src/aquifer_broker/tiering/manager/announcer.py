@@ -2,6 +2,7 @@
 
 import time
 from collections.abc import Callable, Iterable, Sequence
+from itertools import islice
 from typing import Final
 
 import structlog
@@ -18,6 +19,7 @@ logger = structlog.get_logger(__name__)
 _INTERVAL_S: Final = 1.0
 _BACKOFF_MAX_S: Final = 5.0
 _ROLES_A_CALL: Final = 500
+_ROLLED_A_CALL: Final = 5_000
 # The manager responds only after recording each partition's deletion in metadata.
 _DELETIONS_A_CALL: Final = 50
 # Changes are announced immediately; a periodic full comparison catches missed ones.
@@ -57,6 +59,8 @@ class Announcer:
         self._rolled: set[TopicIdPartition] = set()
         self._deletions: set[TopicIdPartition] = set()
         self._log_starts: dict[TopicIdPartition, tuple[int, int]] = {}
+        self._copy_rate: int | None = None
+        self._announced_copy_rate: int | None = None
         self._heartbeat_due_s = 0.0
         self._compare_due_s = 0.0
         self.loop = SupervisedLoop(
@@ -83,6 +87,12 @@ class Announcer:
         """
         if topic_id_partition in self._announced:
             self._rolled.add(topic_id_partition)
+            self.loop.wake()
+
+    def limit_copies(self, bytes_per_second: int | None) -> None:
+        """Sets the rate at which the manager copies this broker's segments; None: no limit."""
+        if bytes_per_second != self._copy_rate:
+            self._copy_rate = bytes_per_second
             self.loop.wake()
 
     def delete_remote(self, topic_id_partition: TopicIdPartition) -> None:
@@ -120,7 +130,8 @@ class Announcer:
     async def _register(self) -> None:
         if self._registration is not None:
             return
-        registration = await self._manager.register(self._broker_log_address())
+        registration = await self._manager.register(self._broker_log_address(), self._copy_rate)
+        self._announced_copy_rate = None
         # Announce everything: the manager may not know this broker, and repeats are harmless.
         self._announced.clear()
         self._compare_due_s = 0.0
@@ -150,9 +161,10 @@ class Announcer:
             roles = changes.roles[start : start + _ROLES_A_CALL]
             await self._manager.announce(roles)
             self._note(roles)
-        if changes.configs:
-            await self._manager.change_configs(dict(changes.configs))
-            self._note(changes.configured)
+        configs = iter(changes.configs.items())
+        while some := dict(islice(configs, _ROLES_A_CALL)):
+            await self._manager.change_configs(some)
+        self._note(changes.configured)
         # Last, because it fails while metadata is unavailable and must not block the rest.
         await self._delete()
 
@@ -190,16 +202,22 @@ class Announcer:
                 del self._log_starts[tip]
 
     async def _heartbeat(self) -> None:
-        if not self._rolled and time.monotonic() < self._heartbeat_due_s:
+        rate = self._copy_rate
+        is_new_rate = rate != self._announced_copy_rate
+        if not (self._rolled or is_new_rate) and time.monotonic() < self._heartbeat_due_s:
             return
-        # Segments rolled during the call are announced by the next one.
-        rolled, self._rolled = self._rolled, set()
+        # The others, and segments rolled during the call, are announced by the next one.
+        rolled = set(islice(self._rolled, _ROLLED_A_CALL))
+        self._rolled -= rolled
         try:
-            lease_ms = await self._manager.heartbeat(rolled)
+            lease_ms = await self._manager.heartbeat(rolled, rate)
         except BaseException:
             self._rolled |= rolled
             raise
         self._heartbeat_due_s = _due_s(lease_ms)
+        self._announced_copy_rate = rate
+        if is_new_rate and rate and self._registration and not self._registration.limits_copies:
+            logger.warning("copy_rate_limit_not_applied", remedy="upgrade the manager")
 
 
 def _due_s(lease_ms: int) -> float:

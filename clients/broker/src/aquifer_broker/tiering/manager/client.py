@@ -39,6 +39,7 @@ class Registration:
 
     lease_ms: int
     manager_incarnation: str
+    limits_copies: bool
 
 
 class ManagerClient:
@@ -70,7 +71,9 @@ class ManagerClient:
         self._incarnation = str(incarnation)
         self._affinity = f"broker {broker_id}".encode()
 
-    async def register(self, broker_log_address: str) -> Registration:
+    async def register(
+        self, broker_log_address: str, copy_bytes_per_second: int | None = None
+    ) -> Registration:
         """Registers this incarnation. Idempotent."""
         answer = await call_unary(
             self._stub.RegisterBroker,
@@ -79,6 +82,7 @@ class ManagerClient:
                 incarnation=self._incarnation,
                 broker_log_address=broker_log_address,
                 uses_metadata_topic=self._uses_metadata_topic,
+                copy_max_bytes_per_second=copy_bytes_per_second,
             ),
             deadline_s=_CALL_DEADLINE_S,
             retry=False,
@@ -90,10 +94,14 @@ class ManagerClient:
             manager_uses_topic=answer.uses_metadata_topic,
         )
         return Registration(
-            lease_ms=answer.lease_ms, manager_incarnation=answer.manager_incarnation
+            lease_ms=answer.lease_ms,
+            manager_incarnation=answer.manager_incarnation,
+            limits_copies=answer.limits_copies,
         )
 
-    async def heartbeat(self, rolled: Collection[TopicIdPartition]) -> int:
+    async def heartbeat(
+        self, rolled: Collection[TopicIdPartition], copy_bytes_per_second: int | None = None
+    ) -> int:
         """Renews the registration and returns the lease in ms.
 
         Raises:
@@ -105,6 +113,7 @@ class ManagerClient:
                 broker_id=self._broker_id,
                 incarnation=self._incarnation,
                 rolled=[convert.tip_to_pb(each) for each in rolled],
+                copy_max_bytes_per_second=copy_bytes_per_second,
             ),
             deadline_s=_CALL_DEADLINE_S,
             retry=False,

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections import OrderedDict
+from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from typing import Final
 
@@ -94,7 +95,9 @@ class RemoteReads:
         deadline_s: float,
         read_ahead_bytes: int = 0,
         backpressure: ReadBackpressure | None = None,
+        allows_read_ahead: Callable[[int], bool] = lambda _: True,
     ) -> None:
+        self._allows_read_ahead = allows_read_ahead
         self._path = path
         self._backpressure = backpressure
         self._permits = ReadPermits() if backpressure is None else backpressure.permits
@@ -240,7 +243,7 @@ class RemoteReads:
         error = None if read.task.cancelled() else read.task.exception()
         if read.task.cancelled() or error is not None:
             self._sizer.failed(_position(read.request, read.request.fetch_offset))
-            if not read.waiting:
+            if not read.waiting and not isinstance(error, QuotaExceededError):
                 logger.warning(
                     "abandoned_remote_read_failed",
                     partition=str(read.request.topic_id_partition),
@@ -278,8 +281,12 @@ class RemoteReads:
             )
 
     def _has_spare_capacity(self, reader: object | None, wanted_bytes: int) -> bool:
-        """Whether read-ahead leaves enough budget for waiting fetches."""
-        return not self._closed and self._shares.has_spare_capacity(reader, wanted_bytes)
+        """Whether read-ahead leaves enough budget and rate for waiting fetches."""
+        return (
+            not self._closed
+            and self._shares.has_spare_capacity(reader, wanted_bytes)
+            and self._allows_read_ahead(wanted_bytes)
+        )
 
     def _forget(self, read: _Read) -> None:
         if read in self._reads:

@@ -291,6 +291,7 @@ class RegisterBrokerRequest(_message.Message):
     INCARNATION_FIELD_NUMBER: _builtins.int
     BROKER_LOG_ADDRESS_FIELD_NUMBER: _builtins.int
     USES_METADATA_TOPIC_FIELD_NUMBER: _builtins.int
+    COPY_MAX_BYTES_PER_SECOND_FIELD_NUMBER: _builtins.int
     broker_id: _builtins.int
     """Broker id."""
     incarnation: _builtins.str
@@ -299,6 +300,8 @@ class RegisterBrokerRequest(_message.Message):
     """`host:port` of its BrokerLogService."""
     uses_metadata_topic: _builtins.bool
     """Whether the broker keeps segment metadata in the metadata topic."""
+    copy_max_bytes_per_second: _builtins.int
+    """Rate limit for copying this broker's segments; 0: none."""
     def __init__(
         self,
         *,
@@ -306,10 +309,11 @@ class RegisterBrokerRequest(_message.Message):
         incarnation: _builtins.str = ...,
         broker_log_address: _builtins.str = ...,
         uses_metadata_topic: _builtins.bool = ...,
+        copy_max_bytes_per_second: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["broker_id", b"broker_id", "broker_log_address", b"broker_log_address", "incarnation", b"incarnation", "uses_metadata_topic", b"uses_metadata_topic"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["broker_id", b"broker_id", "broker_log_address", b"broker_log_address", "copy_max_bytes_per_second", b"copy_max_bytes_per_second", "incarnation", b"incarnation", "uses_metadata_topic", b"uses_metadata_topic"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -324,22 +328,26 @@ class RegisterBrokerResponse(_message.Message):
     LEASE_MS_FIELD_NUMBER: _builtins.int
     MANAGER_INCARNATION_FIELD_NUMBER: _builtins.int
     USES_METADATA_TOPIC_FIELD_NUMBER: _builtins.int
+    LIMITS_COPIES_FIELD_NUMBER: _builtins.int
     lease_ms: _builtins.int
     """The broker is unregistered after this long without a heartbeat."""
     manager_incarnation: _builtins.str
     """Id of this manager's incarnation. When it changes, announce all partitions again."""
     uses_metadata_topic: _builtins.bool
     """Whether the manager keeps segment metadata in the metadata topic."""
+    limits_copies: _builtins.bool
+    """Whether the manager applies `copy_max_bytes_per_second`; earlier releases do not."""
     def __init__(
         self,
         *,
         lease_ms: _builtins.int = ...,
         manager_incarnation: _builtins.str = ...,
         uses_metadata_topic: _builtins.bool = ...,
+        limits_copies: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["lease_ms", b"lease_ms", "manager_incarnation", b"manager_incarnation", "uses_metadata_topic", b"uses_metadata_topic"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["lease_ms", b"lease_ms", "limits_copies", b"limits_copies", "manager_incarnation", b"manager_incarnation", "uses_metadata_topic", b"uses_metadata_topic"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -354,10 +362,13 @@ class HeartbeatRequest(_message.Message):
     BROKER_ID_FIELD_NUMBER: _builtins.int
     INCARNATION_FIELD_NUMBER: _builtins.int
     ROLLED_FIELD_NUMBER: _builtins.int
+    COPY_MAX_BYTES_PER_SECOND_FIELD_NUMBER: _builtins.int
     broker_id: _builtins.int
     """Broker id."""
     incarnation: _builtins.str
     """Incarnation that registered."""
+    copy_max_bytes_per_second: _builtins.int
+    """Current rate limit for copying this broker's segments; 0: none."""
     @_builtins.property
     def rolled(self) -> _containers.RepeatedCompositeFieldContainer[_partition_pb2.TopicIdPartition]:
         """Partitions with segments rolled since the last heartbeat."""
@@ -368,10 +379,11 @@ class HeartbeatRequest(_message.Message):
         broker_id: _builtins.int = ...,
         incarnation: _builtins.str = ...,
         rolled: _abc.Iterable[_partition_pb2.TopicIdPartition] | None = ...,
+        copy_max_bytes_per_second: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["broker_id", b"broker_id", "incarnation", b"incarnation", "rolled", b"rolled"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["broker_id", b"broker_id", "copy_max_bytes_per_second", b"copy_max_bytes_per_second", "incarnation", b"incarnation", "rolled", b"rolled"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1357,7 +1369,7 @@ class RunTaskResponse(_message.Message):
     ACTIONS_FIELD_NUMBER: _builtins.int
     MORE_FIELD_NUMBER: _builtins.int
     more: _builtins.bool
-    """The scrub stopped at its limit of findings. Repair them and run it again."""
+    """The run stopped at its limit, or not all actions fit into a message. After a scrub, repair the findings and run it again."""
     @_builtins.property
     def actions(self) -> _containers.RepeatedCompositeFieldContainer[Global___TaskAction]:
         """In order."""

@@ -12,8 +12,8 @@ from aquifer_core.remote_log.local_log import LogDescription, RolledSegment
 from aquifer_core.segment import RemoteLogSegmentMetadata
 
 from aquifer_manager.domain.copy.candidates import copy_metadata
+from aquifer_manager.domain.copy.rate_limits import CopyRateLimits
 from aquifer_manager.domain.copy.segment_copy import SegmentCopy
-from aquifer_manager.domain.copy.throttle import CopyThrottle
 from aquifer_manager.domain.copy.upload_slots import UploadSlot, UploadSlots
 from aquifer_manager.domain.partitions.assignment import Assignment
 from aquifer_manager.domain.partitions.leader_log import LeaderLogs
@@ -53,7 +53,7 @@ class CopyParts:
     registry: Registry
     logs: LeaderLogs
     copies: SegmentCopy
-    turns: CopyThrottle
+    turns: CopyRateLimits
     uploads: UploadSlots
     clock: Clock
     telemetry: Telemetry
@@ -163,9 +163,11 @@ class CopyRun:
     async def _quota_allows(self, candidate: RolledSegment, slot: UploadSlot) -> bool:
         """Whether the quota lets the copy start. Long waits are deferred, to free this run's slots."""
         key = TaskKey(self._assignment.topic_id_partition, TaskType.COPY)
-        turns, clock = self._parts.turns, self._parts.clock
+        turns, clock, broker_id = self._parts.turns, self._parts.clock, self._assignment.broker_id
         try:
-            while 0 < (wait_s := turns.wait_s(key, candidate.size_bytes)) <= _SHORT_WAIT_S:
+            while (
+                0 < (wait_s := turns.wait_s(key, broker_id, candidate.size_bytes)) <= _SHORT_WAIT_S
+            ):
                 await clock.sleep(wait_s)
         except BaseException:
             slot.leave()

@@ -7,9 +7,9 @@ from aquifer_core.ports import Clock
 from aquifer_core.remote_log.local_log import LogDescription, RolledSegment
 
 from aquifer_manager.domain.copy.candidates import first_offset_to_copy, select_candidates
+from aquifer_manager.domain.copy.rate_limits import CopyRateLimits
 from aquifer_manager.domain.copy.run import CopyParts, CopyRun
 from aquifer_manager.domain.copy.segment_copy import SegmentCopy
-from aquifer_manager.domain.copy.throttle import CopyThrottle
 from aquifer_manager.domain.copy.upload_slots import UploadSlots
 from aquifer_manager.domain.partitions.assignment import Assignment
 from aquifer_manager.domain.partitions.leader_log import LeaderLogs
@@ -29,7 +29,7 @@ class CopyTask:
         registry: Registry,
         logs: LeaderLogs,
         copies: SegmentCopy,
-        turns: CopyThrottle,
+        turns: CopyRateLimits,
         *,
         uploads: UploadSlots,
         clock: Clock,

@@ -45,11 +45,30 @@ class CopyThrottle:
         self._quota.give_back(turn.size_bytes - size_bytes)
         return 0.0
 
+    def has_turn(self, key: TaskKey) -> bool:
+        """Whether the task has a reservation."""
+        self._drop_unused(self._clock.monotonic_s())
+        return key in self._turns
+
+    def cancel(self, key: TaskKey) -> None:
+        """Refunds the task's reservation, if it has one."""
+        if (turn := self._turns.pop(key, None)) is not None:
+            self._quota.give_back(turn.size_bytes)
+
+    def set_rate(self, bytes_per_second: int | None) -> list[TaskKey]:
+        """Changes the rate. That cancels all reservations; returns their tasks, oldest first."""
+        if bytes_per_second == self._quota.bytes_per_second:
+            return []
+        waiting = list(self._turns)
+        for key in waiting:
+            self.cancel(key)
+        self._quota.set_rate(bytes_per_second)
+        return waiting
+
     def _drop_unused(self, now_s: float) -> None:
         """Entries are ordered oldest first."""
         while self._turns:
             key, turn = next(iter(self._turns.items()))
             if turn.at_s > now_s - _KEPT_S:
                 return
-            del self._turns[key]
-            self._quota.give_back(turn.size_bytes)
+            self.cancel(key)

@@ -3,6 +3,7 @@
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
 
+from aquifer_core.bounds import services as bounds
 from aquifer_core.errors import ErrorReason, RemoteResourceNotFoundError, StaleLeaderEpochError
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.ports import Clock
@@ -29,8 +30,13 @@ class Registry:
 
         Returns:
             Partitions that lost a role.
+
+        Raises:
+            InvalidRequestError: a text is too long, or there are too many brokers.
         """
         known = self._brokers.get(broker_id)
+        bounds.BROKER_ADDRESS.check(max(len(incarnation), len(address)))
+        bounds.MANAGED_BROKERS.check(len(self._brokers) + (known is None))
         changed: set[TopicIdPartition] = set()
         if known is not None and known.incarnation != incarnation:
             changed = self._drop_roles(broker_id)
@@ -92,6 +98,12 @@ class Registry:
         left = self._left_addresses - {broker.address for broker in self._brokers.values()}
         self._left_addresses.clear()
         return left
+
+    def check_room(self, partitions: set[TopicIdPartition]) -> None:
+        """Raises `InvalidRequestError` if these would be too many partitions, or one has an unusable topic name."""
+        new = [tip for tip in partitions if tip not in self._partitions]
+        bounds.check_topic_names(*(tip.topic for tip in new))
+        bounds.MANAGED_PARTITIONS.check(len(self._partitions) + len(new))
 
     def lead(self, broker_id: int, roles: Iterable[PartitionRole]) -> set[TopicIdPartition]:
         """The broker leads these partitions now; lower leader epochs than known are ignored. Returns what changed."""

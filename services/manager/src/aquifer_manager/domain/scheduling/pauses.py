@@ -12,7 +12,7 @@ from aquifer_core.capabilities.task_pauses import (
     TaskPauses,
     check_new_pauses,
 )
-from aquifer_core.errors import AquiferError, RemoteStorageUnavailableError
+from aquifer_core.errors import AquiferError, InvalidRequestError, RemoteStorageUnavailableError
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.ports import Clock, RemoteLogMetadataManager
 from aquifer_core.runtime.gathered import RequestBatcher
@@ -107,6 +107,7 @@ class PausedTasks:
             )
             for target in targets
         }
+        added = new.keys() - self._held.keys()
         self._held = new | self._held
         if self._metadata is None:
             return False
@@ -114,6 +115,9 @@ class PausedTasks:
             async with self._lock:
                 await self._metadata.pause_tasks(targets, paused_by=paused_by, reason=reason)
                 self._durable = new | self._durable
+        except InvalidRequestError:
+            self._release(added)
+            raise
         except RETRIABLE as error:
             raise _not_stored("paused at this manager only", error) from error
         self._release(targets)
@@ -170,7 +174,8 @@ class PausedTasks:
 def _without(
     pauses: dict[PauseTarget, TaskPause], targets: Collection[PauseTarget]
 ) -> dict[PauseTarget, TaskPause]:
-    return {target: pause for target, pause in pauses.items() if target not in targets}
+    gone = set(targets)
+    return {target: pause for target, pause in pauses.items() if target not in gone}
 
 
 def _log(event: str, targets: Collection[PauseTarget], **fields: str) -> None:

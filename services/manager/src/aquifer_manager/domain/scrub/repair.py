@@ -12,14 +12,20 @@ from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_core.state import RemoteLogSegmentState
 
 from aquifer_manager.domain.copy.candidates import copy_metadata
+from aquifer_manager.domain.copy.rate_limits import CopyRateLimits
 from aquifer_manager.domain.copy.segment_copy import SegmentCopy
 from aquifer_manager.domain.partitions.assignment import Assignment
 from aquifer_manager.domain.partitions.leader_log import LeaderLogs
 from aquifer_manager.domain.partitions.registry import Registry
 from aquifer_manager.domain.partitions.segment_pages import listed_segments
-from aquifer_manager.domain.quota import ByteQuota
 from aquifer_manager.domain.retention.segment_deletion import SegmentDeletion
-from aquifer_manager.domain.scheduling.tasks import ActionKind, Remedy, TaskAction
+from aquifer_manager.domain.scheduling.tasks import (
+    ActionKind,
+    Remedy,
+    TaskAction,
+    TaskKey,
+    TaskType,
+)
 from aquifer_manager.domain.scrub.coverage import Coverage
 from aquifer_manager.domain.streams import closing
 
@@ -40,7 +46,7 @@ class ScrubRepair:
         *,
         copies: SegmentCopy,
         deletion: SegmentDeletion,
-        quota: ByteQuota,
+        limits: CopyRateLimits,
         clock: Clock,
     ) -> None:
         """Initialize.
@@ -56,7 +62,7 @@ class ScrubRepair:
         self._metadata = metadata
         self._copies = copies
         self._deletion = deletion
-        self._quota = quota
+        self._limits = limits
         self._clock = clock
 
     async def leader_log(self, tip: TopicIdPartition) -> LogDescription | None:
@@ -141,7 +147,8 @@ class ScrubRepair:
         local = _local_segment(log, segment)
         if local is None:
             return False
-        await self._quota.reserve(local.size_bytes)
+        key = TaskKey(assignment.topic_id_partition, TaskType.SCRUB)
+        await self._limits.wait(key, assignment.broker_id, local.size_bytes)
         copy = copy_metadata(
             log, local, broker_id=assignment.broker_id, now_ms=self._clock.now_ms()
         )

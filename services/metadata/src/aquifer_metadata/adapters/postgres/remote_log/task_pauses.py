@@ -4,6 +4,7 @@ import uuid
 from collections.abc import AsyncIterator, Collection
 from typing import Any, Final
 
+from aquifer_core.bounds.services import PAUSE_OVERHEAD_BYTES, TASK_PAUSES
 from aquifer_core.capabilities.task_pauses import PauseTarget, TaskPause, check_new_pauses
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.ports import Clock
@@ -25,6 +26,10 @@ INSERT INTO task_pause (topic, topic_id, partition, since_ms, paused_by, reason)
 SELECT q.topic, q.topic_id, q.partition, :since_ms, :paused_by, :reason FROM {_TARGETS}
 ORDER BY q.topic, q.topic_id, q.partition
 ON CONFLICT DO NOTHING
+""")
+
+_SIZE: Final = text(f"""
+SELECT sum({PAUSE_OVERHEAD_BYTES} + octet_length(topic) + octet_length(paused_by) + octet_length(reason)) FROM task_pause
 """)
 
 _RESUME: Final = text(f"""
@@ -81,7 +86,10 @@ class SqlTaskPauses:
         }
 
         async def work(connection: AsyncConnection) -> None:
-            await connection.execute(statement, values)
+            result = await connection.execute(statement, values)
+            if statement is _PAUSE and result.rowcount:
+                # Every manager loads all pauses, and the cluster manifest holds them.
+                TASK_PAUSES.check(await connection.scalar(_SIZE))
 
         await self._database.write(work)
 

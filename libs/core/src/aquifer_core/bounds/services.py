@@ -1,0 +1,86 @@
+"""Limits of gRPC calls, of what the remote log stores, and of requests between brokers."""
+
+from typing import Final
+
+from aquifer_core.bounds.bound import Bound
+from aquifer_core.errors import ErrorReason, InvalidRequestError
+
+_SPLIT: Final = "Split the request."
+_SHORTEN: Final = "Use a shorter one."
+
+REQUEST_ELEMENTS: Final = Bound("Elements of a gRPC request", 500_000, "elements", _SPLIT)
+REQUEST_PARTITIONS: Final = Bound(
+    "Partitions or topics in a tiering request", 100_000, "entries", _SPLIT
+)
+DESCRIBED_LOGS: Final = Bound("Logs in a DescribeLogs request", 2_000, "logs", _SPLIT)
+WAL_REPORTS: Final = Bound(
+    "Partitions in a ReportWalReferences request", 2_000, "partitions", _SPLIT
+)
+WAL_FILE_NAMES: Final = Bound("WAL files in a request", 100_000, "files", _SPLIT)
+LOG_DESCRIPTIONS: Final = Bound(
+    "Size of a DescribeLogs response", 4 << 20, "bytes", "Ask for fewer logs or segments."
+)
+OPEN_STREAMS: Final = Bound(
+    "Open streams of one gRPC method", 10_000, "streams", "Close some, or use another replica."
+)
+PARTITION_WATCHES: Final = Bound(
+    "Open WatchPartitions streams of a manager", 100, "streams", "Close some."
+)
+STREAM_STALL: Final = Bound(
+    "Pause of a streaming gRPC caller", 30, "seconds", "Send and read without pausing."
+)
+RECEIVED_WAL_BYTES: Final = Bound(
+    "WAL uploads in a storage process", 1 << 30, "bytes", "Retry, or add storage replicas."
+)
+
+TOPIC_NAME: Final = Bound(
+    "Length of a topic name in the remote log",
+    249,
+    "characters",
+    _SHORTEN,
+    ErrorReason.INVALID_TOPIC,
+)
+SEGMENT_EPOCHS: Final = Bound(
+    "Leader epochs of a remote segment",
+    50_000,
+    "epochs",
+    "Roll segments more often.",
+    ErrorReason.INVALID_SEGMENT,
+)
+UPDATE_REASON: Final = Bound(
+    "Length of the reason for a segment update", 1_000, "characters", _SHORTEN
+)
+STORE_BINDING: Final = Bound(
+    "Length of a store's id or location", 8_192, "characters", "Use a shorter path or prefix."
+)
+TASK_PAUSES: Final = Bound(
+    "Size of all task pauses",
+    16 << 20,
+    "bytes",
+    "Pause whole topics, give a shorter reason, or resume others.",
+)
+PAUSE_OVERHEAD_BYTES: Final = 64
+"""What a pause counts toward `TASK_PAUSES` besides its texts."""
+WAL_PARTITION_LIST: Final = Bound(
+    "Size of a WAL file's list of partitions", 4_190_000, "bytes", "Write smaller files."
+)
+
+BROKER_ADDRESS: Final = Bound(
+    "Length of a broker's address or incarnation at the manager", 1_000, "characters", _SHORTEN
+)
+MANAGED_BROKERS: Final = Bound("Brokers of a manager", 10_000, "brokers", "Add a manager.")
+MANAGED_PARTITIONS: Final = Bound(
+    "Partitions of a manager", 500_000, "partitions", "Add a manager."
+)
+
+PEER_REQUEST: Final = Bound("Size of a private request between brokers", 32 << 20, "bytes", _SPLIT)
+
+
+def check_topic_names(*names: str) -> None:
+    """Refuses names that are about to be stored, and that PostgreSQL or a later response could not hold."""
+    for name in names:
+        TOPIC_NAME.check(len(name))
+        if "\0" in name:
+            raise InvalidRequestError(
+                "a topic name must not contain NUL", reason=ErrorReason.INVALID_TOPIC
+            )

@@ -1,0 +1,31 @@
+"""Asks for fewer things at a time when the response does not fit into a message."""
+
+from collections.abc import Awaitable, Callable, Sequence
+from typing import TypeVar
+
+from aquifer_core.bounds.services import LOG_DESCRIPTIONS
+from aquifer_core.errors import AquiferError
+
+from aquifer_rpc.errors import RESPONSE_TOO_LARGE
+
+_Query = TypeVar("_Query")
+_Answer = TypeVar("_Answer")
+
+
+async def in_halves_if_too_large(
+    ask: Callable[[Sequence[_Query]], Awaitable[list[_Answer]]], queries: Sequence[_Query]
+) -> list[_Answer]:
+    """One answer per query, in order. `ask` must change nothing, because it may be repeated."""
+    try:
+        return await ask(queries)
+    except AquiferError as error:
+        if len(queries) <= 1 or not _is_too_large(error):
+            raise
+    middle = len(queries) // 2
+    first = await in_halves_if_too_large(ask, queries[:middle])
+    return first + await in_halves_if_too_large(ask, queries[middle:])
+
+
+def _is_too_large(error: AquiferError) -> bool:
+    is_refused = error.metadata.get("limit") == LOG_DESCRIPTIONS.name
+    return is_refused or error.message.startswith(RESPONSE_TOO_LARGE)

@@ -1,0 +1,73 @@
+"""Bounds the lists of a request before its handler runs."""
+
+from collections.abc import Mapping
+from functools import cache
+from typing import Any, Final
+
+from aquifer_core.bounds import services as bounds
+from aquifer_core.bounds.bound import Bound
+from google.protobuf.message import Message
+
+_PARTITIONS: Final = bounds.REQUEST_PARTITIONS
+_OF_REQUEST: Final[Mapping[str, Bound]] = {
+    "aquifer.broker.v1.DescribeLogsRequest": bounds.DESCRIBED_LOGS,
+    "aquifer.broker.v1.ReportWalReferencesRequest": bounds.WAL_REPORTS,
+    "aquifer.manager.v1.HeartbeatRequest": _PARTITIONS,
+    "aquifer.manager.v1.OnLeadershipChangeRequest": _PARTITIONS,
+    "aquifer.manager.v1.OnTopicConfigChangeRequest": _PARTITIONS,
+    "aquifer.manager.v1.PauseTasksRequest": _PARTITIONS,
+    "aquifer.manager.v1.ResumeTasksRequest": _PARTITIONS,
+    "aquifer.manager.v1.StopPartitionsRequest": _PARTITIONS,
+    "aquifer.metadata.v1.OnPartitionLeadershipChangesRequest": _PARTITIONS,
+    "aquifer.metadata.v1.OnStopPartitionsRequest": _PARTITIONS,
+    "aquifer.metadata.v1.RemoveWalFilesRequest": bounds.WAL_FILE_NAMES,
+    "aquifer.metadata.v1.ReportLocalLogsRequest": _PARTITIONS,
+    "aquifer.metadata.v1.UpdateTaskPausesRequest": _PARTITIONS,
+    "aquifer.storage.v1.DeleteWalFilesRequest": bounds.WAL_FILE_NAMES,
+}
+"""Requests with a lower limit than `REQUEST_ELEMENTS`."""
+
+
+def check_elements(request: object) -> None:
+    """Counts the entries of all lists and maps in a request, at any depth.
+
+    Raises:
+        InvalidRequestError: There are too many.
+    """
+    if not isinstance(request, Message) or not _fields_with_lists(request.DESCRIPTOR):
+        return
+    bound = _OF_REQUEST.get(request.DESCRIPTOR.full_name, bounds.REQUEST_ELEMENTS)
+    # An element takes at least a byte, so ordinary requests need no counting.
+    if request.ByteSize() > bound.most:
+        bound.check(_count(request, bound.most))
+
+
+def _count(message: Any, most: int) -> int:
+    """Stops once the count has passed `most`."""
+    count = 0
+    for field in _fields_with_lists(message.DESCRIPTOR):
+        value = getattr(message, field.name)
+        if not field.is_repeated:
+            count += _count(value, most - count) if message.HasField(field.name) else 0
+            continue
+        count += len(value)
+        kind = field.message_type
+        if kind is not None and _fields_with_lists(kind):
+            is_map = kind.GetOptions().map_entry
+            for each in value.values() if is_map else value:
+                if count > most:
+                    break
+                count += _count(each, most - count)
+    return count
+
+
+@cache
+def _fields_with_lists(descriptor: Any) -> tuple[Any, ...]:
+    return tuple(field for field in descriptor.fields if _has_list(field, frozenset()))
+
+
+def _has_list(field: Any, within: frozenset[str]) -> bool:
+    kind = field.message_type
+    if field.is_repeated or kind is None or kind.full_name in within:
+        return bool(field.is_repeated)
+    return any(_has_list(each, within | {kind.full_name}) for each in kind.fields)

@@ -1,0 +1,20 @@
+"""Requests between brokers stay below what a broker accepts."""
+
+from aquifer_broker.diskless.outbox import Outbox
+from aquifer_broker.diskless.tasks import BackgroundTasks
+from fixtures.polling import eventually
+
+
+async def test_a_long_queue_is_sent_in_several_requests_in_order() -> None:
+    sent: list[bytes] = []
+
+    async def send(_broker_id: int, payload: bytes) -> None:
+        sent.append(payload)
+
+    outbox = Outbox(send, BackgroundTasks())
+    messages = [bytes([number]) * (1 << 20) for number in range(9)]
+    for message in messages:
+        outbox.post(2, message)
+    await eventually(lambda: sent)
+    assert [len(each) >> 20 for each in sent] == [4, 4, 1]
+    assert b"".join(sent) == b"".join(messages)
