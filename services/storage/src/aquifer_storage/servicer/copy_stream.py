@@ -57,7 +57,12 @@ class CopyStream:
         return metadata
 
     async def await_data(self) -> None:
-        """Wait for the first bytes, so that a caller who only announces a copy reserves no memory."""
+        """Wait for the first bytes of large indexes, so that announcing them reserves no memory.
+
+        Other copies reserve little, and receive nothing outside the budget.
+        """
+        if self.small_bytes <= _EARLY_BYTES:
+            return
         size_bytes = 0
         while size_bytes < _EARLY_BYTES and len(self._early) < _EARLY_MESSAGES:
             self._early.append(message := await self._received())
