@@ -33,8 +33,8 @@ class Hosting:
         self.now: Sequence[PartitionRole] = ()
         self.later: Sequence[PartitionRole] | None = None
 
-    def roles(self) -> Sequence[PartitionRole]:
-        looked_at = self.now
+    def roles(self, among) -> Sequence[PartitionRole]:
+        looked_at = [role for role in self.now if among is None or role.topic_id_partition in among]
         if self.later is not None:
             self.now, self.later = self.later, None
         return looked_at
@@ -119,3 +119,22 @@ def _copy_runs(bench: ManagerBench) -> int:
     """How often the copy task has run; 0 while it does."""
     [copies] = [each for each in bench.manager.task_states() if each.key.type is TaskType.COPY]
     return 0 if copies.running else copies.runs
+
+
+async def test_a_change_of_one_partition_is_announced_without_comparing_the_others(tmp_path):
+    hosting = Hosting()
+    first, second, third = (
+        PartitionRole(
+            topic_id_partition=partition(number=n), is_leader=True, leader_epoch=0, config=_CONFIG
+        )
+        for n in range(3)
+    )
+    async with _announcing(hosting, tmp_path) as (announcer, bench):
+        hosting.now = [first, second]
+        await announcer.run_once()
+        hosting.now = [replace(first, leader_epoch=1), third]
+        announcer.changed(second.topic_id_partition)
+        announcer.changed(third.topic_id_partition)
+        await announcer.run_once()
+        epochs = {tip.partition: epoch for tip, (epoch, _) in _known(bench).items()}
+        assert epochs == {0: 0, 2: 0}

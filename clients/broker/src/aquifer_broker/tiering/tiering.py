@@ -246,13 +246,13 @@ class TieringComponents:
         def hosted(partition: Partition) -> None:
             if partition.log.tiering_enabled:
                 leaders[partition.topic_id_partition] = partition.is_leader
-            announcer.changed()
+            announcer.changed(partition.topic_id_partition)
 
         def stopped(topic_id_partition: TopicIdPartition, deleted: bool) -> None:
             # Only the last leader has the remote data deleted, once.
             if leaders.pop(topic_id_partition, False) and deleted:
                 announcer.delete_remote(topic_id_partition)
-            announcer.changed()
+            announcer.changed(topic_id_partition)
 
         self._partitions.add_listener(LeadershipListener(on_hosted=hosted, on_stopped=stopped))
         self._logs.on_rolled(announcer.rolled)

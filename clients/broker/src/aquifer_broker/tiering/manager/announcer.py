@@ -1,7 +1,7 @@
 """Announces hosted partitions to the manager in the background, off the produce and fetch paths."""
 
 import time
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from itertools import islice
 from typing import Final
 
@@ -11,7 +11,7 @@ from aquifer_core.ids import TopicIdPartition
 from aquifer_core.remote_log.partition_role import PartitionRole
 from aquifer_rpc.process.supervised import SupervisedLoop
 
-from aquifer_broker.tiering.manager.announcement import difference
+from aquifer_broker.tiering.manager.announcement import Announcement, difference
 from aquifer_broker.tiering.manager.client import ManagerClient, Registration
 
 logger = structlog.get_logger(__name__)
@@ -39,14 +39,14 @@ class Announcer:
         manager: ManagerClient,
         *,
         broker_log_address: Callable[[], str],
-        hosted: Callable[[], Iterable[PartitionRole]],
+        hosted: Callable[[Collection[TopicIdPartition] | None], Iterable[PartitionRole]],
         delete_when_stopped: Callable[[PartitionRole], bool],
     ) -> None:
         """Initialize.
 
         Args:
             broker_log_address: `host:port` of this broker's BrokerLogService, asked for when registering.
-            hosted: The tiered partitions of this broker at the moment.
+            hosted: The tiered partitions of this broker at the moment, among the given ones or (None) all.
             delete_when_stopped: Whether the remote data of an announced partition is deleted,
                 because its tiering ended (`remote.log.delete.on.disable`).
         """
@@ -56,6 +56,7 @@ class Announcer:
         self._delete_when_stopped = delete_when_stopped
         self._registration: Registration | None = None
         self._announced: dict[TopicIdPartition, PartitionRole] = {}
+        self._changed: set[TopicIdPartition] = set()
         self._rolled: set[TopicIdPartition] = set()
         self._deletions: set[TopicIdPartition] = set()
         self._log_starts: dict[TopicIdPartition, tuple[int, int]] = {}
@@ -75,9 +76,12 @@ class Announcer:
         """Whether the manager knew this broker last time."""
         return self._registration is not None
 
-    def changed(self) -> None:
-        """Schedule a check for changes to the hosted partitions."""
-        self._compare_due_s = 0.0
+    def changed(self, topic_id_partition: TopicIdPartition | None = None) -> None:
+        """Schedule a check for changes to one hosted partition, or to all."""
+        if topic_id_partition is None:
+            self._compare_due_s = 0.0
+        else:
+            self._changed.add(topic_id_partition)
         self.loop.wake()
 
     def rolled(self, topic_id_partition: TopicIdPartition) -> None:
@@ -98,7 +102,7 @@ class Announcer:
     def delete_remote(self, topic_id_partition: TopicIdPartition) -> None:
         """Requests the deletion of a deleted topic's remote data."""
         self._deletions.add(topic_id_partition)
-        self.changed()
+        self.changed(topic_id_partition)
 
     def log_start_raised(
         self, topic_id_partition: TopicIdPartition, leader_epoch: int, log_start_offset: int
@@ -144,18 +148,23 @@ class Announcer:
         )
 
     async def _announce(self) -> None:
-        if time.monotonic() < self._compare_due_s:
+        # Reset first, so that a change during the calls below triggers another comparison.
+        changed, self._changed = self._changed, set()
+        if time.monotonic() >= self._compare_due_s:
+            self._compare_due_s = time.monotonic() + _COMPARE_INTERVAL_S
+            changes = difference(self._hosted(None), self._announced)
+        elif changed:
+            announced = {tip: self._announced[tip] for tip in changed if tip in self._announced}
+            changes = difference(self._hosted(changed), announced)
+        else:
             return
-        # Set first, so that a change during the calls below triggers another comparison.
-        self._compare_due_s = time.monotonic() + _COMPARE_INTERVAL_S
         try:
-            await self._send_pending()
+            await self._send(changes)
         except BaseException:
             self._compare_due_s = 0.0
             raise
 
-    async def _send_pending(self) -> None:
-        changes = difference(self._hosted(), self._announced)
+    async def _send(self, changes: Announcement) -> None:
         await self._stop(changes.stopped)
         for start in range(0, len(changes.roles), _ROLES_A_CALL):
             roles = changes.roles[start : start + _ROLES_A_CALL]
@@ -183,7 +192,7 @@ class Announcer:
             await self._stop_some(rest[start : start + _ROLES_A_CALL], delete_remote=False)
 
     async def _delete(self) -> None:
-        hosted = {role.topic_id_partition for role in self._hosted()}
+        hosted = {role.topic_id_partition for role in self._hosted(self._deletions)}
         deletions = sorted(self._deletions - hosted)
         for start in range(0, len(deletions), _DELETIONS_A_CALL):
             some = deletions[start : start + _DELETIONS_A_CALL]

@@ -1,6 +1,6 @@
 """Leader and follower roles of this broker's tiered partitions."""
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.remote_log.partition_role import PartitionRole, TopicConfig
@@ -16,11 +16,12 @@ class HostedRoles:
     def __init__(self, partitions: HostedPartitions) -> None:
         self._partitions = partitions
 
-    def roles(self) -> Iterator[PartitionRole]:
+    def roles(self, among: Iterable[TopicIdPartition] | None = None) -> Iterator[PartitionRole]:
         """Every tiered partition, led or followed, whose lineage is known: without it remote
         segments would appear to be outside it.
         """
-        for hosted in self._partitions.hosted():
+        found = self._partitions.hosted() if among is None else filter(None, map(self.find, among))
+        for hosted in found:
             if hosted.log.tiering_enabled and not hosted.log.lacks_leader_epochs:
                 yield self.role_of(hosted)
 
