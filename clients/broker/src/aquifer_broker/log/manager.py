@@ -12,6 +12,7 @@ from aquifer_core.errors import ErrorReason, RemoteResourceNotFoundError
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.ports import Clock
 from aquifer_core.runtime.clock import SystemClock
+from aquifer_rpc.process.open_files import raise_open_files_limit
 
 from aquifer_broker.log.config import LogConfig
 from aquifer_broker.log.dirs.log_dir import DELETE_SUFFIX, STRAY_SUFFIX, LogDir
@@ -23,7 +24,7 @@ from aquifer_broker.log.maintenance import LogMaintenance, LogManagerSettings
 from aquifer_broker.log.partition_log import PartitionLog
 from aquifer_broker.log.resources import LogResources
 from aquifer_broker.log.retention.file_cleaner import FileCleaner
-from aquifer_broker.log.segments.open_files import needs_free_file, raise_open_files_limit
+from aquifer_broker.log.segments.open_files import needs_free_file
 
 logger = structlog.get_logger(__name__)
 

@@ -2,10 +2,24 @@
 
 import resource
 
+import structlog
 from aquifer_core.config.definitions import INT_MAX
+
+logger = structlog.get_logger(__name__)
 
 
 def open_files_limit() -> int:
     """The number of descriptors that this process may have open now; `prlimit` can change it."""
     soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     return INT_MAX if soft == resource.RLIM_INFINITY else min(soft, INT_MAX)
+
+
+def raise_open_files_limit() -> None:
+    """Raises the soft limit (often 1,024) to the hard limit, as the JVM does. Idempotent."""
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    if soft == hard:
+        return
+    try:
+        resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
+    except (OSError, ValueError) as error:
+        logger.warning("open_files_limit_not_raised", limit=soft, hard=hard, error=str(error))

@@ -19,6 +19,7 @@ from aquifer_core.text.escaping import one_line
 from aquifer_rpc.process.allocator import keep_freed_memory
 from aquifer_rpc.process.environment import load_settings, suspicious_secrets
 from aquifer_rpc.process.gc_tuning import spare_what_was_loaded
+from aquifer_rpc.process.open_files import raise_open_files_limit
 from aquifer_rpc.process.supervised import SupervisedLoop
 from aquifer_rpc.process.workers import Heartbeat, WorkerProcesses, shared_address
 from aquifer_rpc.settings import ServiceSettings
@@ -62,6 +63,7 @@ def run_service(
         settings = load_settings(settings_type, prefix)
         keep_freed_memory()
         configure_logging(settings.log, name)
+        raise_open_files_limit()
         for problem in suspicious_secrets(settings):
             logger.warning("suspicious_secret", problem=problem)
         count = 1 if workers is None else workers(settings)

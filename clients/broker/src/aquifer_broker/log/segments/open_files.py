@@ -7,28 +7,10 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
-import structlog
-
 from aquifer_broker.log.errors import TooManyOpenFilesError
-
-logger = structlog.get_logger(__name__)
 
 NO_FREE_FILE: Final = frozenset({errno.EMFILE, errno.ENFILE})
 """Descriptor exhaustion in the process or the system, which is not a disk failure."""
-
-
-def raise_open_files_limit() -> None:
-    """Raises the soft limit (often 1,024) to the hard limit, as the JVM does. Idempotent.
-
-    Without a free descriptor, only open files can be read and no segment can roll.
-    """
-    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    if soft == hard:
-        return
-    try:
-        resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
-    except (OSError, ValueError) as error:
-        logger.warning("open_files_limit_not_raised", limit=soft, hard=hard, error=str(error))
 
 
 @contextmanager
