@@ -42,6 +42,9 @@ class ClusterRestore:
     corrupt: list[int] = field(default_factory=list)
     ownership: dict[str, Ownership] = field(default_factory=dict)
     read_only: bool = False
+    _later_pages: list[recovery_pb2.RestoreClusterResponse] = field(
+        default_factory=list, init=False
+    )
 
     def without_foreign(
         self, segments: Sequence[segment_pb2.StoredSegment]
@@ -91,8 +94,23 @@ class ClusterRestore:
                 )
 
     async def run(self, peer: Peer, *, dry_run: bool) -> None:
-        """Sends the restore and keeps its result."""
+        """Sends the restore and keeps its result. Topics beyond the first page are those of the last dry run."""
         self.options.dry_run = dry_run
+        result = page = await self._send(peer, first_topic=0)
+        if dry_run:
+            self._later_pages.clear()
+            while page.next_topic:
+                page = await self._send(peer, first_topic=page.next_topic)
+                self._later_pages.append(page)
+        for page in self._later_pages:
+            result.topics.extend(page.topics)
+            result.topic_ids.extend(page.topic_ids)
+            result.dropped_topics.extend(page.dropped_topics)
+            result.retention_ms.update(page.retention_ms)
+        self.result = result
+
+    async def _send(self, peer: Peer, *, first_topic: int) -> recovery_pb2.RestoreClusterResponse:
+        self.options.first_topic = first_topic
 
         async def requests() -> AsyncIterator[recovery_pb2.RestoreClusterRequest]:
             yield self.options
@@ -101,11 +119,12 @@ class ClusterRestore:
 
         method = ClusterRecoveryServiceStub(peer.channel).RestoreCluster
         try:
-            self.result = await call_upload(
+            result: recovery_pb2.RestoreClusterResponse = await call_upload(
                 method, requests(), deadline_s=max(peer.timeout_s, _MIN_TIMEOUT_S)
             )
         except AquiferError as error:
             raise peer.located(error) from error
+        return result
 
 
 async def describe_recovery(peer: Peer) -> recovery_pb2.DescribeRecoveryResponse | None:

@@ -1,7 +1,9 @@
 """gRPC front end of `RecoveryStore`."""
 
 from collections.abc import AsyncIterator
-from dataclasses import asdict
+from dataclasses import asdict, replace
+from itertools import islice
+from typing import Final
 
 from aquifer.metadata.v1 import cluster_recovery_service_pb2 as pb
 from aquifer.metadata.v1.cluster_recovery_service_pb2_grpc import ClusterRecoveryServiceServicer
@@ -9,7 +11,15 @@ from aquifer_core.cluster_metadata.recovery import LocalLog, join_manifest, spli
 from aquifer_core.errors import InvalidRequestError
 from aquifer_rpc.convert import uuid_from_pb
 
-from aquifer_metadata.domain.recovery.ports import LogReport, RecoveryStore, RestoreOptions
+from aquifer_metadata.domain.recovery.ports import (
+    LogReport,
+    RecoveryStore,
+    RestoreOptions,
+    RestoreResult,
+)
+
+_PAGE_TOPICS: Final = 5000
+"""A page takes 2.8 MB with the longest names."""
 
 
 class ClusterRecoveryServicer(ClusterRecoveryServiceServicer):
@@ -50,7 +60,10 @@ class ClusterRecoveryServicer(ClusterRecoveryServiceServicer):
                 uuid_from_pb(each, "unproven_topic_ids") for each in first.unproven_topic_ids
             ],
         )
-        return pb.RestoreClusterResponse(**asdict(await self._store.restore(data, options)))
+        result = await self._store.restore(data, options)
+        if first.HasField("first_topic"):
+            return _page(result, first.first_topic)
+        return pb.RestoreClusterResponse(**asdict(result))
 
     async def ReportLocalLogs(
         self, request: pb.ReportLocalLogsRequest, context: object
@@ -63,6 +76,19 @@ class ClusterRecoveryServicer(ClusterRecoveryServiceServicer):
             strays=list(map(_local_log, request.strays)),
         )
         return pb.ReportLocalLogsResponse(**asdict(await self._store.report(report)))
+
+
+def _page(result: RestoreResult, start: int) -> pb.RestoreClusterResponse:
+    end = start + _PAGE_TOPICS
+    page = replace(
+        result,
+        topics=result.topics[start:end],
+        topic_ids=result.topic_ids[start:end],
+        dropped_topics=result.dropped_topics[start:end],
+        retention_ms=dict(islice(result.retention_ms.items(), start, end)),
+    )
+    has_more = max(len(result.topics), len(result.dropped_topics)) > end
+    return pb.RestoreClusterResponse(**asdict(page), next_topic=end if has_more else 0)
 
 
 def _local_log(log: pb.LocalLog) -> LocalLog:

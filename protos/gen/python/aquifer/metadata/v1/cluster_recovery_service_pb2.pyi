@@ -149,6 +149,7 @@ class RestoreClusterRequest(_message.Message):
     OWNER_VERSION_FIELD_NUMBER: _builtins.int
     UNPROVEN_TOPIC_IDS_FIELD_NUMBER: _builtins.int
     CALLER_CLAIMS_FIELD_NUMBER: _builtins.int
+    FIRST_TOPIC_FIELD_NUMBER: _builtins.int
     dry_run: _builtins.bool
     """Change nothing, and ignore running brokers."""
     sequence: _builtins.int
@@ -163,6 +164,10 @@ class RestoreClusterRequest(_message.Message):
     """Metadata version in the cluster's owner record, which the restore exceeds."""
     caller_claims: _builtins.bool
     """The caller decides about the owner record, with `ClaimCluster`. Otherwise storage claims it if the cluster has stopped."""
+    first_topic: _builtins.int
+    """Limits the response's lists of topics to one page, which starts at this index. Ask for later pages in dry runs
+    before the restore.
+    """
     @_builtins.property
     def brokers(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """Brokers to wait for. Empty: all that are known."""
@@ -188,12 +193,15 @@ class RestoreClusterRequest(_message.Message):
         owner_version: _builtins.int = ...,
         unproven_topic_ids: _abc.Iterable[_builtins.str] | None = ...,
         caller_claims: _builtins.bool = ...,
+        first_topic: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_first_topic", b"_first_topic", "first_topic", b"first_topic"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["brokers", b"brokers", "caller_claims", b"caller_claims", "data", b"data", "default_cluster_id", b"default_cluster_id", "dry_run", b"dry_run", "owner_version", b"owner_version", "segment_brokers", b"segment_brokers", "sequence", b"sequence", "stored_sequence", b"stored_sequence", "unproven_topic_ids", b"unproven_topic_ids"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_first_topic", b"_first_topic", "brokers", b"brokers", "caller_claims", b"caller_claims", "data", b"data", "default_cluster_id", b"default_cluster_id", "dry_run", b"dry_run", "first_topic", b"first_topic", "owner_version", b"owner_version", "segment_brokers", b"segment_brokers", "sequence", b"sequence", "stored_sequence", b"stored_sequence", "unproven_topic_ids", b"unproven_topic_ids"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__first_topic: _TypeAlias = _typing.Literal["first_topic"]  # noqa: Y015
+    _WhichOneofArgType__first_topic: _TypeAlias = _typing.Literal["_first_topic", b"_first_topic"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__first_topic) -> _WhichOneofReturnType__first_topic | None: ...
 
 Global___RestoreClusterRequest: _TypeAlias = RestoreClusterRequest  # noqa: Y015
 
@@ -232,6 +240,7 @@ class RestoreClusterResponse(_message.Message):
     RETENTION_MS_FIELD_NUMBER: _builtins.int
     TOPIC_IDS_FIELD_NUMBER: _builtins.int
     VERSION_FIELD_NUMBER: _builtins.int
+    NEXT_TOPIC_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.str
     """Cluster id; empty if it will be taken from the brokers' log directories."""
     source: _builtins.str
@@ -240,6 +249,8 @@ class RestoreClusterResponse(_message.Message):
     """Number of committed offsets."""
     version: _builtins.int
     """Version of the cluster metadata after the restore; 0 if nothing was changed."""
+    next_topic: _builtins.int
+    """`first_topic` of the next page; 0 after the last."""
     @_builtins.property
     def brokers(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """Brokers to wait for."""
@@ -272,10 +283,11 @@ class RestoreClusterResponse(_message.Message):
         retention_ms: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
         topic_ids: _abc.Iterable[_builtins.str] | None = ...,
         version: _builtins.int = ...,
+        next_topic: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["brokers", b"brokers", "cluster_id", b"cluster_id", "dropped_topics", b"dropped_topics", "group_offsets", b"group_offsets", "retention_ms", b"retention_ms", "source", b"source", "topic_ids", b"topic_ids", "topics", b"topics", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["brokers", b"brokers", "cluster_id", b"cluster_id", "dropped_topics", b"dropped_topics", "group_offsets", b"group_offsets", "next_topic", b"next_topic", "retention_ms", b"retention_ms", "source", b"source", "topic_ids", b"topic_ids", "topics", b"topics", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
