@@ -73,9 +73,10 @@ class AccessCache:
         return self.state
 
     async def alter(self, change: AccessChange) -> None:
-        """Stores a change. On return it is in force on this broker."""
+        """Stores a change. On return it is in force on this broker, unless metadata has failed since."""
         await self.store.alter(change)
-        await self.refresh()
+        with suppress(AquiferError):  # an error would tell the client that nothing was stored
+            await self.refresh()
 
     async def refresh(self) -> AccessState:
         """Brings the cache up to date."""

@@ -1,9 +1,10 @@
 """DescribeAcls, CreateAcls and DeleteAcls."""
 
 import asyncio
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Any, Final
 
+from aquifer_core.bounds.access import ACL_COMPARISONS, ACL_MATCHES
 from aquifer_core.cluster_metadata.access import (
     WILDCARD,
     AccessChange,
@@ -47,23 +48,9 @@ class AclHandlers:
         if not self._is_enabled:
             return _DISABLED
         try:
-            found = _matching(call.body, (await self._cache.latest()).acls)
+            return await asyncio.to_thread(_described, call.body, (await self._cache.latest()).acls)
         except AquiferError as error:
             return failure_of(error)
-        entries: dict[tuple[int, str, int], list[Answer]] = {}
-        for acl in sorted(found):
-            entries.setdefault(acl[:3], []).append(dict(zip(Acl._fields[3:], acl[3:], strict=True)))
-        return Sparse(
-            resources=[
-                {
-                    "resource_type": kind,
-                    "resource_name": name,
-                    "pattern_type": pattern,
-                    "acls": acls,
-                }
-                for (kind, name, pattern), acls in entries.items()
-            ]
-        )
 
     async def create(self, call: Call) -> Answer:
         """Stores the valid ACLs together."""
@@ -81,13 +68,14 @@ class AclHandlers:
             )
             for each in call.body.creations
         ]
+        distinct = dict.fromkeys(acls)
         failures: dict[Acl, Answer] = {}
-        for acl in acls:
+        for acl in distinct:
             try:
                 acl.validate()
             except InvalidRequestError as error:
                 failures[acl] = failure_of(error)
-        valid = [each for each in acls if each not in failures]
+        valid = [each for each in distinct if each not in failures]
         try:
             await self._cache.refresh()
             await self._cache.alter(AccessChange(added_acls=valid))
@@ -103,17 +91,53 @@ class AclHandlers:
             return {"filter_results": [_DISABLED for _ in filters]}
         try:
             stored = (await self._cache.refresh()).acls
-            matches = await asyncio.to_thread(lambda: [_matching(each, stored) for each in filters])
+            matches = await asyncio.to_thread(_matching_each, filters, stored)
             removed = sorted({acl for found in matches for acl in found})
             await self._cache.alter(AccessChange(removed_acls=removed))
         except AquiferError as error:
-            return {"filter_results": [failure_of(error) for _ in filters]}
+            return {"filter_results": [failure_of(error)] * len(filters)}
         _audit(call, removed)
         return {
             "filter_results": [
                 Sparse(matching_acls=[Sparse(acl._asdict()) for acl in found]) for found in matches
             ]
         }
+
+
+def _described(wanted: Any, stored: Iterable[Acl]) -> Answer:
+    entries: dict[tuple[int, str, int], list[Answer]] = {}
+    for acl in sorted(_matching(wanted, stored)):
+        entries.setdefault(acl[:3], []).append(dict(zip(Acl._fields[3:], acl[3:], strict=True)))
+    return Sparse(
+        resources=[
+            {"resource_type": kind, "resource_name": name, "pattern_type": pattern, "acls": acls}
+            for (kind, name, pattern), acls in entries.items()
+        ]
+    )
+
+
+def _matching_each(filters: Sequence[Any], stored: Sequence[Acl]) -> list[list[Acl]]:
+    """The matches of each filter. One that names a resource or principal searches only their ACLs."""
+    by_name: dict[str, list[Acl]] = {}
+    by_principal: dict[str, list[Acl]] = {}
+    for acl in stored:
+        by_name.setdefault(acl.resource_name, []).append(acl)
+        by_principal.setdefault(acl.principal, []).append(acl)
+
+    def candidates(wanted: Any) -> Sequence[Acl]:
+        choices = [stored]
+        if wanted.resource_name_filter is not None and wanted.pattern_type_filter != _MATCH:
+            choices.append(by_name.get(wanted.resource_name_filter, ()))
+        if wanted.principal_filter is not None:
+            choices.append(by_principal.get(wanted.principal_filter, ()))
+        return min(choices, key=len)
+
+    searched = {each: candidates(each) for each in filters}
+    ACL_COMPARISONS.check(sum(map(len, searched.values())))
+    found = {each: _matching(each, acls) for each, acls in searched.items()}
+    matches = [found[each] for each in filters]
+    ACL_MATCHES.check(sum(map(len, matches)))
+    return matches
 
 
 def _matching(wanted: Any, acls: Iterable[Acl]) -> list[Acl]:
