@@ -1,9 +1,10 @@
-"""Converts ACLs and SCRAM credentials to and from protobuf."""
+"""Converts ACLs, SCRAM credentials and client quotas to and from protobuf."""
 
 from dataclasses import asdict, fields
 
 from aquifer.metadata.v1 import access_control_service_pb2 as pb
 from aquifer_core.cluster_metadata.access import Acl, ScramCredential
+from aquifer_core.cluster_metadata.quotas import QuotaKey
 
 
 def acl_to_pb(acl: Acl) -> pb.Acl:
@@ -25,4 +26,18 @@ def credential_from_pb(message: pb.ScramCredential) -> ScramCredential:
     """The credential of a message."""
     return ScramCredential(
         **{each.name: getattr(message, each.name) for each in fields(ScramCredential)}
+    )
+
+
+def quota_to_pb(key: QuotaKey, bytes_per_s: float | None) -> pb.ClientQuota:
+    """The message of a quota, or of its removal."""
+    return pb.ClientQuota(**key._asdict(), bytes_per_second=bytes_per_s)
+
+
+def quota_key_from_pb(message: pb.ClientQuota) -> QuotaKey:
+    """Which quota a message is about."""
+    return QuotaKey(
+        message.quota_type,
+        message.user if message.HasField("user") else None,
+        message.client_id if message.HasField("client_id") else None,
     )

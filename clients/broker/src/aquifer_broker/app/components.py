@@ -12,6 +12,8 @@ from aquifer_broker.handlers.services import BrokerServices
 from aquifer_broker.peers.dispatch import PeerDispatcher
 from aquifer_broker.peers.messages import RequestKind
 from aquifer_broker.protocol.budget import ResponseBudget
+from aquifer_broker.quotas.cache import QuotaCache
+from aquifer_broker.quotas.rate import QuotaWindows
 from aquifer_broker.replication.manager import ReplicaManager
 from aquifer_broker.replication.settings import ReplicationSettings
 from aquifer_broker.security.components import Security
@@ -72,6 +74,8 @@ async def start_components(
     for loop in parts.group_loops(base, coordinators):
         await enter(loop)
     await enter(transactions.running())
+    quotas = QuotaCache(base.metadata.access, base.config.read(QuotaWindows), base.clock)
+    await quotas.start(starting, base.view)
     services = BrokerServices(
         current_config=dynamic.current,
         clock=base.clock,
@@ -85,6 +89,7 @@ async def start_components(
         transactions=transactions,
         response_budget=ResponseBudget(base.config.response_budget_bytes),
         security=security,
+        quotas=quotas,
         identity=identity,
         peers=peers,
         replication=replication,

@@ -4,9 +4,18 @@ from typing import TYPE_CHECKING, Final
 
 from aquifer.metadata.v1 import access_control_service_pb2 as pb
 from aquifer.metadata.v1.access_control_service_pb2_grpc import AccessControlServiceStub
+from aquifer_core.bounds.access import ACCESS_CHANGE
 from aquifer_core.cluster_metadata.access import AccessChange, AccessState, Acl, ScramCredential
+from aquifer_core.cluster_metadata.quotas import QuotaChanges, QuotaKey, QuotaState
 from aquifer_core.errors import AquiferError, InvalidConfigurationError, InvalidRequestError
-from aquifer_rpc.access_convert import acl_from_pb, acl_to_pb, credential_from_pb, credential_to_pb
+from aquifer_rpc.access_convert import (
+    acl_from_pb,
+    acl_to_pb,
+    credential_from_pb,
+    credential_to_pb,
+    quota_key_from_pb,
+    quota_to_pb,
+)
 from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.calls import call_stream, call_unary
 from aquifer_rpc.errors import is_unimplemented
@@ -15,7 +24,6 @@ if TYPE_CHECKING:
     from aquifer.metadata.v1.access_control_service_pb2_grpc import AccessControlServiceAsyncStub
 
 _DEADLINE_S: Final = 20.0
-_MAX_CHANGE_BYTES: Final = 3 << 20
 
 
 class GrpcAccessStore:
@@ -57,6 +65,35 @@ class GrpcAccessStore:
                 for name, mechanism in change.removed_credentials
             ],
         )
-        if request.ByteSize() > _MAX_CHANGE_BYTES:
-            raise InvalidRequestError("the change exceeds 3 MiB; split it into several requests")
+        ACCESS_CHANGE.check(request.ByteSize())
         await call_unary(self._stub.AlterAccessControl, request, deadline_s=_DEADLINE_S)
+
+    async def sync_quotas(self, cached_version: int | None) -> QuotaState | None:
+        """A metadata service that predates quotas reports no change."""
+        request = pb.SyncClientQuotasRequest(cached_version=cached_version)
+        quotas: dict[QuotaKey, float] = {}
+        part = None
+        try:
+            async for part in call_stream(
+                self._stub.SyncClientQuotas, request, deadline_s=_DEADLINE_S
+            ):
+                quotas |= {quota_key_from_pb(each): each.bytes_per_second for each in part.quotas}
+        except AquiferError as error:
+            if is_unimplemented(error):
+                return None
+            raise
+        return None if part is None else QuotaState(version=part.version, quotas=quotas)
+
+    async def alter_quotas(self, changes: QuotaChanges) -> None:
+        request = pb.AlterClientQuotasRequest(
+            changes=[quota_to_pb(*each) for each in changes.items()]
+        )
+        ACCESS_CHANGE.check(request.ByteSize())
+        try:
+            await call_unary(self._stub.AlterClientQuotas, request, deadline_s=_DEADLINE_S)
+        except AquiferError as error:
+            if is_unimplemented(error):
+                raise InvalidRequestError(
+                    "the metadata service cannot store client quotas; upgrade it first"
+                ) from error
+            raise

@@ -2,6 +2,7 @@
 
 from aquifer_broker.coordination.assigned.values import GroupType
 from aquifer_broker.handlers.admin.acls import AclHandlers
+from aquifer_broker.handlers.admin.client_quotas import ClientQuotaHandlers
 from aquifer_broker.handlers.admin.config_resources import ListConfigResourcesHandler
 from aquifer_broker.handlers.admin.configs import (
     AlterConfigsHandler,
@@ -19,10 +20,7 @@ from aquifer_broker.handlers.admin.log_dirs import (
     DescribeLogDirsHandler,
 )
 from aquifer_broker.handlers.admin.records import DeleteRecordsHandler, OffsetForLeaderEpochHandler
-from aquifer_broker.handlers.admin.scram_credentials import (
-    ScramCredentialHandlers,
-    describe_client_quotas,
-)
+from aquifer_broker.handlers.admin.scram_credentials import ScramCredentialHandlers
 from aquifer_broker.handlers.admin.topic_creation import TopicCreation
 from aquifer_broker.handlers.admin.topics import (
     CreatePartitionsHandler,
@@ -62,6 +60,11 @@ from aquifer_broker.handlers.produce.handler import ProduceHandler
 from aquifer_broker.handlers.services import BrokerServices
 from aquifer_broker.handlers.share.fetch import ShareHandlers
 from aquifer_broker.handlers.share.offsets import ShareOffsetsHandlers
+from aquifer_broker.handlers.throttling import (
+    throttled_fetch,
+    throttled_produce,
+    throttled_share_fetch,
+)
 from aquifer_broker.handlers.transactions.admin import (
     DescribeProducersHandler,
     DescribeTransactionsHandler,
@@ -85,13 +88,19 @@ def build_handlers(services: BrokerServices, creation: TopicCreation) -> dict[Ap
         api_key: authorized(services, api_key, handler)
         for api_key, handler in _handlers(services, creation).items()
     }
-    # Outside the rule, so that denied fetches are delayed too.
-    return {**handlers, ApiKey.FETCH: FetchBackoff(handlers[ApiKey.FETCH])}
+    # Outside the rules, so that denied requests are delayed too.
+    return {
+        **handlers,
+        ApiKey.PRODUCE: throttled_produce(services, handlers[ApiKey.PRODUCE]),
+        ApiKey.FETCH: throttled_fetch(services, FetchBackoff(handlers[ApiKey.FETCH])),
+        ApiKey.SHARE_FETCH: throttled_share_fetch(services, handlers[ApiKey.SHARE_FETCH]),
+    }
 
 
 def _handlers(services: BrokerServices, creation: TopicCreation) -> dict[ApiKey, Handler]:
     acls, credentials = AclHandlers(services.security), ScramCredentialHandlers(services.security)
     shares, share_offsets = ShareHandlers(services), ShareOffsetsHandlers(services)
+    quotas = ClientQuotaHandlers(services.quotas)
     return {
         ApiKey.PRODUCE: ProduceHandler(services),
         ApiKey.FETCH: FetchHandler(services),
@@ -151,7 +160,8 @@ def _handlers(services: BrokerServices, creation: TopicCreation) -> dict[ApiKey,
         ApiKey.DESCRIBE_ACLS: acls.describe,
         ApiKey.CREATE_ACLS: acls.create,
         ApiKey.DELETE_ACLS: acls.delete,
-        ApiKey.DESCRIBE_CLIENT_QUOTAS: describe_client_quotas,
+        ApiKey.DESCRIBE_CLIENT_QUOTAS: quotas.describe,
+        ApiKey.ALTER_CLIENT_QUOTAS: quotas.alter,
         ApiKey.DESCRIBE_USER_SCRAM_CREDENTIALS: credentials.describe,
         ApiKey.ALTER_USER_SCRAM_CREDENTIALS: credentials.alter,
     }

@@ -22,6 +22,7 @@ from aquifer_broker.peers.identity import PeerIdentity
 from aquifer_broker.protocol.budget import ResponseBudget
 from aquifer_broker.protocol.dispatch import Call
 from aquifer_broker.protocol.entities import TopicKey
+from aquifer_broker.quotas.cache import QuotaCache
 from aquifer_broker.replication.hosted_partitions import HostedPartitions
 from aquifer_broker.replication.manager import ReplicaManager
 from aquifer_broker.security.components import Security
@@ -60,6 +61,7 @@ class BrokerServices:
     producer_ids: ProducerIdAllocator
     response_budget: ResponseBudget
     security: Security
+    quotas: QuotaCache
     identity: PeerIdentity
     peers: PeerClient
     replication: ReplicaManager

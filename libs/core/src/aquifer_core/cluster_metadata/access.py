@@ -7,6 +7,9 @@ from dataclasses import dataclass, field
 from enum import IntEnum
 from typing import Final, NamedTuple, Protocol
 
+from aquifer_core.bounds.access import ACCESS_NAME, ACL_HOST, SCRAM_ITERATIONS, SCRAM_SALT
+from aquifer_core.bounds.bound import Bound
+from aquifer_core.cluster_metadata.quotas import QuotaStore
 from aquifer_core.errors import InvalidRequestError
 
 __all__ = [
@@ -29,8 +32,7 @@ CLUSTER_NAME: Final = "kafka-cluster"
 WILDCARD: Final = "*"
 SCRAM_HASHES: Final = {"SCRAM-SHA-256": "sha256", "SCRAM-SHA-512": "sha512"}
 MIN_SCRAM_ITERATIONS: Final = 4096
-_MAX_SCRAM_ITERATIONS: Final = 16_384
-_MAX_NAME_BYTES: Final = 1024
+_MIN_SALT_BYTES: Final = 12
 
 
 class ResourceType(IntEnum):
@@ -101,7 +103,7 @@ class Acl(NamedTuple):
             raise InvalidRequestError(f"invalid ACL: {str(error)[:300]}") from None
         _check_text("resource name", self.resource_name)
         _check_text("principal", self.principal)
-        _check_text("host", self.host, 255)
+        _check_text("host", self.host, ACL_HOST)
         if ":" not in self.principal:
             raise InvalidRequestError("the principal must have the form User:name")
         if self.resource_type == ResourceType.CLUSTER and self.resource_name != CLUSTER_NAME:
@@ -124,12 +126,12 @@ class ScramCredential:
         _check_text("user name", self.name)
         if self.mechanism not in SCRAM_HASHES:
             raise InvalidRequestError(f"the mechanism must be one of {', '.join(SCRAM_HASHES)}")
-        if not MIN_SCRAM_ITERATIONS <= self.iterations <= _MAX_SCRAM_ITERATIONS:
-            raise InvalidRequestError(
-                f"iterations must be between {MIN_SCRAM_ITERATIONS} and {_MAX_SCRAM_ITERATIONS}"
-            )
-        if not 12 <= len(self.salt) <= 1024:
-            raise InvalidRequestError("the salt must have 12 to 1024 bytes")
+        SCRAM_ITERATIONS.check(self.iterations)
+        if self.iterations < MIN_SCRAM_ITERATIONS:
+            raise InvalidRequestError(f"iterations must be at least {MIN_SCRAM_ITERATIONS}")
+        SCRAM_SALT.check(len(self.salt))
+        if len(self.salt) < _MIN_SALT_BYTES:
+            raise InvalidRequestError(f"the salt must have at least {_MIN_SALT_BYTES} bytes")
         size = hashlib.new(SCRAM_HASHES[self.mechanism]).digest_size
         if not len(self.stored_key) == len(self.server_key) == size:
             raise InvalidRequestError(f"the keys of {self.mechanism} must have {size} bytes")
@@ -155,7 +157,7 @@ class AccessChange:
     removed_credentials: Sequence[tuple[str, str]] = ()
 
 
-class AccessStore(Protocol):
+class AccessStore(QuotaStore, Protocol):
     """The brokers' operations of AccessControlService, whose contract lists the errors."""
 
     async def sync(self, seen_version: int, *, cached: bool) -> AccessState | None:
@@ -165,6 +167,7 @@ class AccessStore(Protocol):
         """Applies a change. Idempotent."""
 
 
-def _check_text(what: str, text: str, max_bytes: int = _MAX_NAME_BYTES) -> None:
-    if not 0 < len(text.encode()) <= max_bytes or "\0" in text:
-        raise InvalidRequestError(f"the {what} must have 1 to {max_bytes} bytes and no NUL")
+def _check_text(what: str, text: str, length: Bound = ACCESS_NAME) -> None:
+    length.check(len(text.encode()))
+    if not text or "\0" in text:
+        raise InvalidRequestError(f"the {what} must not be empty or contain NUL")

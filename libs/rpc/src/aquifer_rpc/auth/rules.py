@@ -195,6 +195,8 @@ _SERVICES: Final = {
         "AlterAccessControl": Rule(_BROKER, audited=True),
         "DescribeAccessControl": Rule(_OPERATOR | _VIEWER),
         "ConfirmAccessControl": Rule(_OPERATOR, audited=True),
+        "SyncClientQuotas": Rule(_BROKER),
+        "AlterClientQuotas": Rule(_BROKER, audited=True),
     },
     "aquifer.manager.v1.RemoteLogManagerService": {
         "RegisterBroker": Rule(_BROKER),

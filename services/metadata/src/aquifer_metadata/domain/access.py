@@ -1,10 +1,11 @@
-"""The store of ACLs and SCRAM credentials."""
+"""The store of ACLs, SCRAM credentials and client quotas."""
 
 from typing import Final, NamedTuple, Protocol
 
+from aquifer_core.bounds.access import ACLS
 from aquifer_core.cluster_metadata.access import AccessStore
 
-MAX_ENTRIES: Final = 50_000
+MAX_ENTRIES: Final = ACLS.most
 """Limit on ACLs, and on credentials: every broker reads all of them after a change."""
 
 

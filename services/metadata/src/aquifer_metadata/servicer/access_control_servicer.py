@@ -6,11 +6,19 @@ from typing import Final
 from aquifer.metadata.v1 import access_control_service_pb2 as pb
 from aquifer.metadata.v1.access_control_service_pb2_grpc import AccessControlServiceServicer
 from aquifer_core.cluster_metadata.access import AccessChange
-from aquifer_rpc.access_convert import acl_from_pb, acl_to_pb, credential_from_pb, credential_to_pb
+from aquifer_rpc.access_convert import (
+    acl_from_pb,
+    acl_to_pb,
+    credential_from_pb,
+    credential_to_pb,
+    quota_key_from_pb,
+    quota_to_pb,
+)
 
 from aquifer_metadata.domain.access import ManagedAccessStore
 
 _PART_ENTRIES: Final = 500
+"""So many of the largest ACLs and credentials together take 2.3 MB."""
 
 
 class AccessControlServicer(AccessControlServiceServicer):
@@ -59,3 +67,30 @@ class AccessControlServicer(AccessControlServiceServicer):
     ) -> pb.ConfirmAccessControlResponse:
         await self._store.confirm()
         return pb.ConfirmAccessControlResponse()
+
+    async def SyncClientQuotas(
+        self, request: pb.SyncClientQuotasRequest, context: object
+    ) -> AsyncIterator[pb.SyncClientQuotasResponse]:
+        cached = request.cached_version if request.HasField("cached_version") else None
+        state = await self._store.sync_quotas(cached)
+        if state is None:
+            return
+        quotas = list(state.quotas.items())
+        for start in range(0, max(1, len(quotas)), _PART_ENTRIES):
+            yield pb.SyncClientQuotasResponse(
+                version=state.version,
+                quotas=[quota_to_pb(*each) for each in quotas[start : start + _PART_ENTRIES]],
+            )
+
+    async def AlterClientQuotas(
+        self, request: pb.AlterClientQuotasRequest, context: object
+    ) -> pb.AlterClientQuotasResponse:
+        await self._store.alter_quotas(
+            {
+                quota_key_from_pb(each): each.bytes_per_second
+                if each.HasField("bytes_per_second")
+                else None
+                for each in request.changes
+            }
+        )
+        return pb.AlterClientQuotasResponse()

@@ -28,12 +28,6 @@ _UNSUPPORTED: Final = Sparse(
 )
 
 
-async def describe_client_quotas(call: Call) -> Answer:
-    """Reports that there are no quotas. `kafka-configs` asks for them before it describes a user."""
-    del call
-    return Sparse(entries=())
-
-
 class ScramCredentialHandlers:
     """Serves v0 of both APIs. They work without a SASL listener, so that users can be created first."""
 

@@ -26,7 +26,7 @@ if _version_not_supported:
 
 
 class AccessControlServiceStub:
-    """Stores ACLs and SCRAM credentials. Brokers cache both and decide locally.
+    """Stores ACLs, SCRAM credentials and client quotas. Brokers cache them and decide locally.
 
     Errors of every RPC:
     * `UNAVAILABLE` (DATABASE_UNAVAILABLE, NOT_READY): retry as `RetryInfo` says.
@@ -59,10 +59,20 @@ class AccessControlServiceStub:
                 request_serializer=aquifer_dot_metadata_dot_v1_dot_access__control__service__pb2.ConfirmAccessControlRequest.SerializeToString,
                 response_deserializer=aquifer_dot_metadata_dot_v1_dot_access__control__service__pb2.ConfirmAccessControlResponse.FromString,
                 _registered_method=True)
+        self.SyncClientQuotas = channel.unary_stream(
+                '/aquifer.metadata.v1.AccessControlService/SyncClientQuotas',
+                request_serializer=aquifer_dot_metadata_dot_v1_dot_access__control__service__pb2.SyncClientQuotasRequest.SerializeToString,
+                response_deserializer=aquifer_dot_metadata_dot_v1_dot_access__control__service__pb2.SyncClientQuotasResponse.FromString,
+                _registered_method=True)
+        self.AlterClientQuotas = channel.unary_unary(
+                '/aquifer.metadata.v1.AccessControlService/AlterClientQuotas',
+                request_serializer=aquifer_dot_metadata_dot_v1_dot_access__control__service__pb2.AlterClientQuotasRequest.SerializeToString,
+                response_deserializer=aquifer_dot_metadata_dot_v1_dot_access__control__service__pb2.AlterClientQuotasResponse.FromString,
+                _registered_method=True)
 
 
 class AccessControlServiceServicer:
-    """Stores ACLs and SCRAM credentials. Brokers cache both and decide locally.
+    """Stores ACLs, SCRAM credentials and client quotas. Brokers cache them and decide locally.
 
     Errors of every RPC:
     * `UNAVAILABLE` (DATABASE_UNAVAILABLE, NOT_READY): retry as `RetryInfo` says.
@@ -107,6 +117,25 @@ class AccessControlServiceServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def SyncClientQuotas(self, request, context):
+        """Returns all client quotas in parts, or nothing if the caller has them. Quotas are never suspended.
+
+        Errors: none beyond the service's.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def AlterClientQuotas(self, request, context):
+        """Sets and removes client quotas, all or none. Idempotent.
+
+        Errors:
+        * `INVALID_ARGUMENT` (INVALID_REQUEST): the cluster would have too many quotas.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_AccessControlServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -130,6 +159,16 @@ def add_AccessControlServiceServicer_to_server(servicer, server):
                     request_deserializer=aquifer_dot_metadata_dot_v1_dot_access__control__service__pb2.ConfirmAccessControlRequest.FromString,
                     response_serializer=aquifer_dot_metadata_dot_v1_dot_access__control__service__pb2.ConfirmAccessControlResponse.SerializeToString,
             ),
+            'SyncClientQuotas': grpc.unary_stream_rpc_method_handler(
+                    servicer.SyncClientQuotas,
+                    request_deserializer=aquifer_dot_metadata_dot_v1_dot_access__control__service__pb2.SyncClientQuotasRequest.FromString,
+                    response_serializer=aquifer_dot_metadata_dot_v1_dot_access__control__service__pb2.SyncClientQuotasResponse.SerializeToString,
+            ),
+            'AlterClientQuotas': grpc.unary_unary_rpc_method_handler(
+                    servicer.AlterClientQuotas,
+                    request_deserializer=aquifer_dot_metadata_dot_v1_dot_access__control__service__pb2.AlterClientQuotasRequest.FromString,
+                    response_serializer=aquifer_dot_metadata_dot_v1_dot_access__control__service__pb2.AlterClientQuotasResponse.SerializeToString,
+            ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
             'aquifer.metadata.v1.AccessControlService', rpc_method_handlers)
@@ -139,7 +178,7 @@ def add_AccessControlServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class AccessControlService:
-    """Stores ACLs and SCRAM credentials. Brokers cache both and decide locally.
+    """Stores ACLs, SCRAM credentials and client quotas. Brokers cache them and decide locally.
 
     Errors of every RPC:
     * `UNAVAILABLE` (DATABASE_UNAVAILABLE, NOT_READY): retry as `RetryInfo` says.
@@ -244,6 +283,60 @@ class AccessControlService:
             '/aquifer.metadata.v1.AccessControlService/ConfirmAccessControl',
             aquifer_dot_metadata_dot_v1_dot_access__control__service__pb2.ConfirmAccessControlRequest.SerializeToString,
             aquifer_dot_metadata_dot_v1_dot_access__control__service__pb2.ConfirmAccessControlResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def SyncClientQuotas(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_stream(
+            request,
+            target,
+            '/aquifer.metadata.v1.AccessControlService/SyncClientQuotas',
+            aquifer_dot_metadata_dot_v1_dot_access__control__service__pb2.SyncClientQuotasRequest.SerializeToString,
+            aquifer_dot_metadata_dot_v1_dot_access__control__service__pb2.SyncClientQuotasResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def AlterClientQuotas(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/aquifer.metadata.v1.AccessControlService/AlterClientQuotas',
+            aquifer_dot_metadata_dot_v1_dot_access__control__service__pb2.AlterClientQuotasRequest.SerializeToString,
+            aquifer_dot_metadata_dot_v1_dot_access__control__service__pb2.AlterClientQuotasResponse.FromString,
             options,
             channel_credentials,
             insecure,

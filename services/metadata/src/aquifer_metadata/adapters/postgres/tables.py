@@ -5,6 +5,7 @@ from sqlalchemy import (
     Boolean,
     Column,
     DateTime,
+    Double,
     Identity,
     Index,
     Integer,
@@ -169,6 +170,7 @@ cluster = Table(
     Column("wal_epoch_ms", BigInteger, nullable=False, server_default="30000"),
     Column("access_version", BigInteger, nullable=False, server_default="0"),
     Column("access_suspended", Boolean, nullable=False, server_default="false"),
+    Column("quota_version", BigInteger, nullable=False, server_default="0"),
 )
 
 cluster_change = Table(
@@ -428,4 +430,16 @@ scram_credential = Table(
     Column("salt", LargeBinary, nullable=False),
     Column("stored_key", LargeBinary, nullable=False),
     Column("server_key", LargeBinary, nullable=False),
+)
+
+# An empty name is the default user or client id if its flag is set, and otherwise no part of the quota.
+client_quota = Table(
+    "client_quota",
+    metadata,
+    Column("quota_type", Text, primary_key=True),
+    Column("by_user", Boolean, primary_key=True),
+    Column("user_name", Text, primary_key=True),
+    Column("by_client_id", Boolean, primary_key=True),
+    Column("client_id", Text, primary_key=True),
+    Column("bytes_per_second", Double, nullable=False),
 )

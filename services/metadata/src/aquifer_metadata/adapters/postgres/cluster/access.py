@@ -1,12 +1,25 @@
-"""ACLs and SCRAM credentials. A change also raises the cluster's version, which prompts brokers to sync."""
+"""ACLs, SCRAM credentials and client quotas. A change also raises the cluster's version, which prompts brokers to sync."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict
-from typing import Any
+from typing import Any, Final
 
+from aquifer_core.bounds.access import ACL_NAMES, ACLS, CREDENTIALS, QUOTA_NAMES, QUOTAS
+from aquifer_core.bounds.bound import Bound
 from aquifer_core.cluster_metadata.access import AccessChange, AccessState, Acl, ScramCredential
-from aquifer_core.errors import ErrorReason, InvalidRequestError, PreconditionError
-from sqlalchemy import BigInteger, Table, bindparam, cast, delete, func, select, update
+from aquifer_core.cluster_metadata.quotas import QuotaChanges, QuotaKey, QuotaState
+from aquifer_core.errors import ErrorReason, PreconditionError
+from sqlalchemy import (
+    BigInteger,
+    ColumnElement,
+    Table,
+    bindparam,
+    cast,
+    delete,
+    func,
+    select,
+    update,
+)
 from sqlalchemy.dialects.postgresql import insert
 from sqlalchemy.ext.asyncio import AsyncConnection
 
@@ -15,11 +28,31 @@ from aquifer_metadata.adapters.postgres.engine.change_signal import CLUSTER, Cha
 from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.tables import (
     acl,
+    client_quota,
     cluster,
     cluster_recovery,
     scram_credential,
 )
-from aquifer_metadata.domain.access import MAX_ENTRIES, AccessSummary
+from aquifer_metadata.domain.access import AccessSummary
+
+_NOW_MICROS: Final = cast(func.extract("epoch", func.now()) * 1_000_000, BigInteger)
+
+
+def _total_bytes(*columns: ColumnElement[str]) -> ColumnElement[int]:
+    return func.sum(func.octet_length(func.concat(*columns)))
+
+
+_LIMITS: Final[Mapping[Table, Mapping[Bound, ColumnElement[int]]]] = {
+    acl: {
+        ACLS: func.count(),
+        ACL_NAMES: _total_bytes(acl.c.resource_name, acl.c.principal, acl.c.host),
+    },
+    scram_credential: {CREDENTIALS: func.count()},
+    client_quota: {
+        QUOTAS: func.count(),
+        QUOTA_NAMES: _total_bytes(client_quota.c.user_name, client_quota.c.client_id),
+    },
+}
 
 
 class SqlAccessStore:
@@ -69,6 +102,31 @@ class SqlAccessStore:
             await self._database.write(work)
             self._signal.changed(CLUSTER)
 
+    async def sync_quotas(self, cached_version: int | None) -> QuotaState | None:
+        if await self._database.read(_quota_version) == cached_version:
+            return None
+        return await self._database.snapshot(_quota_state)
+
+    async def alter_quotas(self, changes: QuotaChanges) -> None:
+        for key, bytes_per_s in changes.items():
+            key.validate(bytes_per_s)
+        names = client_quota.columns.keys()
+        rows = [
+            dict(zip(names, (*_quota_row_key(key), bytes_per_s), strict=True))
+            for key, bytes_per_s in changes.items()
+            if bytes_per_s is not None
+        ]
+
+        async def work(connection: AsyncConnection) -> None:
+            transaction = await change_log.begin(connection)
+            await _apply(connection, client_quota, list(map(_quota_row_key, changes)), rows)
+            await advance_quotas(connection)
+            await transaction.finish(force=True)
+
+        if changes:
+            await self._database.write(work)
+            self._signal.changed(CLUSTER)
+
     async def describe(self) -> AccessSummary:
 
         async def work(connection: AsyncConnection) -> AccessSummary:
@@ -100,13 +158,18 @@ async def advance_access(
     connection: AsyncConnection, *, suspended: bool | None = None, above: int = 0
 ) -> None:
     """Raises the version. With the clock as its floor, a restored database does not reuse one."""
-    micros = cast(func.extract("epoch", func.now()) * 1_000_000, BigInteger)
     await connection.execute(
         update(cluster).values(
-            access_version=func.greatest(cluster.c.access_version, micros, above) + 1,
+            access_version=func.greatest(cluster.c.access_version, _NOW_MICROS, above) + 1,
             access_suspended=cluster.c.access_suspended if suspended is None else suspended,
         )
     )
+
+
+async def advance_quotas(connection: AsyncConnection) -> None:
+    """Raises the quotas' own version. Raising that of the ACLs could hide their rollback."""
+    version = func.greatest(cluster.c.quota_version, _NOW_MICROS) + 1
+    await connection.execute(update(cluster).values(quota_version=version))
 
 
 async def _apply(
@@ -123,10 +186,10 @@ async def _apply(
         )
     if added_rows:
         await connection.execute(insert(table).on_conflict_do_nothing(), added_rows)
-        if await _count(connection, table) > MAX_ENTRIES:
-            raise InvalidRequestError(
-                f"a cluster can have {MAX_ENTRIES} ACLs and as many credentials; remove unused ones"
-            )
+        limits = _LIMITS[table]
+        amounts = await connection.execute(select(*limits.values()).select_from(table))
+        for bound, amount in zip(limits, amounts.one(), strict=True):
+            bound.check(amount)
 
 
 async def _count(connection: AsyncConnection, table: Table) -> int:
@@ -146,3 +209,24 @@ async def _state(connection: AsyncConnection) -> AccessState:
         acls=[Acl._make(each) for each in await connection.execute(select(acl))],
         credentials=[ScramCredential(**each._asdict()) for each in credentials],
     )
+
+
+def _quota_row_key(key: QuotaKey) -> tuple[str, bool, str, bool, str]:
+    quota_type, user, client_id = key
+    return quota_type, user is not None, user or "", client_id is not None, client_id or ""
+
+
+async def _quota_version(connection: AsyncConnection) -> int:
+    return await connection.scalar(select(cluster.c.quota_version)) or 0
+
+
+async def _quota_state(connection: AsyncConnection) -> QuotaState:
+    quotas = {
+        QuotaKey(
+            row.quota_type,
+            row.user_name if row.by_user else None,
+            row.client_id if row.by_client_id else None,
+        ): row.bytes_per_second
+        for row in await connection.execute(select(client_quota))
+    }
+    return QuotaState(version=await _quota_version(connection), quotas=quotas)

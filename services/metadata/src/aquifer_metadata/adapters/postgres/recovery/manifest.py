@@ -91,6 +91,15 @@ class _Acl(BaseModel):
     permission_type: int
 
 
+class _ClientQuota(BaseModel):
+    quota_type: str
+    by_user: bool
+    user_name: str
+    by_client_id: bool
+    client_id: str
+    bytes_per_second: float
+
+
 class ClusterManifest(_Header):
     """The cluster metadata that segments cannot supply. Leaders and ISRs are omitted: a stale copy of them is unsafe.
 
@@ -113,6 +122,7 @@ class ClusterManifest(_Header):
     share_states: list[_ShareState] = []
     task_pauses: list[_TaskPause] = []
     acls: list[_Acl] = []
+    client_quotas: list[_ClientQuota] = []
 
 
 COPIED_TABLES: Final[Mapping[str, Table]] = {
@@ -122,6 +132,7 @@ COPIED_TABLES: Final[Mapping[str, Table]] = {
     "share_states": tables.share_state,
     "task_pauses": tables.task_pause,
     "acls": tables.acl,
+    "client_quotas": tables.client_quota,
 }
 """Manifest fields that hold the rows of a table. A restore replaces the table's contents."""
 

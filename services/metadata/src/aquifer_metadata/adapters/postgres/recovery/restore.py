@@ -13,7 +13,7 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres import tables
 from aquifer_metadata.adapters.postgres.cluster import change_log
-from aquifer_metadata.adapters.postgres.cluster.access import advance_access
+from aquifer_metadata.adapters.postgres.cluster.access import advance_access, advance_quotas
 from aquifer_metadata.adapters.postgres.cluster.rows import from_uuid, partition_values, to_uuid
 from aquifer_metadata.adapters.postgres.recovery.manifest import (
     COPIED_TABLES,
@@ -94,6 +94,7 @@ async def restore(
         await _copy_tables(connection, newest)
     await _restore_topics(connection, newest)
     await advance_access(connection, suspended=True)  # the lost changes may have revoked access
+    await advance_quotas(connection)
     await connection.execute(
         _RAISE_COUNTERS,
         {

@@ -1,0 +1,146 @@
+"""DescribeClientQuotas and AlterClientQuotas (KIP-546)."""
+
+import asyncio
+from collections.abc import Mapping, Sequence
+from typing import Any, Final
+
+from aquifer_core.cluster_metadata.quotas import DEFAULT, QUOTA_TYPES, QuotaChanges, QuotaKey
+from aquifer_core.errors import AquiferError, InvalidRequestError
+from kio.schema.errors import ErrorCode
+
+from aquifer_broker.handlers.admin.acls import failure_of
+from aquifer_broker.handlers.authorization.guard import audit_call
+from aquifer_broker.protocol.dispatch import Answer, Call
+from aquifer_broker.protocol.entities import Sparse
+from aquifer_broker.quotas.cache import QuotaCache
+
+_USER: Final = "user"
+_CLIENT_ID: Final = "client-id"
+_IP: Final = "ip"
+_EXACT: Final = 0
+_DEFAULT: Final = 1
+_ANY: Final = 2
+
+_Entity = frozenset[tuple[str, str | None]]
+"""Entity types with their names, as in a request: None is the default."""
+
+
+class ClientQuotaHandlers:
+    """Serves v0 and v1 of both APIs."""
+
+    def __init__(self, quotas: QuotaCache) -> None:
+        self._quotas = quotas
+
+    async def describe(self, call: Call) -> Answer:
+        """Lists the entities that match a filter, with their quotas."""
+        components = call.body.components
+        if any(each.entity_type not in ("", _USER, _CLIENT_ID, _IP) for each in components):
+            return Sparse(
+                error_code=ErrorCode.unsupported_version,
+                error_message=f"the entity type must be {_USER}, {_CLIENT_ID} or {_IP}",
+            )
+        try:
+            wanted = _filter(components)
+            quotas = await self._quotas.latest()
+        except AquiferError as error:
+            return failure_of(error)
+        entries = await asyncio.to_thread(_matching, quotas, wanted, strict=call.body.strict)
+        return Sparse(entries=entries)
+
+    async def alter(self, call: Call) -> Answer:
+        """Stores the changes of the valid entities together. An entity with an error is left as it is."""
+        valid: dict[_Entity, QuotaChanges] = {}
+        results: dict[_Entity, Answer] = {}
+        for entry in call.body.entries:
+            entity = frozenset((each.entity_type, each.entity_name) for each in entry.entity)
+            try:
+                if entity in results:
+                    valid.pop(entity, None)
+                    raise InvalidRequestError("name each entity once per request")
+                valid[entity], results[entity] = _changes(entry), {}
+            except InvalidRequestError as error:
+                results[entity] = failure_of(error)
+        changes = {key: value for each in valid.values() for key, value in each.items()}
+        if changes and not call.body.validate_only:
+            try:
+                await self._quotas.alter(changes)
+                audit_call(call, allowed=True, changed=[_text(*each) for each in changes.items()])
+            except AquiferError as error:
+                results |= dict.fromkeys(valid, failure_of(error))
+        return {
+            "entries": [
+                Sparse(result, entity=_entity_data(dict(entity)))
+                for entity, result in results.items()
+            ]
+        }
+
+
+def _filter(components: Sequence[Any]) -> dict[str, str | None]:
+    """The wanted name for each entity type: a name, `DEFAULT`, or None for any."""
+    wanted: dict[str, str | None] = {}
+    for each in components:
+        if not each.entity_type or each.entity_type in wanted:
+            raise InvalidRequestError("each component needs an entity type of its own")
+        if each.match_type not in (_EXACT, _DEFAULT, _ANY):
+            raise InvalidRequestError(f"unknown match type {each.match_type}")
+        if (each.match is None) == (each.match_type == _EXACT):
+            raise InvalidRequestError("an exact match needs a name, and other matches take none")
+        # The empty name matches nothing, as does NUL.
+        names = {_EXACT: each.match or "\0", _DEFAULT: DEFAULT, _ANY: None}
+        wanted[each.entity_type] = names[each.match_type]
+    if _IP in wanted and len(wanted) > 1:
+        raise InvalidRequestError(f"{_IP} cannot be combined with {_USER} or {_CLIENT_ID}")
+    return wanted
+
+
+def _matching(
+    quotas: Mapping[QuotaKey, float], wanted: Mapping[str, str | None], *, strict: bool
+) -> list[Answer]:
+    entries: dict[tuple[str | None, str | None], Answer] = {}
+    for key, bytes_per_s in quotas.items():
+        names = _names(key)
+        if (not strict or len(names) == len(wanted)) and all(
+            kind in names and name in (None, names[kind]) for kind, name in wanted.items()
+        ):
+            entity = _entity_data({kind: name or None for kind, name in names.items()})
+            entry = entries.setdefault((key.user, key.client_id), {"entity": entity, "values": []})
+            entry["values"].append({"key": key.quota_type, "value": bytes_per_s})
+    return list(entries.values())
+
+
+def _changes(entry: Any) -> QuotaChanges:
+    names: dict[str, str] = {}
+    for each in entry.entity:
+        if each.entity_type not in (_USER, _CLIENT_ID):
+            raise InvalidRequestError(
+                f"entity type {each.entity_type[:100]!r} is not supported; use {_USER} or {_CLIENT_ID}"
+            )
+        if each.entity_name == "" or each.entity_type in names:
+            raise InvalidRequestError(f"give one {each.entity_type}, which must not be empty")
+        names[each.entity_type] = each.entity_name or DEFAULT
+    if not names:
+        raise InvalidRequestError(f"the entity is empty; give a {_USER}, a {_CLIENT_ID} or both")
+    if len({each.key for each in entry.ops}) < len(entry.ops):
+        raise InvalidRequestError("name each quota type once per entity")
+    changes: dict[QuotaKey, float | None] = {}
+    for each in entry.ops:
+        # As in Kafka, removing a quota that cannot exist succeeds.
+        if not each.remove or each.key in QUOTA_TYPES:
+            key = QuotaKey(each.key, names.get(_USER), names.get(_CLIENT_ID))
+            changes[key] = None if each.remove else each.value
+            key.validate(changes[key])
+    return changes
+
+
+def _names(key: QuotaKey) -> dict[str, str]:
+    pairs = ((_USER, key.user), (_CLIENT_ID, key.client_id))
+    return {kind: name for kind, name in pairs if name is not None}
+
+
+def _entity_data(names: Mapping[str, str | None]) -> list[Answer]:
+    return [{"entity_type": kind, "entity_name": name} for kind, name in names.items()]
+
+
+def _text(key: QuotaKey, bytes_per_s: float | None) -> str:
+    entity = " ".join(f"{kind}={name or '<default>'}" for kind, name in _names(key).items())
+    return f"{entity} {key.quota_type}={'none' if bytes_per_s is None else int(bytes_per_s)}"

@@ -1,0 +1,116 @@
+"""Holds Produce, Fetch and ShareFetch to the client's quota.
+
+A throttled request is answered at once, and its connection is muted for the throttle time (KIP-219).
+"""
+
+import time
+from collections.abc import Awaitable, Mapping
+from typing import Any, Final
+
+from aquifer_rpc.telemetry import semconv
+from kio.schema.errors import ErrorCode
+from opentelemetry import metrics
+
+from aquifer_broker.handlers.authorization.rules.parts import NextHandler, with_body
+from aquifer_broker.handlers.services import BrokerServices
+from aquifer_broker.protocol.client import Deferred
+from aquifer_broker.protocol.dispatch import Call, Handler
+from aquifer_broker.quotas.limiter import Limiter, Usage
+
+_THROTTLED: Final = metrics.get_meter("aquifer_broker").create_counter(
+    **semconv.KAFKA_THROTTLE_TIME.arguments
+)
+
+
+def throttled_produce(services: BrokerServices, handler: NextHandler) -> Handler:
+    """Counts the whole request when it starts, so that those pipelined behind it are held back. Its records are stored."""
+    limiter = services.quotas.produce
+
+    async def serve(call: Call) -> Any:
+        if (usage := _usage(services, limiter, call)) is not None:
+            usage.record(call.request.size_bytes)
+        throttle_ms = _throttle(call, usage)
+        answer = await handler(call)
+        if not throttle_ms or answer is None:
+            return answer
+        if isinstance(answer, Deferred):
+            return answer.then(lambda response: {**response, "throttle_time": throttle_ms})
+        return {**answer, "throttle_time": throttle_ms}
+
+    return _if_any_quota(limiter, serve, handler)
+
+
+def throttled_fetch(services: BrokerServices, handler: NextHandler) -> Handler:
+    """Reads what fits the quota, and at least one batch. A client that is over its quota gets no records."""
+    limiter = services.quotas.fetch
+
+    async def serve(call: Call) -> Any:
+        if (usage := _usage(services, limiter, call)) is None:
+            return await handler(call)
+        if not (throttle_ms := _throttle(call, usage)):
+            answer = await handler(_within_allowance(call, usage))
+            if not (size_bytes := _record_bytes(answer)):
+                return answer
+            # During the wait the quota may have changed, or other connections may have used it up.
+            usage = _usage(services, limiter, call)
+            if not (throttle_ms := _throttle(call, usage)):
+                if usage is not None:
+                    usage.record(size_bytes)
+                return answer
+        return {"throttle_time": throttle_ms, "error_code": ErrorCode.none, "responses": ()}
+
+    return _if_any_quota(limiter, serve, handler)
+
+
+def throttled_share_fetch(services: BrokerServices, handler: NextHandler) -> Handler:
+    """Like `throttled_fetch`, but a throttled request still acknowledges, and acquired records are always sent."""
+    limiter = services.quotas.fetch
+
+    async def serve(call: Call) -> Any:
+        if (usage := _usage(services, limiter, call)) is None:
+            return await handler(call)
+        if throttle_ms := _throttle(call, usage):
+            return {**await handler(with_body(call, max_records=0)), "throttle_time": throttle_ms}
+        answer = await handler(_within_allowance(call, usage))
+        if size_bytes := _record_bytes(answer):
+            usage.record(size_bytes)
+        return answer
+
+    return _if_any_quota(limiter, serve, handler)
+
+
+def _if_any_quota(limiter: Limiter, limited: NextHandler, unlimited: NextHandler) -> Handler:
+    def serve(call: Call) -> Awaitable[Any]:
+        return limited(call) if limiter.quotas else unlimited(call)
+
+    return serve
+
+
+def _usage(services: BrokerServices, limiter: Limiter, call: Call) -> Usage | None:
+    """Brokers are exempt. They prove who they are, which a replica id does not."""
+    if services.sender_of(call) is not None:
+        return None
+    user = (call.client.principal or "").removeprefix("User:")
+    return limiter.usage(user, call.request.client_id or "")
+
+
+def _throttle(call: Call, usage: Usage | None) -> int:
+    """Mutes the connection of a client that is over its quota; returns the throttle time in ms."""
+    throttle_ms = 0 if usage is None else usage.throttle_ms()
+    if throttle_ms:
+        call.client.muted_until_s = time.monotonic() + throttle_ms / 1000
+        _THROTTLED.add(throttle_ms / 1000, {semconv.KAFKA_API.key: call.request.api_key.name})
+    return throttle_ms
+
+
+def _within_allowance(call: Call, usage: Usage) -> Call:
+    max_bytes = max(1, usage.allowance_bytes())
+    return with_body(call, max_bytes=max_bytes) if max_bytes < call.body.max_bytes else call
+
+
+def _record_bytes(answer: Mapping[str, Any]) -> int:
+    return sum(
+        len(each.get("records") or b"")
+        for topic in answer.get("responses", ())
+        for each in topic["partitions"]
+    )

@@ -1,0 +1,64 @@
+"""A rebuild restores quotas, and manifests of any size and release."""
+
+import gzip
+import json
+import random
+import uuid
+
+from aquifer.metadata.v1.cluster_recovery_service_pb2 import RestoreClusterRequest
+from aquifer_admin.connection import Role
+from aquifer_admin.recovery.cluster_restore import ClusterRestore
+from fixtures.clients.kafka_quotas import describe_quotas, set_quota
+from fixtures.kafka_wire import KafkaWire
+from fixtures.polling import eventually
+from fixtures.stack.recoverable_cluster import RecoverableCluster
+
+
+async def test_quotas_are_in_force_after_a_rebuild(tmp_path, metadata_dsn):
+    async with RecoverableCluster(tmp_path, metadata_dsn) as cluster:
+        await cluster.start(1)
+        await cluster.json("aquifer topics create t")
+        async with KafkaWire(cluster.nodes[1].port("PLAINTEXT")) as wire:
+            await set_quota(wire, {"user": None, "client-id": "app"}, producer_byte_rate=5)
+        await cluster.wait_for_manifest(lambda manifest: manifest["client_quotas"])
+        await cluster.stop()
+        await cluster.lose_database()
+        await eventually(lambda: cluster.json("aquifer metadata rebuild --apply"), interval_s=0.5)
+        await cluster.start_broker(1)
+        await eventually(lambda: cluster.nodes[1].services.quotas.produce.usage("alice", "app"))
+        async with KafkaWire(cluster.nodes[1].port("PLAINTEXT")) as wire:
+            assert await describe_quotas(wire) == {
+                "client-id=app user=None": {"producer_byte_rate": 5}
+            }
+
+
+async def test_a_manifest_without_quotas_and_larger_than_a_message_is_restored_in_pages(
+    tmp_path, metadata_dsn, monkeypatch
+):
+    monkeypatch.setattr("aquifer_metadata.servicer.cluster_recovery_servicer._PAGE_TOPICS", 2)
+    names, rng = [f"{number:0249}" for number in range(5)], random.Random(1)
+    partition = {"partition": 0, "replicas": [1], "leader_epoch": 0, "partition_epoch": 0}
+    topics = [
+        {
+            "topic_id": str(uuid.UUID(int=number)),
+            "name": name,
+            "configs": {"retention.ms": str(number)},
+            "partitions": [partition | {"log_start_offset": None}],
+        }
+        for number, name in enumerate(names, 100)
+    ]
+    topics[0]["configs"] |= {f"aquifer.{each}": rng.randbytes(15_000).hex() for each in range(300)}
+    manifest = {"format": 1, "cluster_id": "c", "version": 1, "next_producer_id": 0}
+    content = json.dumps(manifest | {"brokers": [1], "topics": topics}).encode()
+    restore = ClusterRestore(
+        options=RestoreClusterRequest(sequence=1, stored_sequence=1, caller_claims=True),
+        data=gzip.compress(content, compresslevel=1),
+    )
+    assert len(restore.data) > 4 << 20
+    async with RecoverableCluster(tmp_path, metadata_dsn) as cluster, cluster.session() as session:
+        for dry_run in (True, False):
+            await restore.run(session.peer(Role.METADATA), dry_run=dry_run)
+            result = restore.result
+            assert bool(result.version) != dry_run
+            assert result.topics == names
+            assert [result.retention_ms[each] for each in result.topic_ids] == [*range(100, 105)]
