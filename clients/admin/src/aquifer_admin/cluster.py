@@ -20,7 +20,7 @@ from aquifer_core.errors import (
     RemoteResourceNotFoundError,
     UnavailableError,
 )
-from aquifer_rpc.cluster_parts import whole_changes
+from aquifer_rpc.cluster_parts import watch_request, whole_changes
 from aquifer_rpc.errors import is_unimplemented
 
 from aquifer_admin.connection import Peer, Role, Session
@@ -33,8 +33,7 @@ _MAX_CONCURRENT_CALLS = 16
 async def read_snapshot(peer: Peer) -> cluster_pb2.ClusterSnapshot:
     """The state of the cluster now."""
     stub = ClusterMetadataServiceStub(peer.channel)
-    request = cluster_pb2.WatchClusterMetadataRequest(from_version=0, accepts_parts=True)
-    parts = peer.read(stub.WatchClusterMetadata, request)
+    parts = peer.read(stub.WatchClusterMetadata, watch_request())
     async with aclosing(whole_changes(parts)) as changes:
         async for change in changes:
             if change.HasField("snapshot"):

@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from typing import Any, Literal
 
+from aquifer_core.bounds.stored import CONFIG_COUNT, CONFIG_SIZE
 from aquifer_core.text.escaping import escaped, one_line
 from rich.cells import cell_len
 from rich.console import Console, Group, RenderableType
@@ -61,6 +62,17 @@ def as_text(value: Any) -> str:
     if isinstance(value, dict):
         return " ".join(f"{key}={as_text(each)}" for key, each in value.items()) or "-"
     return str(value)
+
+
+def as_configs(configs: dict[str, str]) -> str:
+    """Abridged if they exceed the limit, because laying out megabytes takes minutes."""
+    if sum(len(key) + len(value) for key, value in configs.items()) <= CONFIG_SIZE.most:
+        return as_text(configs)
+    smallest = sorted(configs.items(), key=lambda each: len(each[1]))[: CONFIG_COUNT.most]
+    shown = {
+        key[:100]: value if len(value) <= 40 else f"{value[:40]}..." for key, value in smallest
+    }
+    return f"{as_text(shown)} (abridged from {len(configs):,} settings; --json has all)"
 
 
 def as_bytes(value: int | None) -> str:

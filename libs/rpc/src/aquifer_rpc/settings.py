@@ -33,7 +33,9 @@ MEBIBYTE = 1024 * 1024
 class Group(BaseModel):
     """Base of nested settings groups: frozen, with unknown fields rejected."""
 
-    model_config = ConfigDict(frozen=True, extra="forbid", use_attribute_docstrings=True)
+    model_config = ConfigDict(
+        frozen=True, extra="forbid", use_attribute_docstrings=True, hide_input_in_errors=True
+    )
 
 
 class TlsServerSettings(Group):
@@ -213,6 +215,7 @@ class ServiceSettings(BaseSettings):
         # A variable overrides only its own field; the group keeps the service's other defaults.
         nested_model_default_partial_update=True,
         use_attribute_docstrings=True,
+        hide_input_in_errors=True,
     )
 
     grpc: GrpcServerSettings = GrpcServerSettings()

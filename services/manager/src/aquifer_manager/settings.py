@@ -26,7 +26,7 @@ class RoleSettings(Group):
     """Dotted Python path of the implementation."""
     endpoints: str = ""
     """Comma-separated host:port addresses of the service, passed to the plugin as `endpoints`."""
-    properties: dict[str, str] = Field(default_factory=dict)
+    properties: dict[str, str] = Field(default_factory=dict, repr=False)
     """Additional properties as JSON, passed unchanged to `configure`."""
 
     @property

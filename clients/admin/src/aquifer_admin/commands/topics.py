@@ -26,7 +26,7 @@ from aquifer_admin.cluster import (
 from aquifer_admin.command import command
 from aquifer_admin.connection import Peer, Role, Session
 from aquifer_admin.documents import REMOTE_STORAGE_ENABLE, Document
-from aquifer_admin.render import Column, Report, as_bytes, details, stacked, table
+from aquifer_admin.render import Column, Report, as_bytes, as_configs, details, stacked, table
 from aquifer_admin.topic_lookup import TopicIdOption
 
 app = typer.Typer(help="List, describe, create, change and delete topics.", no_args_is_help=True)
@@ -52,7 +52,7 @@ _PARTITION = (
     Column(key="isr", header="ISR"),
     *_SIZES,
 )
-_CONFIGS = Column(key="configs", header="SETTINGS")
+_CONFIGS = Column(key="configs", header="SETTINGS", show=as_configs)
 _OUTCOME = (Column(key="topic", header="TOPIC"), Column(key="topic_id", header="TOPIC ID"))
 _OPERATIONS = {
     "set": cluster_pb2.CONFIG_OPERATION_SET,
@@ -260,8 +260,11 @@ async def _set_configs(
         validate_only=validate_only,
     )
     answer = await peer.ask(stub.AlterConfigs, request)
-    row = {"topic": topic, "configs": dict(sorted(answer.configs.items()))}
-    columns = (Column(key="topic", header="TOPIC"), _CONFIGS)
+    row: Document = {"topic": topic, "configs": dict(sorted(answer.configs.items()))}
+    columns = [Column(key="topic", header="TOPIC"), _CONFIGS]
+    if answer.omitted_configs:
+        row["omitted_configs"] = answer.omitted_configs
+        columns.append(Column(key="omitted_configs", header="SETTINGS NOT SHOWN"))
     return Report(document=row, body=details("Settings", columns, row))
 
 

@@ -53,6 +53,7 @@ async def start_components(
         from aquifer_broker.app.remote_storage import start_remote_storage  # noqa: PLC0415
 
         remote = await start_remote_storage(starting, base, plugins, hot)
+        dynamic.follow(remote.tiering.reconfigure)
     replication = ReplicaManager(
         base.config.read(ReplicationSettings),
         view=base.view,

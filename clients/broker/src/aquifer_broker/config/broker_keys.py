@@ -16,6 +16,7 @@ from aquifer_broker.config.connection_keys import CONNECTION_DEFINITIONS, listen
 from aquifer_broker.config.diskless_keys import DISKLESS_DEFINITIONS
 from aquifer_broker.config.group_keys import GROUP_BROKER_DEFINITIONS
 from aquifer_broker.config.log_keys import LOG_DEFINITIONS
+from aquifer_broker.config.quota_keys import QUOTA_DEFINITIONS
 from aquifer_broker.config.remote_keys import REMOTE_DEFINITIONS
 from aquifer_broker.config.replication_keys import REPLICATION_DEFINITIONS
 from aquifer_broker.config.security_keys import SECURITY_DEFINITIONS
@@ -223,6 +224,7 @@ BROKER_DEFINITIONS: Final[tuple[Definition, ...]] = (
     *_GROUPS,
     *GROUP_BROKER_DEFINITIONS,
     *TRANSACTION_DEFINITIONS,
+    *QUOTA_DEFINITIONS,
     *REMOTE_DEFINITIONS,
     *SUITE_DEFINITIONS,
 )

@@ -7,6 +7,7 @@ from typing import Any, Final
 
 from aquifer_core.bounds.stored import shortened
 from aquifer_core.errors import InvalidConfigurationError
+from aquifer_core.text.redaction import quotable
 
 __all__ = [
     "INT_MAX",
@@ -96,7 +97,7 @@ define: Final = Definition
 
 def refusal(key: str, value: str, remedy: str) -> InvalidConfigurationError:
     """The error for an invalid value."""
-    key, value = shortened(key), shortened(value)
+    key, value = shortened(key), quotable(value)
     return InvalidConfigurationError(
         f"{key}={value!r} is not valid: {remedy}", metadata={"key": key, "value": value}
     )
@@ -144,7 +145,7 @@ def _value(definition: Definition, properties: Mapping[str, str]) -> Any:
     for name, value in zip(given[1:], values[1:], strict=True):
         if value != values[0]:
             raise InvalidConfigurationError(
-                f"{given[0]}={properties[given[0]]!r} and {name}={properties[name]!r} contradict each"
+                f"{given[0]}={quotable(properties[given[0]])!r} and {name}={quotable(properties[name])!r} contradict each"
                 f" other: they mean the same setting; keep one of them",
                 metadata={"key": given[0], "value": properties[given[0]]},
             )

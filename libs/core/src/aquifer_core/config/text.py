@@ -5,6 +5,8 @@ import json
 import re
 from typing import Any, Final
 
+from aquifer_core.text.encoding import as_utf8
+
 __all__ = ["decode_edited_text", "find_quotes_or_comment", "parse_edited_json"]
 
 _QUOTES: Final = "\"'\u2018\u2019\u201c\u201d\u201e"
@@ -20,9 +22,7 @@ def decode_edited_text(data: bytes) -> str:
     Raises:
         ValueError: The data is not text.
     """
-    encoding = json.detect_encoding(data)
-    if not encoding.startswith("utf-8"):
-        data = data.decode(encoding).encode()
+    data = as_utf8(data)
     lines = []
     for number, marked in enumerate(data.removesuffix(b"\x1a").splitlines(), start=1):
         # Concatenated files have byte order marks on later lines too.

@@ -388,6 +388,13 @@ KAFKA_FETCH_BYTES: Final = Metric(
     doc="Bytes of record batches sent to clients, local and remote ones.",
     attributes=(TOPIC,),
 )
+KAFKA_THROTTLE_TIME: Final = Metric(
+    name="aquifer.kafka.throttle.time",
+    unit="s",
+    kind=InstrumentKind.COUNTER,
+    doc="Time for which connections were muted because their clients exceeded a quota.",
+    attributes=(KAFKA_API,),
+)
 METADATA_TOPIC_SPAN: Final = Span(
     name="metadata topic/{request}",
     doc="A Kafka request of the topic-based metadata manager.",
@@ -535,6 +542,18 @@ KAFKA_CONNECTIONS: Final = Metric(
     unit="{connection}",
     kind=InstrumentKind.GAUGE,
     doc="Open connections of Kafka clients.",
+)
+KAFKA_LISTENER: Final = Attribute(key="aquifer.kafka.listener", doc="Name of a Kafka listener.")
+CONNECTION_LIMIT: Final = Attribute(
+    key="aquifer.kafka.connection_limit",
+    doc="`max.connections`, `listener.max.connections`, `max.connections.per.ip`, `open files` or `logins in progress`.",
+)
+KAFKA_CONNECTIONS_REFUSED: Final = Metric(
+    name="aquifer.kafka.connections.refused",
+    unit="{connection}",
+    kind=InstrumentKind.COUNTER,
+    doc="Connections refused at a limit, or closed to make room for another.",
+    attributes=(KAFKA_LISTENER, CONNECTION_LIMIT),
 )
 WAL_FILES: Final = Metric(
     name="aquifer.wal.files",

@@ -8,6 +8,7 @@ from typing import Final, Protocol
 from aquifer_core.errors import AquiferError
 from aquifer_core.ids import TopicIdPartition
 from aquifer_rpc.telemetry import semconv
+from aquifer_rpc.telemetry.topic_labels import TOPIC_LABELS
 from opentelemetry import metrics, trace
 from opentelemetry.metrics import CallbackOptions, Observation
 
@@ -59,7 +60,7 @@ class OtelTelemetry:
                 raise
 
     def count(self, name: str, value: int, topic: str) -> None:
-        self._counters[name].add(value, {semconv.TOPIC.key: topic})
+        self._counters[name].add(value, TOPIC_LABELS[topic])
 
 
 class GaugeSource(Protocol):

@@ -159,6 +159,8 @@ async def test_dynamic_settings_of_brokers_take_effect_and_others_are_refused(
     assert described["ssl.key.password"].is_sensitive
     error = await refusal(address, "1", ("log.dirs", "/elsewhere", SET), broker=True)
     assert "set it in server.properties and restart" in error.str()
+    error = await refusal(address, "1", ("ssl.key.password", "Tr0ub4dor", SET), broker=True)
+    assert "Tr0ub4dor" not in error.str()
 
 
 async def test_settings_of_unknown_resource_are_rejected(broker: BrokerNode) -> None:

@@ -17,7 +17,7 @@ from aquifer_core.errors import (
 )
 
 from aquifer_broker.cluster.ports import ConfigResource
-from aquifer_broker.config.broker_keys import DEFINITIONS_BY_NAME
+from aquifer_broker.config.broker_keys import DEFINITIONS_BY_NAME, definition_of
 from aquifer_broker.config.config_text import config_text
 from aquifer_broker.config.group_keys import check_group_configs
 from aquifer_broker.config.topic_config import validate_topic_configs
@@ -175,7 +175,7 @@ def _changed_list(current: Mapping[str, str], change: ConfigChange) -> str:
 
 def _check_dynamic(changes: Sequence[ConfigChange]) -> None:
     for change in changes:
-        definition = DEFINITIONS_BY_NAME.get(change.key)
+        definition = definition_of(change.key)
         if definition is not None and definition.counts_elsewhere is not None:
             raise InvalidConfigurationError(
                 f"{change.key} has no effect in a broker: set {definition.counts_elsewhere}",

@@ -13,6 +13,7 @@ from aquifer_core.errors import InvalidConfigurationError
 from aquifer_broker.config.broker_config import BrokerConfig
 from aquifer_broker.config.broker_keys import BROKER_DEFINITIONS
 from aquifer_broker.config.config_text import config_text
+from aquifer_broker.config.connection_keys import listener_limit_definition
 from aquifer_broker.config.group_keys import GROUP_DEFINITIONS
 from aquifer_broker.log.config import parse_server_defaults
 
@@ -78,7 +79,8 @@ def broker_entries(
     """Settings of this broker: its dynamic ones, those of all brokers, its properties, defaults."""
     names = set(wanted) if wanted is not None else None
     entries = []
-    for definition in BROKER_DEFINITIONS:
+    keys = {**config.properties, **dynamic.cluster_wide, **dynamic.own}
+    for definition in (*BROKER_DEFINITIONS, *filter(None, map(listener_limit_definition, keys))):
         name = definition.name
         if names is not None and name not in names:
             continue

@@ -5,6 +5,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any
 
 import structlog
+from aquifer_core.bounds.stored import CONFIG_VALUE, size_of
 from aquifer_core.cluster_metadata.recovery import EXPIRATION_PAUSED
 from aquifer_core.cluster_metadata.topology import ConfigChange, ConfigOperation
 from aquifer_core.errors import InvalidRequestError
@@ -42,7 +43,8 @@ async def _outcome(resource: Any, work: _Work) -> dict[str, Any]:
         code = error_code_of(error)
         if code is ErrorCode.unknown_server_error:
             logger.exception("configs_failed", resource=resource.resource_name)
-        return {**base, "error_code": code, "error_message": str(error)}
+        # A longer quote of the input could not be sent, after other resources were changed.
+        return {**base, "error_code": code, "error_message": str(error)[:4_000]}
 
 
 async def _alter_each(
@@ -91,6 +93,10 @@ class DescribeConfigsHandler:
                 entry["synonyms"] = ()
             if not getattr(call.body, "include_documentation", False):
                 entry["documentation"] = None
+            for each in (entry, *entry["synonyms"]) if call.version < 4 else ():
+                # Stored by an earlier release, and too long for a string of these versions.
+                if size_of(each["value"] or "") > CONFIG_VALUE.most:
+                    each["value"] = None
         return entries
 
     def _all_entries(self, resource: Any) -> list[dict[str, Any]]:

@@ -47,7 +47,13 @@ async def read_remote(services: BrokerServices, reads: Sequence[PartitionRead]) 
     await asyncio.gather(*tasks, return_exceptions=True)
     for task in pending:
         _report_if_stalled(services, tasks[task])
-    return _throttle_ms(remote, [task.result() for task in tasks.keys() - pending])
+    refusals = [task.result() for task in tasks.keys() - pending]
+    throttle_ms = _throttle_ms(remote, refusals)
+    is_over_rate = any(each and each.reason is ErrorReason.FETCH_QUOTA for each in refusals)
+    if is_over_rate and not pending and not any(read.size_bytes for read in reads):
+        # librdkafka ignores the throttle time, and would fetch again at once.
+        await asyncio.sleep(min(throttle_ms, services.config.remote_fetch_max_wait_ms) / 1000)
+    return throttle_ms
 
 
 def _throttle_ms(

@@ -12,6 +12,7 @@ from aquifer_core.remote_log.fetch_plan import FetchPlan
 from aquifer_core.remote_log.lineage import batches_until
 from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_rpc.telemetry import semconv
+from aquifer_rpc.telemetry.topic_labels import TOPIC_LABELS
 from opentelemetry import metrics
 
 from aquifer_broker.tiering.manager.client import ManagerClient
@@ -91,7 +92,7 @@ class DirectFetchPath:
                 return FetchedRecords(plan=plan, pieces=())
             if pieces or not await self._is_gap(plan.segment, plan, request):
                 size_bytes = sum(map(len, pieces))
-                _FETCHED.add(size_bytes, {semconv.TOPIC.key: request.topic_id_partition.topic})
+                _FETCHED.add(size_bytes, TOPIC_LABELS[request.topic_id_partition.topic])
                 return FetchedRecords(plan=plan, pieces=pieces)
             behind = following(request, request.last_offset_of(plan.segment, plan.fetch_offset) + 1)
             if behind is None:
@@ -105,7 +106,7 @@ class DirectFetchPath:
         if plan is None:
             plan = await self._planned(request, deadline_s)
         else:  # the manager counts those it plans
-            _BY_EARLIER_PLAN.add(1, {semconv.TOPIC.key: request.topic_id_partition.topic})
+            _BY_EARLIER_PLAN.add(1, TOPIC_LABELS[request.topic_id_partition.topic])
         if plan.segment is None:
             return plan, []
         try:

@@ -1,7 +1,7 @@
 """Blocking requests to an S3 bucket, and their options."""
 
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from email.utils import parsedate_to_datetime
 from itertools import islice
 from pathlib import Path
@@ -59,7 +59,7 @@ class S3Options:
     endpoint: str
     bucket: str
     access_key: str
-    secret_key: str
+    secret_key: str = field(repr=False)
     region: str = "us-east-1"
     secure: bool = False
     connections: int = 32

@@ -1,5 +1,6 @@
 """Rules and denials for configuration and cluster administration."""
 
+from dataclasses import asdict
 from typing import Any, Final
 
 from aquifer_core.cluster_metadata.access import Operation, ResourceType
@@ -64,3 +65,9 @@ def failed_credentials(body: Any, code: ErrorCode) -> Answer:
     """The denial of AlterUserScramCredentials."""
     names = sorted({each.name for each in (*body.deletions, *body.upsertions)})
     return {"results": [Sparse(user=name, error_code=code) for name in names]}
+
+
+def failed_quotas(body: Any, code: ErrorCode) -> Answer:
+    """The denial of AlterClientQuotas."""
+    entities = dict.fromkeys(each.entity for each in body.entries)
+    return {"entries": [Sparse(entity=[*map(asdict, each)], error_code=code) for each in entities]}

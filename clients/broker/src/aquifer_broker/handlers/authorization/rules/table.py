@@ -71,6 +71,9 @@ ADMINISTRATIVE_RULES: Final[Mapping[ApiKey, Rule]] = {
     ApiKey.ALTER_USER_SCRAM_CREDENTIALS: requires(
         _ALTER_CLUSTER, failure=cluster.failed_credentials
     ),
+    ApiKey.ALTER_CLIENT_QUOTAS: requires(
+        on_cluster(Operation.ALTER_CONFIGS), failure=cluster.failed_quotas
+    ),
 }
 """These requests are audited even when they are allowed."""
 
