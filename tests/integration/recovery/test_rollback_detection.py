@@ -10,8 +10,11 @@ from aquifer.metadata.v1 import database_service_pb2 as database_pb2
 from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadataServiceStub
 from aquifer.metadata.v1.cluster_recovery_service_pb2_grpc import ClusterRecoveryServiceStub
 from aquifer.metadata.v1.database_service_pb2_grpc import DatabaseServiceStub
+from aquifer_broker.cluster.recovery import report_local_logs
 from aquifer_client import GrpcRemoteLogMetadataManager
 from aquifer_core.errors import ErrorReason, InvalidConfigurationError, UnavailableError
+from aquifer_core.formats.log_dir.partition_metadata import format_partition_metadata
+from aquifer_core.ids import KafkaUuid
 from aquifer_metadata.app import running_server
 from aquifer_rpc.channel import connect
 from aquifer_rpc.client.position_file import POSITION_FILE
@@ -221,6 +224,21 @@ async def test_a_log_of_a_released_broker_marks_the_database_too(site):
     with pytest.raises(InvalidConfigurationError, match="leader epoch 3 on disk"):
         await ClusterRecoveryServiceStub(site.channel).ReportLocalLogs(report)
     assert "lost commits" in await site.error()
+    await assert_refused(read(site.other))
+
+
+async def test_a_report_of_more_logs_than_fit_a_message_is_read_to_its_end(site, tmp_path):
+    await register(site.other, 1)
+    topic_id = KafkaUuid.parse((await create(site.other, "orders")).topic.topic_id)
+    for number in range(17_000):
+        (tmp_path / f"{'x' * 248}-{number}").mkdir()
+    await report_local_logs(site.channel, 1, [tmp_path])
+
+    (newer := tmp_path / "orders-0").mkdir()
+    (newer / "partition.metadata").write_bytes(format_partition_metadata(topic_id))
+    (newer / "leader-epoch-checkpoint").write_text("0\n1\n3 0\n")
+    with pytest.raises(InvalidConfigurationError, match="leader epoch 3 on disk"):
+        await report_local_logs(site.channel, 1, [tmp_path])
     await assert_refused(read(site.other))
 
 

@@ -1,7 +1,7 @@
 """The broker's part in recovery from a lost or outdated database."""
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import AsyncIterator, Sequence
 from dataclasses import asdict
 from itertools import count
 from pathlib import Path
@@ -15,7 +15,7 @@ from aquifer_core.cluster_metadata.recovery import RESTORE_VERSION_GAP
 from aquifer_core.cluster_metadata.topology import ClusterUpdate
 from aquifer_core.errors import AquiferError, InvalidRequestError
 from aquifer_rpc.channel import Channel
-from aquifer_rpc.client.calls import call_unary
+from aquifer_rpc.client.calls import call_unary, call_upload
 from aquifer_rpc.errors import is_unimplemented
 
 from aquifer_broker.cluster.view import ClusterView
@@ -30,6 +30,8 @@ DATABASE_REPLACED: Final = f"the metadata database was replaced or rolled back, 
 
 _RETRY_S: Final = 0.5
 _ATTEMPTS_PER_LOG_LINE: Final = 30
+_MESSAGE_BYTES: Final = 4_000_000
+_LOGS_PER_PART: Final = 5_000
 
 
 async def report_local_logs(channel: Channel, broker_id: int, log_dirs: Sequence[Path]) -> None:
@@ -49,9 +51,9 @@ async def report_local_logs(channel: Channel, broker_id: int, log_dirs: Sequence
     for attempt in count():
         log = logger.debug if attempt % _ATTEMPTS_PER_LOG_LINE else logger.warning
         try:
-            response = await call_unary(stub.ReportLocalLogs, request)
+            response = await _send(stub, request)
         except AquiferError as error:
-            if is_unimplemented(error):
+            if is_unimplemented(error) and _fits_one_message(request):
                 return
             if isinstance(error, InvalidRequestError):
                 raise
@@ -67,6 +69,29 @@ async def report_local_logs(channel: Channel, broker_id: int, log_dirs: Sequence
         # The best surviving replica may have been out of sync, and end before the remote segments do.
         for directory in inventory.logs:
             await on_disk(require_check, directory)
+
+
+def _fits_one_message(request: pb.ReportLocalLogsRequest) -> bool:
+    return request.ByteSize() <= _MESSAGE_BYTES
+
+
+async def _send(
+    stub: ClusterRecoveryServiceStub, request: pb.ReportLocalLogsRequest
+) -> pb.ReportLocalLogsResponse:
+    if _fits_one_message(request):
+        return await call_unary(stub.ReportLocalLogs, request)
+
+    async def parts() -> AsyncIterator[pb.ReportLocalLogsInPartsRequest]:
+        for start in range(0, max(len(request.logs), len(request.strays)), _LOGS_PER_PART):
+            part = pb.ReportLocalLogsRequest(
+                broker_id=request.broker_id,
+                cluster_id=request.cluster_id,
+                logs=request.logs[start : start + _LOGS_PER_PART],
+                strays=request.strays[start : start + _LOGS_PER_PART],
+            )
+            yield pb.ReportLocalLogsInPartsRequest(part=part)
+
+    return (await call_upload(stub.ReportLocalLogsInParts, parts())).result
 
 
 def is_from_replaced_database(update: ClusterUpdate, view: ClusterView) -> bool:

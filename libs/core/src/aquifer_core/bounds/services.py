@@ -73,6 +73,13 @@ MANAGED_PARTITIONS: Final = Bound(
     "Partitions of a manager", 500_000, "partitions", "Add a manager."
 )
 
+LOCAL_LOGS_REPORT: Final = Bound(
+    "Size of a starting broker's list of its logs",
+    64 << 20,
+    "bytes",
+    "Move `*-stray` directories out of log.dirs.",
+)
+"""About 200,000 logs with the longest names."""
 PEER_REQUEST: Final = Bound("Size of a private request between brokers", 32 << 20, "bytes", _SPLIT)
 
 

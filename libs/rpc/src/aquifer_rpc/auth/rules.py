@@ -174,6 +174,7 @@ _SERVICES: Final = {
         "ExportManifest": Rule(_MANAGER),
         "RestoreCluster": Rule(_OPERATOR, audited=True),
         "ReportLocalLogs": Rule(_BROKER),
+        "ReportLocalLogsInParts": Rule(_BROKER),
     },
     "aquifer.metadata.v1.DatabaseService": {
         "DescribeDatabase": Rule(_ANY),

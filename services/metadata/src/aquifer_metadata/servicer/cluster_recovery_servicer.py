@@ -7,6 +7,7 @@ from typing import Final
 
 from aquifer.metadata.v1 import cluster_recovery_service_pb2 as pb
 from aquifer.metadata.v1.cluster_recovery_service_pb2_grpc import ClusterRecoveryServiceServicer
+from aquifer_core.bounds.services import LOCAL_LOGS_REPORT, REQUEST_ELEMENTS
 from aquifer_core.cluster_metadata.recovery import LocalLog, join_manifest, split_manifest
 from aquifer_core.errors import InvalidRequestError
 from aquifer_rpc.convert import uuid_from_pb
@@ -76,6 +77,19 @@ class ClusterRecoveryServicer(ClusterRecoveryServiceServicer):
             strays=list(map(_local_log, request.strays)),
         )
         return pb.ReportLocalLogsResponse(**asdict(await self._store.report(report)))
+
+    async def ReportLocalLogsInParts(
+        self, request_iterator: AsyncIterator[pb.ReportLocalLogsInPartsRequest], context: object
+    ) -> pb.ReportLocalLogsInPartsResponse:
+        whole, size_bytes = pb.ReportLocalLogsRequest(), 0
+        async for request in request_iterator:
+            size_bytes += request.ByteSize()
+            whole.MergeFrom(request.part)
+            LOCAL_LOGS_REPORT.check(size_bytes)
+            REQUEST_ELEMENTS.check(len(whole.logs) + len(whole.strays))
+        if not size_bytes:
+            raise InvalidRequestError("the request stream is empty; send the report")
+        return pb.ReportLocalLogsInPartsResponse(result=await self.ReportLocalLogs(whole, context))
 
 
 def _page(result: RestoreResult, start: int) -> pb.RestoreClusterResponse:

@@ -30,13 +30,15 @@ _NO_NEW_POSITION: Final = (
 _PART_OF_RECOVERY: Final = frozenset(
     {
         *("DescribeDatabase", "DescribeRecovery", "RestoreCluster", "CompleteSegmentRebuild"),
-        *("ReportLocalLogs", "UnregisterBroker"),
+        *("ReportLocalLogs", "ReportLocalLogsInParts", "UnregisterBroker"),
         # The storage service must start for the rebuild.
         *("GetStoreBinding", "PutStoreBinding", "SampleSegments", "DescribeOwner"),
     }
 )
 
-_MAY_MARK_OUTDATED: Final = frozenset({"ReportLocalLogs", "ExportManifest"})
+_MAY_MARK_OUTDATED: Final = frozenset(
+    {"ReportLocalLogs", "ReportLocalLogsInParts", "ExportManifest"}
+)
 
 
 class DatabaseGuard:

@@ -414,3 +414,51 @@ class ReportLocalLogsResponse(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___ReportLocalLogsResponse: _TypeAlias = ReportLocalLogsResponse  # noqa: Y015
+
+@_typing.final
+class ReportLocalLogsInPartsRequest(_message.Message):
+    """A part of a broker's report."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PART_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def part(self) -> Global___ReportLocalLogsRequest:
+        """The report is the protobuf merge of all parts."""
+
+    def __init__(
+        self,
+        *,
+        part: Global___ReportLocalLogsRequest | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["part", b"part"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["part", b"part"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ReportLocalLogsInPartsRequest: _TypeAlias = ReportLocalLogsInPartsRequest  # noqa: Y015
+
+@_typing.final
+class ReportLocalLogsInPartsResponse(_message.Message):
+    """The response to the whole report."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    RESULT_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def result(self) -> Global___ReportLocalLogsResponse:
+        """Whether the broker may start."""
+
+    def __init__(
+        self,
+        *,
+        result: Global___ReportLocalLogsResponse | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["result", b"result"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["result", b"result"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ReportLocalLogsInPartsResponse: _TypeAlias = ReportLocalLogsInPartsResponse  # noqa: Y015

@@ -59,6 +59,11 @@ class ClusterRecoveryServiceStub:
                 request_serializer=aquifer_dot_metadata_dot_v1_dot_cluster__recovery__service__pb2.ReportLocalLogsRequest.SerializeToString,
                 response_deserializer=aquifer_dot_metadata_dot_v1_dot_cluster__recovery__service__pb2.ReportLocalLogsResponse.FromString,
                 _registered_method=True)
+        self.ReportLocalLogsInParts = channel.stream_unary(
+                '/aquifer.metadata.v1.ClusterRecoveryService/ReportLocalLogsInParts',
+                request_serializer=aquifer_dot_metadata_dot_v1_dot_cluster__recovery__service__pb2.ReportLocalLogsInPartsRequest.SerializeToString,
+                response_deserializer=aquifer_dot_metadata_dot_v1_dot_cluster__recovery__service__pb2.ReportLocalLogsInPartsResponse.FromString,
+                _registered_method=True)
 
 
 class ClusterRecoveryServiceServicer:
@@ -110,6 +115,15 @@ class ClusterRecoveryServiceServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ReportLocalLogsInParts(self, request_iterator, context):
+        """As `ReportLocalLogs`, for a report that exceeds one message.
+
+        Errors: those of `ReportLocalLogs`.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_ClusterRecoveryServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -132,6 +146,11 @@ def add_ClusterRecoveryServiceServicer_to_server(servicer, server):
                     servicer.ReportLocalLogs,
                     request_deserializer=aquifer_dot_metadata_dot_v1_dot_cluster__recovery__service__pb2.ReportLocalLogsRequest.FromString,
                     response_serializer=aquifer_dot_metadata_dot_v1_dot_cluster__recovery__service__pb2.ReportLocalLogsResponse.SerializeToString,
+            ),
+            'ReportLocalLogsInParts': grpc.stream_unary_rpc_method_handler(
+                    servicer.ReportLocalLogsInParts,
+                    request_deserializer=aquifer_dot_metadata_dot_v1_dot_cluster__recovery__service__pb2.ReportLocalLogsInPartsRequest.FromString,
+                    response_serializer=aquifer_dot_metadata_dot_v1_dot_cluster__recovery__service__pb2.ReportLocalLogsInPartsResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -247,6 +266,33 @@ class ClusterRecoveryService:
             '/aquifer.metadata.v1.ClusterRecoveryService/ReportLocalLogs',
             aquifer_dot_metadata_dot_v1_dot_cluster__recovery__service__pb2.ReportLocalLogsRequest.SerializeToString,
             aquifer_dot_metadata_dot_v1_dot_cluster__recovery__service__pb2.ReportLocalLogsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ReportLocalLogsInParts(request_iterator,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.stream_unary(
+            request_iterator,
+            target,
+            '/aquifer.metadata.v1.ClusterRecoveryService/ReportLocalLogsInParts',
+            aquifer_dot_metadata_dot_v1_dot_cluster__recovery__service__pb2.ReportLocalLogsInPartsRequest.SerializeToString,
+            aquifer_dot_metadata_dot_v1_dot_cluster__recovery__service__pb2.ReportLocalLogsInPartsResponse.FromString,
             options,
             channel_credentials,
             insecure,

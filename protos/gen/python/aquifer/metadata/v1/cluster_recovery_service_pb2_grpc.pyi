@@ -63,6 +63,11 @@ class ClusterRecoveryServiceStub:
     Errors:
     * `INVALID_ARGUMENT` (INVALID_CONFIGURATION): the logs belong to another cluster or are newer than the database.
     """
+    ReportLocalLogsInParts: _grpc.StreamUnaryMultiCallable[_cluster_recovery_service_pb2.ReportLocalLogsInPartsRequest, _cluster_recovery_service_pb2.ReportLocalLogsInPartsResponse]
+    """As `ReportLocalLogs`, for a report that exceeds one message.
+
+    Errors: those of `ReportLocalLogs`.
+    """
 
 @_typing.type_check_only
 class ClusterRecoveryServiceAsyncStub(ClusterRecoveryServiceStub):
@@ -98,6 +103,11 @@ class ClusterRecoveryServiceAsyncStub(ClusterRecoveryServiceStub):
 
     Errors:
     * `INVALID_ARGUMENT` (INVALID_CONFIGURATION): the logs belong to another cluster or are newer than the database.
+    """
+    ReportLocalLogsInParts: _aio.StreamUnaryMultiCallable[_cluster_recovery_service_pb2.ReportLocalLogsInPartsRequest, _cluster_recovery_service_pb2.ReportLocalLogsInPartsResponse]  # type: ignore[assignment]
+    """As `ReportLocalLogs`, for a report that exceeds one message.
+
+    Errors: those of `ReportLocalLogs`.
     """
 
 class ClusterRecoveryServiceServicer(metaclass=_abc_1.ABCMeta):
@@ -155,6 +165,17 @@ class ClusterRecoveryServiceServicer(metaclass=_abc_1.ABCMeta):
 
         Errors:
         * `INVALID_ARGUMENT` (INVALID_CONFIGURATION): the logs belong to another cluster or are newer than the database.
+        """
+
+    @_abc_1.abstractmethod
+    def ReportLocalLogsInParts(
+        self,
+        request_iterator: _MaybeAsyncIterator[_cluster_recovery_service_pb2.ReportLocalLogsInPartsRequest],
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_recovery_service_pb2.ReportLocalLogsInPartsResponse, _abc.Awaitable[_cluster_recovery_service_pb2.ReportLocalLogsInPartsResponse]]:
+        """As `ReportLocalLogs`, for a report that exceeds one message.
+
+        Errors: those of `ReportLocalLogs`.
         """
 
 def add_ClusterRecoveryServiceServicer_to_server(servicer: ClusterRecoveryServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...
