@@ -3,8 +3,14 @@
 import struct
 
 import pytest
-from aquifer_broker.protocol.codec import MalformedRequestError, decode
+from aquifer_broker.protocol.codec import (
+    LongRequestError,
+    MalformedRequestError,
+    RequestTooLargeError,
+    decode,
+)
 from aquifer_broker.protocol.versions import ApiKey
+from aquifer_core.bounds.requests import REQUEST_ELEMENTS, REQUEST_FIELD_BYTES
 
 HUGE = struct.pack(">i", 2**31 - 1)
 COMPACT_HUGE = b"\xff\xff\xff\xff\x0f"
@@ -48,3 +54,68 @@ def test_tagged_fields_that_are_not_known_are_ignored() -> None:
     assert decoded.body.cluster_id == "abc"
     (asked,) = decoded.body.topics[0].partitions
     assert (asked.partition, asked.fetch_offset, asked.partition_max_bytes) == (5, 9, 100)
+
+
+def varint(value: int) -> bytes:
+    return bytes([value]) if value < 128 else bytes([value % 128 + 128]) + varint(value // 128)
+
+
+def tags(count: int) -> bytes:
+    return varint(count) + b"\x21\0" * count
+
+
+def fetch_with_replica_state(state: bytes, size: int) -> memoryview:
+    fixed = struct.pack(">iiibii", 1, 1, 100, 0, 0, -1)
+    return request(ApiKey.FETCH, 15, fixed + b"\1\1\1" + b"\1\1" + varint(size) + state, b"\0")
+
+
+def producers_of(*partition_counts: int) -> memoryview:
+    topics = [b"\2t" + varint(count + 1) + bytes(4 * count) + b"\0" for count in partition_counts]
+    body = varint(len(topics) + 1) + b"".join(topics) + b"\0"
+    return request(ApiKey.DESCRIBE_PRODUCERS, 0, body, b"\0")
+
+
+def test_nested_elements_count_together() -> None:
+    half = REQUEST_ELEMENTS.most // 2
+    assert decode(producers_of(half - 1, half - 1)).elements == REQUEST_ELEMENTS.most
+    with pytest.raises(RequestTooLargeError, match=REQUEST_ELEMENTS.name) as refused:
+        decode(producers_of(half - 1, half))
+    assert refused.value.correlation_id == 7
+
+
+def test_a_long_request_is_left_to_a_caller_that_has_time() -> None:
+    assert decode(producers_of(9), quick_elements=10).elements == 10
+    with pytest.raises(LongRequestError):
+        decode(producers_of(10), quick_elements=10)
+
+
+def test_tagged_fields_count_wherever_they_are() -> None:
+    many = tags(REQUEST_ELEMENTS.most + 1)
+    state = struct.pack(">iq", 3, 4) + many
+    for frame in (
+        request(ApiKey.LIST_GROUPS, 3, b"\0", many),
+        request(ApiKey.LIST_GROUPS, 3, many, b"\0"),
+        fetch_with_replica_state(state, len(state)),
+    ):
+        with pytest.raises(RequestTooLargeError, match=REQUEST_ELEMENTS.name):
+            decode(frame)
+
+
+def test_unknown_tags_inside_a_known_one_are_ignored() -> None:
+    state = struct.pack(">iq", 3, 4) + tags(200)
+    decoded = decode(fetch_with_replica_state(state, len(state))).body.replica_state
+    assert (decoded.replica_id, decoded.replica_epoch) == (3, 4)
+
+
+@pytest.mark.parametrize("size", [0, 12, 14])
+def test_a_known_tag_of_the_wrong_size_is_refused(size: int) -> None:
+    with pytest.raises(MalformedRequestError, match="declared size"):
+        decode(fetch_with_replica_state(struct.pack(">iq", 3, 4) + bytes(2), size))
+
+
+def test_strings_are_limited_and_data_is_not() -> None:
+    large = varint(REQUEST_FIELD_BYTES.most + 1) + bytes(REQUEST_FIELD_BYTES.most)
+    with pytest.raises(RequestTooLargeError, match=REQUEST_FIELD_BYTES.name):
+        decode(request(ApiKey.DELETE_GROUPS, 2, b"\2" + large + b"\0", b"\0"))
+    token = decode(request(ApiKey.SASL_AUTHENTICATE, 2, large + b"\0", b"\0")).body.auth_bytes
+    assert len(token) == REQUEST_FIELD_BYTES.most

@@ -107,7 +107,7 @@ SUITE_DEFINITIONS: Final = (
         "aquifer.response.max.bytes",
         _L,
         536_870_912,
-        "Memory for fetch responses in flight; at this limit fetches return fewer records.",
+        "Memory for responses in flight; at this limit fetches return fewer records and other large responses are refused.",
         validator=at_least(1_048_576),
     ),
     define(

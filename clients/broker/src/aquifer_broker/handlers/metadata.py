@@ -1,9 +1,11 @@
 """Metadata, ApiVersions, DescribeCluster and DescribeTopicPartitions."""
 
 import re
+from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 import structlog
+from aquifer_core.bounds.requests import AUTO_CREATED_TOPICS
 from aquifer_core.cluster_metadata.topology import NO_LEADER, BrokerInfo, PartitionInfo, TopicInfo
 from aquifer_core.ids import KafkaUuid
 from kio.schema.errors import ErrorCode
@@ -86,26 +88,54 @@ class MetadataHandler:
         return [entry for entry in entries if entry is not None]
 
     async def _topics(self, call: Call) -> list[dict[str, Any]]:
-        requested = call.body.topics
+        requested, allows = call.body.topics, call.allows_topic or (lambda _: True)
         if requested is None or (call.version == 0 and not requested):
-            topics = self._services.view.topics.values()
-            return [self._describe(topic, call) for topic in topics]
-        missing = [each.name for each in requested if self._is_missing(each)]
+            topics = tuple(self._services.view.topics.values())
+            return await self._describe_all(topics, call, allows)
         errors: dict[str, ErrorCode] = {}
-        may_create = self._services.config.auto_create_topics and getattr(
+        if self._services.config.auto_create_topics and getattr(
             call.body, "allow_auto_topic_creation", True
-        )
-        if missing and may_create:
-            errors = await self._creation.create_automatically(missing)
-        return [self._one(each, call, errors) for each in requested]
+        ):
+            errors = await self._create_missing(call, allows)
+        described: set[KafkaUuid] = set()
+        entries = []
+        for each in requested:
+            if (topic := self._services.topic_of(each)) is None:
+                entries.append(self._unknown(each, errors))
+            elif topic.topic_id not in described:  # it may be named once by name and once by id
+                described.add(topic.topic_id)
+                entries.append(await self._describe(topic, call))
+            await call.pace.pause()
+        return entries
 
-    def _is_missing(self, requested: Any) -> bool:
-        return requested.name is not None and self._services.topic_of(requested) is None
+    async def _describe_all(
+        self, topics: Sequence[TopicInfo], call: Call, allows: Callable[[str], bool]
+    ) -> list[dict[str, Any]]:
+        entries = []
+        for topic in topics:
+            if allows(topic.name):
+                entries.append(await self._describe(topic, call))
+            await call.pace.pause()
+        return entries
 
-    def _one(self, requested: Any, call: Call, errors: dict[str, ErrorCode]) -> dict[str, Any]:
-        topic = self._services.topic_of(requested)
-        if topic is not None:
-            return self._describe(topic, call)
+    async def _create_missing(
+        self, call: Call, allows: Callable[[str], bool]
+    ) -> dict[str, ErrorCode]:
+        """Topics past the limit get the error that makes a client ask again."""
+        missing: list[str] = []
+
+        def note(requested: Any) -> None:
+            name = requested.name
+            if name and self._services.topic_of(requested) is None and not check_topic_name(name):
+                missing.append(name)
+
+        await call.pace.map(note, call.body.topics)
+        errors = dict.fromkeys(missing[AUTO_CREATED_TOPICS.most :], ErrorCode.leader_not_available)
+        if first := [name for name in missing[: AUTO_CREATED_TOPICS.most] if allows(name)]:
+            errors |= await self._creation.create_automatically(first)
+        return errors
+
+    def _unknown(self, requested: Any, errors: dict[str, ErrorCode]) -> dict[str, Any]:
         topic_id = getattr(requested, "topic_id", None)
         if topic_id is not None:
             error = ErrorCode.unknown_topic_id
@@ -117,14 +147,17 @@ class MetadataHandler:
         name = requested.name if requested.name is not None else ""
         return {"error_code": error, "name": name, "topic_id": topic_id, "partitions": ()}
 
-    def _describe(self, topic: TopicInfo, call: Call) -> dict[str, Any]:
+    async def _describe(self, topic: TopicInfo, call: Call) -> dict[str, Any]:
         view, listener = self._services.view, call.client.listener
-        partitions = [_partition(view, each, listener) for each in topic.partitions]
-        if is_diskless(topic) and (zone := zone_of(call.request.client_id)):
-            for info, entry in zip(topic.partitions, partitions, strict=True):
-                if entry["error_code"] is ErrorCode.none:
-                    entry["leader_id"] = zone_leader(view, info, zone, listener)
-        return _topic(topic, partitions)
+        zone = zone_of(call.request.client_id) if is_diskless(topic) else None
+
+        def describe(info: PartitionInfo) -> dict[str, Any]:
+            entry = _partition(view, info, listener)
+            if zone and entry["error_code"] is ErrorCode.none:
+                entry["leader_id"] = zone_leader(view, info, zone, listener)
+            return entry
+
+        return _topic(topic, await call.pace.map(describe, topic.partitions))
 
 
 class DescribeTopicPartitionsHandler:
@@ -146,6 +179,7 @@ class DescribeTopicPartitionsHandler:
         room = max(1, min(call.body.response_partition_limit, limit))
         topics: list[dict[str, Any]] = []
         for name in sorted(each for each in named or view.topics if each >= first_topic):
+            await call.pace.pause()
             if call.allows_topic is not None and not call.allows_topic(name):
                 continue
             topic = view.topic(name)

@@ -1,18 +1,31 @@
-"""Memory budget for fetch responses, shared by all connections."""
+"""Memory budget for responses, shared by all connections."""
+
+from collections import Counter
+from collections.abc import Hashable
+from dataclasses import replace
+from typing import Final
+
+from aquifer_core.bounds.requests import UNREAD_RESPONSE_BYTES
+
+_SENDER_SHARES: Final = 4
 
 
 class ResponseBudget:
-    """Bytes of fetched records held for clients that have not read them yet.
+    """Bytes of responses held for clients that have not read them yet.
 
     Never blocks: when little is left a fetch gets less, down to `floor_bytes`, so that a slow consumer
     cannot stop the others and memory stays below limit + floor * connections (one batch may exceed it). Records count from when they
     were read.
+
+    Other content cannot be cut short, so it is refused instead: see `claim`.
     """
 
     def __init__(self, limit_bytes: int, floor_bytes: int = 64 * 1024) -> None:
         self._limit_bytes = limit_bytes
         self._floor_bytes = floor_bytes
         self.used_bytes = 0
+        self._claims: Counter[Hashable] = Counter()
+        self._claimed_bytes = 0
 
     def grant(self, wanted_bytes: int, held_bytes: int = 0) -> int:
         """Bytes that a fetch may read now, given those it already holds."""
@@ -26,3 +39,25 @@ class ResponseBudget:
     def release(self, size_bytes: int) -> None:
         """Releases bytes that were sent."""
         self.used_bytes -= size_bytes
+
+    def claim(self, sender: Hashable, size_bytes: int) -> None:
+        """Notes that some held bytes are not records. A sender without claims may exceed its share.
+
+        Raises:
+            InvalidRequestError: the sender's claims exceed its share, or those of all senders the budget.
+        """
+        if self._claimed_bytes:
+            total = replace(UNREAD_RESPONSE_BYTES, most=self._limit_bytes)
+            total.check(self._claimed_bytes + size_bytes)
+        if own_bytes := self._claims[sender]:
+            share = replace(UNREAD_RESPONSE_BYTES, most=self._limit_bytes // _SENDER_SHARES)
+            share.check(own_bytes + size_bytes)
+        self._claims[sender] += size_bytes
+        self._claimed_bytes += size_bytes
+
+    def unclaim(self, sender: Hashable, size_bytes: int) -> None:
+        """Ends a claim whose bytes were sent."""
+        self._claimed_bytes -= size_bytes
+        self._claims[sender] -= size_bytes
+        if not self._claims[sender]:
+            del self._claims[sender]

@@ -2,10 +2,12 @@
 
 import functools
 import struct
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
+from aquifer_core.bounds.bound import Bound
+from aquifer_core.bounds.requests import PRODUCE_ELEMENTS, REQUEST_ELEMENTS, REQUEST_FIELD_BYTES
 from aquifer_core.errors import InvalidRequestError
 from kio.index import load_request_schema, load_response_schema
 from kio.serial import entity_reader
@@ -14,11 +16,12 @@ from kio.serial.readers import read_int16
 
 from aquifer_broker.protocol.request_shape import (
     ArrayTooLongError,
-    array_check,
-    without_unknown_tags,
+    TooManyElementsError,
+    Walk,
+    request_walk,
 )
 from aquifer_broker.protocol.versions import SUPPORTED, ApiKey
-from aquifer_broker.protocol.writer import Output, message_writer
+from aquifer_broker.protocol.writer import Encoded, Output, array_encoder, message_writer
 
 _request_schema = functools.cache(load_request_schema)
 _response_schema = functools.cache(load_response_schema)
@@ -38,6 +41,22 @@ class UnsupportedVersionError(MalformedRequestError):
         self.correlation_id = correlation_id
 
 
+class RequestTooLargeError(MalformedRequestError):
+    """A request is past a limit, which the message names."""
+
+    def __init__(
+        self, refusal: InvalidRequestError, api_key: ApiKey, api_version: int, correlation_id: int
+    ) -> None:
+        super().__init__(refusal.message, metadata=refusal.metadata)
+        self.api_key = api_key
+        self.api_version = api_version
+        self.correlation_id = correlation_id
+
+
+class LongRequestError(Exception):
+    """A request has more elements than the caller has time for."""
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Request:
     """A decoded request; `body` is the kio entity of its version."""
@@ -48,25 +67,28 @@ class Request:
     client_id: str | None
     body: Any
     size_bytes: int
+    elements: int = 0
 
 
 @functools.cache
 def _request_readers(
     api_key: ApiKey, version: int
-) -> tuple[Callable[..., Any], Callable[..., Any], Callable[[memoryview, int], int]]:
+) -> tuple[Callable[..., Any], Callable[..., Any], Callable[[memoryview, int], Walk]]:
     schema = load_request_schema(api_key, version)
-    return entity_reader(schema.__header_schema__), entity_reader(schema), array_check(schema)
+    return entity_reader(schema.__header_schema__), entity_reader(schema), request_walk(schema)
 
 
-def decode(frame: memoryview) -> Request:
+def decode(frame: memoryview, quick_elements: int | None = None) -> Request:
     """Reads a frame (without its size). Record bytes are copied out, so the frame may be released afterwards.
 
     Raises:
         UnsupportedVersionError: answered for ApiVersions, otherwise the connection is closed as Kafka does.
+        RequestTooLargeError: nothing was decoded.
         MalformedRequestError: the connection is closed.
+        LongRequestError: the request has more than `quick_elements`; nothing was decoded.
     """
     try:
-        return _decode(frame)
+        return _decode(frame, quick_elements)
     except (
         KeyError,
         SerialError,
@@ -79,7 +101,7 @@ def decode(frame: memoryview) -> Request:
         raise MalformedRequestError(f"cannot read a request: {error}") from error
 
 
-def _decode(frame: memoryview) -> Request:
+def _decode(frame: memoryview, quick_elements: int | None) -> Request:
     api_number, size = read_int16(frame, 0)
     version, _ = read_int16(frame, size)
     try:
@@ -88,14 +110,22 @@ def _decode(frame: memoryview) -> Request:
         raise MalformedRequestError(f"unknown api key {api_number}") from None
     supported = SUPPORTED[api_key]
     if not supported.lowest <= version <= supported.highest:
-        correlation_id = int.from_bytes(frame[4:8], "big", signed=True)
-        raise UnsupportedVersionError(api_key, version, correlation_id)
+        raise UnsupportedVersionError(api_key, version, _correlation_id(frame))
+    read_header, read_body, walk_request = _request_readers(api_key, version)
+    bound = PRODUCE_ELEMENTS if api_key is ApiKey.PRODUCE else REQUEST_ELEMENTS
     try:
-        header, body = _read(api_key, version, frame)
-    except KeyError:
-        # The reader raises this for an unknown tagged field, which must be ignored (KIP-482).
-        schema = load_request_schema(api_key, version)
-        header, body = _read(api_key, version, without_unknown_tags(frame, schema))
+        walk = walk_request(frame, quick_elements or bound.most)
+    except TooManyElementsError as error:
+        if error.elements <= bound.most:
+            raise LongRequestError from None
+        refusal = bound.refusal(error.elements)
+        raise RequestTooLargeError(refusal, api_key, version, _correlation_id(frame)) from None
+    if (field_bytes := len(frame) - walk.data_bytes) > REQUEST_FIELD_BYTES.most:
+        refusal = REQUEST_FIELD_BYTES.refusal(field_bytes)
+        raise RequestTooLargeError(refusal, api_key, version, _correlation_id(frame))
+    readable = walk.without_unknown_tags(frame)
+    header, header_size = read_header(readable, 0)
+    body, _ = read_body(readable, header_size)
     return Request(
         api_key=api_key,
         api_version=version,
@@ -103,32 +133,48 @@ def _decode(frame: memoryview) -> Request:
         client_id=header.client_id,
         body=body,
         size_bytes=len(frame),
+        elements=walk.elements,
     )
 
 
-def _read(api_key: ApiKey, version: int, frame: memoryview) -> tuple[Any, Any]:
-    read_header, read_body, check_arrays = _request_readers(api_key, version)
-    header, header_size = read_header(frame, 0)
-    check_arrays(frame, header_size)
-    body, _ = read_body(frame, header_size)
-    return header, body
+def _correlation_id(frame: memoryview) -> int:
+    return int.from_bytes(frame[4:8], "big", signed=True)
 
 
 def encode(
-    api_key: ApiKey, version: int, correlation_id: int, answer: Mapping[str, Any]
+    api_key: ApiKey,
+    version: int,
+    correlation_id: int,
+    answer: Mapping[str, Any],
+    bound: Bound | None = None,
 ) -> list[bytes | bytearray | memoryview]:
-    """Writes a response frame as buffers to send sequentially; records stay where they are."""
-    return _frame(_response_schema(api_key, version), {"correlation_id": correlation_id}, answer)
+    """Writes a response frame as buffers to send sequentially; records stay where they are.
+
+    Raises:
+        InvalidRequestError: the frame is past `bound`.
+    """
+    header = {"correlation_id": correlation_id}
+    return _frame(_response_schema(api_key, version), header, answer, bound)
+
+
+def encode_array(
+    api_key: ApiKey, version: int, path: tuple[str, ...], items: Iterable[Mapping[str, Any]]
+) -> Encoded:
+    """Writes a nested array of a response ahead of the rest; `path` has the field names that lead to it."""
+    return array_encoder(_response_schema(api_key, version), path)(items)
 
 
 def _frame(
-    schema: Any, header: Mapping[str, Any], body: Mapping[str, Any]
+    schema: Any, header: Mapping[str, Any], body: Mapping[str, Any], bound: Bound | None = None
 ) -> list[bytes | bytearray | memoryview]:
-    out = Output()
+    out = Output(bound)
     first = out.tail
     message_writer(schema.__header_schema__)(out, header)
     message_writer(schema)(out, body)
-    first[:0] = sum(map(len, out.buffers)).to_bytes(4, "big")
+    size_bytes = sum(map(len, out.buffers))
+    if bound is not None:
+        bound.check(size_bytes)
+    first[:0] = size_bytes.to_bytes(4, "big")
     return [buffer for buffer in out.buffers if len(buffer)]
 
 

@@ -1,22 +1,53 @@
 """Dispatches request frames to handlers by API key."""
 
-import asyncio
 import time
 from collections.abc import Awaitable, Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Final, Generic, Protocol
 
+import structlog
+from aquifer_core.bounds.requests import RESPONSE_BYTES, RESPONSE_ELEMENTS
+from aquifer_core.errors import InvalidRequestError
 from kio.schema.errors import ErrorCode
 from typing_extensions import TypeVar
 
 from aquifer_broker.protocol.budget import ResponseBudget
-from aquifer_broker.protocol.client import Client, Deferred, Reply
-from aquifer_broker.protocol.codec import Request, UnsupportedVersionError, decode, encode
+from aquifer_broker.protocol.client import MAX_PENDING_WEIGHT, Client, Deferred, Reply
+from aquifer_broker.protocol.codec import (
+    LongRequestError,
+    Request,
+    RequestTooLargeError,
+    UnsupportedVersionError,
+    decode,
+    encode,
+)
+from aquifer_broker.protocol.pacing import AbandonedRequestError, Pace, Pacer
+from aquifer_broker.protocol.refusals import refusal
+from aquifer_broker.protocol.repeats import without_repeats
 from aquifer_broker.protocol.traffic_metrics import request_served
 from aquifer_broker.protocol.versions import SUPPORTED, ApiKey
 
-_MANY_TOPICS: Final = 100
+logger = structlog.get_logger(__name__)
+
+_QUICK_ELEMENTS: Final = 1_000
+"""A request or response with more is decoded or encoded in a thread."""
+_ELEMENT_S: Final = 25e-6
+"""How long each element entitles a long request to its place while the handler waits."""
+_SMALL_RESPONSE_BYTES: Final = 64 * 1024
+_REFUSAL_LOG_INTERVAL_S: Final = 10.0
+_FETCHES: Final = frozenset({ApiKey.FETCH, ApiKey.SHARE_FETCH})
+_RECORD_APIS: Final = _FETCHES | {ApiKey.PRODUCE}
+_LISTINGS: Final = frozenset(
+    each for each in ApiKey if "DESCRIBE" in each.name or each.name.startswith("LIST_")
+) - {ApiKey.LIST_OFFSETS}
+"""A short request of these can have a long answer, and none is urgent: all are admitted as long requests."""
+_READ_ONLY: Final = _LISTINGS | {ApiKey.METADATA}
+
+_ARRAYS: Final = (list, tuple)
+
+_Header = tuple[ApiKey, int, int]
+"""API, version and correlation id."""
 
 Answer = dict[str, Any]
 """A response in the newest version's field names, see `protocol.entities`."""
@@ -26,11 +57,15 @@ Body = TypeVar("Body", default=Any)
 
 @dataclass(frozen=True, slots=True)
 class Call(Generic[Body]):
-    """A request and its client. A handler that selects topics itself must apply `allows_topic`, if set."""
+    """A request and its client. A handler that selects topics itself must apply `allows_topic`, if set.
+
+    A handler that spends more than a few microseconds on each element of a request pauses through `pace`.
+    """
 
     request: Request
     client: Client
     allows_topic: Callable[[str], bool] | None = None
+    pace: Pace = field(default_factory=Pace.alone)
 
     @property
     def body(self) -> Body:
@@ -67,50 +102,170 @@ class Dispatcher:
             raise ValueError(f"no handler, or no versions, for {sorted(missing)}")
         self._handlers = dict(handlers)
         self._response_budget = response_budget
+        self._pacer = Pacer()
+        self._next_log_s = 0.0
 
     async def __call__(self, frame: memoryview, client: Client) -> Reply | Deferred[Reply] | None:
-        """Decodes, handles, encodes."""
+        """Decodes, handles, encodes. A connection that has used up its slice of time then waits for a turn."""
+        pace = Pace(self._pacer, client)
+        self._pacer.is_spent(client)
         try:
-            request = decode(frame)
+            reply = await self._serve(frame, pace)
         except UnsupportedVersionError as error:
             if error.api_key is not ApiKey.API_VERSIONS:
                 raise
-            return Reply(
+            reply = Reply(
                 encode(error.api_key, 0, error.correlation_id, _unsupported_api_versions())
             )
-        del frame
+        except RequestTooLargeError as error:
+            header = (error.api_key, error.api_version, error.correlation_id)
+            reply = self._refuse(header, client, error, has_no_effect=True)
+        except AbandonedRequestError:
+            reply = None
+        if self._pacer.is_spent(client):
+            await self._pacer.turn(pace, admit=False)
+        return reply
+
+    async def _serve(self, frame: memoryview, pace: Pace) -> Reply | Deferred[Reply] | None:
+        request = _quickly_decoded(frame) or await pace.in_thread(
+            lambda: without_repeats(decode(frame))
+        )
+        api_key = request.api_key
+        if api_key in _READ_ONLY:
+            pace.is_read_only = True
+            if api_key in _LISTINGS:
+                await pace.turn()
         started_s = time.perf_counter()
-        answer = await self._handlers[request.api_key](Call(request, client))
-        if isinstance(answer, Deferred):
-            # Only the header is kept: the request's records must not stay in memory.
-            header = (request.api_key, request.api_version, request.correlation_id)
+        handling = self._handlers[api_key](Call(request, pace.client, None, pace))
+        if request.elements > _QUICK_ELEMENTS and api_key not in _FETCHES:
+            handling = self._pacer.in_place(pace, handling, request.elements * _ELEMENT_S)
+        answer = await handling
+        # Only the header is kept: the request's records must not stay in memory.
+        header = (api_key, request.api_version, request.correlation_id)
+        if not isinstance(answer, Deferred):
+            request_served(api_key, time.perf_counter() - started_s)
+            return None if answer is None else await self._reply(header, pace, answer, len(frame))
+        if not pace.is_admitted:
             return answer.then(partial(_completed, header, started_s))
-        request_served(request.api_key, time.perf_counter() - started_s)
-        if answer is None:
-            return None
-        buffers = await _encoded(request, answer)
-        if request.api_key not in (ApiKey.FETCH, ApiKey.SHARE_FETCH) or client.is_broker:
-            return Reply(buffers)
+        complete = partial(self._complete_long, header, pace, started_s, answer)
+        return Deferred(complete, MAX_PENDING_WEIGHT // 4)
+
+    async def _complete_long(
+        self, header: _Header, pace: Pace, started_s: float, deferred: Deferred[Any]
+    ) -> Reply:
+        answer = await deferred.complete()
+        request_served(header[0], time.perf_counter() - started_s)
+        return await self._reply(header, pace, answer)
+
+    async def _reply(
+        self, header: _Header, pace: Pace, answer: Mapping[str, Any], request_bytes: int = 0
+    ) -> Reply:
+        api_key = header[0]
+        may_be_long = pace.is_admitted or api_key not in _RECORD_APIS
+        try:
+            if may_be_long and _room_after(answer, _QUICK_ELEMENTS) < 0:
+                buffers = await self._encode_long(header, pace, answer)
+            else:
+                buffers = encode(*header, answer, None if api_key in _FETCHES else RESPONSE_BYTES)
+            return self._held(api_key, pace, buffers, request_bytes)
+        except AbandonedRequestError:
+            raise
+        except InvalidRequestError as error:
+            return self._refuse(header, pace.client, error, has_no_effect=api_key in _READ_ONLY)
+
+    def _held(
+        self,
+        api_key: ApiKey,
+        pace: Pace,
+        buffers: list[bytes | bytearray | memoryview],
+        request_bytes: int,
+    ) -> Reply:
+        """A reply that counts toward the budget until it is sent. Raises if there is no room for it."""
+        client, budget = pace.client, self._response_budget
         size_bytes = sum(map(len, buffers))
-        self._response_budget.hold(size_bytes)
-        return Reply(buffers, lambda: self._response_budget.release(size_bytes))
+        if client.is_broker or (size_bytes <= _SMALL_RESPONSE_BYTES and api_key not in _FETCHES):
+            return Reply(buffers)
+        # Without its records, a fetch response is at most about three times as large as its request.
+        other_bytes = min(size_bytes, 3 * request_bytes) if api_key in _FETCHES else size_bytes
+        if other_bytes <= _SMALL_RESPONSE_BYTES:
+            budget.hold(size_bytes)
+            return Reply(buffers, partial(budget.release, size_bytes))
+        sender = pace.sender
+        budget.claim(sender, other_bytes)
+        budget.hold(size_bytes)
+
+        def sent() -> None:
+            budget.unclaim(sender, other_bytes)
+            budget.release(size_bytes)
+
+        return Reply(buffers, sent)
+
+    async def _encode_long(
+        self, header: _Header, pace: Pace, answer: Mapping[str, Any]
+    ) -> list[bytes | bytearray | memoryview]:
+        if header[0] not in _FETCHES:
+            return await pace.in_thread(partial(_encode_within_limits, header, answer))
+        # The records stay in the budget while the fetch waits for the thread.
+        partitions = (each for topic in answer["responses"] for each in topic["partitions"])
+        records_bytes = sum(len(each.get("records") or b"") for each in partitions)
+        self._response_budget.hold(records_bytes)
+        try:
+            return await pace.in_thread(partial(encode, *header, answer))
+        finally:
+            self._response_budget.release(records_bytes)
+
+    def _refuse(
+        self, header: _Header, client: Client, error: InvalidRequestError, *, has_no_effect: bool
+    ) -> Reply:
+        """The error response. Raises the error, which closes the connection, if none would be true or possible."""
+        api_key, version, _ = header
+        if (now_s := time.monotonic()) >= self._next_log_s:
+            self._next_log_s = now_s + _REFUSAL_LOG_INTERVAL_S
+            logger.warning(
+                "request_refused",
+                api=api_key.name,
+                principal=client.principal,
+                client=client.host,
+                error=error.message,
+            )
+        answer = refusal(api_key, version, error.message) if has_no_effect else None
+        if answer is None:
+            raise error
+        return Reply(encode(*header, answer))
 
 
-def _completed(
-    header: tuple[ApiKey, int, int], started_s: float, answer: Mapping[str, Any]
-) -> Reply:
+def _quickly_decoded(frame: memoryview) -> Request | None:
+    try:
+        return without_repeats(decode(frame, _QUICK_ELEMENTS))
+    except LongRequestError:
+        return None
+
+
+def _completed(header: _Header, started_s: float, answer: Mapping[str, Any]) -> Reply:
     request_served(header[0], time.perf_counter() - started_s)
     return Reply(encode(*header, answer))
 
 
-async def _encoded(
-    request: Request, answer: Mapping[str, Any]
+def _encode_within_limits(
+    header: _Header, answer: Mapping[str, Any]
 ) -> list[bytes | bytearray | memoryview]:
-    """Encode a response; those with many topics in a thread, to keep the event loop responsive."""
-    arguments = (request.api_key, request.api_version, request.correlation_id, answer)
-    if request.api_key is ApiKey.METADATA and len(answer["topics"]) > _MANY_TOPICS:
-        return await asyncio.to_thread(encode, *arguments)
-    return encode(*arguments)
+    RESPONSE_ELEMENTS.check(RESPONSE_ELEMENTS.most - _room_after(answer, RESPONSE_ELEMENTS.most))
+    return encode(*header, answer, RESPONSE_BYTES)
+
+
+def _room_after(answer: Mapping[str, Any], room: int) -> int:
+    """Subtracts the items of an answer's arrays from `room`, and stops once that is negative."""
+    for value in answer.values():
+        if isinstance(value, dict):
+            room = _room_after(value, room)
+        elif isinstance(value, _ARRAYS) and value:
+            room -= len(value)
+            if isinstance(value[0], dict):
+                for item in value:
+                    if room < 0:
+                        return room
+                    room = _room_after(item, room)
+    return room
 
 
 def _unsupported_api_versions() -> Answer:

@@ -1,4 +1,4 @@
-"""Checks the structure of a request before kio's native reader parses it.
+"""Checks the structure and size of a request before kio's native reader parses it.
 
 The reader preallocates arrays by their declared length, and a failed allocation aborts the process: a 40-byte
 request would suffice. It also rejects unknown tagged fields, which receivers must ignore (KIP-482).
@@ -7,20 +7,19 @@ request would suffice. It also rejects unknown tagged fields, which receivers mu
 import dataclasses
 import functools
 import struct
-import types
 import typing
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
+from aquifer_core.bounds.requests import REQUEST_ELEMENTS
 from aquifer_core.errors import InvalidRequestError
 
-Skip = Callable[[memoryview, int], int]
-"""Maps a field's position to the position after it."""
-_Tags = Callable[[frozenset[int]], Skip]
-"""Handles a section of tagged fields, given its known tags."""
-_Section = tuple[int, int, frozenset[int]]
-"""Start and end of tagged fields, and the tags that are known there."""
+from aquifer_broker.protocol.entities import without_none
 
+_Edit = tuple[int, int, bytes]
+"""Start and end of some bytes, and their replacement."""
+
+_CLIENT_ID_POSITION: Final = 8
 _FIXED_BYTES: Final[Mapping[str, int]] = {
     "bool": 1,
     "int8": 1,
@@ -42,6 +41,46 @@ class ArrayTooLongError(InvalidRequestError):
     """An array announces more elements than there are bytes left."""
 
 
+class TooManyElementsError(ArrayTooLongError):
+    """A message has at least `elements`, which is more than allowed."""
+
+    def __init__(self, elements: int) -> None:
+        super().__init__(f"{elements:,} elements are too many")
+        self.elements = elements
+
+
+class Walk:
+    """What one pass over a message has found.
+
+    Attributes:
+        elements: items of arrays, and tagged fields.
+        data_bytes: in fields of the types records and bytes.
+        edits: remove the unknown tagged fields.
+    """
+
+    __slots__ = ("_max_elements", "data_bytes", "edits", "elements")
+
+    def __init__(self, max_elements: int) -> None:
+        self._max_elements = max_elements
+        self.elements = 0
+        self.data_bytes = 0
+        self.edits: list[_Edit] = []
+
+    def count(self, elements: int) -> None:
+        """Counts elements before they are visited."""
+        self.elements += elements
+        if self.elements > self._max_elements:
+            raise TooManyElementsError(self.elements)
+
+    def without_unknown_tags(self, frame: memoryview) -> memoryview:
+        """The walked request as the reader accepts it."""
+        return memoryview(_edited(frame, 0, len(frame), self.edits)) if self.edits else frame
+
+
+Skip = Callable[[memoryview, int, Walk], int]
+"""Maps a field's position to the position after it."""
+
+
 class _Shape(NamedTuple):
     """Wire layout of a field or entity; `fixed_bytes` is None for variable sizes."""
 
@@ -51,96 +90,104 @@ class _Shape(NamedTuple):
 
 
 @functools.cache
-def array_check(schema: type[Any]) -> Skip:
-    """The check of one kind of request, from the position of its body.
+def array_check(schema: type[Any]) -> Callable[[memoryview, int], int]:
+    """The check of a message that is embedded in a request, from its position. It raises as `request_walk`."""
+    skip = _entity(schema).skip
+    return lambda buffer, position: skip(buffer, position, Walk(REQUEST_ELEMENTS.most))
 
-    It raises `ArrayTooLongError`, or `IndexError` and `struct.error` where the bytes end too early.
+
+def request_walk(schema: type[Any]) -> Callable[[memoryview, int], Walk]:
+    """The check of one kind of request, given its frame and the most elements that it may have.
+
+    It raises `ArrayTooLongError`, `ValueError` for a tagged field of the wrong size, or `IndexError`
+    and `struct.error` where the bytes end too early.
     """
-    return _entity(schema, lambda _: _skip_tags).skip
+    # The header's client id is never a compact string, and headers have no known tags.
+    header = [_Shape(_skip_string, 2, None), *([_tags({})] if schema.__flexible__ else [])]
+    skip = _sequence([*header, *_fields(schema)]).skip
+
+    def walk_request(frame: memoryview, max_elements: int) -> Walk:
+        walk = Walk(max_elements)
+        if skip(frame, _CLIENT_ID_POSITION, walk) > len(frame):
+            raise IndexError("the request ends too early")
+        return walk
+
+    return walk_request
 
 
-def without_unknown_tags(frame: memoryview, schema: Any) -> memoryview:
-    """The same request without the tagged fields that its version here does not know.
-
-    Raises:
-        IndexError, struct.error: the request is truncated.
-    """
-    find, sections = _section_finder(schema)
-    sections.clear()
-    # The header's client id is a non-compact string, and headers have no known tags.
-    start = _skip_string(frame, 8)
-    end = _skip_tags(frame, start)
-    find(frame, end)
-    pieces: list[memoryview | bytes] = []
-    copied = 0
-    for section_start, section_end, known in [(start, end, frozenset[int]()), *sections]:
-        pieces += [frame[copied:section_start], *_known_tags(frame, section_start, known)]
-        copied = section_end
-    return memoryview(b"".join([*pieces, frame[copied:]]))
+def _entity(schema: type[Any]) -> _Shape:
+    return _sequence(_fields(schema))
 
 
-@functools.cache
-def _section_finder(schema: type[Any]) -> tuple[Skip, list[_Section]]:
-    sections: list[_Section] = []
-
-    def tags(known: frozenset[int]) -> Skip:
-        def note(buffer: memoryview, position: int) -> int:
-            end = _skip_tags(buffer, position)
-            sections.append((position, end, known))
-            return end
-
-        return note
-
-    return _entity(schema, tags).skip, sections
-
-
-def _known_tags(
-    buffer: memoryview, position: int, known: frozenset[int]
-) -> list[memoryview | bytes]:
-    count, position = _unsigned(buffer, position)
-    kept: list[memoryview | bytes] = []
-    for _ in range(count):
-        start = position
-        tag, position = _unsigned(buffer, position)
-        size, position = _unsigned(buffer, position)
-        position += size
-        if tag in known:
-            kept.append(buffer[start:position])
-    # The count always fits in one varint byte.
-    return [bytes([len(kept)]), *kept]
-
-
-def _entity(schema: type[Any], tags: _Tags) -> _Shape:
+def _fields(schema: type[Any]) -> list[_Shape]:
     flexible: bool = schema.__flexible__
     hints = typing.get_type_hints(schema)
-    fields = dataclasses.fields(schema)
-    shapes = [
-        _field(field.metadata.get("kafka_type"), hints[field.name], flexible, tags)
-        for field in fields
-        if "tag" not in field.metadata
-    ]
-    if flexible:
-        known = frozenset(field.metadata["tag"] for field in fields if "tag" in field.metadata)
-        shapes.append(_Shape(tags(known), 1, None))
-    return _sequence(shapes)
+    shapes: list[_Shape] = []
+    tagged: dict[int, Skip] = {}
+    for field in dataclasses.fields(schema):
+        shape = _field(field.metadata.get("kafka_type"), hints[field.name], flexible)
+        if "tag" in field.metadata:
+            tagged[field.metadata["tag"]] = shape.skip
+        else:
+            shapes.append(shape)
+    return [*shapes, _tags(tagged)] if flexible else shapes
 
 
-def _field(kafka_type: str | None, hint: Any, flexible: bool, tags: _Tags) -> _Shape:
-    inner = _without_none(hint)
+def _field(kafka_type: str | None, hint: Any, flexible: bool) -> _Shape:
+    inner = without_none(hint)
     if typing.get_origin(inner) is tuple:
         (item, _) = typing.get_args(inner)
-        element = _entity(item, tags) if kafka_type is None else _scalar(kafka_type, flexible)
+        element = _entity(item) if kafka_type is None else _scalar(kafka_type, flexible)
         return _array(element, flexible)
     if kafka_type is not None:
         return _scalar(kafka_type, flexible)
-    return _entity(inner, tags) if inner is hint else _nullable(_entity(inner, tags))
+    return _entity(inner) if inner is hint else _nullable(_entity(inner))
+
+
+def _tags(known: Mapping[int, Skip]) -> _Shape:
+    """A section of tagged fields. Of a repeated tag the last one is kept."""
+
+    def skip_tags(buffer: memoryview, start: int, walk: Walk) -> int:
+        if buffer[start] == 0:
+            return start + 1
+        count, position = _unsigned(buffer, start)
+        walk.count(count)
+        kept: dict[int, bytes] = {}
+        outer_edits, is_edited = walk.edits, False
+        for _ in range(count):
+            tag, position = _unsigned(buffer, position)
+            size, position = _unsigned(buffer, position)
+            if tag in known:
+                walk.edits = []
+                # Otherwise the reader would continue at a position that was never checked.
+                if known[tag](buffer, position, walk) != position + size:
+                    raise ValueError(f"the tagged field {tag} does not have its declared size")
+                kept[tag] = _edited(buffer, position, position + size, walk.edits)
+                is_edited = is_edited or bool(walk.edits)
+            position += size
+        walk.edits = outer_edits
+        if is_edited or len(kept) < count:
+            fields = (_varint(tag) + _varint(len(data)) + data for tag, data in kept.items())
+            walk.edits.append((start, position, _varint(len(kept)) + b"".join(fields)))
+        return position
+
+    return _Shape(skip_tags, 1, None)
+
+
+def _edited(buffer: memoryview, start: int, end: int, edits: Sequence[_Edit]) -> bytes:
+    edited = bytearray()
+    for edit_start, edit_end, replacement in edits:
+        edited += buffer[start:edit_start]
+        edited += replacement
+        start = edit_end
+    return b"".join((edited, buffer[start:end]))
 
 
 def _nullable(entity: _Shape) -> _Shape:
     """A struct behind a marker byte: 1 if present, -1 if null."""
 
-    def skip(buffer: memoryview, position: int) -> int:
-        return entity.skip(buffer, position + 1) if buffer[position] == 1 else position + 1
+    def skip(buffer: memoryview, position: int, walk: Walk) -> int:
+        return entity.skip(buffer, position + 1, walk) if buffer[position] == 1 else position + 1
 
     return _Shape(skip, 1, None)
 
@@ -148,18 +195,20 @@ def _nullable(entity: _Shape) -> _Shape:
 def _scalar(kafka_type: str, flexible: bool) -> _Shape:
     fixed_bytes = _FIXED_BYTES.get(kafka_type)
     if fixed_bytes is not None:
-        return _Shape(lambda _, position: position + fixed_bytes, fixed_bytes, fixed_bytes)
-    if flexible:
-        return _Shape(_skip_compact, 1, None)
+        return _fixed(fixed_bytes)
     if kafka_type == "string":
-        return _Shape(_skip_string, 2, None)
-    return _Shape(_skip_bytes, 4, None)
+        return _Shape(_skip_compact_string, 1, None) if flexible else _Shape(_skip_string, 2, None)
+    return _Shape(_skip_compact_bytes, 1, None) if flexible else _Shape(_skip_bytes, 4, None)
+
+
+def _fixed(size_bytes: int) -> _Shape:
+    return _Shape(lambda _buffer, position, _walk: position + size_bytes, size_bytes, size_bytes)
 
 
 def _array(element: _Shape, flexible: bool) -> _Shape:
     skip, least_bytes, fixed_bytes = element
 
-    def skip_array(buffer: memoryview, position: int) -> int:
+    def skip_array(buffer: memoryview, position: int, walk: Walk) -> int:
         if flexible:
             count, position = _unsigned(buffer, position)
             count -= 1
@@ -172,10 +221,11 @@ def _array(element: _Shape, flexible: bool) -> _Shape:
             raise ArrayTooLongError(
                 f"an array declares {count} elements, but only {len(buffer) - position} bytes remain"
             )
+        walk.count(count)
         if fixed_bytes is not None:
             return position + count * fixed_bytes
         for _ in range(count):
-            position = skip(buffer, position)
+            position = skip(buffer, position, walk)
         return position
 
     return _Shape(skip_array, 1 if flexible else 4, None)
@@ -183,7 +233,7 @@ def _array(element: _Shape, flexible: bool) -> _Shape:
 
 def _sequence(shapes: Sequence[_Shape]) -> _Shape:
     """Skips fields in order, merging adjacent fixed-size ones into one step."""
-    steps: list[tuple[int, Skip | None]] = []
+    steps: list[tuple[int, Skip]] = []
     run_bytes = 0
     for shape in shapes:
         if shape.fixed_bytes is not None:
@@ -192,44 +242,38 @@ def _sequence(shapes: Sequence[_Shape]) -> _Shape:
             steps.append((run_bytes, shape.skip))
             run_bytes = 0
     if not steps:
-        return _Shape(lambda _, position: position + run_bytes, run_bytes, run_bytes)
-    if run_bytes:
-        steps.append((run_bytes, None))
+        return _fixed(run_bytes)
 
-    def skip_all(buffer: memoryview, position: int) -> int:
+    def skip_all(buffer: memoryview, position: int, walk: Walk) -> int:
         for step_bytes, skip in steps:
-            position += step_bytes
-            if skip is not None:
-                position = skip(buffer, position)
-        return position
+            position = skip(buffer, position + step_bytes, walk)
+        return position + run_bytes
 
     return _Shape(skip_all, sum(shape.least_bytes for shape in shapes), None)
 
 
-def _skip_string(buffer: memoryview, position: int) -> int:
+def _skip_string(buffer: memoryview, position: int, _walk: Walk) -> int:
     size: int = _INT16(buffer, position)[0]
-    return position + 2 + max(size, 0)
+    return position + 2 + size if size > 0 else position + 2
 
 
-def _skip_bytes(buffer: memoryview, position: int) -> int:
-    size: int = _INT32(buffer, position)[0]
-    return position + 4 + max(size, 0)
-
-
-def _skip_compact(buffer: memoryview, position: int) -> int:
+def _skip_compact_string(buffer: memoryview, position: int, _walk: Walk) -> int:
     size, position = _unsigned(buffer, position)
-    return position + max(size - 1, 0)
+    return position + size - 1 if size else position
 
 
-def _skip_tags(buffer: memoryview, position: int) -> int:
-    if buffer[position] == 0:
-        return position + 1
-    count, position = _unsigned(buffer, position)
-    for _ in range(count):
-        _, position = _unsigned(buffer, position)
-        size, position = _unsigned(buffer, position)
-        position += size
-    return position
+def _skip_bytes(buffer: memoryview, position: int, walk: Walk) -> int:
+    size: int = max(_INT32(buffer, position)[0], 0)
+    walk.data_bytes += size
+    return position + 4 + size
+
+
+def _skip_compact_bytes(buffer: memoryview, position: int, walk: Walk) -> int:
+    size, position = _unsigned(buffer, position)
+    if not size:
+        return position
+    walk.data_bytes += size - 1
+    return position + size - 1
 
 
 def _unsigned(buffer: memoryview, position: int) -> tuple[int, int]:
@@ -247,8 +291,5 @@ def _unsigned(buffer: memoryview, position: int) -> tuple[int, int]:
     return value, position + 1
 
 
-def _without_none(hint: Any) -> Any:
-    if isinstance(hint, types.UnionType) or typing.get_origin(hint) is typing.Union:
-        (inner,) = (part for part in typing.get_args(hint) if part is not type(None))
-        return inner
-    return hint
+def _varint(value: int) -> bytes:
+    return bytes([value]) if value < 0x80 else bytes([value & 0x7F | 0x80]) + _varint(value >> 7)

@@ -8,6 +8,7 @@ import typing
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final
 
+from aquifer_core.bounds.bound import Bound
 from aquifer_core.ids import KafkaUuid
 
 from aquifer_broker.protocol.entities import (
@@ -20,6 +21,7 @@ from aquifer_broker.protocol.entities import (
 )
 
 _REFERENCE_FROM_BYTES: Final = 4096
+_TAIL_BYTES: Final = 1024 * 1024
 _NUMBER_FORMATS: Final = {
     "bool": ">?",
     "int8": ">b",
@@ -45,23 +47,35 @@ class BufferChain:
         return self.size_bytes
 
 
+class Encoded(bytes):
+    """An array in its wire format, which takes a small part of the memory of its description."""
+
+
 class Output:
-    """Coalesces small writes in `tail`, and keeps large ones by reference."""
+    """Coalesces small writes in `tail`, and keeps large ones by reference.
 
-    __slots__ = ("buffers", "tail")
+    With a `bound`, `write` raises its error soon after the output has grown past it.
+    """
 
-    def __init__(self) -> None:
+    __slots__ = ("_bound", "_size_bytes", "buffers", "tail")
+
+    def __init__(self, bound: Bound | None = None) -> None:
+        self._bound = bound
+        self._size_bytes = 0
         self.tail = bytearray()
         self.buffers: list[bytes | bytearray | memoryview] = [self.tail]
 
     def write(self, data: bytes | memoryview | BufferChain) -> None:
         if isinstance(data, BufferChain):
             self.buffers.extend(data.pieces)
-        elif len(data) < _REFERENCE_FROM_BYTES:
+        elif len(data) < _REFERENCE_FROM_BYTES and len(self.tail) < _TAIL_BYTES:
             self.tail += data
             return
         else:
             self.buffers.append(data)
+        if self._bound is not None:
+            self._size_bytes += len(self.tail) + len(data)
+            self._bound.check(self._size_bytes)
         self.tail = bytearray()
         self.buffers.append(self.tail)
 
@@ -105,6 +119,16 @@ def message_writer(schema: type[Any]) -> Writer:
 def message_bytes(schema: type, values: Mapping[str, Any]) -> bytes:
     """A message without a header or a size."""
     return _encoded(message_writer(schema), values)
+
+
+@functools.cache
+def array_encoder(schema: type[Any], path: tuple[str, ...]) -> Callable[[Any], Encoded]:
+    """Encodes the array of structs that a path of field names leads to, through other such arrays."""
+    hint = typing.get_type_hints(schema)[path[0]]
+    if len(path) > 1:
+        return array_encoder(typing.get_args(without_none(hint))[0], path[1:])
+    write = _field(None, hint, compact=schema.__flexible__)
+    return lambda items: Encoded(_encoded(write, items))
 
 
 def _fields(schema: type[Any]) -> tuple[list[_Field], dict[int, _Field]]:
@@ -228,6 +252,9 @@ def _array(write_item: Writer, write_length: Writer) -> Writer:
     def write(out: Output, values: Any) -> None:
         if values is None:
             write_length(out, -1)
+            return
+        if type(values) is Encoded:
+            out.write(values)
             return
         items = tuple(values)
         write_length(out, len(items))

@@ -8,6 +8,7 @@ from typing import Any, Final, cast
 from aquifer_broker.handlers.admin.records import DeleteRecordsHandler
 from aquifer_broker.handlers.services import BrokerServices
 from aquifer_broker.protocol.dispatch import Call
+from aquifer_broker.protocol.pacing import Pace
 from aquifer_broker.replication.partition import Partition
 from aquifer_core.formats.batches.record_batch import iter_batches
 from fixtures.broker.logs import client_batch
@@ -31,7 +32,7 @@ async def delete_records(tiered: TieredBroker, offset: int) -> None:
         timeout=timedelta(seconds=WAIT_S),
     )
     handler = DeleteRecordsHandler(cast(BrokerServices, services))
-    answer: Any = await handler(cast(Call, SimpleNamespace(body=body)))
+    answer: Any = await handler(cast(Call, SimpleNamespace(body=body, pace=Pace.alone())))
     [partition] = answer["topics"][0]["partitions"]
     assert (partition["error_code"], partition["low_watermark"]) == (ErrorCode.none, offset)
 

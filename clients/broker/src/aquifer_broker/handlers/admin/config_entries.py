@@ -1,6 +1,6 @@
 """Configuration entries in CreateTopics and DescribeConfigs responses."""
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from enum import IntEnum
@@ -96,7 +96,7 @@ def broker_entries(
 
 
 def group_entries(
-    config: BrokerConfig, configs: Mapping[str, str], wanted: Sequence[str] | None
+    config: BrokerConfig, configs: Mapping[str, str], wanted: Container[str] | None
 ) -> list[dict[str, Any]]:
     """Configs of a group; `wanted` None: all."""
     entries = []

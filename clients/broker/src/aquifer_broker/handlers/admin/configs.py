@@ -1,10 +1,12 @@
 """DescribeConfigs, AlterConfigs and IncrementalAlterConfigs."""
 
 from collections import Counter
-from collections.abc import Awaitable, Callable, Mapping, Sequence
-from typing import Any
+from collections.abc import Awaitable, Callable, Hashable, Mapping, Sequence
+from functools import partial
+from typing import Any, Final
 
 import structlog
+from aquifer_core.bounds.requests import DESCRIBED_CONFIG_BYTES
 from aquifer_core.bounds.stored import CONFIG_VALUE, size_of
 from aquifer_core.cluster_metadata.recovery import EXPIRATION_PAUSED
 from aquifer_core.cluster_metadata.topology import ConfigChange, ConfigOperation
@@ -20,11 +22,16 @@ from aquifer_broker.handlers.admin.config_entries import (
 )
 from aquifer_broker.handlers.admin.config_resources import dynamic_of, no_topic, resource_type
 from aquifer_broker.handlers.services import BrokerServices
+from aquifer_broker.protocol.codec import encode_array
 from aquifer_broker.protocol.config_resource import ResourceType
 from aquifer_broker.protocol.dispatch import Answer, Call
 from aquifer_broker.protocol.error_codes import error_code_of
+from aquifer_broker.protocol.versions import ApiKey
+from aquifer_broker.protocol.writer import Encoded
 
 logger = structlog.get_logger(__name__)
+
+_ENTRIES: Final = ("results", "configs")
 
 _Work = Callable[[], Awaitable[Mapping[str, Any]]]
 
@@ -47,10 +54,9 @@ async def _outcome(resource: Any, work: _Work) -> dict[str, Any]:
         return {**base, "error_code": code, "error_message": str(error)[:4_000]}
 
 
-async def _alter_each(
-    resources: Sequence[Any], work: Callable[[Any], _Work]
-) -> list[dict[str, Any]]:
+async def _alter_each(call: Call, work: Callable[[Any], _Work]) -> list[dict[str, Any]]:
     """Alter resources sequentially; duplicate changes are rejected as ambiguous."""
+    resources = call.body.resources
     counts = Counter((each.resource_type, each.resource_name) for each in resources)
     outcomes = []
     for resource in resources:
@@ -61,6 +67,7 @@ async def _alter_each(
             raise InvalidRequestError(f"{what} appears twice in the request")
 
         outcomes.append(await _outcome(resource, work(resource) if what is None else refuse))
+        await call.pace.pause()
     return outcomes
 
 
@@ -76,15 +83,38 @@ class DescribeConfigsHandler:
         self._services = services
 
     async def __call__(self, call: Call) -> Answer:
-        """Describes every resource asked for."""
+        """Describes each resource. Once the response is at its size limit, the rest get that error."""
+        # Most topics have the same configs, and a tool may ask for tens of thousands.
+        by_content: dict[Hashable, Encoded] = {}
+        size_bytes = 0
+
+        async def describe(resource: Any) -> Mapping[str, Any]:
+            nonlocal size_bytes
+            DESCRIBED_CONFIG_BYTES.check(size_bytes)
+            content = self._content(resource)
+            if content not in by_content:
+                by_content[content] = encode_array(
+                    ApiKey.DESCRIBE_CONFIGS, call.version, _ENTRIES, self._entries(call, resource)
+                )
+            size_bytes += len(by_content[content])
+            return {"configs": by_content[content]}
+
         results = []
         for resource in call.body.resources:
-
-            async def describe(resource: Any = resource) -> Mapping[str, Any]:
-                return {"configs": self._entries(call, resource)}
-
-            results.append({"configs": (), **await _outcome(resource, describe)})
+            results.append({"configs": (), **await _outcome(resource, partial(describe, resource))})
+            await call.pace.pause()
         return {"results": results}
+
+    def _content(self, resource: Any) -> Hashable:
+        """Equal for resources that have equal entries."""
+        kind, name = resource_type(resource), resource.resource_name
+        if kind is ResourceType.GROUP:
+            configs = self._services.groups.configs.stored(name)
+        elif kind is ResourceType.TOPIC and (topic := self._services.view.topic(name)) is not None:
+            configs = topic.configs
+        else:
+            return kind, name
+        return kind, frozenset(configs.items()), resource.configuration_keys
 
     def _entries(self, call: Call, resource: Any) -> list[dict[str, Any]]:
         entries = self._all_entries(resource)
@@ -100,7 +130,7 @@ class DescribeConfigsHandler:
         return entries
 
     def _all_entries(self, resource: Any) -> list[dict[str, Any]]:
-        wanted = resource.configuration_keys or None
+        wanted = frozenset(resource.configuration_keys or ()) or None
         config = self._services.config
         if resource_type(resource) is ResourceType.GROUP:
             stored = self._services.groups.configs.stored(resource.resource_name)
@@ -131,13 +161,13 @@ class IncrementalAlterConfigsHandler:
 
         def work(resource: Any) -> _Work:
             async def alter() -> Mapping[str, Any]:
-                changes = [_change(each) for each in resource.configs]
+                changes = await call.pace.map(_change, resource.configs)
                 await self._alteration.alter(resource, changes, validate_only=validate_only)
                 return {}
 
             return alter
 
-        return {"responses": await _alter_each(call.body.resources, work)}
+        return {"responses": await _alter_each(call, work)}
 
 
 class AlterConfigsHandler:
@@ -165,7 +195,7 @@ class AlterConfigsHandler:
 
             return replace
 
-        return {"responses": await _alter_each(call.body.resources, work)}
+        return {"responses": await _alter_each(call, work)}
 
 
 def _change(requested: Any) -> ConfigChange:

@@ -3,10 +3,16 @@
 import asyncio
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from functools import partial
 from typing import Any, Final
 
 from aquifer_core.cluster_metadata.topology import NO_LEADER, PartitionInfo, PartitionResult
-from aquifer_core.errors import AquiferError, DeadlineExceededError, ErrorReason
+from aquifer_core.errors import (
+    AquiferError,
+    DeadlineExceededError,
+    ErrorReason,
+    RemoteResourceNotFoundError,
+)
 from kio.schema.errors import ErrorCode
 
 from aquifer_broker.handlers.services import BrokerServices
@@ -18,6 +24,11 @@ _PREFERRED: Final = 0
 _UNCLEAN: Final = 1
 _BATCH_SIZE: Final = 1_000
 _VIEW_WAIT_S: Final = 2.0
+_MAX_TOPIC_LENGTH: Final = 249
+_NO_TOPIC: Final = PartitionResult(
+    partition=None,
+    error=RemoteResourceNotFoundError("no such topic", reason=ErrorReason.TOPIC_NOT_FOUND),
+)
 
 _Key = tuple[str, int]
 _Entry = dict[str, Any]
@@ -53,7 +64,8 @@ class ElectLeadersHandler:
             list(dict.fromkeys(keys)),
             lambda batch: self._services.metadata.elect_leaders(batch, unclean=unclean),
         )
-        entries = {key: _election_entry(result, unclean) for key, result in results.items()}
+        outcomes = await call.pace.map(partial(_election_entry, unclean=unclean), results.values())
+        entries = dict(zip(results, outcomes, strict=True))
         return {
             "error_code": ErrorCode.none,
             "replica_election_results": [
@@ -92,6 +104,7 @@ class AlterPartitionReassignmentsHandler:
         )
         for key, result in results.items():
             entries[key] = _reassignment_entry(result, cancelling=targets[key] is None)
+            await call.pace.pause()
         return {
             **_entry(ErrorCode.none),
             "allow_replication_factor_change": may_resize,
@@ -171,13 +184,15 @@ async def _execute(
     send: Callable[[Sequence[_Key]], Awaitable[list[PartitionResult]]],
 ) -> dict[_Key, PartitionResult]:
     """Sends the partitions in batches, then waits briefly for the view to show the results."""
-    results: dict[_Key, PartitionResult] = {}
+    # A batch repeats the topic's name for each partition, so a name that is too long is not sent.
+    results = {key: _NO_TOPIC for key in keys if len(key[0]) > _MAX_TOPIC_LENGTH}
+    sent = [key for key in keys if key not in results]
     timeout_ms = millis(call.body.timeout)
     failure: AquiferError | None = None
     try:
         async with asyncio.timeout(timeout_ms / 1000 if timeout_ms > 0 else None):
-            for start in range(0, len(keys), _BATCH_SIZE):
-                batch = keys[start : start + _BATCH_SIZE]
+            for start in range(0, len(sent), _BATCH_SIZE):
+                batch = sent[start : start + _BATCH_SIZE]
                 results.update(zip(batch, await send(batch), strict=True))
     except TimeoutError:
         failure = DeadlineExceededError(f"no response from the metadata service in {timeout_ms} ms")

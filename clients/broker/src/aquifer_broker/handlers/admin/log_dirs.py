@@ -4,7 +4,7 @@ import math
 import shutil
 from collections import defaultdict
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 import structlog
 from aquifer_core.errors import AquiferError, InvalidConfigurationError, RemoteResourceNotFoundError
@@ -17,6 +17,8 @@ from aquifer_broker.protocol.error_codes import error_code_of
 
 logger = structlog.get_logger(__name__)
 
+_MAX_PATH_LENGTH: Final = 4096
+
 
 class AlterReplicaLogDirsHandler:
     """Serves AlterReplicaLogDirs v1 and v2."""
@@ -27,11 +29,17 @@ class AlterReplicaLogDirsHandler:
     async def __call__(self, call: Call) -> Answer:
         """Starts moving logs to other directories of this broker. Remote segments stay where they are."""
         topics: dict[str, list[dict[str, Any]]] = defaultdict(list)
-        for log_dir in call.body.dirs:
-            for topic in log_dir.topics:
-                for number in topic.partitions:
-                    code = await self._move(topic.name, number, Path(log_dir.path))
-                    topics[topic.name].append({"partition_index": number, "error_code": code})
+        # As in Kafka, the last directory of a repeated partition counts.
+        paths = {
+            (topic.name, number): log_dir.path
+            for log_dir in call.body.dirs
+            for topic in log_dir.topics
+            for number in topic.partitions
+        }
+        for (name, number), path in paths.items():
+            code = await self._move(name, number, path)
+            topics[name].append({"partition_index": number, "error_code": code})
+            await call.pace.pause()
         return {
             "results": [
                 {"topic_name": name, "partitions": partitions}
@@ -39,12 +47,14 @@ class AlterReplicaLogDirsHandler:
             ]
         }
 
-    async def _move(self, topic: str, partition: int, log_dir: Path) -> ErrorCode:
+    async def _move(self, topic: str, partition: int, log_dir: str) -> ErrorCode:
         known = self._services.view.topic(topic)
         if known is None or known.partition(partition) is None:
             return ErrorCode.unknown_topic_or_partition
+        if len(log_dir) > _MAX_PATH_LENGTH:
+            return ErrorCode.log_dir_not_found
         try:
-            await self._services.logs.move_log(topic, partition, log_dir)
+            await self._services.logs.move_log(topic, partition, Path(log_dir))
         except InvalidConfigurationError:
             return ErrorCode.log_dir_not_found
         except RemoteResourceNotFoundError:

@@ -2,6 +2,7 @@
 
 import asyncio
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
 import structlog
@@ -52,20 +53,26 @@ class DeleteRecordsHandler:
     async def __call__(self, call: Call) -> Answer:
         """Raises log starts durably and waits for the followers; remote data is deleted later."""
         deadline_s = asyncio.get_running_loop().time() + millis(call.body.timeout) / 1000
-        deletions = [
-            await self._delete(topic.name, each.partition_index, each.offset)
+        # As in Kafka, the last offset of a repeated partition counts.
+        offsets = {
+            (topic.name, each.partition_index): each.offset
             for topic in call.body.topics
             for each in topic.partitions
-        ]
-        remaining = iter(await self._checkpointed(deletions))
-        topics = []
-        for topic in call.body.topics:
-            partitions = [
-                await _deletion_result(each.partition_index, next(remaining), deadline_s)
-                for each in topic.partitions
-            ]
-            topics.append({"name": topic.name, "partitions": partitions})
-        return {"topics": topics}
+        }
+        deletions = []
+        for (name, index), offset in offsets.items():
+            deletions.append(await self._delete(name, index, offset))
+            await call.pace.pause()
+        results = {}
+        for key, deletion in zip(offsets, await self._checkpointed(deletions), strict=True):
+            results[key] = await _deletion_result(key[1], deletion, deadline_s)
+            await call.pace.pause()
+
+        def answer(topic: Any) -> dict[str, Any]:
+            partitions = [results[topic.name, each.partition_index] for each in topic.partitions]
+            return {"name": topic.name, "partitions": partitions}
+
+        return {"topics": await call.pace.map(answer, call.body.topics)}
 
     async def _checkpointed(
         self, deletions: list[_Deletion | ErrorCode]
@@ -133,17 +140,13 @@ class OffsetForLeaderEpochHandler:
 
     async def __call__(self, call: Call) -> Answer:
         """Return the end offsets of leader epochs."""
-        return {
-            "topics": [
-                {
-                    "topic": requested.topic,
-                    "partitions": [
-                        self._partition(requested.topic, each) for each in requested.partitions
-                    ],
-                }
-                for requested in call.body.topics
-            ]
-        }
+        topics = []
+        for requested in call.body.topics:
+            look_up = partial(self._partition, requested.topic)
+            partitions = await call.pace.map(look_up, requested.partitions)
+            topics.append({"topic": requested.topic, "partitions": partitions})
+            await call.pace.pause()
+        return {"topics": topics}
 
     def _partition(self, topic: str, requested: Any) -> dict[str, Any]:
         hosted = self._services.partitions.leader(

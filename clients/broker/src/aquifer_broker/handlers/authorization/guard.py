@@ -15,6 +15,7 @@ from aquifer_broker.protocol.dispatch import Call
 from aquifer_broker.protocol.versions import ApiKey
 
 _MAX_LOGGED_DENIALS: Final = 20
+_GRANTS_PER_EVENT: Final = 1_000
 
 
 def authorized(services: BrokerServices, api_key: ApiKey, handler: NextHandler) -> NextHandler:
@@ -40,10 +41,10 @@ def authorized(services: BrokerServices, api_key: ApiKey, handler: NextHandler) 
                 audit_call(
                     call, allowed=False, resources=_describe(access.denied[:_MAX_LOGGED_DENIALS])
                 )
-            if is_audited and access.granted:
-                audit_call(call, allowed=True, resources=_describe(access.granted))
+            if is_audited:
+                await _audit_grants(call, access.granted)
         if reports_operations:
-            add_operations(call, access, response)
+            await add_operations(call, access, response)
         return response
 
     if api_key is ApiKey.PRODUCE:
@@ -61,6 +62,16 @@ def audit_call(call: Call, *, allowed: bool, **fields: Any) -> None:
         client=call.client.host,
         **fields,
     )
+
+
+async def _audit_grants(call: Call, granted: Sequence[Action]) -> None:
+    """None is left out, so that a long request cannot hide a change."""
+    distinct = list(dict.fromkeys(granted))
+    for start in range(0, len(distinct), _GRANTS_PER_EVENT):
+        if start:
+            await call.pace.pause()
+        resources = _describe(distinct[start : start + _GRANTS_PER_EVENT])
+        audit_call(call, allowed=True, resources=resources)
 
 
 def _describe(actions: Sequence[Action]) -> list[str]:

@@ -40,7 +40,7 @@ _OPERATIONS: Final = {
 }
 
 
-def add_operations(call: Call, access: Access, response: Answer) -> None:
+async def add_operations(call: Call, access: Access, response: Answer) -> None:
     """Fills in the bit fields that the request asked for."""
 
     def bits(resource: ResourceType, name: str) -> int:
@@ -59,7 +59,9 @@ def add_operations(call: Call, access: Access, response: Answer) -> None:
         for topic in response["topics"]:
             if topic["name"] and access.can_describe(topic["name"]):
                 topic["topic_authorized_operations"] = bits(ResourceType.TOPIC, topic["name"])
+            await call.pace.pause()
     if getattr(body, "include_authorized_operations", False):
         for group in response["groups"]:
             if not group["error_code"]:
                 group["authorized_operations"] = bits(ResourceType.GROUP, group["group_id"])
+            await call.pace.pause()

@@ -41,7 +41,9 @@ class LeaderForwarding(Generic[Response]):
         if zone_of(call.request.client_id) is None:
             return response
         by_leader: dict[int, list[_Forwarded]] = defaultdict(list)
+        seen: set[Partition] = set()
         for requested, answered in zip(call.body.topics, response["topics"], strict=True):
+            await call.pace.pause()
             topic = self._services.topic_of(requested)
             if topic is None or not is_diskless(topic):
                 continue
@@ -49,7 +51,8 @@ class LeaderForwarding(Generic[Response]):
                 index = result.get("partition_index", result.get("partition"))
                 hosted = self._services.partitions.get(topic.name, index)
                 is_refused = result["error_code"] is ErrorCode.not_leader_or_follower
-                if is_refused and hosted is not None and hosted.is_in_sync_follower:
+                if is_refused and hosted and hosted.is_in_sync_follower and hosted not in seen:
+                    seen.add(hosted)
                     element = {**topic_key(requested), "partitions": [_values(wanted)]}
                     by_leader[hosted.info.leader].append((element, result))
         async with asyncio.TaskGroup() as group:

@@ -13,6 +13,8 @@ v17  The only version that is served to followers.
 import asyncio
 from collections.abc import AsyncIterator, Sequence
 from contextlib import ExitStack, asynccontextmanager, suppress
+from functools import partial
+from itertools import islice
 from typing import Final, cast
 
 import structlog
@@ -51,6 +53,10 @@ logger = structlog.get_logger(__name__)
 
 # How long a slow WAL download can hide new records of other partitions.
 _DOWNLOAD_POLL_S: Final = 0.1
+_PAUSE_EVERY: Final = 64
+# Above the size of any real request's header and of a partition with its topic's name.
+_FIXED_BYTES: Final = 64 * 1024
+_BYTES_PER_PARTITION: Final = 320
 
 
 class FetchHandler:
@@ -66,7 +72,7 @@ class FetchHandler:
             return await self._replica_fetch(call, replica_id)
         if version >= SESSIONS_SINCE and body.session_id != 0:
             return {"error_code": ErrorCode.fetch_session_id_not_found, "responses": ()}
-        async with self._read_min_bytes(call, self._targets(body, version)) as reads:
+        async with self._read_min_bytes(call, await self._targets(call)) as reads:
             self._services.hot.fetched(
                 call.client,
                 local=any(read.size_bytes for read in reads),
@@ -80,7 +86,7 @@ class FetchHandler:
                 "throttle_time": throttle_ms,
                 "error_code": ErrorCode.none,
                 "session_id": 0,
-                "responses": _by_topic(body, version, reads),
+                "responses": await _by_topic(call, reads),
             }
 
     async def _replica_fetch(self, call: Call[FetchRequest], replica_id: int) -> FetchResponse:
@@ -91,29 +97,34 @@ class FetchHandler:
             sessions = self._services.replication.sessions
             return await sessions.fetch(cast(FollowerRequest, body), call.client)
         error = ErrorCode.cluster_authorization_failed
-        reads = [
-            PartitionRead(target=target, error=error) for target in self._targets(body, version)
-        ]
-        return {"error_code": error, "responses": _by_topic(body, version, reads)}
+        reads = await call.pace.map(
+            lambda target: PartitionRead(target=target, error=error), await self._targets(call)
+        )
+        return {"error_code": error, "responses": await _by_topic(call, reads)}
 
-    def _targets(self, body: FetchRequest, version: int) -> list[FetchTarget]:
+    async def _targets(self, call: Call[FetchRequest]) -> list[FetchTarget]:
         targets: list[FetchTarget] = []
+        version = call.version
         has_epoch, has_last_epoch = version >= LEADER_EPOCH_SINCE, version >= DIVERGENCE_SINCE
-        for requested in body.topics:
+        for number, requested in enumerate(call.body.topics, 1):
             key = key_of(requested, version)
             topic = self._services.find_topic(key)
-            targets.extend(
-                FetchTarget(
-                    by_id=not isinstance(key, str),
-                    topic=_identity(topic, each.partition),
-                    partition=each.partition,
-                    fetch_offset=each.fetch_offset,
-                    max_bytes=each.partition_max_bytes,
-                    current_leader_epoch=each.current_leader_epoch if has_epoch else -1,
-                    last_fetched_epoch=each.last_fetched_epoch if has_last_epoch else -1,
+            for each in requested.partitions:
+                targets.append(
+                    FetchTarget(
+                        by_id=not isinstance(key, str),
+                        topic=_identity(topic, each.partition),
+                        partition=each.partition,
+                        fetch_offset=each.fetch_offset,
+                        max_bytes=each.partition_max_bytes,
+                        current_leader_epoch=each.current_leader_epoch if has_epoch else -1,
+                        last_fetched_epoch=each.last_fetched_epoch if has_last_epoch else -1,
+                    )
                 )
-                for each in requested.partitions
-            )
+                if not len(targets) % _PAUSE_EVERY:
+                    await call.pace.pause()
+            if not number % _PAUSE_EVERY:
+                await call.pace.pause()
         return targets
 
     @asynccontextmanager
@@ -123,14 +134,20 @@ class FetchHandler:
         """Reads until `min_bytes` or the timeout. Records are released while waiting, and read again."""
         loop = asyncio.get_running_loop()
         body, client = call.body, call.client
-        deadline_s = loop.time() + millis(body.max_wait) / 1000
+        # A waiting request occupies `queued.max.request.bytes`, so one that is padded does not wait.
+        is_padded = call.request.size_bytes > _FIXED_BYTES + _BYTES_PER_PARTITION * len(targets)
+        deadline_s = loop.time() + (0 if is_padded else millis(body.max_wait) / 1000)
         download_deadline_s = loop.time() + self._services.config.remote_fetch_max_wait_ms / 1000
         max_bytes = min(body.max_bytes, self._services.config.fetch_max_bytes)
         # Never wait for more bytes than the fetch may return.
         min_bytes = min(body.min_bytes, max_bytes)
         while True:
             with self._pass(call, max_bytes) as fetch_pass:
-                reads = [await fetch_pass.read(target) for target in targets]
+                reads = []
+                for target in targets:
+                    reads.append(await fetch_pass.read(target))
+                    if not len(reads) % _PAUSE_EVERY:
+                        await call.pace.pause()
                 size_bytes = sum(read.size_bytes for read in reads)
                 if fetch_pass.downloads and not size_bytes:
                     # Committed records exist, so even a fetch without a wait should get some.
@@ -181,51 +198,63 @@ async def _wait_for_records(
     client: Client,
 ) -> None:
     """Returns when enough new bytes are readable, at the deadline, or when the client disconnects."""
-    moved = asyncio.Event()
+    wakeup = asyncio.Event()
+    # Only the partitions that moved are looked at again, since a fetch may have thousands.
+    moved = set(range(len(reads)))
+    new_bytes = [0] * len(reads)
+
+    def on_move(index: int) -> None:
+        moved.add(index)
+        wakeup.set()
+
     with ExitStack() as undo:
-        undo.callback(client.watch(moved.set))
-        for read in reads:
+        undo.callback(client.watch(wakeup.set))
+        for index, read in enumerate(reads):
             if read.hosted is not None:
-                undo.callback(read.hosted.subscribe(moved.set))
+                undo.callback(read.hosted.subscribe(partial(on_move, index)))
         # The next read reports a failed disk.
         with suppress(TimeoutError, AquiferError):
             async with asyncio.timeout_at(deadline_s):
-                while not client.hurried and not _should_reread(reads, isolation, missing_bytes):
-                    moved.clear()
-                    await moved.wait()
+                while not client.hurried:
+                    while moved:
+                        index = moved.pop()
+                        missing_bytes += new_bytes[index]
+                        new_bytes[index] = _new_bytes(reads[index], isolation, missing_bytes)
+                        missing_bytes -= new_bytes[index]
+                        if missing_bytes <= 0:
+                            return
+                    wakeup.clear()
+                    await wakeup.wait()
 
 
-def _should_reread(
-    reads: Sequence[PartitionRead], isolation: FetchIsolation, missing_bytes: int
-) -> bool:
-    """Whether enough was committed since the reads, or one of them would now fail."""
-    for read in reads:
-        hosted, before = read.hosted, read.offsets
-        if hosted is None or before is None:
-            continue
-        log = hosted.log
-        if (
-            hosted.leader_epoch != read.leader_epoch
-            or not (hosted.is_leader or hosted.is_in_sync_follower)
-            or log.local_log_start_offset != before.local_log_start_offset
-        ):
-            return True
-        committed_only = isolation is FetchIsolation.TXN_COMMITTED
-        old_bound = before.last_stable_offset if committed_only else before.high_watermark
-        if (bound := log.upper_bound(isolation)) > old_bound:
-            if missing_bytes <= BATCH_HEADER_BYTES:
-                return True
-            missing_bytes -= log.size_between(old_bound, bound)
-    return missing_bytes <= 0
+def _new_bytes(read: PartitionRead, isolation: FetchIsolation, missing_bytes: int) -> int:
+    """The bytes committed since a read; all that are missing if it would now fail."""
+    hosted, before = read.hosted, read.offsets
+    if hosted is None or before is None:
+        return 0
+    log = hosted.log
+    if (
+        hosted.leader_epoch != read.leader_epoch
+        or not (hosted.is_leader or hosted.is_in_sync_follower)
+        or log.local_log_start_offset != before.local_log_start_offset
+    ):
+        return missing_bytes
+    committed_only = isolation is FetchIsolation.TXN_COMMITTED
+    old_bound = before.last_stable_offset if committed_only else before.high_watermark
+    if (bound := log.upper_bound(isolation)) <= old_bound:
+        return 0
+    if missing_bytes <= BATCH_HEADER_BYTES:
+        return missing_bytes
+    return log.size_between(old_bound, bound)
 
 
-def _by_topic(
-    body: FetchRequest, version: int, reads: Sequence[PartitionRead]
+async def _by_topic(
+    call: Call[FetchRequest], reads: Sequence[PartitionRead]
 ) -> list[TopicResponse]:
-    rest = iter(reads)
+    rest, version = iter(await call.pace.map(_partition, reads)), call.version
     return [
-        topic_response(key_of(each, version), [_partition(next(rest)) for _ in each.partitions])
-        for each in body.topics
+        topic_response(key_of(each, version), [*islice(rest, len(each.partitions))])
+        for each in call.body.topics
     ]
 
 

@@ -1,6 +1,7 @@
 """ListOffsets: earliest, latest, tiered and by timestamp."""
 
 import asyncio
+from collections import Counter
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from enum import IntEnum
@@ -29,6 +30,7 @@ from aquifer_broker.protocol.messages.list_offsets import (
     ListOffsetsRequest,
     ListOffsetsResponse,
     PartitionResponse,
+    TopicResponse,
 )
 from aquifer_broker.replication.partition import Partition
 
@@ -55,7 +57,17 @@ _SINCE_VERSION: Final = {
     _Special.EARLIEST_PENDING_UPLOAD: 11,
 }
 _OFFSET_NOT_AVAILABLE_SINCE: Final = 5
+_LOCAL_SEARCHES: Final = 8
+_REMOTE_SEARCHES: Final = 64
 _UNBOUNDED: Final = (_Special.LATEST, _Special.EARLIEST, _Special.EARLIEST_LOCAL)
+
+
+class _Searches:
+    """Bounds the searches of one request, which share disk threads and the manager with all others."""
+
+    def __init__(self) -> None:
+        self.local = asyncio.Semaphore(_LOCAL_SEARCHES)
+        self.remote = asyncio.Semaphore(_REMOTE_SEARCHES)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -65,6 +77,11 @@ class _Lookup:
     version: int
     names_replica: bool
     read_committed: bool
+    searches: _Searches
+
+    @property
+    def is_search(self) -> bool:
+        return self.timestamp >= 0 or self.timestamp == _Special.MAX_TIMESTAMP
 
     @property
     def log(self) -> PartitionLog:
@@ -82,6 +99,9 @@ class _Found:
     leader_epoch: int = -1
 
 
+_NOT_FOUND: Final = _Found()
+
+
 class ListOffsetsHandler:
     """Handles ListOffsets v1 to v11."""
 
@@ -89,66 +109,66 @@ class ListOffsetsHandler:
         self._services = services
 
     async def __call__(self, call: Call[ListOffsetsRequest]) -> ListOffsetsResponse:
-        """Looks up all partitions concurrently, each with its own timeout."""
+        """Searches run concurrently, each with its own timeout. A repeated partition is refused, as in Kafka."""
         body = call.body
         timeout_ms = millis(body.timeout) if call.version >= TIMEOUT_SINCE else 0
         if timeout_ms <= 0:
             timeout_ms = self._services.config.remote_list_offsets_timeout_ms
         deadline_s = asyncio.get_running_loop().time() + timeout_ms / 1000
+        counts = Counter(
+            (topic.name, each.partition_index) for topic in body.topics for each in topic.partitions
+        )
+        searches = _Searches()
+        topics: list[TopicResponse] = []
         async with asyncio.TaskGroup() as group:
-            lookups = [
-                group.create_task(self._partition(call, topic.name, each, deadline_s))
-                for topic in body.topics
-                for each in topic.partitions
-            ]
-        results = (task.result() for task in lookups)
-        return {
-            "topics": [
-                {"name": topic.name, "partitions": [next(results) for _ in topic.partitions]}
-                for topic in body.topics
-            ]
-        }
+            for topic in body.topics:
+                partitions = []
+                for each in topic.partitions:
+                    result = _response(each.partition_index, ErrorCode.invalid_request)
+                    partitions.append(result)
+                    if counts[topic.name, each.partition_index] == 1:
+                        lookup = self._lookup(call, topic.name, each, searches)
+                        if isinstance(lookup, ErrorCode):
+                            result["error_code"] = lookup
+                        elif lookup.is_search:
+                            group.create_task(self._fill(result, lookup, deadline_s))
+                        else:
+                            await self._fill(result, lookup, deadline_s)
+                    await call.pace.pause()
+                topics.append({"name": topic.name, "partitions": partitions})
+                await call.pace.pause()
+        return {"topics": topics}
 
-    async def _partition(
+    def _lookup(
         self,
         call: Call[ListOffsetsRequest],
         topic: str,
         requested: ListOffsetsPartition,
-        deadline_s: float,
-    ) -> PartitionResponse:
-        found = _Found()
-        error = ErrorCode.none
+        searches: _Searches,
+    ) -> _Lookup | ErrorCode:
         epoch = requested.current_leader_epoch if call.version >= LEADER_EPOCH_SINCE else -1
         hosted = self._services.partitions.leader(topic, requested.partition_index, epoch)
         if isinstance(hosted, ErrorCode):
-            error = hosted
-        else:
-            lookup = _Lookup(
-                hosted=hosted,
-                timestamp=requested.timestamp,
-                version=call.version,
-                names_replica=call.body.replica_id >= 0,
-                read_committed=call.version >= ISOLATION_SINCE and call.body.isolation_level != 0,
-            )
-            try:
-                async with asyncio.timeout_at(deadline_s):
-                    answer = _unless_stale(lookup, await self._answer(lookup))
-            except (AquiferError, TimeoutError) as failure:
-                error = _code(failure)
-            except Exception:
-                logger.exception("list_offsets_failed", partition=str(hosted.topic_id_partition))
-                error = ErrorCode.unknown_server_error
-            else:
-                found, error = (
-                    (_Found(), answer) if isinstance(answer, ErrorCode) else (answer, error)
-                )
-        return {
-            "partition_index": requested.partition_index,
-            "error_code": error,
-            "timestamp": found.timestamp_ms,
-            "offset": found.offset,
-            "leader_epoch": found.leader_epoch,
-        }
+            return hosted
+        return _Lookup(
+            hosted=hosted,
+            timestamp=requested.timestamp,
+            version=call.version,
+            names_replica=call.body.replica_id >= 0,
+            read_committed=call.version >= ISOLATION_SINCE and call.body.isolation_level != 0,
+            searches=searches,
+        )
+
+    async def _fill(self, result: PartitionResponse, lookup: _Lookup, deadline_s: float) -> None:
+        try:
+            async with asyncio.timeout_at(deadline_s):
+                answer = _unless_stale(lookup, await self._answer(lookup))
+        except (AquiferError, TimeoutError) as failure:
+            answer = _code(failure)
+        except Exception:
+            logger.exception("list_offsets_failed", partition=str(lookup.hosted.topic_id_partition))
+            answer = ErrorCode.unknown_server_error
+        result.update(_response(result["partition_index"], answer))
 
     async def _answer(self, lookup: _Lookup) -> _Found | ErrorCode:
         if lookup.timestamp >= 0:
@@ -183,10 +203,12 @@ class ListOffsetsHandler:
                 reason=ErrorReason.NOT_READY,
             )
         if remote is not None and log.tiering_enabled and has_remote_part:
-            record = await remote.offset_for_timestamp(log, lookup.timestamp)
+            async with lookup.searches.remote:
+                record = await remote.offset_for_timestamp(log, lookup.timestamp)
         if record is None:
             try:
-                record = await log.offset_for_timestamp(lookup.timestamp)
+                async with lookup.searches.local:
+                    record = await log.offset_for_timestamp(lookup.timestamp)
             except OffsetOutOfRangeError:
                 # Diskless records left the local log during the search.
                 return await self._by_time(lookup)
@@ -200,12 +222,24 @@ def _unless_stale(lookup: _Lookup, result: _Found | ErrorCode) -> _Found | Error
         or lookup.log.high_watermark >= lookup.hosted.epoch_start_offset
     ):
         return result
-    is_search = lookup.timestamp >= 0 or lookup.timestamp == _Special.MAX_TIMESTAMP
-    if lookup.timestamp != _Special.LATEST and not (is_search and result.offset < 0):
+    if lookup.timestamp != _Special.LATEST and not (lookup.is_search and result.offset < 0):
         return result
     if lookup.version < _OFFSET_NOT_AVAILABLE_SINCE:
         return ErrorCode.leader_not_available
     return ErrorCode.offset_not_available
+
+
+def _response(index: int, answer: _Found | ErrorCode) -> PartitionResponse:
+    found, error = (
+        (_NOT_FOUND, answer) if isinstance(answer, ErrorCode) else (answer, ErrorCode.none)
+    )
+    return {
+        "partition_index": index,
+        "error_code": error,
+        "timestamp": found.timestamp_ms,
+        "offset": found.offset,
+        "leader_epoch": found.leader_epoch,
+    }
 
 
 def _code(failure: Exception) -> ErrorCode:
@@ -241,7 +275,8 @@ async def _earliest(lookup: _Lookup) -> _Found:
 
 
 async def _max_timestamp(lookup: _Lookup) -> _Found:
-    return _of_record(await lookup.log.max_timestamp())
+    async with lookup.searches.local:
+        return _of_record(await lookup.log.max_timestamp())
 
 
 async def _earliest_local(lookup: _Lookup) -> _Found:

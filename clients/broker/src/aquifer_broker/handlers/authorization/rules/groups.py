@@ -1,5 +1,6 @@
 """Rules for classic, consumer and share groups."""
 
+from collections import defaultdict
 from collections.abc import Awaitable
 from dataclasses import replace
 from typing import Any, Final
@@ -90,20 +91,34 @@ def describe_share_offsets(call: Call, access: Access, handler: NextHandler) -> 
 async def _offsets_of_groups(
     call: Call, access: Access, handler: NextHandler, topics: ElementRule, name_field: str
 ) -> Answer:
-    results = []
-    for group in call.body.groups:
-        if code := _DESCRIBE_GROUP(access, group):
-            results.append(failed_group(group, code))
-            continue
-        allowed, failed = (None, []) if group.topics is None else topics.split(access, group.topics)
-        (result,) = (await handler(with_body(call, groups=(replace(group, topics=allowed),))))[
-            "groups"
-        ]
+    """The handler gets all allowed groups at once, so that it can merge repeated ones."""
+    groups, denied = await ElementRule(_DESCRIBE_GROUP, failed_group).split(
+        call, access, call.body.groups
+    )
+    asked = []
+    failures: dict[str, list[Answer]] = defaultdict(list)
+    unchecked: set[str] = set()
+    for group in groups:
+        allowed = None
+        if group.topics is not None:
+            allowed, failed = await topics.split(call, access, group.topics)
+            failures[group.group_id] += failed
+        if not allowed:
+            unchecked.add(group.group_id)
+        asked.append(replace(group, topics=allowed))
+        await call.pace.pause()
+
+    def filtered(result: Answer) -> Answer:
+        is_checked = result["group_id"] not in unchecked
         visible = [
-            each for each in result["topics"] if allowed or access.can_describe(each[name_field])
+            each
+            for each in result["topics"]
+            if is_checked or access.can_describe(each.get(name_field) or "")
         ]
-        results.append({**result, "topics": visible + failed})
-    return {"groups": results}
+        return type(result)(result, topics=visible + failures.pop(result["group_id"], []))
+
+    results = (await handler(with_body(call, groups=tuple(asked))))["groups"] if asked else ()
+    return {"groups": [*await call.pace.map(filtered, results), *denied]}
 
 
 async def subscription(call: Call, access: Access, handler: NextHandler) -> Any:
@@ -111,6 +126,7 @@ async def subscription(call: Call, access: Access, handler: NextHandler) -> Any:
     for name in call.body.subscribed_topic_names or ():
         if code := access.check(Operation.DESCRIBE, ResourceType.TOPIC, name):
             return Sparse(error_code=code)
+        await call.pace.pause()
     return await handler(replace(call, allows_topic=access.can_describe))
 
 
@@ -133,7 +149,7 @@ async def describe_members(call: Call, access: Access, handler: NextHandler) -> 
     response = await ElementRule(_DESCRIBE_GROUP, failed_group, "group_ids", "groups")(
         call, access, handler
     )
-    return {"groups": [visible(each) for each in response["groups"]]}
+    return {"groups": await call.pace.map(visible, response["groups"])}
 
 
 def share_session(call: Call, access: Access, handler: NextHandler) -> Awaitable[Any]:

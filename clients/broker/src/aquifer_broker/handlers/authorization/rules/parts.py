@@ -111,7 +111,7 @@ class ElementRule:
 
     async def __call__(self, call: Call, access: Access, handler: NextHandler) -> Any:
         """Serves the allowed elements."""
-        allowed, failed = self.split(access, getattr(call.body, self.request_field))
+        allowed, failed = await self.split(call, access, getattr(call.body, self.request_field))
         if not failed:
             return await handler(call)
         if not allowed and not self.always_handle:
@@ -121,14 +121,19 @@ class ElementRule:
             response[self.response_field] = [*response[self.response_field], *failed]
         return response
 
-    def split(self, access: Access, items: Iterable[Any]) -> tuple[tuple[Any, ...], list[Answer]]:
+    async def split(
+        self, call: Call, access: Access, items: Iterable[Any]
+    ) -> tuple[tuple[Any, ...], list[Answer]]:
         """The allowed elements, and the responses to the others."""
         allowed, failed = [], []
-        for item in items:
+
+        def decide(item: Any) -> None:
             if code := self.check(access, item):
                 failed.append(self.failure(item, code))
             else:
                 allowed.append(item)
+
+        await call.pace.map(decide, items)
         return tuple(allowed), failed
 
     def fail_all(self, body: Any, code: ErrorCode) -> Answer:
@@ -147,5 +152,7 @@ class ElementRule:
 
 
 def _partition_index(partition: Any) -> Any:
-    names = ("partition_index", "partition", "index")
-    return next((getattr(partition, name) for name in names if hasattr(partition, name)), partition)
+    for name in ("partition_index", "partition", "index"):
+        if hasattr(partition, name):
+            return getattr(partition, name)
+    return partition

@@ -45,19 +45,24 @@ _FETCH: Final = ElementRule(
 )
 
 
-def produce(
+async def produce(
     call: Call[ProduceRequest], access: Access, handler: NextProduce
-) -> Awaitable[ProduceAnswer]:
+) -> ProduceAnswer:
     """Write on each topic, and on the transactional id."""
     denial = _check_transaction(access, call.body)
     allowed, failed = [], []
-    for topic in call.body.topic_data:
+
+    def decide(topic: TopicProduceData) -> None:
         if code := denial or access.check_topic(Operation.WRITE, topic):
             partitions = [refused(each.index, code) for each in topic.partition_data]
             failed.append(topic_response(key_of(topic, call.version), partitions))
         else:
             allowed.append(topic)
-    return _produce_partly(call, handler, allowed, failed) if denial or failed else handler(call)
+
+    await call.pace.map(decide, call.body.topic_data)
+    if denial or failed:
+        return await _produce_partly(call, handler, allowed, failed)
+    return await handler(call)
 
 
 def _check_transaction(access: Access, body: ProduceRequest) -> ErrorCode:
@@ -116,11 +121,7 @@ async def metadata(call: Call, access: Access, handler: NextHandler) -> Any:
     """Describe on each topic, and Create to create it. A denied topic does not reveal whether it exists."""
     body, services = call.body, access.services
     if body.topics is None or (call.version == 0 and not body.topics):
-        response = await handler(call)
-        response["topics"] = [
-            each for each in response["topics"] if access.can_describe(each["name"])
-        ]
-        return response
+        return await handler(replace(call, allows_topic=access.can_describe))
     creates = services.config.auto_create_topics and (
         call.version < _OPTIONAL_AUTO_CREATION_SINCE or body.allow_auto_topic_creation
     )
@@ -131,20 +132,26 @@ async def metadata(call: Call, access: Access, handler: NextHandler) -> Any:
             return _check_create(access, requested)
         return code
 
-    allowed, failed = ElementRule(check, failed_topic).split(access, body.topics)
+    allowed, failed = await ElementRule(check, failed_topic).split(call, access, body.topics)
     if call.version < 12:
-        failed = [Sparse(each, name=each["name"] or "") for each in failed]
-    response = await handler(with_body(call, topics=allowed))
-    # In v0 an empty list selects all topics.
-    response["topics"] = [*(response["topics"] if allowed else ()), *failed]
+        for each in failed:
+            each["name"] = each["name"] or ""
+
+    def may_create(name: str) -> bool:
+        return not _check_topic_or_cluster(access, Operation.CREATE, name)
+
+    # A topic may be deleted after its check. In v0 an empty list selects all topics.
+    allows_topic = may_create if allowed else lambda _: False
+    response = await handler(replace(with_body(call, topics=allowed), allows_topic=allows_topic))
+    response["topics"] = [*response["topics"], *failed]
     return response
 
 
 async def describe_topic_partitions(call: Call, access: Access, handler: NextHandler) -> Any:
     """Describe on each topic. The handler filters, so that its cursor names no hidden topic."""
     response = await handler(replace(call, allows_topic=access.can_describe))
-    _, failed = ElementRule(on_topic(Operation.DESCRIBE), failed_topic).split(
-        access, call.body.topics
+    _, failed = await ElementRule(on_topic(Operation.DESCRIBE), failed_topic).split(
+        call, access, call.body.topics
     )
     response["topics"] = [*response["topics"], *failed]
     return response

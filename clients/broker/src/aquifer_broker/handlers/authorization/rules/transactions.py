@@ -42,7 +42,7 @@ async def add_partitions(call: Call, access: Access, handler: NextHandler) -> An
         return await requires(on_cluster(Operation.CLUSTER_ACTION))(call, access, handler)
     if code := on_transaction(Operation.WRITE)(access, body.v3_and_below_transactional_id):
         return _ADDED.fail_all(body, code)
-    allowed, failed = _ADDED.split(access, body.v3_and_below_topics)
+    allowed, failed = await _ADDED.split(call, access, body.v3_and_below_topics)
     if not failed:
         return await handler(call)
     skipped = [_ADDED.failure(each, ErrorCode.operation_not_attempted) for each in allowed]

@@ -1,0 +1,182 @@
+"""Shares the event loop between long requests and everything else, such as the broker's heartbeats.
+
+A request runs freely for one slice of time. A longer one has to be admitted, and then continues in
+turns, between which the loop polls its sockets. Only a few are admitted at a time, which bounds their
+memory. A request that waits for something else, like a long poll, does not count among them.
+"""
+
+import asyncio
+import functools
+import time
+from collections import Counter, deque
+from collections.abc import Awaitable, Callable, Hashable, Iterable
+from typing import Final, TypeVar
+
+from aquifer_core.errors import InvalidRequestError
+
+from aquifer_broker.protocol.client import Client
+
+T = TypeVar("T")
+U = TypeVar("U")
+
+SLICE_S: Final = 0.02
+MAX_WORKING: Final = 3
+_LONG_TURN_S: Final = 0.1
+_ITEMS_PER_CHECK: Final = 32
+
+
+class AbandonedRequestError(InvalidRequestError):
+    """The client has left, and its request changes nothing."""
+
+
+class Pacer:
+    """Grants the turns of all connections: one per iteration of the loop, in order.
+
+    Admission goes round the senders, so a user with many connections delays another by one request.
+    """
+
+    def __init__(self) -> None:
+        self._runner: Client | None = None
+        self._running_since_s = 0.0
+        self._turns: deque[tuple[Pace | None, asyncio.Future[None]]] = deque()
+        self._unadmitted: dict[Hashable, deque[tuple[Pace, asyncio.Future[None]]]] = {}
+        self._working: Counter[Pace] = Counter()
+        self._thread = asyncio.Lock()
+        self._is_scheduled = False
+
+    def is_spent(self, client: Client) -> bool:
+        """Whether a connection has used a slice since its first call in this iteration of the loop."""
+        if self._runner is client:
+            return time.perf_counter() - self._running_since_s > SLICE_S
+        if self._runner is None:
+            asyncio.get_running_loop().call_soon(self._end_iteration)
+        self._runner, self._running_since_s = client, time.perf_counter()
+        return False
+
+    async def turn(self, pace: "Pace", *, admit: bool) -> None:
+        """Waits for a turn; with `admit`, first for a place among the long requests."""
+        granted: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        if admit and not pace.is_admitted:
+            self._unadmitted.setdefault(pace.sender, deque()).append((pace, granted))
+        else:
+            self._enqueue(pace, granted)
+        self._schedule()
+        await granted
+        self._runner = None
+        self.is_spent(pace.client)
+
+    async def in_thread(self, pace: "Pace", work: Callable[[], T]) -> T:
+        """Runs one piece of work at a time, because each thread competes with the loop for the GIL."""
+        self._working[pace] += 1
+        try:
+            async with self._thread:
+                return await asyncio.to_thread(work)
+        finally:
+            self._leave(pace)
+
+    async def in_place(self, pace: "Pace", work: Awaitable[T], most_s: float) -> T:
+        """Keeps an admitted request's place for a limited time, even while it waits for something else."""
+        self._working[pace] += 1
+        leave = functools.cache(lambda: self._leave(pace))  # only once
+        timer = asyncio.get_running_loop().call_later(most_s, leave)
+        try:
+            return await work
+        finally:
+            timer.cancel()
+            leave()
+
+    def _leave(self, pace: "Pace") -> None:
+        self._working[pace] -= 1
+        if not self._working[pace]:
+            del self._working[pace]
+        self._schedule()
+
+    def _end_iteration(self) -> None:
+        self._runner = None
+
+    def _enqueue(self, pace: "Pace", granted: asyncio.Future[None]) -> None:
+        self._turns.append((pace if pace.is_admitted else None, granted))
+        if pace.is_admitted:
+            self._working[pace] += 1
+
+    def _schedule(self) -> None:
+        if not self._is_scheduled:
+            self._is_scheduled = True
+            asyncio.get_running_loop().call_soon(self._grant)
+
+    def _grant(self) -> None:
+        while self._unadmitted and len(self._working) < MAX_WORKING:
+            sender = next(iter(self._unadmitted))
+            queue = self._unadmitted.pop(sender)
+            pace, granted = queue.popleft()
+            if queue:
+                self._unadmitted[sender] = queue
+            pace.is_admitted = True
+            self._enqueue(pace, granted)
+        if not self._turns:
+            self._is_scheduled = False
+            return
+        admitted, granted = self._turns.popleft()
+        if admitted is not None:
+            self._leave(admitted)
+        if not granted.done():
+            granted.set_result(None)
+        asyncio.get_running_loop().call_soon(self._after_turn, time.thread_time())
+
+    def _after_turn(self, granted_s: float) -> None:
+        """Other work needs many iterations of the loop, so it gets time in proportion after a long turn."""
+        used_s = time.thread_time() - granted_s
+        if used_s > _LONG_TURN_S:
+            asyncio.get_running_loop().call_later(used_s / 2, self._grant)
+        else:
+            self._grant()
+
+
+class Pace:
+    """One request's share of the loop. Its methods raise `AbandonedRequestError` only if `is_read_only`."""
+
+    __slots__ = ("_pacer", "client", "is_admitted", "is_read_only")
+
+    def __init__(self, pacer: Pacer, client: Client) -> None:
+        self._pacer = pacer
+        self.client = client
+        self.is_admitted = False
+        self.is_read_only = False
+
+    @staticmethod
+    def alone() -> "Pace":
+        """For a request that did not come through a listener."""
+        return Pace(Pacer(), Client(host="", port=0, listener=""))
+
+    @property
+    def sender(self) -> Hashable:
+        """The user and host, whose connections share one place in the queue."""
+        return self.client.principal, self.client.host
+
+    async def turn(self) -> None:
+        """Waits for a turn as a long request."""
+        await self._pacer.turn(self, admit=True)
+        if self.is_read_only and self.client.gone:
+            raise AbandonedRequestError("the client has left")
+
+    async def pause(self) -> None:
+        """Lets others run if the slice is used up. Call it in a loop whose length the client chooses."""
+        if self._pacer.is_spent(self.client):
+            await self.turn()
+
+    async def map(self, function: Callable[[T], U], items: Iterable[T]) -> list[U]:
+        """Applies a quick function to each item, with pauses. `items` must not change meanwhile."""
+        results: list[U] = []
+        for item in items:
+            results.append(function(item))
+            if not len(results) % _ITEMS_PER_CHECK:
+                await self.pause()
+        return results
+
+    async def in_thread(self, work: Callable[[], T]) -> T:
+        """Runs long work that cannot pause and reads nothing that the loop changes."""
+        if not self.is_admitted:
+            await self.turn()
+        result = await self._pacer.in_thread(self, work)
+        await self.turn()
+        return result

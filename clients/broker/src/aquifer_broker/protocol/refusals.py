@@ -1,0 +1,46 @@
+"""Responses that refuse a whole request, built from the response schema alone."""
+
+import functools
+import typing
+from typing import Any, Final
+
+from kio.index import load_response_schema
+from kio.schema.errors import ErrorCode
+
+from aquifer_broker.protocol.entities import Sparse, without_none
+from aquifer_broker.protocol.versions import ApiKey
+
+# Produce may expect no response, and librdkafka forgets the brokers that a Metadata response omits.
+_NEVER_ANSWERED: Final = (ApiKey.PRODUCE, ApiKey.METADATA)
+
+
+def refusal(api_key: ApiKey, version: int, message: str) -> Sparse | None:
+    """INVALID_REQUEST for the request or, failing that, in one unnamed result that has a message.
+
+    None if the response has a place for neither, so that the connection has to be closed.
+    """
+    if api_key in _NEVER_ANSWERED:
+        return None
+    schema: Any = load_response_schema(api_key, version)
+    path = () if "error_code" in schema.__dataclass_fields__ else _path_to_message(schema)
+    if path is None:
+        return None
+    answer = Sparse(error_code=ErrorCode.invalid_request)
+    if _path_to_message(schema) == path:
+        answer["error_message"] = message
+    for name in reversed(path):
+        answer = Sparse({name: [answer]})
+    return answer
+
+
+@functools.cache
+def _path_to_message(schema: Any) -> tuple[str, ...] | None:
+    """The names of the arrays that lead to the first struct with an error message."""
+    if "error_message" in schema.__dataclass_fields__:
+        return ()
+    for name, hint in typing.get_type_hints(schema).items():
+        if typing.get_origin(array := without_none(hint)) is tuple:
+            item = typing.get_args(array)[0]
+            if hasattr(item, "__flexible__") and (rest := _path_to_message(item)) is not None:
+                return (name, *rest)
+    return None

@@ -1,0 +1,79 @@
+"""Merges what a request names more than once, in the APIs where one name can cost much work or a long answer."""
+
+from collections.abc import Callable, Hashable, Mapping, Sequence
+from dataclasses import dataclass, replace
+from operator import attrgetter
+from typing import Any, Final
+
+from aquifer_broker.protocol.codec import Request
+from aquifer_broker.protocol.versions import ApiKey
+
+_Key = Callable[[Any], Hashable]
+
+
+@dataclass(frozen=True, slots=True)
+class _Names:
+    """An array of a request and, with `inner_field`, an array in each of its items.
+
+    Of repeated items the first keeps its place and the last its values, as in a map of Kafka's.
+    With `empty_is_all`, an empty inner array selects everything.
+    """
+
+    field: str
+    key: _Key
+    inner_field: str | None = None
+    inner_key: _Key = lambda item: item
+    empty_is_all: bool = False
+
+    def has_repeats(self, items: Sequence[Any]) -> bool:
+        if len(items) > 1 and len(set(map(self.key, items))) < len(items):
+            return True
+        if self.inner_field is not None:
+            for item in items:
+                inner = getattr(item, self.inner_field) or ()
+                if len(inner) > 1 and len(set(map(self.inner_key, inner))) < len(inner):
+                    return True
+        return False
+
+    def merged(self, items: Sequence[Any]) -> tuple[Any, ...]:
+        by_key: dict[Hashable, list[Any]] = {}
+        for item in items:
+            by_key.setdefault(self.key(item), []).append(item)
+        return tuple(map(self._one_of, by_key.values()))
+
+    def _one_of(self, same: Sequence[Any]) -> Any:
+        if self.inner_field is None:
+            return same[-1]
+        arrays = [getattr(each, self.inner_field) for each in same]
+        if self.empty_is_all and not all(arrays):
+            arrays = []
+        inner = {self.inner_key(each): each for array in arrays for each in array}
+        return replace(same[-1], **{self.inner_field: tuple(inner.values())})
+
+
+def _topic(name_field: str) -> _Key:
+    """An id takes precedence, as in the handlers."""
+    return lambda item: getattr(item, "topic_id", None) or getattr(item, name_field, None)
+
+
+_NAMES: Final[Mapping[ApiKey, _Names]] = {
+    ApiKey.FETCH: _Names("topics", _topic("topic"), "partitions", attrgetter("partition")),
+    ApiKey.METADATA: _Names("topics", _topic("name")),
+    ApiKey.DESCRIBE_TOPIC_PARTITIONS: _Names("topics", _topic("name")),
+    ApiKey.DESCRIBE_PRODUCERS: _Names("topics", _topic("name"), "partition_indexes"),
+    ApiKey.DESCRIBE_LOG_DIRS: _Names("topics", _topic("topic"), "partitions"),
+    ApiKey.DESCRIBE_CONFIGS: _Names(
+        "resources",
+        attrgetter("resource_type", "resource_name"),
+        "configuration_keys",
+        empty_is_all=True,
+    ),
+}
+
+
+def without_repeats(request: Request) -> Request:
+    """The request with each topic, partition or resource named once."""
+    names = _NAMES.get(request.api_key)
+    if names is None or not names.has_repeats(items := getattr(request.body, names.field) or ()):
+        return request
+    return replace(request, body=replace(request.body, **{names.field: names.merged(items)}))
