@@ -10,7 +10,11 @@ from aquifer_broker.protocol.codec import (
     decode,
 )
 from aquifer_broker.protocol.versions import ApiKey
-from aquifer_core.bounds.requests import REQUEST_ELEMENTS, REQUEST_FIELD_BYTES
+from aquifer_core.bounds.requests import (
+    COSTLY_REQUEST_ELEMENTS,
+    REQUEST_ELEMENTS,
+    REQUEST_FIELD_BYTES,
+)
 
 HUGE = struct.pack(">i", 2**31 - 1)
 COMPACT_HUGE = b"\xff\xff\xff\xff\x0f"
@@ -81,6 +85,12 @@ def test_nested_elements_count_together() -> None:
     with pytest.raises(RequestTooLargeError, match=REQUEST_ELEMENTS.name) as refused:
         decode(producers_of(half - 1, half))
     assert refused.value.correlation_id == 7
+
+
+def test_produce_has_a_lower_limit() -> None:
+    frame = request(ApiKey.PRODUCE, 9, b"", tags(COSTLY_REQUEST_ELEMENTS.most + 1))
+    with pytest.raises(RequestTooLargeError, match=COSTLY_REQUEST_ELEMENTS.name):
+        decode(frame)
 
 
 def test_a_long_request_is_left_to_a_caller_that_has_time() -> None:

@@ -66,12 +66,13 @@ class MetadataHandler:
     async def __call__(self, call: Call) -> Answer:
         """Describes brokers and topics; unknown topics are created when both sides allow it."""
         view = self._services.view
+        topics = await self._topics(call)  # first, so that a leader that is new by then is listed
         return {
             "brokers": self._brokers(call.client.listener),
             "cluster_id": view.cluster_id,
             # Every broker accepts admin requests, so name this one as the controller.
             "controller_id": self._services.config.node_id,
-            "topics": await self._topics(call),
+            "topics": topics,
             "error_code": ErrorCode.none,
         }
 

@@ -4,10 +4,14 @@ import functools
 import struct
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, Final
 
 from aquifer_core.bounds.bound import Bound
-from aquifer_core.bounds.requests import PRODUCE_ELEMENTS, REQUEST_ELEMENTS, REQUEST_FIELD_BYTES
+from aquifer_core.bounds.requests import (
+    COSTLY_REQUEST_ELEMENTS,
+    REQUEST_ELEMENTS,
+    REQUEST_FIELD_BYTES,
+)
 from aquifer_core.errors import InvalidRequestError
 from kio.index import load_request_schema, load_response_schema
 from kio.serial import entity_reader
@@ -22,6 +26,18 @@ from aquifer_broker.protocol.request_shape import (
 )
 from aquifer_broker.protocol.versions import SUPPORTED, ApiKey
 from aquifer_broker.protocol.writer import Encoded, Output, array_encoder, message_writer
+
+_COSTLY: Final = frozenset(
+    {
+        ApiKey.PRODUCE,
+        ApiKey.SHARE_FETCH,
+        ApiKey.SHARE_ACKNOWLEDGE,
+        ApiKey.WRITE_TXN_MARKERS,
+        ApiKey.LEAVE_GROUP,
+        ApiKey.DELETE_TOPICS,
+        ApiKey.ALTER_USER_SCRAM_CREDENTIALS,
+    }
+)
 
 _request_schema = functools.cache(load_request_schema)
 _response_schema = functools.cache(load_response_schema)
@@ -112,7 +128,7 @@ def _decode(frame: memoryview, quick_elements: int | None) -> Request:
     if not supported.lowest <= version <= supported.highest:
         raise UnsupportedVersionError(api_key, version, _correlation_id(frame))
     read_header, read_body, walk_request = _request_readers(api_key, version)
-    bound = PRODUCE_ELEMENTS if api_key is ApiKey.PRODUCE else REQUEST_ELEMENTS
+    bound = COSTLY_REQUEST_ELEMENTS if api_key in _COSTLY else REQUEST_ELEMENTS
     try:
         walk = walk_request(frame, quick_elements or bound.most)
     except TooManyElementsError as error:

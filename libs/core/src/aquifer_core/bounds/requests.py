@@ -10,8 +10,8 @@ _ASK_FOR_LESS: Final = "Ask for less in one request."
 REQUEST_ELEMENTS: Final = Bound("Elements of a request", 200_000, "elements", _SPLIT)
 """The items of all arrays, nested ones included, and tagged fields."""
 
-PRODUCE_ELEMENTS: Final = Bound("Elements of a Produce request", 50_000, "elements", _SPLIT)
-"""Lower, because each partition is an append."""
+COSTLY_REQUEST_ELEMENTS: Final = Bound("Elements of a costly request", 50_000, "elements", _SPLIT)
+"""For APIs such as Produce, where each element is much work and no client names a whole cluster."""
 
 REQUEST_FIELD_BYTES: Final = Bound("Size of a request without its data", 16 << 20, "bytes", _SPLIT)
 """Data is what the protocol types as records or bytes, such as a group member's assignment."""

@@ -194,6 +194,7 @@ async def _execute(
             for start in range(0, len(sent), _BATCH_SIZE):
                 batch = sent[start : start + _BATCH_SIZE]
                 results.update(zip(batch, await send(batch), strict=True))
+                await call.pace.pause()
     except TimeoutError:
         failure = DeadlineExceededError(f"no response from the metadata service in {timeout_ms} ms")
     except AquiferError as error:
