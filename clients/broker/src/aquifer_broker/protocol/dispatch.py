@@ -127,9 +127,9 @@ class Dispatcher:
         return reply
 
     async def _serve(self, frame: memoryview, pace: Pace) -> Reply | Deferred[Reply] | None:
-        request = _quickly_decoded(frame) or await pace.in_thread(
-            lambda: without_repeats(decode(frame))
-        )
+        request = _quickly_decoded(frame)
+        if request is None:
+            request = await pace.in_thread(partial(_decoded, frame))
         api_key = request.api_key
         if api_key in _READ_ONLY:
             pace.is_read_only = True
@@ -234,9 +234,13 @@ class Dispatcher:
         return Reply(encode(*header, answer))
 
 
+def _decoded(frame: memoryview, quick_elements: int | None = None) -> Request:
+    return without_repeats(decode(frame, quick_elements))
+
+
 def _quickly_decoded(frame: memoryview) -> Request | None:
     try:
-        return without_repeats(decode(frame, _QUICK_ELEMENTS))
+        return _decoded(frame, _QUICK_ELEMENTS)
     except LongRequestError:
         return None
 
