@@ -230,11 +230,17 @@ async def test_a_log_of_a_released_broker_marks_the_database_too(site):
 async def test_a_report_of_more_logs_than_fit_a_message_is_read_to_its_end(site, tmp_path):
     await register(site.other, 1)
     topic_id = KafkaUuid.parse((await create(site.other, "orders")).topic.topic_id)
-    for number in range(17_000):
-        (tmp_path / f"{'x' * 248}-{number}").mkdir()
+
+    def log_directory(name):
+        (tmp_path / name).mkdir()
+        (tmp_path / name / f"{0:020}.log").touch()
+        return tmp_path / name
+
+    for number in range(15_500):
+        log_directory(f"{'x' * 248}-{number}")
     await report_local_logs(site.channel, 1, [tmp_path])
 
-    (newer := tmp_path / "orders-0").mkdir()
+    newer = log_directory("orders-0")
     (newer / "partition.metadata").write_bytes(format_partition_metadata(topic_id))
     (newer / "leader-epoch-checkpoint").write_text("0\n1\n3 0\n")
     with pytest.raises(InvalidConfigurationError, match="leader epoch 3 on disk"):
