@@ -24,6 +24,7 @@ async def test_the_last_commit_counts_and_offsets_return_in_order(metadata):
     asked = [("u", 0), ("t", 9), ("t", 0), ("u", 0)]
     assert await metadata.fetch_offsets(GROUP, asked) == [T0, U0]
     assert await metadata.fetch_offsets("unknown", None) == []
+    assert [await metadata.has_offsets(each) for each in (GROUP, "empty")] == [True, False]
     assert sorted(await metadata.list_groups()) == ["a", GROUP]
 
 

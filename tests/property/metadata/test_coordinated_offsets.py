@@ -97,6 +97,9 @@ class Offsets:
         found = await self._store.fetch(group_id, ())
         return list(found)
 
+    async def has_offsets(self, group_id: str) -> bool:
+        return bool(await self._store.fetch(group_id, (), limit=1))
+
     async def delete_offsets(
         self,
         group_id: str,

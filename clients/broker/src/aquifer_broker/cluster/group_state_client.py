@@ -16,6 +16,7 @@ from aquifer_rpc.client.calls import call_unary
 from aquifer_rpc.cluster_convert import coordination_to_pb
 from aquifer_rpc.errors import is_unimplemented
 from aquifer_rpc.group_convert import share_state_from_pb, share_state_to_pb
+from aquifer_rpc.group_pages import PAGE_SIZE, pages, read_pages
 
 if TYPE_CHECKING:
     from aquifer.metadata.v1.group_state_service_pb2_grpc import GroupStateServiceAsyncStub
@@ -30,14 +31,17 @@ class GrpcGroupStateStore:
         self._stub: GroupStateServiceAsyncStub = GroupStateServiceStub(channel)
 
     async def group_ids(self) -> list[str]:
-        request = pb.ListGroupStatesRequest()
         try:
-            response = await call_unary(self._stub.ListGroupStates, request, deadline_s=_DEADLINE_S)
+            return await read_pages(
+                self._stub.ListGroupStates,
+                lambda last: pb.ListGroupStatesRequest(page_size=PAGE_SIZE, after=last),
+                "group_ids",
+                _DEADLINE_S,
+            )
         except AquiferError as error:
             if is_unimplemented(error):
                 return []
             raise
-        return list(response.group_ids)
 
     async def get(self, group_id: str) -> StoredGroup:
         request = pb.GetGroupStateRequest(group_id=group_id)
@@ -71,20 +75,28 @@ class GrpcGroupStateStore:
 
     async def shares(self, group_id: str) -> list[ShareState]:
         """Lists a group's share state."""
-        request = pb.ListShareStatesRequest(group_id=group_id)
-        response = await call_unary(self._stub.ListShareStates, request, deadline_s=_DEADLINE_S)
-        return [share_state_from_pb(each) for each in response.states]
+        states = await read_pages(
+            self._stub.ListShareStates,
+            lambda last: pb.ListShareStatesRequest(
+                group_id=group_id,
+                page_size=PAGE_SIZE,
+                after=last and pb.ShareState(topic_id=last.topic_id, partition=last.partition),
+            ),
+            "states",
+            _DEADLINE_S,
+        )
+        return [share_state_from_pb(each) for each in states]
 
     async def reset_shares(
         self, group_id: str, states: Sequence[ShareState], coordination: Coordination
     ) -> None:
-        """Replaces or deletes share state."""
-        request = pb.ResetShareStatesRequest(
-            group_id=group_id,
-            states=map(share_state_to_pb, states),
-            coordinator=coordination_to_pb(coordination),
-        )
-        await call_unary(self._stub.ResetShareStates, request, deadline_s=_DEADLINE_S)
+        """Replaces or deletes share state; atomically up to 70,000 partitions."""
+        for page in pages(map(share_state_to_pb, states)):
+            request = pb.ResetShareStatesRequest(
+                group_id=group_id, states=page, coordinator=coordination_to_pb(coordination)
+            )
+            deadline_s = _DEADLINE_S + len(page) / PAGE_SIZE
+            await call_unary(self._stub.ResetShareStates, request, deadline_s=deadline_s)
 
     async def claim_share(
         self, group_id: str, topic_id: KafkaUuid, partition: int, leader_epoch: int, token: int

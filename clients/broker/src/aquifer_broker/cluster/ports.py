@@ -76,13 +76,17 @@ class OffsetStore(Protocol):
         """Existing offsets; None selects all of the group's."""
         ...
 
+    async def has_offsets(self, group_id: str) -> bool:
+        """Whether the group has any offset."""
+        ...
+
     async def delete_offsets(
         self,
         group_id: str,
         partitions: Sequence[tuple[str, int]] | None,
         coordination: Coordination,
     ) -> None:
-        """Deletes the given offsets, or the whole group for None. Idempotent."""
+        """Deletes the given offsets, or the whole group for None or an empty list. Idempotent."""
         ...
 
     async def list_groups(self) -> list[str]: ...

@@ -13,6 +13,7 @@ from aquifer_core.cluster_metadata.transactions import ProducerIdentity, Transac
 from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.calls import call_stream, call_unary
 from aquifer_rpc.cluster_convert import coordination_to_pb, group_offset_to_pb
+from aquifer_rpc.group_pages import PAGE_SIZE, read_pages
 from aquifer_rpc.transaction_convert import producer_to_pb, transaction_from_pb, transaction_to_pb
 
 if TYPE_CHECKING:
@@ -20,6 +21,7 @@ if TYPE_CHECKING:
 
 _DEADLINE_S: Final = 5.0
 _SCAN_DEADLINE_S: Final = 30.0
+_PENDING_PAGE_SIZE: Final = 100_000
 
 
 class GrpcTransactionLog:
@@ -73,12 +75,19 @@ class GrpcTransactionLog:
             offsets=map(group_offset_to_pb, offsets),
             coordinator=coordination_to_pb(coordination),
         )
-        return (await call_unary(self._stub.StageOffsets, request, deadline_s=_DEADLINE_S)).staged
+        deadline_s = _DEADLINE_S + len(offsets) / PAGE_SIZE
+        return (await call_unary(self._stub.StageOffsets, request, deadline_s=deadline_s)).staged
 
     async def pending_offsets(self, group_id: str) -> set[tuple[str, int]]:
-        request = pb.ListPendingOffsetsRequest(group_id=group_id)
-        response = await call_unary(self._stub.ListPendingOffsets, request, deadline_s=_DEADLINE_S)
-        return {(each.topic, each.partition) for each in response.partitions}
+        pending = await read_pages(
+            self._stub.ListPendingOffsets,
+            lambda last: pb.ListPendingOffsetsRequest(
+                group_id=group_id, page_size=_PENDING_PAGE_SIZE, after=last
+            ),
+            "partitions",
+            _DEADLINE_S,
+        )
+        return {(each.topic, each.partition) for each in pending}
 
 
 def _found(

@@ -205,9 +205,13 @@ class GroupStore(Protocol):
         ...
 
     async def fetch(
-        self, group_id: str, partitions: Sequence[TopicPartition]
+        self,
+        group_id: str,
+        partitions: Sequence[TopicPartition],
+        after: TopicPartition | None = None,
+        limit: int | None = None,
     ) -> Sequence[GroupOffset]:
-        """Existing offsets of the named partitions, or of all."""
+        """Existing offsets of the named partitions, or of all, sorted by topic and partition."""
         ...
 
     async def delete(
@@ -219,7 +223,7 @@ class GroupStore(Protocol):
         """Deletes the given partitions' offsets, or the whole group; unfenced without a coordinator. Idempotent."""
         ...
 
-    async def group_ids(self) -> Sequence[str]:
+    async def group_ids(self, after: str = "", limit: int | None = None) -> Sequence[str]:
         """Groups that have offsets, sorted."""
         ...
 

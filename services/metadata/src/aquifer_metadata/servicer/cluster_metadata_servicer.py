@@ -12,6 +12,7 @@ from aquifer_core.cluster_metadata.topology import BrokerInfo, TopicPartition
 from aquifer_core.errors import InvalidRequestError
 from aquifer_rpc import cluster_convert as convert
 from aquifer_rpc.convert import uuid_from_pb
+from aquifer_rpc.group_pages import first_page, rows_to_read
 
 from aquifer_metadata.domain import ports
 from aquifer_metadata.domain.cluster import BrokerClaim, ConfigResource, ConfigResourceType
@@ -265,12 +266,17 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
     async def FetchOffsets(
         self, request: pb.FetchOffsetsRequest, context: Context
     ) -> pb.FetchOffsetsResponse:
+        after = TopicPartition(topic=request.after.topic, partition=request.after.partition)
         offsets = await self._stores.groups.fetch(
-            request.group_id, convert.topic_partitions_from_pb(request.partitions)
+            request.group_id,
+            convert.topic_partitions_from_pb(request.partitions),
+            after if request.HasField("after") else None,
+            rows_to_read(request.page_size),
         )
-        return pb.FetchOffsetsResponse(
-            offsets=[convert.group_offset_to_pb(offset) for offset in offsets]
+        page, has_more = first_page(
+            [convert.group_offset_to_pb(offset) for offset in offsets], request.page_size
         )
+        return pb.FetchOffsetsResponse(offsets=page, has_more=has_more)
 
     async def DeleteOffsets(
         self, request: pb.DeleteOffsetsRequest, context: Context
@@ -285,7 +291,9 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
     async def ListGroups(
         self, request: pb.ListGroupsRequest, context: Context
     ) -> pb.ListGroupsResponse:
-        return pb.ListGroupsResponse(group_ids=await self._stores.groups.group_ids())
+        ids = await self._stores.groups.group_ids(request.after, rows_to_read(request.page_size))
+        page, has_more = first_page(ids, request.page_size)
+        return pb.ListGroupsResponse(group_ids=page, has_more=has_more)
 
     async def GetTransactionState(
         self, request: pb.GetTransactionStateRequest, context: Context

@@ -1,26 +1,43 @@
 """gRPC adapter of GroupStateService."""
 
+from typing import Protocol
+
 from aquifer.metadata.v1 import group_state_service_pb2 as pb
 from aquifer.metadata.v1.cluster_metadata_service_pb2 import GroupCoordinator
 from aquifer.metadata.v1.group_state_service_pb2_grpc import GroupStateServiceServicer
-from aquifer_core.cluster_metadata.groups import GroupStateStore, StoredGroup
+from aquifer_core.cluster_metadata.groups import GroupStateStore, ShareState, StoredGroup
 from aquifer_core.cluster_metadata.topology import Coordination
 from aquifer_core.ids import KafkaUuid
 from aquifer_rpc.group_convert import share_state_from_pb, share_state_to_pb
+from aquifer_rpc.group_pages import first_page, rows_to_read
 
 from aquifer_metadata.servicer.remote_log_metadata_servicer import Context
+
+
+class PagedGroupStateStore(GroupStateStore, Protocol):
+    """A store whose lists have a fixed order and can start after an item."""
+
+    async def group_ids(self, after: str = "", limit: int | None = None) -> list[str]:
+        """Lists the stored groups."""
+
+    async def shares(
+        self, group_id: str, after: ShareState | None = None, limit: int | None = None
+    ) -> list[ShareState]:
+        """Lists a group's share state."""
 
 
 class GroupStateServicer(GroupStateServiceServicer):
     """Serves a GroupStateStore."""
 
-    def __init__(self, store: GroupStateStore) -> None:
+    def __init__(self, store: PagedGroupStateStore) -> None:
         self._store = store
 
     async def ListGroupStates(
         self, request: pb.ListGroupStatesRequest, context: Context
     ) -> pb.ListGroupStatesResponse:
-        return pb.ListGroupStatesResponse(group_ids=await self._store.group_ids())
+        ids = await self._store.group_ids(request.after, rows_to_read(request.page_size))
+        page, has_more = first_page(ids, request.page_size)
+        return pb.ListGroupStatesResponse(group_ids=page, has_more=has_more)
 
     async def GetGroupState(
         self, request: pb.GetGroupStateRequest, context: Context
@@ -40,8 +57,10 @@ class GroupStateServicer(GroupStateServiceServicer):
     async def ListShareStates(
         self, request: pb.ListShareStatesRequest, context: Context
     ) -> pb.ListShareStatesResponse:
-        states = await self._store.shares(request.group_id)
-        return pb.ListShareStatesResponse(states=map(share_state_to_pb, states))
+        after = share_state_from_pb(request.after) if request.HasField("after") else None
+        states = await self._store.shares(request.group_id, after, rows_to_read(request.page_size))
+        page, has_more = first_page([share_state_to_pb(each) for each in states], request.page_size)
+        return pb.ListShareStatesResponse(states=page, has_more=has_more)
 
     async def ResetShareStates(
         self, request: pb.ResetShareStatesRequest, context: Context

@@ -8,6 +8,7 @@ from aquifer.metadata.v1.transaction_service_pb2_grpc import TransactionServiceS
 from aquifer_core.cluster_metadata.topology import Coordination
 from aquifer_core.cluster_metadata.transactions import TransactionLog
 from aquifer_rpc.cluster_convert import group_offset_from_pb
+from aquifer_rpc.group_pages import pages
 from aquifer_rpc.transaction_convert import producer_from_pb, transaction_from_pb, transaction_to_pb
 
 from aquifer_metadata.servicer.remote_log_metadata_servicer import Context
@@ -44,8 +45,9 @@ class TransactionServicer(TransactionServiceServicer):
     async def ListTransactions(
         self, request: pb.ListTransactionsRequest, context: Context
     ) -> AsyncIterator[pb.ListTransactionsResponse]:
-        async for page in self._log.scan(unfinished_only=request.unfinished_only):
-            yield pb.ListTransactionsResponse(transactions=map(transaction_to_pb, page))
+        async for found in self._log.scan(unfinished_only=request.unfinished_only):
+            for page in pages(map(transaction_to_pb, found)):
+                yield pb.ListTransactionsResponse(transactions=page)
 
     async def ExpireTransactions(
         self, request: pb.ExpireTransactionsRequest, context: Context
@@ -68,10 +70,13 @@ class TransactionServicer(TransactionServiceServicer):
     async def ListPendingOffsets(
         self, request: pb.ListPendingOffsetsRequest, context: Context
     ) -> pb.ListPendingOffsetsResponse:
-        pending = await self._log.pending_offsets(request.group_id)
-        return pb.ListPendingOffsetsResponse(
-            partitions=[TopicPartition(topic=topic, partition=index) for topic, index in pending]
-        )
+        pending = sorted(await self._log.pending_offsets(request.group_id))
+        if request.HasField("after"):
+            after = (request.after.topic, request.after.partition)
+            pending = [each for each in pending if each > after]
+        partitions = [TopicPartition(topic=topic, partition=index) for topic, index in pending]
+        page = next(pages(partitions[: request.page_size])) if request.page_size > 0 else partitions
+        return pb.ListPendingOffsetsResponse(partitions=page, has_more=len(page) < len(partitions))
 
 
 def _coordination(message: GroupCoordinator) -> Coordination:

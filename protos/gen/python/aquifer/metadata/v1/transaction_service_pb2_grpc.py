@@ -136,6 +136,7 @@ class TransactionServiceServicer:
         Errors:
         * `FAILED_PRECONDITION` (STALE_BROKER_EPOCH): the caller's lease has ended.
         * `ABORTED` (CONCURRENT_UPDATE): a broker has registered since the caller's cluster version.
+        * `INVALID_ARGUMENT` (INVALID_REQUEST): the transaction would have more than 100,000 pending offsets.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -71,6 +71,7 @@ class TransactionServiceStub:
     Errors:
     * `FAILED_PRECONDITION` (STALE_BROKER_EPOCH): the caller's lease has ended.
     * `ABORTED` (CONCURRENT_UPDATE): a broker has registered since the caller's cluster version.
+    * `INVALID_ARGUMENT` (INVALID_REQUEST): the transaction would have more than 100,000 pending offsets.
     """
     ListPendingOffsets: _grpc.UnaryUnaryMultiCallable[_transaction_service_pb2.ListPendingOffsetsRequest, _transaction_service_pb2.ListPendingOffsetsResponse]
     """Lists the partitions for which a group has pending offsets.
@@ -121,6 +122,7 @@ class TransactionServiceAsyncStub(TransactionServiceStub):
     Errors:
     * `FAILED_PRECONDITION` (STALE_BROKER_EPOCH): the caller's lease has ended.
     * `ABORTED` (CONCURRENT_UPDATE): a broker has registered since the caller's cluster version.
+    * `INVALID_ARGUMENT` (INVALID_REQUEST): the transaction would have more than 100,000 pending offsets.
     """
     ListPendingOffsets: _aio.UnaryUnaryMultiCallable[_transaction_service_pb2.ListPendingOffsetsRequest, _transaction_service_pb2.ListPendingOffsetsResponse]  # type: ignore[assignment]
     """Lists the partitions for which a group has pending offsets.
@@ -204,6 +206,7 @@ class TransactionServiceServicer(metaclass=_abc_1.ABCMeta):
         Errors:
         * `FAILED_PRECONDITION` (STALE_BROKER_EPOCH): the caller's lease has ended.
         * `ABORTED` (CONCURRENT_UPDATE): a broker has registered since the caller's cluster version.
+        * `INVALID_ARGUMENT` (INVALID_REQUEST): the transaction would have more than 100,000 pending offsets.
         """
 
     @_abc_1.abstractmethod

@@ -8,7 +8,7 @@ from aquifer_core.cluster_metadata.groups import DeliveryRange, ShareState, Stor
 from aquifer_core.cluster_metadata.topology import Coordination
 from aquifer_core.errors import ConcurrentUpdateError
 from aquifer_core.ids import KafkaUuid
-from sqlalchemy import Row, and_, bindparam, delete, select, update
+from sqlalchemy import Row, and_, bindparam, delete, select, tuple_, update
 from sqlalchemy.dialects.postgresql import insert
 from sqlalchemy.ext.asyncio import AsyncConnection
 
@@ -33,10 +33,14 @@ class SqlGroupStateStore:
             "stored.token = given.token AND stored.sequence <= given.sequence",
         )
 
-    async def group_ids(self) -> list[str]:
+    async def group_ids(self, after: str = "", limit: int | None = None) -> list[str]:
+        group_id = group_state.c.group_id
+        query = select(group_id).order_by(group_id).limit(limit)
+        if after:
+            query = query.where(group_id > after)
 
         async def work(connection: AsyncConnection) -> list[str]:
-            return list(await connection.scalars(select(group_state.c.group_id)))
+            return list(await connection.scalars(query))
 
         return await self._database.read(work)
 
@@ -75,8 +79,13 @@ class SqlGroupStateStore:
 
         await self._database.write(work)
 
-    async def shares(self, group_id: str) -> list[ShareState]:
-        query = select(share_state).where(_SHARE.group_id == group_id)
+    async def shares(
+        self, group_id: str, after: ShareState | None = None, limit: int | None = None
+    ) -> list[ShareState]:
+        key = (_SHARE.topic_id, _SHARE.partition)
+        query = select(share_state).where(_SHARE.group_id == group_id).order_by(*key).limit(limit)
+        if after is not None:
+            query = query.where(tuple_(*key) > (UUID(bytes=after.topic_id.raw), after.partition))
 
         async def work(connection: AsyncConnection) -> list[ShareState]:
             return [_state(row) for row in await connection.execute(query)]

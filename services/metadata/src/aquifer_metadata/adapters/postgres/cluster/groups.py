@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 
 from aquifer_core.cluster_metadata.topology import Coordination, GroupOffset, TopicPartition
-from sqlalchemy import ColumnElement, delete, select, text
+from sqlalchemy import ColumnElement, delete, select, text, tuple_
 from sqlalchemy.dialects.postgresql import insert
 from sqlalchemy.ext.asyncio import AsyncConnection
 
@@ -75,12 +75,19 @@ class SqlGroupStore:
         await self._database.write(work)
 
     async def fetch(
-        self, group_id: str, partitions: Sequence[TopicPartition]
+        self,
+        group_id: str,
+        partitions: Sequence[TopicPartition],
+        after: TopicPartition | None = None,
+        limit: int | None = None,
     ) -> Sequence[GroupOffset]:
         query = select(group_offset, _RESUMED_AT).where(group_offset.c.group_id == group_id)
         if partitions:
             query = query.where(_named(partitions))
-        query = query.order_by(group_offset.c.topic, group_offset.c.partition)
+        key = (group_offset.c.topic, group_offset.c.partition)
+        if after is not None:
+            query = query.where(tuple_(*key) > (after.topic, after.partition))
+        query = query.order_by(*key).limit(limit)
 
         async def work(connection: AsyncConnection) -> Sequence[GroupOffset]:
             return [
@@ -113,8 +120,11 @@ class SqlGroupStore:
 
         await self._database.write(work)
 
-    async def group_ids(self) -> Sequence[str]:
-        query = select(group_offset.c.group_id).distinct().order_by(group_offset.c.group_id)
+    async def group_ids(self, after: str = "", limit: int | None = None) -> Sequence[str]:
+        group_id = group_offset.c.group_id
+        query = select(group_id).distinct().order_by(group_id).limit(limit)
+        if after:
+            query = query.where(group_id > after)
 
         async def work(connection: AsyncConnection) -> Sequence[str]:
             return (await connection.scalars(query)).all()

@@ -4,6 +4,7 @@ from collections.abc import AsyncIterator, Sequence
 from dataclasses import asdict
 from typing import Any, Final
 
+from aquifer_core.bounds.coordination import TRANSACTION_OFFSETS
 from aquifer_core.cluster_metadata.topology import Coordination, GroupOffset
 from aquifer_core.cluster_metadata.transactions import (
     PREPARED,
@@ -60,6 +61,9 @@ SELECT :id, :group_id, topic_id, :partition, :offset, :leader_epoch, :metadata, 
 ON CONFLICT (transactional_id, group_id, topic_id, partition) DO UPDATE SET "offset" = excluded."offset",
   leader_epoch = excluded.leader_epoch, metadata = excluded.metadata, commit_timestamp_ms = excluded.commit_timestamp_ms
 """).bindparams(*(bindparam(name, type_=ClientText) for name in ("id", "group_id", "metadata")))
+_COUNT_PENDING: Final = select(func.count()).where(
+    pending_group_offset.c.transactional_id == bindparam("id")
+)
 # The join drops the offsets of topics that were deleted during the transaction.
 _RESOLVE: Final = text("""
 WITH pending AS (DELETE FROM pending_group_offset WHERE transactional_id = :id RETURNING *)
@@ -179,6 +183,8 @@ class SqlTransactionLog:
                 return False
             if rows:
                 await connection.execute(_STAGE, rows)
+                pending = await connection.execute(_COUNT_PENDING, {"id": transactional_id})
+                TRANSACTION_OFFSETS.check(pending.scalar_one())
             await check_coordination(connection, coordination)
             return True
 
