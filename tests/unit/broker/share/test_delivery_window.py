@@ -5,7 +5,13 @@ from collections import Counter
 
 import pytest
 from aquifer_broker.coordination.assigned.values import GroupError
-from aquifer_broker.share.window import AcknowledgeType, Batch, DeliverySettings, DeliveryWindow
+from aquifer_broker.share.window import (
+    Acknowledgement,
+    AcknowledgeType,
+    Batch,
+    DeliverySettings,
+    DeliveryWindow,
+)
 
 _, ACCEPT, RELEASE, REJECT, RENEW = AcknowledgeType
 SETTINGS = DeliverySettings(lock_ms=10, delivery_limit=3, max_locks=20)
@@ -67,3 +73,30 @@ def test_every_record_is_finished_once_across_gaps_and_reloads(window, seed):
             if kind is not RELEASE or failures[offset] == SETTINGS.delivery_limit:
                 pending.remove(offset)
     assert (pending, window.start_offset) == (set(), log[-1].last + 1)
+
+
+def held_batch(records):
+    made = DeliveryWindow(0, (), DeliverySettings(lock_ms=10, delivery_limit=5, max_locks=100))
+    made.acquire("m", 0, [Batch(0, records - 1)], max_records=1, now_ms=0)
+    return made
+
+
+@pytest.mark.parametrize(("member", "last"), [("m", 2**62), ("other", 5)])
+def test_a_refused_acknowledgement_leaves_the_ranges_as_they_were(member, last):
+    made = held_batch(10)
+    before = made.snapshot()
+    accepted = [Acknowledgement(1, 1, ACCEPT), Acknowledgement(3, last, ACCEPT)]
+    with pytest.raises(GroupError):
+        made.acknowledge(member, accepted, 0)
+    assert made.snapshot() == before
+
+
+def test_acknowledgements_cannot_split_a_window_without_limit():
+    made = held_batch(30_000)
+    every_other = [Acknowledgement(n, n, AcknowledgeType.ACCEPT) for n in range(1, 30_000, 2)]
+    with pytest.raises(GroupError, match="exceed the limit of 20,000"):
+        made.acknowledge("m", every_other, 0)
+    made.acknowledge("m", every_other[:9_999], 0)
+    between = [Acknowledgement(n, n, AcknowledgeType.ACCEPT) for n in range(0, 19_998, 2)]
+    made.acknowledge("m", between, 0)
+    assert made.start_offset == 19_998

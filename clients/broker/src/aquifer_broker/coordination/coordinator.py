@@ -3,9 +3,16 @@
 import uuid
 from collections.abc import AsyncIterator, Collection, Sequence
 from contextlib import asynccontextmanager, suppress
+from functools import partial
 from typing import Final
 
 import structlog
+from aquifer_core.bounds.coordination import (
+    GROUP_ID,
+    MEMBER_PROTOCOLS,
+    PROTOCOL_METADATA,
+    stored_id_bytes,
+)
 from aquifer_core.cluster_metadata.groups import GroupStateStore, ShareState
 from aquifer_core.errors import AquiferError
 from aquifer_core.ports import Clock
@@ -17,6 +24,7 @@ from aquifer_broker.coordination.assigned import classic_members
 from aquifer_broker.coordination.assigned.assignors import PartitionKey
 from aquifer_broker.coordination.assigned.cache import Entry, GroupCache
 from aquifer_broker.coordination.assigned.group import HeartbeatGroup
+from aquifer_broker.coordination.assigned.patterns import Pattern, TopicPatterns
 from aquifer_broker.coordination.assigned.values import (
     JOIN_EPOCH,
     GroupError,
@@ -24,7 +32,7 @@ from aquifer_broker.coordination.assigned.values import (
     Heartbeat,
     MembershipSettings,
 )
-from aquifer_broker.coordination.classic.coordinator import GroupCoordinator
+from aquifer_broker.coordination.classic.coordinator import GroupCoordinator, limit_code
 from aquifer_broker.coordination.classic.values import (
     GroupSettings,
     JoinRequest,
@@ -35,10 +43,19 @@ from aquifer_broker.coordination.classic.values import (
 )
 from aquifer_broker.coordination.group_configs import GroupConfigs
 from aquifer_broker.coordination.group_placement import GroupRefusedError
+from aquifer_broker.coordination.limits import (
+    MAX_STORED_ID_LENGTH,
+    GroupLimitError,
+    check,
+    check_names,
+    empty_group_bytes,
+    in_turns,
+)
 
 logger = structlog.get_logger(__name__)
 
 _ABSENCE_CACHED_MS: Final = 60_000
+_MAX_CACHED_ABSENCES: Final = 10_000
 _FAILURES: Final = (GroupError, GroupRefusedError, AquiferError, TimeoutError)
 
 
@@ -65,17 +82,34 @@ class UnifiedCoordinator(GroupCoordinator):
         self.configs = configs
         self._view = view
         self._clock = clock
-        self._cache = GroupCache(states, self.coordination, self._now_ms)
+        self._patterns = TopicPatterns(view)
+        self._cache = GroupCache(states, self.coordination, self._now_ms, self.memory)
         self.on_moved(self._cache.drop)
+
+    async def check_id(self, group_id: str) -> None:
+        """Refuses an id that is too long, unless a group was stored under it before there was a limit.
+
+        Raises:
+            GroupLimitError: INVALID_GROUP_ID.
+            UnavailableError: the store does not respond.
+        """
+        size_bytes = stored_id_bytes(group_id)
+        if size_bytes <= GROUP_ID.most or self.get(group_id) is not None:
+            return
+        is_stored = len(group_id) <= MAX_STORED_ID_LENGTH and (
+            await self.offsets.has_offsets(group_id) or (await self.states.get(group_id)).version
+        )
+        if not is_stored:
+            check(GROUP_ID, size_bytes, ErrorCode.invalid_group_id)
 
     async def load(self, group_id: str) -> ErrorCode:
         """Reads a group from the store if necessary; returns why it cannot be served, or NONE."""
         if self.get(group_id) is not None:
             return self.refusal(group_id)
         try:
-            await self._cache.load(group_id)
+            await self._entry(group_id)
         except _FAILURES as error:
-            return _code(error)
+            return _code(group_id, error)
         return ErrorCode.none
 
     def loaded(self, group_id: str) -> HeartbeatGroup | None:
@@ -89,70 +123,106 @@ class UnifiedCoordinator(GroupCoordinator):
     async def load_all(self) -> dict[str, HeartbeatGroup]:
         """The consumer and share groups that this broker coordinates."""
         groups = {}
-        for group_id in await self.states.group_ids():
+        async for group_id in in_turns(await self.states.group_ids()):
             if not self.refusal(group_id) and (group := (await self._cache.load(group_id)).group):
                 groups[group_id] = group
         return groups
 
     async def require(self, group_id: str, kind: GroupType) -> HeartbeatGroup:
         """An existing group of one type; fails with GROUP_ID_NOT_FOUND otherwise."""
-        await self._cache.load(group_id)
+        await self._entry(group_id)
         group = self.loaded(group_id)
         if group is None or group.kind is not kind:
             raise _not_found(kind)
         return group
 
+    async def subscribed_topics(self, group_id: str) -> set[str]:
+        """The topics that the members of a consumer or share group subscribe to."""
+        entry = await self._resolved_entry(group_id)
+        if entry.group is None:
+            return set()
+        self._observe_matches(entry, entry.group, None)
+        return entry.group.subscribed_topics()
+
     async def member_heartbeat(
         self, group_id: str, kind: GroupType, request: Heartbeat
     ) -> tuple[int, set[PartitionKey] | None]:
-        """Applies a heartbeat durably; see `HeartbeatGroup.heartbeat`."""
-        if request.epoch == JOIN_EPOCH:
-            entry = await self._create(group_id, kind)
+        """Applies a heartbeat durably; see `HeartbeatGroup.heartbeat`. A refused join creates no group."""
+        # This reference keeps a new pattern alive until the entry has it.
+        pattern = self._patterns.pattern(request.regex) if request.regex else None
+        if request.epoch < JOIN_EPOCH:
+            entry = await self._entry(group_id)
         else:
-            entry = await self._cache.load(group_id)
+            entry = await self._resolved_entry(group_id, pattern)
         group = entry.group
+        if group is None and request.epoch == JOIN_EPOCH:
+            entry, group = await self._found_or_new(group_id, entry, kind)
         if group is None and request.epoch > JOIN_EPOCH:
             # Clients treat GROUP_ID_NOT_FOUND as fatal, but must rejoin after a database recovery.
             raise GroupError(ErrorCode.unknown_member_id, "unknown group; rejoin to create it")
         if group is None or group.kind is not kind:
             raise _not_found(kind)
         try:
-            return group.heartbeat(request, self._refresh(group_id, group), self._now_ms())
+            self._observe_matches(entry, group, request.regex)
+            settings, reserve = self._refresh(group_id, group), partial(self._reserve, entry, group)
+            result = group.heartbeat(request, settings, self._now_ms(), reserve)
+            self._install(entry, group)
         finally:
+            self._observe_matches(entry, group, None)
             await self._cache.save(entry)
+        return result
 
     async def reset_shares(self, group_id: str, states: Sequence[ShareState]) -> None:
         """Sets or deletes start offsets of an empty share group, which is created if necessary."""
-        entry = await self._create(group_id, GroupType.SHARE)
+        entry, group = await self._found_or_new(
+            group_id, await self._entry(group_id), GroupType.SHARE
+        )
+        if group.kind is not GroupType.SHARE:
+            raise _not_found(GroupType.SHARE)
+        self._reserve(entry, group, 0)
+        self._refresh(group_id, group)
+        self._install(entry, group)
         await self._cache.save(entry)
         async with self._cache.while_empty(entry):
             await self.states.reset_shares(group_id, states, self.coordination(group_id))
 
     async def expire_members(self) -> None:
-        """Removes members that have timed out; run by a supervised loop."""
-        now_ms = self._now_ms()
-        for group_id, entry in tuple(self._cache.entries.items()):
-            if entry.group is None:
-                if now_ms - entry.used_ms > _ABSENCE_CACHED_MS and not entry.lock.locked():
-                    del self._cache.entries[group_id]
-            elif entry.group.members:
-                for member in entry.group.expire(self._refresh(group_id, entry.group), now_ms):
-                    logger.info("group_member_expired", group=group_id, member=member.member_id)
-        for entry in tuple(self._cache.entries.values()):
-            with suppress(GroupRefusedError):
-                await self._cache.save(entry)
+        """Removes members that have timed out and makes delayed assignments; run by a supervised loop."""
+        now_ms, entries = self._now_ms(), tuple(self._cache.entries.values())
+        absent = [each for each in entries if each.group is None and not each.lock.locked()]
+        for place, entry in enumerate(reversed(absent)):
+            if place >= _MAX_CACHED_ABSENCES or now_ms - entry.used_ms > _ABSENCE_CACHED_MS:
+                self._cache.discard(entry)
+        due = [each for each in entries if _is_due(each, now_ms)]
+        async for entry in in_turns(due):
+            if group := entry.group:
+                self._observe_matches(entry, group, None)
+                for member in group.expire(self._refresh(entry.group_id, group), self._now_ms()):
+                    logger.info(
+                        "group_member_expired", group=entry.group_id, member=member.member_id
+                    )
+        async for entry in in_turns(due):
+            try:
+                with suppress(GroupRefusedError):
+                    await self._cache.save(entry)
+            except GroupLimitError as error:
+                limit_code(entry.group_id, error)
 
     async def expire_groups(self, retention_ms: int) -> None:
         """Deletes empty consumer groups without offsets or past retention; their offsets expire next."""
         for group_id, group in (await self.load_all()).items():
             if group.kind is GroupType.SHARE or group.members:
                 continue
-            has_offsets = await self.offsets.fetch_offsets(group_id, None)
+            has_offsets = await self.offsets.has_offsets(group_id)
             with suppress(GroupRefusedError):
                 entry = await self._cache.load(group_id)
                 is_old = self._now_ms() - group.active_ms > retention_ms
                 if entry.group is group and (is_old or not has_offsets):
                     await self._cache.delete(entry)
+
+    def note_offsets(self, group_id: str) -> None:
+        if not self._is_loading(group_id) and self.loaded(group_id) is None:
+            super().note_offsets(group_id)
 
     def retains_offsets(self, group_id: str) -> bool:
         return (
@@ -163,17 +233,19 @@ class UnifiedCoordinator(GroupCoordinator):
 
     async def join(self, group_id: str, request: JoinRequest) -> JoinResult:
         """A classic member joins a consumer group with members, and replaces an empty one."""
-        if self.get(group_id) is None:
-            try:
-                entry = await self._cache.load(group_id)
+        try:
+            _check_join(request)
+            if self.get(group_id) is None:
+                entry = await self._entry(group_id)
                 if entry.group is not None:
                     if entry.group.kind is GroupType.SHARE:
                         raise GroupError(ErrorCode.inconsistent_group_protocol, "a share group")
                     if entry.group.members:
                         return await self._join_consumer_group(group_id, entry.group, request)
-                    await self._cache.delete(entry)
-            except _FAILURES as error:
-                return JoinResult(error=_code(error), member_id=request.identity.member_id)
+                    if self._can_start_group(request):
+                        await self._cache.delete(entry)
+        except _FAILURES as error:
+            return JoinResult(error=_code(group_id, error), member_id=request.identity.member_id)
         return await super().join(group_id, request)
 
     async def sync(self, group_id: str, request: SyncRequest) -> SyncResult:
@@ -244,9 +316,10 @@ class UnifiedCoordinator(GroupCoordinator):
         self, group_id: str, partitions: Collection[tuple[str, int]] | None = None
     ) -> AsyncIterator[None]:
         """As `GroupCoordinator.writing`, and loads the group."""
+        await self.check_id(group_id)
         async with super().writing(group_id, partitions):
             if self._is_loading(group_id):
-                await self._cache.load(group_id)
+                await self._entry(group_id)
             yield
 
     def _check_commit(
@@ -262,35 +335,64 @@ class UnifiedCoordinator(GroupCoordinator):
         entry = self._cache.entries.get(group_id)
         return self.get(group_id) is None and (entry is None or not entry.ready)
 
-    async def _create(self, group_id: str, kind: GroupType) -> Entry:
-        """Loads or creates a group of one type. A consumer group takes over a classic one."""
-        entry = await self._cache.load(group_id)
+    async def _entry(self, group_id: str) -> Entry:
+        await self.check_id(group_id)
+        return await self._cache.load(group_id)
+
+    async def _resolved_entry(self, group_id: str, new: Pattern | None = None) -> Entry:
+        """A group's entry, after its patterns and a new one were matched against the current topics."""
+        entry = await self._entry(group_id)
+        stored = entry.group.regexes() if entry.group else set()
+        entry.patterns = tuple(map(self._patterns.pattern, stored))
+        patterns = filter(None, (new, *entry.patterns))
+        if outdated := [each for each in patterns if not self._patterns.is_current(each)]:
+            for each in outdated:
+                await self._patterns.resolve(each, is_stored=each.regex in stored)
+            entry = await self._cache.load(group_id)
+        return entry
+
+    def _observe_matches(self, entry: Entry, group: HeartbeatGroup, new_regex: str | None) -> None:
+        regexes = filter(None, {*group.regexes(), new_regex})
+        entry.patterns = tuple(map(self._patterns.pattern, regexes))
+        group.observe_matches(
+            {each.regex: each.matches for each in entry.patterns if each.matches is not None}
+        )
+
+    async def _found_or_new(
+        self, group_id: str, entry: Entry, kind: GroupType
+    ) -> tuple[Entry, HeartbeatGroup]:
+        """The stored group, or a new one for `_install`. A consumer group continues a classic one."""
         if entry.group is None and kind is GroupType.SHARE:
-            has_offsets = await self.offsets.fetch_offsets(group_id, None)
+            # Waits for commits in progress, which would make it a classic group.
+            async with self.writing(group_id):
+                has_offsets = await self.offsets.has_offsets(group_id)
             entry = await self._cache.load(group_id)
             if has_offsets or self.get(group_id) is not None:
                 raise _not_found(kind)
-        if entry.group is None:
-            classic = self.get(group_id)
-            if classic is not None and classic.members:
-                entry.group = classic_members.convert(classic, self._view, self._now_ms())
-            else:
-                entry.group = HeartbeatGroup(kind, self._now_ms())
-            self._drop(group_id, ErrorCode.rebalance_in_progress)
-            self._refresh(group_id, entry.group)
-        if entry.group.kind is not kind:
-            raise _not_found(kind)
-        return entry
+        if entry.group is not None:
+            return entry, entry.group
+        classic = self.get(group_id)
+        if classic is not None and classic.members:
+            return entry, classic_members.convert(classic, self._view, self._now_ms())
+        return entry, HeartbeatGroup(kind, self._now_ms())
+
+    def _reserve(self, entry: Entry, group: HeartbeatGroup, growth_bytes: int) -> None:
+        if entry.group is group:
+            self.memory.check(entry.memory_bytes, growth_bytes)
+        else:
+            new_bytes = 2 * empty_group_bytes(entry.group_id) + group.memory_bytes
+            self.memory.check(0, new_bytes + growth_bytes)
+
+    def _install(self, entry: Entry, group: HeartbeatGroup) -> None:
+        if entry.group is not group:
+            entry.group = group
+            self._drop(entry.group_id, ErrorCode.rebalance_in_progress)
 
     async def _join_consumer_group(
         self, group_id: str, group: HeartbeatGroup, request: JoinRequest
     ) -> JoinResult:
-        identity, limits = request.identity, self._settings
-        if not (
-            limits.min_session_timeout_ms
-            <= request.session_timeout_ms
-            <= limits.max_session_timeout_ms
-        ):
+        identity = request.identity
+        if not self._is_valid_timeout(request.session_timeout_ms):
             return JoinResult(error=ErrorCode.invalid_session_timeout, member_id=identity.member_id)
         member_id = identity.member_id or str(uuid.uuid4())
         heartbeat = classic_members.as_heartbeat(request, member_id, self._view)
@@ -308,9 +410,19 @@ class UnifiedCoordinator(GroupCoordinator):
             protocol_name=request.protocols[0][0],
         )
 
+    def _is_valid_timeout(self, session_timeout_ms: int) -> bool:
+        limits = self._settings
+        return limits.min_session_timeout_ms <= session_timeout_ms <= limits.max_session_timeout_ms
+
+    def _can_start_group(self, request: JoinRequest) -> bool:
+        """Whether a new classic group would take the join."""
+        is_new = not request.identity.member_id
+        has_protocol = bool(request.protocol_type and request.protocols)
+        return is_new and has_protocol and self._is_valid_timeout(request.session_timeout_ms)
+
     def _refresh(self, group_id: str, group: HeartbeatGroup) -> MembershipSettings:
         settings = self.configs.membership(group_id, group.kind)
-        group.observe(self._view.topics, self._view.version, settings)
+        group.observe(self._view.topics, self._patterns.version, settings, self._now_ms())
         return settings
 
     def _now_ms(self) -> int:
@@ -321,8 +433,27 @@ def _not_found(kind: GroupType) -> GroupError:
     return GroupError(ErrorCode.group_id_not_found, f"the id does not belong to a {kind} group")
 
 
-def _code(error: Exception) -> ErrorCode:
+def _is_due(entry: Entry, now_ms: int) -> bool:
+    """Whether the expiry loop has something to do for a group."""
+    if (group := entry.group) is None:
+        return False
+    return entry.is_dirty or (not group.is_quiet(now_ms) if group.members else bool(entry.patterns))
+
+
+def _check_join(request: JoinRequest) -> None:
+    check(MEMBER_PROTOCOLS, len(request.protocols), ErrorCode.invalid_request)
+    identity = request.identity
+    check_names(identity.member_id, identity.group_instance_id)
+    check_names(request.client_id, request.protocol_type)
+    for name, metadata in request.protocols:
+        check_names(name)
+        check(PROTOCOL_METADATA, len(metadata), ErrorCode.invalid_request)
+
+
+def _code(group_id: str, error: Exception) -> ErrorCode:
     """Clients retry after store failures, and after losing the race to replace an empty group."""
+    if isinstance(error, GroupLimitError):
+        return limit_code(group_id, error)
     code: ErrorCode | None = getattr(error, "kafka_error_code", None)
     if code is None or code is ErrorCode.non_empty_group:
         return ErrorCode.coordinator_load_in_progress

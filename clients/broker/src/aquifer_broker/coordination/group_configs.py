@@ -10,6 +10,7 @@ from aquifer_core.errors import InvalidConfigurationError
 from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.config.group_keys import group_value
 from aquifer_broker.coordination.assigned.values import GroupType, MembershipSettings
+from aquifer_broker.coordination.limits import MAX_STORED_ID_LENGTH
 
 
 def config_name(group_id: str) -> str:
@@ -34,6 +35,8 @@ class GroupConfigs:
 
     def stored(self, group_id: str) -> Mapping[str, str]:
         """The configs set on a group."""
+        if len(group_id) > MAX_STORED_ID_LENGTH:
+            return {}
         return self._view.dynamic_configs(config_name(group_id))
 
     def value(self, group_id: str, name: str) -> Any:

@@ -12,6 +12,7 @@ from aquifer_broker.cluster.view import ClusterChange, ClusterView
 from aquifer_broker.coordination.classic.coordinator import GroupCoordinator
 from aquifer_broker.coordination.classic.values import GroupState
 from aquifer_broker.coordination.group_placement import GroupRefusedError, Moved
+from aquifer_broker.coordination.limits import GroupLimitError, in_turns
 
 logger = structlog.get_logger(__name__)
 
@@ -61,8 +62,8 @@ class OffsetCleanup:
         deleted_topics = dict(self._deleted_topics)
         stored = await self._groups.offsets.list_groups()
         self._track_empty_groups(stored)
-        for group_id in stored:
-            with suppress(GroupRefusedError):
+        async for group_id in in_turns(stored):
+            with suppress(GroupRefusedError, GroupLimitError):
                 await self._clean(group_id, deleted_topics)
         for topic, deleted_ms in deleted_topics.items():
             if self._deleted_topics.get(topic) == deleted_ms:

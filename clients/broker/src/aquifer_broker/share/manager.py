@@ -1,11 +1,12 @@
 """The share sessions and share partitions of a broker."""
 
 import asyncio
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
 import structlog
+from aquifer_core.bounds.coordination import SHARE_PARTITIONS, SHARE_SESSION_PARTITIONS
 from aquifer_core.cluster_metadata.groups import GroupStateStore
 from aquifer_core.config.definitions import INT_MAX
 from aquifer_core.errors import NotLeaderError
@@ -15,6 +16,7 @@ from kio.schema.errors import ErrorCode
 from aquifer_broker.coordination.assigned.assignors import PartitionKey
 from aquifer_broker.coordination.assigned.values import GroupError
 from aquifer_broker.coordination.group_configs import GroupConfigs
+from aquifer_broker.coordination.limits import check
 from aquifer_broker.protocol.client import Client
 from aquifer_broker.replication.hosted_partitions import HostedPartitions
 from aquifer_broker.replication.partition import Partition
@@ -26,6 +28,7 @@ logger = structlog.get_logger(__name__)
 OPEN_EPOCH: Final = 0
 CLOSE_EPOCH: Final = -1
 _CONCURRENT_LOADS: Final = 8
+_NOT_LED: Final = "this broker does not lead the partition; refresh metadata"
 
 
 @dataclass(slots=True, eq=False)
@@ -46,6 +49,16 @@ class ShareSession:
     fetching: dict[PartitionKey, None] = field(default_factory=dict)
     attached: dict[PartitionKey, SharePartition] = field(default_factory=dict)
     loading: dict[PartitionKey, asyncio.Task[None]] = field(default_factory=dict)
+
+    @property
+    def size(self) -> int:
+        """The number of partitions that it keeps in memory."""
+        return max(len(self.fetching), len(self.attached))
+
+    def forget(self, key: PartitionKey) -> None:
+        """Stops fetching a partition; the member may still acknowledge its records."""
+        self.fetching.pop(key, None)
+        self.loading.pop(key, None)
 
 
 class ShareManager:
@@ -82,9 +95,17 @@ class ShareManager:
             max_locks=self._configs.value(group_id, "share.partition.max.record.locks"),
         )
 
-    def session(self, group_id: str, member_id: str, epoch: int, client: Client) -> ShareSession:
-        """Opens or continues a session. Reopening keeps the member's locks."""
+    def session(
+        self,
+        group_id: str,
+        member_id: str,
+        epoch: int,
+        client: Client,
+        fetched: Collection[PartitionKey] = (),
+    ) -> ShareSession:
+        """Opens or continues a session that has room for `fetched`. Reopening keeps the member's locks."""
         session = self._sessions.get((group_id, member_id))
+        self._check_room(session, fetched, is_opening=epoch == OPEN_EPOCH)
         if epoch == OPEN_EPOCH:
             if session is None and len(self._sessions) >= self._max_sessions:
                 raise GroupError(
@@ -102,6 +123,29 @@ class ShareManager:
         else:
             raise GroupError(ErrorCode.invalid_share_session_epoch, f"expected {session.epoch}")
         return session
+
+    def _check_room(
+        self, session: ShareSession | None, fetched: Collection[PartitionKey], *, is_opening: bool
+    ) -> None:
+        before, size = 0, len(fetched)
+        if session is not None:
+            before, kept = session.size, {} if is_opening else session.fetching
+            size = max(
+                len(known) + sum(key not in known for key in fetched)
+                for known in (kept, session.attached)
+            )
+        if size > before:
+            code = ErrorCode.share_session_limit_reached
+            check(SHARE_SESSION_PARTITIONS, size, code)
+            total = sum(each.size for each in self._sessions.values())
+            check(SHARE_PARTITIONS, total + size - before, code)
+
+    def not_led(self, keys: Iterable[PartitionKey]) -> dict[PartitionKey, GroupError]:
+        """The errors of the partitions that this broker does not lead, found without starting a load."""
+        found = ((key, self._hosted.leader_by_id(*key)) for key in keys)
+        return {
+            key: GroupError(code, _NOT_LED) for key, code in found if isinstance(code, ErrorCode)
+        }
 
     async def attach(
         self,
@@ -186,7 +230,7 @@ class ShareManager:
     def _leader(self, key: PartitionKey) -> Partition:
         hosted = self._hosted.leader_by_id(*key)
         if isinstance(hosted, ErrorCode):
-            raise GroupError(hosted, "this broker does not lead the partition; refresh metadata")
+            raise GroupError(hosted, _NOT_LED)
         return hosted
 
     def _end(self, session: ShareSession) -> None:

@@ -7,10 +7,12 @@ from enum import IntEnum
 from operator import attrgetter
 from typing import NamedTuple
 
+from aquifer_core.bounds.coordination import DELIVERY_RANGES
 from aquifer_core.cluster_metadata.groups import DeliveryRange
 from kio.schema.errors import ErrorCode
 
 from aquifer_broker.coordination.assigned.values import GroupError
+from aquifer_broker.coordination.limits import check
 
 
 class AcknowledgeType(IntEnum):
@@ -157,8 +159,29 @@ class DeliveryWindow:
         """Applies all acknowledgements or none. Offsets below the start offset are ignored.
 
         Raises:
-            GroupError: The member does not hold one of the records.
+            GroupError: The member does not hold one of the records, or the window would have too many ranges.
         """
+        self._check_splits(acknowledgements)
+        try:
+            for each, kind in self._held(member_id, acknowledgements):
+                if kind is AcknowledgeType.RENEW:
+                    each.deadline_ms = now_ms + self.settings.lock_ms
+                else:
+                    self._unlock(each, complete=kind is not AcknowledgeType.RELEASE)
+        finally:
+            self._normalize()
+
+    def _check_splits(self, acknowledgements: Sequence[Acknowledgement]) -> None:
+        if len(self._ranges) + 2 * len(acknowledgements) > DELIVERY_RANGES.most:
+            cuts = {offset for first, last, _ in acknowledgements for offset in (first, last + 1)}
+            cuts -= {each.first for each in self._ranges}
+            start, end = self.start_offset, self.end_offset
+            if added := sum(start < offset < end for offset in cuts):
+                check(DELIVERY_RANGES, len(self._ranges) + added, ErrorCode.invalid_request)
+
+    def _held(
+        self, member_id: str, acknowledgements: Sequence[Acknowledgement]
+    ) -> list[tuple[_Range, AcknowledgeType]]:
         changes = []
         for first, last, kind in acknowledgements:
             if last >= self.end_offset:
@@ -171,12 +194,7 @@ class DeliveryWindow:
                         f"this member does not hold offset {each.first}; its lock may have expired",
                     )
                 changes.append((each, kind))
-        for each, kind in changes:
-            if kind is AcknowledgeType.RENEW:
-                each.deadline_ms = now_ms + self.settings.lock_ms
-            else:
-                self._unlock(each, complete=kind is not AcknowledgeType.RELEASE)
-        self._normalize()
+        return changes
 
     def release(self, member_id: str) -> None:
         """Releases all records of a member."""

@@ -2,12 +2,13 @@
 
 import asyncio
 import itertools
-from collections.abc import Callable, Collection
+from collections.abc import AsyncIterator, Callable, Collection
 from dataclasses import replace
 from typing import Final
 from weakref import WeakValueDictionary
 
 import structlog
+from aquifer_core.bounds.coordination import TRANSACTIONAL_ID
 from aquifer_core.cluster_metadata.transactions import (
     PREPARED,
     ProducerIdentity,
@@ -32,9 +33,9 @@ from aquifer_broker.transactions.timeouts import Timeouts
 
 logger = structlog.get_logger(__name__)
 
-# The id is part of a PostgreSQL index key.
-MAX_ID_BYTES: Final = 1024
-_CACHED_IDS: Final = 100_000
+MAX_ID_BYTES: Final = TRANSACTIONAL_ID.most
+# An id weighs 1, and 1 more for every few partitions that it has or remembers.
+_CACHE_WEIGHT: Final = 100_000
 _COMPLETION_WAIT_S: Final = 1.0
 _MARKER_BACKOFF: Final = Backoff.between(0.02, 1.0)
 
@@ -66,7 +67,7 @@ class TransactionCoordinator:
         self._markers = markers
         self._clock = clock
         self._timeouts = Timeouts(clock)
-        self._cache: LRUCache[str, Transaction] = LRUCache(_CACHED_IDS)
+        self._cache: LRUCache[str, Transaction] = LRUCache(_CACHE_WEIGHT, _weight)
         self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         self._completions: dict[str, asyncio.Task[None]] = {}
         placement.on_moved(self._forget_moved)
@@ -161,13 +162,19 @@ class TransactionCoordinator:
         return self._latest(stored)
 
     async def describe_all(self) -> list[Transaction]:
-        """The states of all ids that this broker coordinates."""
+        """The states of all ids that this broker coordinates, without their partitions."""
         with coordinator_errors():
-            return [self._latest(each) for each in await self._scan(unfinished_only=False)]
+            return [
+                replace(self._latest(each), partitions=frozenset(), last_ended=b"")
+                async for each in self._scan(unfinished_only=False)
+            ]
 
     async def sweep(self) -> None:
         """Aborts overdue transactions, takes prepared ones over, and stores completions."""
-        unfinished = await self._scan(unfinished_only=True)
+        unfinished = [
+            replace(each, partitions=frozenset(), last_ended=b"")
+            async for each in self._scan(unfinished_only=True)
+        ]
         self._timeouts.track(unfinished)
         for stored in unfinished:
             key = stored.transactional_id
@@ -282,13 +289,11 @@ class TransactionCoordinator:
             remaining = set(failed)
             await asyncio.sleep(_MARKER_BACKOFF.delay_s(attempt))
 
-    async def _scan(self, *, unfinished_only: bool) -> list[Transaction]:
-        return [
-            each
-            async for page in self._log.scan(unfinished_only=unfinished_only)
-            for each in page
-            if not self._placement.refusal(each.transactional_id)
-        ]
+    async def _scan(self, *, unfinished_only: bool) -> AsyncIterator[Transaction]:
+        async for page in self._log.scan(unfinished_only=unfinished_only):
+            for each in page:
+                if not self._placement.refusal(each.transactional_id):
+                    yield each
 
     async def _spare_id(self, current: Transaction | None) -> int:
         return await self._producer_ids.allocate() if transitions.needs_producer_id(current) else -1
@@ -309,3 +314,7 @@ class TransactionCoordinator:
     def _forget_moved(self, moved: Moved) -> None:
         for key in [each for each in self._cache if moved(each)]:
             del self._cache[key]
+
+
+def _weight(state: Transaction) -> int:
+    return 1 + len(state.partitions) // 10 + len(state.last_ended) // 2_000

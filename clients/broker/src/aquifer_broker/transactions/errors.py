@@ -9,6 +9,7 @@ from aquifer_core.errors import AquiferError, InvalidRequestError, PreconditionE
 from kio.schema.errors import ErrorCode
 
 from aquifer_broker.coordination.group_placement import GroupRefusedError
+from aquifer_broker.coordination.limits import GroupLimitError
 
 logger = structlog.get_logger(__name__)
 
@@ -30,7 +31,11 @@ def coordinator_errors() -> Iterator[None]:
         raise
     except GroupRefusedError as error:
         raise TransactionError(error.kafka_error_code) from error
+    except GroupLimitError as error:
+        logger.warning("transaction_request_refused", error=str(error))
+        raise TransactionError(error.kafka_error_code, str(error)) from error
     except InvalidRequestError as error:
+        logger.warning("transaction_request_refused", error=str(error))
         raise TransactionError(ErrorCode.invalid_request, str(error)) from error
     except (AquiferError, TimeoutError) as error:
         logger.warning("transaction_request_failed", error=str(error) or "timed out")

@@ -46,6 +46,7 @@ class TransactionalOffsets:
                 if error := self._groups.check_transactional_commit(group_id, *member):
                     raise TransactionError(error)
                 if await self._log.stage_offsets(key, producer, group_id, offsets, coordination):
+                    self._groups.note_offsets(group_id)
                     return
             stored = await self._log.get(key)
             if stored is None or stored.producer != producer:

@@ -8,6 +8,7 @@ from collections.abc import Collection, Mapping
 from dataclasses import replace
 from typing import Final
 
+from aquifer_core.bounds.coordination import TRANSACTION_PARTITIONS
 from aquifer_core.cluster_metadata.transactions import (
     NO_PRODUCER,
     PREPARED,
@@ -23,6 +24,8 @@ from aquifer_broker.transactions.last_ended import Ended, LastEnded
 
 # The highest int16 is reserved for the marker that fences this epoch.
 LAST_EPOCH: Final = 2**15 - 2
+# The most that a partition takes in a gRPC message, without its topic name.
+_PARTITION_BYTES: Final = 40
 
 
 def needs_producer_id(current: Transaction | None) -> bool:
@@ -70,12 +73,19 @@ def add(
     cluster_version: int,
     now_ms: int,
 ) -> Transaction:
-    """AddPartitionsToTxn and AddOffsetsToTxn. The first of them starts the transaction."""
+    """AddPartitionsToTxn and AddOffsetsToTxn. The first of them starts the transaction.
+
+    Raises:
+        InvalidRequestError: The transaction would have too many partitions.
+    """
+    extended = current.partitions.union(partitions)
+    if len(extended) > len(current.partitions):
+        TRANSACTION_PARTITIONS.check(sum(_PARTITION_BYTES + len(each.topic) for each in extended))
     return replace(
         current,
         phase=Phase.ONGOING,
         previous_producer=NO_PRODUCER,
-        partitions=current.partitions.union(partitions),
+        partitions=extended,
         cluster_version=max(current.cluster_version, cluster_version),
         has_offsets=current.has_offsets or offsets,
         timed_out=False,

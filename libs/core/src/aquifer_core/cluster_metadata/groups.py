@@ -1,8 +1,11 @@
 """Durable state of consumer groups (KIP-848) and share groups (KIP-932)."""
 
+import base64
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final, NamedTuple, Protocol
+
+import cramjam
 
 from aquifer_core.cluster_metadata.topology import Coordination
 from aquifer_core.ids import KafkaUuid
@@ -13,6 +16,8 @@ __all__ = [
     "GroupStateStore",
     "ShareState",
     "StoredGroup",
+    "pack_text",
+    "unpack_text",
 ]
 
 GROUP_CONFIG_PREFIX: Final = "group/"
@@ -24,6 +29,16 @@ class StoredGroup(NamedTuple):
 
     version: int = 0
     document: str = ""
+
+
+def pack_text(text: str) -> str:
+    """Compresses a large document with zstd, whose window spans the subscriptions of several members."""
+    return base64.b64encode(bytes(cramjam.zstd.compress(text.encode(), level=3))).decode()
+
+
+def unpack_text(packed: str) -> str:
+    """The inverse of `pack_text`."""
+    return bytes(cramjam.zstd.decompress(base64.b64decode(packed))).decode()
 
 
 class DeliveryRange(NamedTuple):

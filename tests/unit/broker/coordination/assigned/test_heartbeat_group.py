@@ -97,3 +97,14 @@ def test_assignors():
     assert ranges(dict.fromkeys("xy", both), {})["y"] == {(A, 2), (B, 2)}
     shared = simple({name: {A: 2} for name in "wxyz"}, {})
     assert sorted(number for [(_, number)] in shared.values()) == [0, 0, 1, 1]
+
+
+def test_a_group_is_quiet_until_a_member_can_time_out(group):
+    epoch, owned = beat(group, "m")
+    assert not group.is_quiet(0)
+    group.expire(SETTINGS, 0)
+    assert [group.is_quiet(now_ms) for now_ms in (99, 100)] == [True, False]
+    beat(group, "other")
+    group.expire(SETTINGS, 0)
+    beat(group, "m", epoch, owned=owned)
+    assert not group.is_quiet(1)

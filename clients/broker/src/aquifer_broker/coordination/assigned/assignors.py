@@ -11,7 +11,10 @@ from aquifer_core.ids import KafkaUuid
 PartitionKey = tuple[KafkaUuid, int]
 Assignment = dict[str, set[PartitionKey]]
 Subscriptions = Mapping[str, Mapping[KafkaUuid, int]]
-"""For each member, the partition count of each subscribed topic."""
+"""For each member, the partition count of each subscribed topic. Equal subscriptions should be one object."""
+
+# Mixed subscriptions can need very many rounds. The assignment is valid after each.
+_MAX_BALANCING_STEPS: Final = 1_000_000
 
 
 def by_topic(partitions: Iterable[PartitionKey]) -> dict[KafkaUuid, list[int]]:
@@ -44,20 +47,37 @@ def uniform(subscriptions: Subscriptions, previous: Assignment) -> Assignment:
             held[member].append(partition)
             load[member] += 1
             heapq.heapreplace(lightest, (load[member], member))
-    while sum(_move_one(held, load) for held, _ in pools):
-        pass
-    return {member: {each for held, _ in pools for each in held.get(member, ())} for member in load}
+    steps_per_round = 1 + sum(len(held) for held, _ in pools)
+    for _ in range(1 + _MAX_BALANCING_STEPS // steps_per_round):
+        if not sum(_balance(held, load) for held, _ in pools):
+            break
+    assignment: Assignment = {member: set() for member in load}
+    for held, _ in pools:
+        for member, partitions in held.items():
+            assignment[member].update(partitions)
+    return assignment
 
 
-def _move_one(held: dict[str, list[PartitionKey]], load: dict[str, int]) -> bool:
-    source = max((member for member in held if held[member]), key=load.__getitem__)
-    target = min(held, key=load.__getitem__)
-    if load[source] - load[target] <= 1:
-        return False
-    held[target].append(held[source].pop())
-    load[source] -= 1
-    load[target] += 1
-    return True
+def _balance(held: dict[str, list[PartitionKey]], load: dict[str, int]) -> int:
+    """Moves a pool's partitions from its heaviest members to its lightest; returns how many."""
+    heaviest = [(-load[member], place, member) for place, member in enumerate(held) if held[member]]
+    lightest = [(load[member], place, member) for place, member in enumerate(held)]
+    heapq.heapify(heaviest)
+    heapq.heapify(lightest)
+    moves = 0
+    while heaviest:
+        (_, source_place, source), (_, target_place, target) = heaviest[0], lightest[0]
+        if load[source] - load[target] <= 1:
+            break
+        held[target].append(held[source].pop())
+        load[source] -= 1
+        load[target] += 1
+        moves += 1
+        heapq.heapreplace(lightest, (load[target], target_place, target))
+        heapq.heappop(heaviest)
+        if held[source]:
+            heapq.heappush(heaviest, (-load[source], source_place, source))
+    return moves
 
 
 def ranges(subscriptions: Subscriptions, previous: Assignment) -> Assignment:
@@ -66,7 +86,7 @@ def ranges(subscriptions: Subscriptions, previous: Assignment) -> Assignment:
     for members, partitions in _pools(subscriptions).items():
         for topic_id, numbers in by_topic(partitions).items():
             size, extra = divmod(len(numbers), len(members))
-            for index, member in enumerate(members):
+            for index, member in enumerate(members[: len(numbers)]):
                 start = index * size + min(index, extra)
                 end = start + size + (index < extra)
                 assignment[member].update((topic_id, each) for each in numbers[start:end])
@@ -86,13 +106,24 @@ def simple(subscriptions: Subscriptions, previous: Assignment) -> Assignment:
 
 def _pools(subscriptions: Subscriptions) -> dict[tuple[str, ...], list[PartitionKey]]:
     """Partitions by the members that subscribe to them."""
-    subscribers: defaultdict[tuple[KafkaUuid, int], list[str]] = defaultdict(list)
+    alike: defaultdict[int, list[str]] = defaultdict(list)
+    subscribers: defaultdict[tuple[KafkaUuid, int], list[int]] = defaultdict(list)
     for member, topics in subscriptions.items():
-        for topic in topics.items():
-            subscribers[topic].append(member)
-    pools: defaultdict[tuple[str, ...], list[PartitionKey]] = defaultdict(list)
-    for (topic_id, count), members in subscribers.items():
-        pools[tuple(members)].extend((topic_id, number) for number in range(count))
+        if id(topics) not in alike:
+            for topic in topics.items():
+                subscribers[topic].append(id(topics))
+        alike[id(topics)].append(member)
+    shared: defaultdict[tuple[int, ...], list[PartitionKey]] = defaultdict(list)
+    for (topic_id, count), kinds in subscribers.items():
+        shared[tuple(kinds)].extend((topic_id, number) for number in range(count))
+    places = {member: place for place, member in enumerate(subscriptions)}
+    pools = {
+        tuple(
+            sorted((each for kind in kinds for each in alike[kind]), key=places.__getitem__)
+        ): pool
+        for kinds, pool in shared.items()
+        if pool
+    }
     # Interleaves the topics, so that moving the tail of a list spreads each of them.
     return {members: sorted(pool, key=lambda each: each[1]) for members, pool in pools.items()}
 

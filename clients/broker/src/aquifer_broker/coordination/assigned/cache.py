@@ -13,7 +13,9 @@ from kio.schema.errors import ErrorCode
 
 from aquifer_broker.coordination.assigned.document import decode_group, encode_group
 from aquifer_broker.coordination.assigned.group import HeartbeatGroup
+from aquifer_broker.coordination.assigned.patterns import Pattern
 from aquifer_broker.coordination.group_placement import GroupRefusedError, Moved
+from aquifer_broker.coordination.limits import GroupMemory, empty_group_bytes
 
 
 @dataclass(slots=True, eq=False)
@@ -26,7 +28,13 @@ class Entry:
     version: int = 0
     saved_revision: int = 0
     used_ms: int = 0
+    patterns: tuple[Pattern, ...] = ()
     lock: asyncio.Lock = field(default_factory=asyncio.Lock)
+
+    @property
+    def memory_bytes(self) -> int:
+        """An estimate; 0 without a group."""
+        return 2 * empty_group_bytes(self.group_id) + self.group.memory_bytes if self.group else 0
 
     @property
     def is_dirty(self) -> bool:
@@ -45,11 +53,13 @@ class GroupCache:
         store: GroupStateStore,
         coordination: Callable[[str], Coordination],
         now_ms: Callable[[], int],
+        memory: GroupMemory,
     ) -> None:
         self.entries: dict[str, Entry] = {}
         self._store = store
         self._coordination = coordination
         self._now_ms = now_ms
+        self._memory = memory
 
     async def load(self, group_id: str) -> Entry:
         """The entry of a group that this broker coordinates."""
@@ -62,11 +72,13 @@ class GroupCache:
                     entry.version, document = await self._store.get(group_id)
                     entry.group = decode_group(document, self._now_ms()) if document else None
                     entry.ready = True
+            self._record(entry)
         return entry
 
     async def save(self, entry: Entry) -> None:
         """Returns once the current state is durable. Concurrent callers share writes."""
         group = entry.group
+        self._record(entry)
         if group is None or not entry.is_dirty:
             return
         wanted = group.revision
@@ -91,11 +103,23 @@ class GroupCache:
         """Deletes an empty group with its share state."""
         async with self.while_empty(entry):
             await self._put(entry, StoredGroup())
-            entry.group, entry.saved_revision = None, 0
+            entry.group, entry.saved_revision, entry.patterns = None, 0, ()
+            self._record(entry)
 
     def drop(self, moved: Moved) -> None:
         """Forgets groups."""
-        self.entries = {key: each for key, each in self.entries.items() if not moved(key)}
+        for entry in [each for key, each in self.entries.items() if moved(key)]:
+            self.discard(entry)
+
+    def discard(self, entry: Entry) -> None:
+        """Forgets one entry."""
+        if self.entries.get(entry.group_id) is entry:
+            del self.entries[entry.group_id]
+            self._memory.record(entry, 0)
+
+    def _record(self, entry: Entry) -> None:
+        if self.entries.get(entry.group_id) is entry:
+            self._memory.record(entry, entry.memory_bytes)
 
     async def _put(self, entry: Entry, stored: StoredGroup) -> None:
         coordination = self._coordination(entry.group_id)
@@ -109,8 +133,7 @@ class GroupCache:
             try:
                 yield
             except BaseException as error:
-                if self.entries.get(entry.group_id) is entry:
-                    del self.entries[entry.group_id]
+                self.discard(entry)
                 if isinstance(error, ConcurrentUpdateError | PreconditionError):
                     raise GroupRefusedError(ErrorCode.not_coordinator) from error
                 raise

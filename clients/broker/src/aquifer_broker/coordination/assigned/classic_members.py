@@ -4,6 +4,7 @@ import struct
 from collections.abc import Iterable
 from typing import Any, Final
 
+from aquifer_core.bounds.coordination import CONVERTED_GROUP
 from kio.schema.consumer_protocol_assignment.v0.data import ConsumerProtocolAssignment
 from kio.schema.consumer_protocol_subscription.v0 import data as subscription_v0
 from kio.schema.consumer_protocol_subscription.v1 import data as subscription_v1
@@ -23,6 +24,7 @@ from aquifer_broker.coordination.assigned.values import (
 )
 from aquifer_broker.coordination.classic.group import Group
 from aquifer_broker.coordination.classic.values import JoinRequest, MemberIdentity
+from aquifer_broker.coordination.limits import check
 from aquifer_broker.protocol.request_shape import ArrayTooLongError, array_check
 from aquifer_broker.protocol.writer import message_bytes
 
@@ -37,6 +39,8 @@ def convert(classic: Group, view: ClusterView, now_ms: int) -> HeartbeatGroup:
     )
     if classic.protocol_type != GroupType.CONSUMER:
         raise refusal
+    unread_bytes = sum(len(each.protocols[0][1]) + len(each.assignment) for each in classic.members)
+    check(CONVERTED_GROUP, unread_bytes)
     group = HeartbeatGroup(GroupType.CONSUMER, now_ms)
     group.epoch = classic.generation_id
     for each in classic.members:
@@ -50,7 +54,7 @@ def convert(classic: Group, view: ClusterView, now_ms: int) -> HeartbeatGroup:
                 owned |= _partitions(assignment.assigned_partitions, view)
         except GroupError:
             raise refusal from None
-        group.members[each.member_id] = Member(
+        member = Member(
             member_id=each.member_id,
             epoch=group.epoch,
             min_commit_epoch=group.epoch,
@@ -63,6 +67,7 @@ def convert(classic: Group, view: ClusterView, now_ms: int) -> HeartbeatGroup:
             target=owned,
             assigned=owned,
         )
+        group.add(member)
     return group
 
 
@@ -109,7 +114,7 @@ def _subscription(metadata: bytes, view: ClusterView) -> tuple[list[str], set[Pa
     module = subscription_v0 if metadata.startswith(_VERSION_0) else subscription_v1
     subscription = _read(module.ConsumerProtocolSubscription, metadata)
     owned = getattr(subscription, "owned_partitions", ())
-    return sorted(subscription.topics), _partitions(owned, view)
+    return sorted(set(subscription.topics)), _partitions(owned, view)
 
 
 def _read(schema: Any, data: bytes) -> Any:
@@ -127,4 +132,5 @@ def _partitions(topics: Iterable[Any], view: ClusterView) -> set[PartitionKey]:
         for each in topics
         if (topic := view.topic(each.topic))
         for number in each.partitions
+        if 0 <= number < len(topic.partitions)
     }

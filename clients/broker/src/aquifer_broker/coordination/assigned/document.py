@@ -1,34 +1,56 @@
-"""The stored form of a group: JSON. Readers ignore unknown fields."""
+"""The stored form of a group: JSON. Readers ignore unknown fields, and give missing ones their default."""
 
 import json
 from dataclasses import fields
 from typing import Any, Final
 
+from aquifer_core.bounds.coordination import STORED_GROUP
+from aquifer_core.cluster_metadata.groups import pack_text, unpack_text
 from aquifer_core.ids import KafkaUuid
 
 from aquifer_broker.coordination.assigned.assignors import PartitionKey, by_topic
 from aquifer_broker.coordination.assigned.group import HeartbeatGroup
 from aquifer_broker.coordination.assigned.values import GroupType, Member
+from aquifer_broker.coordination.limits import check
 
 _FIELDS: Final = tuple(each.name for each in fields(Member))
+_DEFAULTS: Final = {name: getattr(Member(member_id=""), name) for name in _FIELDS[1:]}
 
 
 def encode_group(group: HeartbeatGroup) -> str:
-    """Encodes the durable state."""
-    members = [{name: getattr(each, name) for name in _FIELDS} for each in group.members.values()]
-    values = {
-        "type": group.kind,
-        "epoch": group.epoch,
-        "assignor": group.assignor,
-        "inputs": group.inputs,
-        "members": members,
-    }
-    return json.dumps(values, default=_encode_partitions, separators=(",", ":"))
+    """Encodes the durable state, reusing the text of unchanged members.
+
+    A document that is too large for one message is compressed into the field `packed`.
+
+    Raises:
+        GroupLimitError: It is too large even then.
+    """
+    for member_id in group.unencoded:
+        if (member := group.members.get(member_id)) is None:
+            group.encoded.pop(member_id, None)
+        else:
+            group.encoded[member_id] = _encode_member(member)
+    group.unencoded.clear()
+    head = _json(
+        {
+            "type": group.kind,
+            "epoch": group.epoch,
+            "assignor": group.assignor,
+            "inputs": group.inputs,
+        }
+    )
+    document = f'{head[:-1]},"members":[{",".join(group.encoded.values())}]}}'
+    if len(document) > STORED_GROUP.most:
+        document = _json({"packed": pack_text(document)})
+        check(STORED_GROUP, len(document))
+    return document
 
 
 def decode_group(document: str, now_ms: int) -> HeartbeatGroup:
     """Restores a group; its members' sessions restart."""
     values = json.loads(document)
+    if "packed" in values:
+        values = json.loads(unpack_text(values["packed"]))
     group = HeartbeatGroup(GroupType(values["type"]), now_ms)
     group.epoch, group.assignor, group.inputs = (
         values["epoch"],
@@ -36,9 +58,17 @@ def decode_group(document: str, now_ms: int) -> HeartbeatGroup:
         values["inputs"],
     )
     for stored in values["members"]:
-        member = Member(**{name: _decode(stored[name]) for name in _FIELDS if name in stored})
-        group.members[member.member_id] = member
+        group.add(Member(**{name: _decode(stored[name]) for name in _FIELDS if name in stored}))
     return group
+
+
+def _encode_member(member: Member) -> str:
+    values = ((name, getattr(member, name)) for name in _FIELDS)
+    return _json({name: value for name, value in values if value != _DEFAULTS.get(name)})
+
+
+def _json(value: object) -> str:
+    return json.dumps(value, default=_encode_partitions, separators=(",", ":"))
 
 
 def _encode_partitions(partitions: set[PartitionKey]) -> dict[str, list[int]]:
@@ -48,4 +78,5 @@ def _encode_partitions(partitions: set[PartitionKey]) -> dict[str, list[int]]:
 def _decode(value: Any) -> Any:
     if not isinstance(value, dict):
         return value
-    return {(KafkaUuid.parse(topic), each) for topic, numbers in value.items() for each in numbers}
+    topics = ((KafkaUuid.parse(topic), numbers) for topic, numbers in value.items())
+    return {(topic_id, each) for topic_id, numbers in topics for each in numbers}

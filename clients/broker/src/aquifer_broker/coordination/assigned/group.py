@@ -1,16 +1,23 @@
 """The state machine of a consumer or share group, without I/O. Times are monotonic milliseconds."""
 
-import functools
 import hashlib
 from collections import Counter
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import replace
+from itertools import chain
 from typing import Final
 
 from aquifer_core.cluster_metadata.topology import TopicInfo
+from aquifer_core.ids import KafkaUuid
 from kio.schema.errors import ErrorCode
 
 from aquifer_broker.coordination.assigned.assignors import ASSIGNORS, PartitionKey
+from aquifer_broker.coordination.assigned.footprint import (
+    MATCH_BYTES,
+    MEMORY_PER_BYTE,
+    PARTITION_BYTES,
+    Footprint,
+)
 from aquifer_broker.coordination.assigned.values import (
     JOIN_EPOCH,
     STATIC_LEAVE_EPOCH,
@@ -33,20 +40,14 @@ _UPDATABLE: Final = (
 )
 
 
-@functools.lru_cache(maxsize=128)
-def topic_matcher(regex: str) -> Callable[[str], object]:
-    """Compiles a subscription with RE2, which the protocol prescribes and which runs in linear time."""
-    import re2  # noqa: PLC0415 - most brokers never need the native library
+# A larger group computes its target at most once per interval, as Kafka does (KIP-1263).
+_BATCHING_FROM_MEMBERS: Final = 50
+_ASSIGNMENT_INTERVAL_MS: Final = 1_000
+# How late a lowered session timeout may be noticed.
+_MAX_QUIET_MS: Final = 10_000
 
-    options = re2.Options()
-    options.log_errors = False
-    options.max_mem = 1 << 20
-    try:
-        return re2.compile(regex, options).fullmatch
-    except re2.error:
-        raise GroupError(
-            ErrorCode.invalid_regular_expression, "the subscription is not a valid RE2 expression"
-        ) from None
+Reserve = Callable[[int], None]
+"""Raises `GroupError` if a group's memory may not grow by so many bytes."""
 
 
 class HeartbeatGroup:
@@ -58,6 +59,8 @@ class HeartbeatGroup:
     Attributes:
         inputs: Digest of the subscriptions and topics from which the target was computed.
         revision: Counts changes of the durable state.
+        encoded: The stored form of members, for `encode_group`.
+        unencoded: Ids of the members that joined, changed or left since it last ran.
         active_ms: When the group was loaded or last had a member.
     """
 
@@ -69,6 +72,17 @@ class HeartbeatGroup:
         self.members: dict[str, Member] = {}
         self.revision = 0
         self.active_ms = now_ms
+        self.encoded: dict[str, str] = {}
+        self.unencoded: dict[str, None] = {}
+        self._footprint = Footprint()
+        self._static: dict[str, Member] = {}
+        self._held: Counter[PartitionKey] = Counter()
+        self._matches: Mapping[str, frozenset[str]] = {}
+        self._subscribed: set[str] = set()
+        self._subscribed_bytes = 0
+        self._is_outdated = False
+        self._assigned_ms: int | None = None
+        self._quiet_until_ms = 0
         self._topics: Mapping[str, TopicInfo] = {}
         self._topics_version: int | None = None
         self._seen_ms: dict[str, int] = {}
@@ -79,46 +93,79 @@ class HeartbeatGroup:
         """Kafka's name of the group's state."""
         if not self.members:
             return "Empty"
+        if self._is_outdated and self.kind is GroupType.CONSUMER:
+            return "Assigning"
         is_stable = self.kind is GroupType.SHARE or all(
             each.epoch == self.epoch and each.assigned == each.target
             for each in self.members.values()
         )
         return "Stable" if is_stable else "Reconciling"
 
+    @property
+    def memory_bytes(self) -> int:
+        """An estimate of what members, subscriptions and assignments take."""
+        return MEMORY_PER_BYTE * self._footprint.size_bytes + self._subscribed_bytes
+
+    def regexes(self) -> set[str]:
+        """The regexes that members subscribe to."""
+        return self._footprint.regexes()
+
+    def add(self, member: Member) -> None:
+        """Adds a member with the partitions that it has, whatever the limits."""
+        self.members[member.member_id] = member
+        if member.instance_id is not None:
+            self._static[member.instance_id] = member
+        self._held.update(chain(member.assigned, member.revoking))
+        self._footprint.add(member)
+        self._quiet_until_ms = 0
+        self.unencoded[member.member_id] = None
+
     def observe(
-        self, topics: Mapping[str, TopicInfo], version: int, settings: MembershipSettings
+        self,
+        topics: Mapping[str, TopicInfo],
+        version: int,
+        settings: MembershipSettings,
+        now_ms: int = 0,
     ) -> None:
-        """Updates the target if subscribed topics were created, deleted or extended."""
+        """Updates the target if topics were created, deleted or extended, or a delayed update is due."""
         if version != self._topics_version:
-            self._topics, self._topics_version = topics, version
-            self._assign(settings)
+            self._topics, self._topics_version, self._is_outdated = topics, version, True
+        self._assign(settings, now_ms)
+
+    def observe_matches(self, matches: Mapping[str, frozenset[str]]) -> None:
+        """Takes the topics that regexes match. The target stays as it is while a member's regex is missing."""
+        if matches != self._matches:
+            self._matches, self._is_outdated = matches, True
 
     def heartbeat(
-        self, request: Heartbeat, settings: MembershipSettings, now_ms: int
+        self,
+        request: Heartbeat,
+        settings: MembershipSettings,
+        now_ms: int,
+        reserve: Reserve = lambda _: None,
     ) -> tuple[int, set[PartitionKey] | None]:
         """Returns the member's epoch, and its assignment unless the member already has it."""
         if request.epoch < JOIN_EPOCH:
             self._leave(request, settings, now_ms)
             return request.epoch, None
         is_join = request.epoch == JOIN_EPOCH
-        member = self._join(request, settings) if is_join else self._in_epoch(request)
-        before = replace(member)
-        for name in _UPDATABLE:
-            if (value := getattr(request, name)) is not None:
-                setattr(member, name, value)
-        member.hidden_topics = []
-        if member.regex and request.allows_topic is not None:
-            matches = filter(topic_matcher(member.regex), self._topics)
-            member.hidden_topics = sorted(
-                each for each in matches if not request.allows_topic(each)
-            )
+        before = self._joining(request, settings) if is_join else self._in_epoch(request)
+        member = self._updated(before, request)
         if is_join or member != before:
-            self._assign(settings)
+            growth_bytes = self._footprint.check(member, before.member_id)
+            reserve(MEMORY_PER_BYTE * growth_bytes + self._newly_subscribed_bytes(member))
+            self._replace(before, member)
+        else:
+            # The group keeps its object, and the copy remembers the state.
+            member, before = before, member
+        self._assign(settings, now_ms)
+        if self._is_outdated and _subscription(member) != _subscription(before):
+            self._narrow_target(member)
         self._reconcile(member, request.owned, now_ms)
         if is_join:
             member.min_commit_epoch = member.epoch
         if is_join or member != before:
-            self.revision += 1
+            self._note_change(member)
         # After a lost response, a client repeats its subscription or its previous epoch.
         is_current = (
             member.member_id in self._seen_ms
@@ -139,11 +186,7 @@ class HeartbeatGroup:
 
     def static_member(self, instance_id: str | None) -> Member | None:
         """The member with a `group.instance.id`."""
-        if instance_id is None:
-            return None
-        return next(
-            (each for each in self.members.values() if each.instance_id == instance_id), None
-        )
+        return None if instance_id is None else self._static.get(instance_id)
 
     def check_offsets(self, member_id: str, epoch: int) -> ErrorCode:
         """Whether a member may commit or fetch offsets in an epoch.
@@ -174,16 +217,21 @@ class HeartbeatGroup:
         self._rebalancing_since_ms.setdefault(member.member_id, now_ms)
         return True
 
+    def is_quiet(self, now_ms: int) -> bool:
+        """Whether no member can have timed out since `expire` last ran, and no assignment is delayed."""
+        is_busy = self._is_outdated or self._rebalancing_since_ms
+        return not is_busy and now_ms < self._quiet_until_ms
+
     def expire(self, settings: MembershipSettings, now_ms: int) -> list[Member]:
         """Removes and returns the members whose session or rebalance timeout has passed."""
-        expired = [
-            member
-            for member_id, member in self.members.items()
-            if now_ms - self._seen_ms.get(member_id, self.active_ms)
-            > (member.classic_session_timeout_ms or settings.session_timeout_ms)
-            or now_ms - self._rebalancing_since_ms.get(member_id, now_ms)
-            > member.rebalance_timeout_ms
-        ]
+        expired, self._quiet_until_ms = [], now_ms + _MAX_QUIET_MS
+        for member_id, member in self.members.items():
+            timeout_ms = member.classic_session_timeout_ms or settings.session_timeout_ms
+            deadline_ms = self._seen_ms.get(member_id, self.active_ms) + timeout_ms
+            rebalancing_ms = now_ms - self._rebalancing_since_ms.get(member_id, now_ms)
+            if now_ms > deadline_ms or rebalancing_ms > member.rebalance_timeout_ms:
+                expired.append(member)
+            self._quiet_until_ms = min(self._quiet_until_ms, deadline_ms)
         if expired:
             self.remove(expired, settings, now_ms)
         return expired
@@ -194,24 +242,20 @@ class HeartbeatGroup:
             self._forget(member)
         if not self.members:
             self.active_ms = now_ms
-        self._assign(settings)
+        self._is_outdated = True
+        self._assign(settings, now_ms)
 
-    def subscriptions(self) -> dict[str, set[str]]:
-        """Topic names by member id, with regular expressions resolved."""
-        matches = {
-            regex: set(filter(topic_matcher(regex), self._topics))
-            for regex in {each.regex for each in self.members.values() if each.regex}
-        }
-        ordered = sorted(self.members.values(), key=lambda each: each.instance_id or each.member_id)
-        return {
-            each.member_id: {
-                *each.topics,
-                *matches.get(each.regex, set()).difference(each.hidden_topics),
-            }
-            for each in ordered
-        }
+    def subscribed_topics(self) -> set[str]:
+        """The topics that any member subscribes to, as far as regexes are resolved."""
+        distinct = {_subscription(each): each for each in self.members.values()}
+        return {name for each in distinct.values() for name in self._topics_of(each)}
 
-    def _join(self, request: Heartbeat, settings: MembershipSettings) -> Member:
+    def _topics_of(self, member: Member) -> set[str]:
+        matches = self._matches.get(member.regex, frozenset())
+        return {*member.topics, *matches.difference(member.hidden_topics)}
+
+    def _joining(self, request: Heartbeat, settings: MembershipSettings) -> Member:
+        """The member that a join continues, or a blank one."""
         known = self.members.get(request.member_id)
         if known is not None and known.instance_id != request.instance_id:
             raise GroupError(ErrorCode.invalid_request, "a member cannot change its instance id")
@@ -231,11 +275,46 @@ class HeartbeatGroup:
                     ErrorCode.unreleased_instance_id,
                     "another member has this instance id; close it first",
                 )
-            self._forget(member)
-            member.member_id = request.member_id
-        member.topics, member.regex, member.assignor = [], "", None
-        self.members[member.member_id] = member
         return member
+
+    def _updated(self, before: Member, request: Heartbeat) -> Member:
+        member = replace(before, member_id=request.member_id)
+        if request.epoch == JOIN_EPOCH:
+            member.topics, member.regex, member.assignor = [], "", None
+        for name in _UPDATABLE:
+            if (value := getattr(request, name)) is not None:
+                setattr(member, name, value)
+        if not member.regex or request.allows_topic is None:
+            member.hidden_topics = []
+        elif (matches := self._matches.get(member.regex)) is not None:
+            member.hidden_topics = sorted(
+                each for each in matches if not request.allows_topic(each)
+            )
+        return member
+
+    def _replace(self, before: Member, member: Member) -> None:
+        if before.member_id == member.member_id and member.member_id in self.members:
+            self._release(before)
+        elif before.member_id in self.members:
+            self._forget(before)
+        self.add(member)
+        self._is_outdated = True
+
+    def _newly_subscribed_bytes(self, member: Member) -> int:
+        return self._topics_bytes(self._topics_of(member) - self._subscribed)
+
+    def _topics_bytes(self, names: Collection[str]) -> int:
+        topics = filter(None, map(self._topics.get, names))
+        return sum(MATCH_BYTES + PARTITION_BYTES * len(each.partitions) for each in topics)
+
+    def _narrow_target(self, member: Member) -> None:
+        """An outdated target must not give a member topics that it has dropped or may not see."""
+        if member.target and (not member.regex or member.regex in self._matches):
+            topics = filter(None, map(self._topics.get, self._topics_of(member)))
+            wanted = {each.topic_id for each in topics}
+            member.target = {each for each in member.target if each[0] in wanted}
+            # The next assignment must run even if the subscription changes back.
+            self.inputs = ""
 
     def _in_epoch(self, request: Heartbeat) -> Member:
         member = self.member(request.member_id, request.instance_id)
@@ -253,65 +332,114 @@ class HeartbeatGroup:
     def _leave(self, request: Heartbeat, settings: MembershipSettings, now_ms: int) -> None:
         member = self.member(request.member_id, request.instance_id)
         if request.epoch == STATIC_LEAVE_EPOCH:
-            member.epoch, member.revoking = STATIC_LEAVE_EPOCH, set()
-            self._rebalancing_since_ms.pop(member.member_id, None)
-            self.revision += 1
+            member.epoch = STATIC_LEAVE_EPOCH
+            self._end_revocation(member)
+            self._note_change(member)
         else:
             self.remove([member], settings, now_ms)
 
     def _forget(self, member: Member) -> None:
         del self.members[member.member_id]
+        if member.instance_id is not None:
+            self._static.pop(member.instance_id, None)
+        self._release(member)
+        self._footprint.remove(member.member_id)
         self._seen_ms.pop(member.member_id, None)
         self._rebalancing_since_ms.pop(member.member_id, None)
+        self._note_change(member)
 
-    def _assign(self, settings: MembershipSettings) -> None:
-        subscriptions = {
-            member_id: {
-                topic.topic_id: len(topic.partitions)
-                for name in sorted(names)
-                if (topic := self._topics.get(name))
-            }
-            for member_id, names in self.subscriptions().items()
-        }
+    def _note_change(self, member: Member) -> None:
+        self.unencoded[member.member_id] = None
+        self.revision += 1
+
+    def _release(self, member: Member) -> None:
+        self._unhold(member.assigned)
+        self._unhold(member.revoking)
+
+    def _unhold(self, partitions: Collection[PartitionKey]) -> None:
+        for each in partitions:
+            if (holders := self._held.pop(each)) > 1:
+                self._held[each] = holders - 1
+
+    def _is_assignment_due(self, now_ms: int) -> bool:
+        if not self._is_outdated or not self.regexes() <= self._matches.keys():
+            return False
+        if self._assigned_ms is None or len(self.members) < _BATCHING_FROM_MEMBERS:
+            return True
+        return now_ms - self._assigned_ms >= _ASSIGNMENT_INTERVAL_MS
+
+    def _assign(self, settings: MembershipSettings, now_ms: int) -> None:
+        if not self._is_assignment_due(now_ms):
+            return
+        self._is_outdated = False
         votes = Counter(each.assignor for each in self.members.values())
         assignor = max(settings.assignors, key=votes.__getitem__)
-        inputs = [
-            (
-                self.members[member_id].instance_id or member_id,
-                [(topic_id.raw, count) for topic_id, count in topics.items()],
-            )
-            for member_id, topics in subscriptions.items()
-        ]
-        digest = hashlib.sha256(repr((assignor, inputs)).encode()).hexdigest()
+        subscriptions, digest = self._assignor_inputs(assignor)
+        self._assigned_ms = now_ms
         if digest == self.inputs:
             return
         previous = {member_id: each.target for member_id, each in self.members.items()}
         for member_id, target in ASSIGNORS[assignor](subscriptions, previous).items():
-            self.members[member_id].target = target
+            if target != previous[member_id]:
+                self.members[member_id].target = target
+                self.unencoded[member_id] = None
         self.inputs, self.assignor = digest, assignor
         self.epoch += 1
         self.revision += 1
 
+    def _assignor_inputs(self, assignor: str) -> tuple[dict[str, dict[KafkaUuid, int]], str]:
+        """The subscriptions and their digest. Each distinct subscription is resolved once."""
+        resolved: dict[object, tuple[dict[KafkaUuid, int], bytes]] = {}
+        subscriptions, digest = {}, hashlib.sha256(assignor.encode())
+        self._subscribed = set()
+        for member in sorted(self.members.values(), key=_stable_id):
+            if (found := resolved.get(key := _subscription(member))) is None:
+                names = sorted(filter(self._topics.__contains__, self._topics_of(member)))
+                self._subscribed.update(names)
+                topics = [self._topics[name] for name in names]
+                counts = {each.topic_id: len(each.partitions) for each in topics}
+                text = repr([(topic_id.raw, count) for topic_id, count in counts.items()])
+                found = resolved[key] = counts, hashlib.sha256(text.encode()).digest()
+            subscriptions[member.member_id] = found[0]
+            digest.update(_stable_id(member).encode() + found[1])
+        self._subscribed_bytes = self._topics_bytes(self._subscribed) + MATCH_BYTES * sum(
+            map(len, self._matches.values())
+        )
+        return subscriptions, digest.hexdigest()
+
     def _reconcile(self, member: Member, owned: set[PartitionKey] | None, now_ms: int) -> None:
-        if self.kind is GroupType.SHARE:
+        if self.kind is GroupType.SHARE and member.assigned != member.target:
+            self._unhold(member.assigned)
             member.assigned = member.target
+            self._held.update(member.assigned)
         # A pending revocation completes before the next one starts.
         while revoking := member.revoking or member.assigned - member.target:
             member.assigned, member.revoking = member.assigned - revoking, revoking
             if owned is None or not owned.isdisjoint(revoking):
                 self._rebalancing_since_ms.setdefault(member.member_id, now_ms)
                 return
-            member.revoking, member.min_commit_epoch = set(), self.epoch
-            self._rebalancing_since_ms.pop(member.member_id, None)
+            member.min_commit_epoch = self.epoch
+            self._end_revocation(member)
         self._rebalancing_since_ms.pop(member.member_id, None)
-        member.assigned = member.assigned | self._available(member)
+        if available := self._available(member):
+            member.assigned = member.assigned | available
+            self._held.update(available)
         if member.epoch != self.epoch:
             member.previous_epoch, member.epoch = member.epoch, self.epoch
 
+    def _end_revocation(self, member: Member) -> None:
+        self._unhold(member.revoking)
+        member.revoking = set()
+        self._rebalancing_since_ms.pop(member.member_id, None)
+
     def _available(self, member: Member) -> set[PartitionKey]:
         """The part of a member's target that no member holds."""
-        wanted = member.target - member.assigned
-        if wanted:
-            for other in self.members.values():
-                wanted.difference_update(other.assigned, other.revoking)
-        return wanted
+        return {each for each in member.target - member.assigned if each not in self._held}
+
+
+def _stable_id(member: Member) -> str:
+    return member.instance_id or member.member_id
+
+
+def _subscription(member: Member) -> object:
+    return member.regex, tuple(member.topics), tuple(member.hidden_topics)

@@ -5,21 +5,23 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Final
 
-from kio.schema.errors import ErrorCode
-
 from aquifer_broker.coordination.assigned.assignors import PartitionKey
+from aquifer_broker.coordination.limits import GroupError
+
+__all__ = [
+    "JOIN_EPOCH",
+    "LEAVE_EPOCH",
+    "STATIC_LEAVE_EPOCH",
+    "GroupError",
+    "GroupType",
+    "Heartbeat",
+    "Member",
+    "MembershipSettings",
+]
 
 JOIN_EPOCH: Final = 0
 LEAVE_EPOCH: Final = -1
 STATIC_LEAVE_EPOCH: Final = -2
-
-
-class GroupError(Exception):
-    """A group request failed with a Kafka error code."""
-
-    def __init__(self, code: ErrorCode, message: str) -> None:
-        super().__init__(message)
-        self.kafka_error_code: Final = code
 
 
 class GroupType(StrEnum):

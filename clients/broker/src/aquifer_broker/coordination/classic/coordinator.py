@@ -3,9 +3,10 @@
 import asyncio
 from collections.abc import Callable, Collection, Sequence
 from contextlib import AbstractAsyncContextManager
-from typing import TypeVar
+from typing import Final, TypeVar
 
 import structlog
+from aquifer_core.bounds.coordination import CLASSIC_GROUP
 from aquifer_core.cluster_metadata.topology import BrokerInfo, Coordination, GroupOffset
 from kio.schema.errors import ErrorCode
 
@@ -22,12 +23,21 @@ from aquifer_broker.coordination.classic.values import (
     SyncResult,
 )
 from aquifer_broker.coordination.group_placement import GroupPlacement, GroupRefusedError, Moved
+from aquifer_broker.coordination.limits import (
+    GroupLimitError,
+    GroupMemory,
+    check,
+    empty_group_bytes,
+)
 from aquifer_broker.coordination.offsets.turns import OffsetWriteLocks
 from aquifer_broker.coordination.offsets.writes import CoordinatedOffsets
 
 logger = structlog.get_logger(__name__)
 
 Result = TypeVar("Result")
+
+# A tick visits every member, so those of a large group are spaced out.
+_MEMBERS_PER_PAUSE_MS: Final = 50
 
 
 class GroupCoordinator:
@@ -40,6 +50,7 @@ class GroupCoordinator:
         self, *, node_id: int, view: ClusterView, offsets: OffsetStore, settings: GroupSettings
     ) -> None:
         self.offsets = offsets
+        self.memory = GroupMemory()
         self._writes = CoordinatedOffsets(offsets=offsets, view=view)
         self._placement = GroupPlacement(node_id=node_id, view=view)
         self._settings = settings
@@ -90,9 +101,17 @@ class GroupCoordinator:
             if request.identity.member_id:
                 unknown = ErrorCode.unknown_member_id
                 return JoinResult(error=unknown, member_id=request.identity.member_id)
-            group = self._groups[group_id] = Group(group_id, self._settings)
+            group = Group(group_id, self._settings)
+        try:
+            self._check_growth(group, group.join_growth_bytes(request))
+        except GroupLimitError as error:
+            return JoinResult(
+                error=limit_code(group_id, error), member_id=request.identity.member_id
+            )
         answer: asyncio.Future[JoinResult] = asyncio.get_running_loop().create_future()
         group.join(request, _now_ms(), _resolve(answer))
+        if group.members or group.members.pending:
+            self._groups[group_id] = group
         self._arm(group)
         return await answer
 
@@ -104,6 +123,10 @@ class GroupCoordinator:
         group = self._groups.get(group_id)
         if group is None:
             return SyncResult(error=ErrorCode.unknown_member_id)
+        try:
+            self._check_growth(group, group.sync_growth_bytes(request))
+        except GroupLimitError as error:
+            return SyncResult(error=limit_code(group_id, error))
         answer: asyncio.Future[SyncResult] = asyncio.get_running_loop().create_future()
         group.sync(request, _now_ms(), _resolve(answer))
         self._arm(group)
@@ -155,9 +178,23 @@ class GroupCoordinator:
                     if error is not ErrorCode.none or not offsets:
                         return error
                     if await self._writes.commit(group_id, offsets, coordination):
+                        self.note_offsets(group_id)
                         return ErrorCode.none
                 except GroupRefusedError as refused:
                     return refused.kafka_error_code
+
+    def note_offsets(self, group_id: str) -> None:
+        """Makes a group of an id under which offsets were stored without members."""
+        if group_id not in self._groups and not self.refusal(group_id):
+            group = self._groups[group_id] = Group(group_id, self._settings)
+            self._arm(group)
+
+    def _check_growth(self, group: Group, growth_bytes: int) -> None:
+        if self._groups.get(group.group_id) is not group:
+            growth_bytes += empty_group_bytes(group.group_id)
+        if growth_bytes > 0:
+            check(CLASSIC_GROUP, group.size_bytes + growth_bytes)
+            self.memory.check(group.size_bytes, growth_bytes)
 
     def _check_commit(
         self, group_id: str, identity: MemberIdentity, generation_id: int
@@ -166,15 +203,20 @@ class GroupCoordinator:
         if group is None:
             if generation_id >= 0:
                 return ErrorCode.illegal_generation
-            group = self._groups[group_id] = Group(group_id, self._settings)
+            group = Group(group_id, self._settings)
+            try:
+                self._check_growth(group, 0)
+            except GroupLimitError as error:
+                return limit_code(group_id, error)
         return group.check_commit(identity, generation_id, _now_ms())
 
     def check_transactional_commit(
         self, group_id: str, identity: MemberIdentity, generation_id: int
     ) -> ErrorCode:
         """Validates the member of a TxnOffsetCommit, which may name none and may commit during a rebalance (KIP-447)."""
-        # First, because it creates an unknown group as a plain commit does.
         error = self._check_commit(group_id, identity, generation_id)
+        if error is ErrorCode.group_max_size_reached:
+            return error
         if generation_id < 0 and not identity.member_id and identity.group_instance_id is None:
             return ErrorCode.none
         if error is ErrorCode.stale_member_epoch:
@@ -193,7 +235,7 @@ class GroupCoordinator:
             return refusal
         async with self.writing(group_id):
             coordination = self.coordination(group_id)
-            known = group_id in self._groups or await self.offsets.fetch_offsets(group_id, None)
+            known = group_id in self._groups or await self.offsets.has_offsets(group_id)
             group = self._groups.get(group_id)
             if group is not None and group.state is not GroupState.EMPTY:
                 return ErrorCode.non_empty_group
@@ -254,19 +296,24 @@ class GroupCoordinator:
         group = self._groups.pop(group_id, None)
         if group is not None:
             group.kill(error)
+            self.memory.record(group, 0)
         timer = self._timers.pop(group_id, None)
         if timer is not None:
             timer.cancel()
 
     def _arm(self, group: Group) -> None:
-        """Sets the timer to the next deadline. Heartbeats only extend deadlines, so they need not reset it."""
-        if group.state is GroupState.DEAD:
+        """Records the group's size and sets its timer. Heartbeats only extend deadlines, so they need not reset it."""
+        if self._groups.get(group.group_id) is not group:
             return
+        self.memory.record(group, empty_group_bytes(group.group_id) + group.size_bytes)
         timer = self._timers.pop(group.group_id, None)
         if timer is not None:
             timer.cancel()
-        deadline_ms = group.next_deadline_ms()
+        deadline_ms = group.next_tick_ms()
         if deadline_ms is not None:
+            deadline_ms += (
+                len(group.members) + len(group.members.pending)
+            ) // _MEMBERS_PER_PAUSE_MS
             self._timers[group.group_id] = asyncio.get_running_loop().call_at(
                 deadline_ms / 1000, self._tick, group
             )
@@ -277,6 +324,12 @@ class GroupCoordinator:
         except Exception:
             logger.exception("group_timer_failed", group=group.group_id)
         self._arm(group)
+
+
+def limit_code(group_id: str, error: GroupLimitError) -> ErrorCode:
+    """The code for a response that has no message. The log names the limit instead."""
+    logger.warning("group_limit_reached", group=group_id[:200], error=str(error))
+    return error.kafka_error_code
 
 
 def _now_ms() -> int:

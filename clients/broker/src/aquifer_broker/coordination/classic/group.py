@@ -1,16 +1,17 @@
 """The state machine of a consumer group (Kafka's classic group protocol), without I/O and clock.
 
 Time is passed in as monotonic milliseconds. Delayed responses go through the request's `reply`.
-Call `tick` at `next_deadline_ms`.
+Call `tick` at `next_deadline_ms`, or at the cheaper `next_tick_ms`.
 """
 
 import secrets
 from collections.abc import Callable
 from dataclasses import replace
+from typing import Final
 
 from kio.schema.errors import ErrorCode
 
-from aquifer_broker.coordination.classic.members import GroupMembers
+from aquifer_broker.coordination.classic.members import MEMBER_BYTES, GroupMembers, member_bytes
 from aquifer_broker.coordination.classic.values import (
     NO_GENERATION,
     GroupSettings,
@@ -26,6 +27,8 @@ from aquifer_broker.coordination.classic.values import (
 
 JoinReply = Callable[[JoinResult], None]
 SyncReply = Callable[[SyncResult], None]
+
+_MEMBER_ID_PREFIX_LENGTH: Final = 255
 
 
 class Group:
@@ -43,6 +46,27 @@ class Group:
         self._initial_remaining_ms: int | None = None
         self._member_added = False
         self._sync_deadline_ms: int | None = None
+        self._earliest_expiry_ms: int | None = None
+        self._assignments_bytes = 0
+
+    @property
+    def size_bytes(self) -> int:
+        """The memory of members and their assignments."""
+        return self.members.size_bytes + self._assignments_bytes
+
+    def join_growth_bytes(self, request: JoinRequest) -> int:
+        """The most by which a join can raise `size_bytes`."""
+        identity = request.identity
+        member_id = self.members.static_id(identity.group_instance_id) or identity.member_id
+        if member_id in self.members:
+            return member_bytes(request) - member_bytes(self.members[member_id])
+        return member_bytes(request) - MEMBER_BYTES * (member_id in self.members.pending)
+
+    def sync_growth_bytes(self, request: SyncRequest) -> int:
+        """The most by which a sync can raise `size_bytes`."""
+        if self.state is not GroupState.COMPLETING_REBALANCE:
+            return 0
+        return sum(len(data) for key, data in request.assignments.items() if key in self.members)
 
     def join(self, request: JoinRequest, now_ms: int, reply: JoinReply) -> None:
         error = self._refuse_join(request)
@@ -79,13 +103,15 @@ class Group:
 
     def _join_unknown(self, request: JoinRequest, now_ms: int, reply: JoinReply) -> None:
         instance_id = request.identity.group_instance_id
-        member_id = f"{instance_id or request.client_id}-{_random_uuid()}"
+        member_id = (
+            f"{(instance_id or request.client_id)[:_MEMBER_ID_PREFIX_LENGTH]}-{_random_uuid()}"
+        )
         static_id = self.members.static_id(instance_id)
         if static_id is not None:
             self._replace_static(self.members[static_id], member_id, request, now_ms, reply)
         elif instance_id is None and request.requires_known_member_id:
             # A client that never rejoins with its id must not block a rebalance (KIP-394).
-            self.members.pending[member_id] = now_ms + request.session_timeout_ms
+            self.members.pending[member_id] = self._expiry(now_ms + request.session_timeout_ms)
             reply(JoinResult(error=ErrorCode.member_id_required, member_id=member_id))
         else:
             self._add(member_id, request, now_ms, reply)
@@ -130,7 +156,7 @@ class Group:
             protocols=request.protocols,
             is_new=True,
             join_reply=reply,
-            session_deadline_ms=now_ms + self._settings.new_member_join_timeout_ms,
+            session_deadline_ms=self._expiry(now_ms + self._settings.new_member_join_timeout_ms),
         )
         self.members.add(member)
         self._member_added = True
@@ -169,11 +195,7 @@ class Group:
         )
 
     def _update(self, member: Member, request: JoinRequest, reply: JoinReply | None) -> None:
-        member.protocols = request.protocols
-        member.session_timeout_ms = request.session_timeout_ms
-        member.rebalance_timeout_ms = request.rebalance_timeout_ms
-        member.client_id = request.client_id
-        member.client_host = request.client_host
+        self.members.update(member, request)
         if reply is not None:
             superseded = JoinResult(error=ErrorCode.unknown_member_id, member_id=member.member_id)
             member.answer_join(superseded)
@@ -223,6 +245,7 @@ class Group:
         self.state = GroupState.STABLE
         for member in self.members:
             member.assignment = assignments.get(member.member_id, b"")
+        self._assignments_bytes = sum(len(member.assignment) for member in self.members)
         for member in self.members:
             if member.sync_reply is not None:
                 self._touch(member, now_ms)
@@ -288,6 +311,16 @@ class Group:
         ]
         return min(deadlines, default=None)
 
+    def next_tick_ms(self) -> int | None:
+        """A time no later than `next_deadline_ms`, found without visiting the members."""
+        times = (self._earliest_expiry_ms, self._join_deadline_ms, self._sync_deadline_ms)
+        return min((each for each in times if each is not None), default=None)
+
+    def _expiry(self, deadline_ms: int) -> int:
+        if self._earliest_expiry_ms is None or deadline_ms < self._earliest_expiry_ms:
+            self._earliest_expiry_ms = deadline_ms
+        return deadline_ms
+
     def _prepare_rebalance(self, now_ms: int) -> None:
         if self.state is GroupState.PREPARING_REBALANCE:
             self._complete_join_if_all_here(now_ms)
@@ -335,6 +368,7 @@ class Group:
         self._join_deadline_ms = None
         self._initial_remaining_ms = None
         self.generation_id += 1
+        self._assignments_bytes = 0
         if not len(self.members):
             self._become_empty()
             return
@@ -406,6 +440,7 @@ class Group:
             self._on_join_timeout(now_ms)
         if self._sync_deadline_ms is not None and self._sync_deadline_ms <= now_ms:
             self._on_sync_timeout(now_ms)
+        self._earliest_expiry_ms = self.next_deadline_ms()
 
     def _on_sync_timeout(self, now_ms: int) -> None:
         """Removes members that missed the SyncGroup deadline, and rebalances (KAFKA-13419)."""
@@ -432,7 +467,7 @@ class Group:
     def _touch(self, member: Member, now_ms: int) -> None:
         """Renews a member's session. A new member keeps its join deadline until its first generation."""
         if not member.is_new:
-            member.session_deadline_ms = now_ms + member.session_timeout_ms
+            member.session_deadline_ms = self._expiry(now_ms + member.session_timeout_ms)
 
 
 def _random_uuid() -> str:

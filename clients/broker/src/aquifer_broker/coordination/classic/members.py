@@ -2,10 +2,25 @@
 
 from collections import Counter
 from collections.abc import Iterable, Iterator
+from typing import Final
 
 from kio.schema.errors import ErrorCode
 
-from aquifer_broker.coordination.classic.values import Member, MemberIdentity
+from aquifer_broker.coordination.classic.values import JoinRequest, Member, MemberIdentity
+
+MEMBER_BYTES: Final = 1_200
+"""The memory of a pending member, and of a member without its names and protocols."""
+_PROTOCOL_BYTES: Final = 200
+
+
+def member_bytes(joined: Member | JoinRequest) -> int:
+    """The memory of a member without its assignment."""
+    identity = joined.identity if isinstance(joined, JoinRequest) else joined
+    names = (identity.group_instance_id or "", joined.client_id, joined.protocol_type)
+    protocols = (
+        _PROTOCOL_BYTES + len(name.encode()) + len(data) for name, data in joined.protocols
+    )
+    return MEMBER_BYTES + len("".join(names).encode()) + sum(protocols)
 
 
 class GroupMembers:
@@ -19,6 +34,14 @@ class GroupMembers:
         self.leader_id: str | None = None
         self.added = 0
         """Total number of members that have ever joined."""
+        self._members_bytes = 0
+        self._supporters: Counter[str] = Counter()
+        self._awaited: list[str] = []
+
+    @property
+    def size_bytes(self) -> int:
+        """The memory of members and pending members, without assignments."""
+        return self._members_bytes + MEMBER_BYTES * len(self.pending)
 
     def __len__(self) -> int:
         return len(self._members)
@@ -50,6 +73,7 @@ class GroupMembers:
     def add(self, member: Member) -> None:
         """Adds a member; the first one leads."""
         self._members[member.member_id] = member
+        self._count(member, 1)
         self.added += 1
         self.pending.pop(member.member_id, None)
         if member.group_instance_id is not None:
@@ -60,10 +84,27 @@ class GroupMembers:
     def remove(self, member: Member) -> None:
         """Removes a member; another one leads if it was the leader."""
         del self._members[member.member_id]
+        self._count(member, -1)
         if member.group_instance_id is not None:
             self._static.pop(member.group_instance_id, None)
         if self.leader_id == member.member_id:
             self.leader_id = next(iter(self._members), None)
+
+    def update(self, member: Member, request: JoinRequest) -> None:
+        """Takes what a member says about itself when it rejoins."""
+        self._count(member, -1)
+        member.protocols = request.protocols
+        member.session_timeout_ms = request.session_timeout_ms
+        member.rebalance_timeout_ms = request.rebalance_timeout_ms
+        member.client_id = request.client_id
+        member.client_host = request.client_host
+        self._count(member, 1)
+
+    def _count(self, member: Member, sign: int) -> None:
+        self._members_bytes += sign * member_bytes(member)
+        for name in _names(member):
+            if supporters := self._supporters.pop(name, 0) + sign:
+                self._supporters[name] = supporters
 
     def rename(self, member: Member, member_id: str) -> None:
         """Give a returning static member its new id, keeping its position."""
@@ -83,7 +124,16 @@ class GroupMembers:
     @property
     def all_joined(self) -> bool:
         """Whether all members have joined."""
-        return not self.pending and all(member.join_reply is not None for member in self)
+        if self.pending:
+            return False
+        # The members that were missing last time are enough to say no, without a scan for each join.
+        while self._awaited:
+            member = self._members.get(self._awaited[-1])
+            if member is not None and member.join_reply is None:
+                return False
+            self._awaited.pop()
+        self._awaited = [member.member_id for member in self if member.join_reply is None]
+        return not self._awaited
 
     def elect_joined_leader(self) -> bool:
         """Elect a joined member if the leader has not joined; False if none has."""
@@ -101,14 +151,19 @@ class GroupMembers:
         names = set(names)
         if not protocol_type or not names:
             return False
-        others = [member for member in self if member.member_id != but]
-        if not others:
+        other = next((each for each in self._members.values() if each.member_id != but), None)
+        if other is None:
             return True
-        return others[0].protocol_type == protocol_type and bool(names & _common(others))
+        excluded = self._members.get(but or "")
+        own = _names(excluded) if excluded else set()
+        others = len(self) - (excluded is not None)
+        return other.protocol_type == protocol_type and any(
+            self._supporters[name] - (name in own) == others for name in names
+        )
 
     def select_protocol(self) -> str | None:
         """The protocol that most members prefer among those that all support."""
-        common = _common(self)
+        common = {name for name, count in self._supporters.items() if count == len(self)}
         votes: Counter[str] = Counter()
         for member in self:
             votes.update([next(name for name, _ in member.protocols if name in common)])
@@ -125,6 +180,5 @@ class GroupMembers:
         return max((member.rebalance_timeout_ms for member in self), default=0)
 
 
-def _common(members: Iterable[Member]) -> set[str]:
-    sets = [{name for name, _ in member.protocols} for member in members]
-    return set.intersection(*sets) if sets else set()
+def _names(member: Member) -> set[str]:
+    return {name for name, _ in member.protocols}

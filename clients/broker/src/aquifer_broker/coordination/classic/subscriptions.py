@@ -1,6 +1,7 @@
 """Parses consumer subscriptions from JoinGroup metadata."""
 
 import struct
+from collections.abc import Container
 
 from kio.schema.consumer_protocol_subscription.v0.data import ConsumerProtocolSubscription
 from kio.serial import entity_reader
@@ -14,11 +15,13 @@ _read_subscription = entity_reader(ConsumerProtocolSubscription)
 _check_subscription = array_check(ConsumerProtocolSubscription)
 
 
-def subscribed_topics(group: Group) -> set[str]:
-    """Topics that members of a consumer group subscribe to; unreadable metadata counts as none."""
+def subscribed_topics(group: Group, among: Container[str] | None = None) -> set[str]:
+    """Topics that members of a consumer group subscribe to; unreadable metadata counts as none.
+
+    It works on a snapshot of the members, so it may run in a thread.
+    """
     topics: set[str] = set()
-    for member in group.members:
-        metadata = member.metadata(group.protocol_name)
+    for metadata in {member.metadata(group.protocol_name) for member in group.members}:
         try:
             # Later versions only add fields at the end.
             _, size = read_int16(metadata, 0)
@@ -26,5 +29,5 @@ def subscribed_topics(group: Group) -> set[str]:
             subscription, _ = _read_subscription(metadata, size)
         except (SerialError, ValueError, IndexError, struct.error, ArrayTooLongError):
             continue
-        topics.update(subscription.topics)
+        topics.update(each for each in subscription.topics if among is None or each in among)
     return topics

@@ -44,6 +44,8 @@ class CoordinatedOffsets:
         coordination: Coordination,
     ) -> None:
         """Deletes the given offsets, or the group for None. Raises UnavailableError if it must be validated again."""
+        if partitions is not None and not partitions:
+            return  # The store would take an empty list for the whole group.
         if not await self._written(
             self._offsets.delete_offsets(group_id, partitions, coordination)
         ):

@@ -7,6 +7,7 @@ from kio.schema.errors import ErrorCode
 
 from aquifer_broker.coordination.classic.group import Group
 from aquifer_broker.coordination.classic.values import GroupState
+from aquifer_broker.coordination.limits import in_turns
 from aquifer_broker.handlers.services import BrokerServices
 from aquifer_broker.protocol.dispatch import Answer, Call
 from aquifer_broker.protocol.error_codes import coordinator_error_code
@@ -24,9 +25,8 @@ class DescribeGroupsHandler:
 
     async def __call__(self, call: Call) -> Answer:
         """Members, state and assignments of groups."""
-        return {
-            "groups": [await self._one(group_id, call.version) for group_id in call.body.groups]
-        }
+        group_ids = in_turns(dict.fromkeys(call.body.groups))
+        return {"groups": [await self._one(each, call.version) async for each in group_ids]}
 
     async def _one(self, group_id: str, version: int) -> dict[str, Any]:
         groups = self._services.groups
@@ -35,9 +35,7 @@ class DescribeGroupsHandler:
         state = GroupState.DEAD
         if error is ErrorCode.none and group is None:
             try:
-                if not groups.loaded(group_id) and await groups.offsets.fetch_offsets(
-                    group_id, None
-                ):
+                if not groups.loaded(group_id) and await groups.offsets.has_offsets(group_id):
                     state = GroupState.EMPTY
                 elif version >= 6:
                     error = ErrorCode.group_id_not_found
@@ -73,7 +71,7 @@ class ListGroupsHandler:
         listed = [_listed(group_id, group) for group_id, group in here.items()]
         listed += [
             _listed(group_id, None)
-            for group_id in stored
+            async for group_id in in_turns(stored)
             if group_id not in here
             and group_id not in others
             and groups.refusal(group_id) is ErrorCode.none
@@ -109,7 +107,7 @@ class DeleteGroupsHandler:
     async def __call__(self, call: Call) -> Answer:
         """Deletes empty groups with their offsets."""
         results = []
-        for group_id in call.body.groups_names:
+        async for group_id in in_turns(dict.fromkeys(call.body.groups_names)):
             try:
                 error = await self._services.groups.delete(group_id)
             except Exception as failure:

@@ -3,9 +3,12 @@
 from enum import IntEnum
 from typing import Any
 
+from aquifer_core.bounds.coordination import TRANSACTIONAL_ID
 from kio.schema.errors import ErrorCode
 
 from aquifer_broker.coordination.classic.values import JoinRequest, MemberIdentity, SyncRequest
+from aquifer_broker.coordination.limits import check, in_turns
+from aquifer_broker.handlers.groups.heartbeats import error_fields
 from aquifer_broker.handlers.metadata import broker_entry
 from aquifer_broker.handlers.services import BrokerServices
 from aquifer_broker.protocol.dispatch import Answer, Call
@@ -28,13 +31,12 @@ class FindCoordinatorHandler:
         """One coordinator per key; up to v3 there is one key."""
         key_type = getattr(call.body, "key_type", _KeyType.GROUP)
         if hasattr(call.body, "coordinator_keys"):
-            keys = call.body.coordinator_keys
-            return {
-                "coordinators": [{"key": key, **self._find(call, key_type, key)} for key in keys]
-            }
-        return self._find(call, key_type, call.body.key)
+            keys = in_turns(dict.fromkeys(call.body.coordinator_keys))
+            found = [{"key": key, **await self._find(call, key_type, key)} async for key in keys]
+            return {"coordinators": found}
+        return await self._find(call, key_type, call.body.key)
 
-    def _find(self, call: Call, key_type: int, key: str) -> dict[str, Any]:
+    async def _find(self, call: Call, key_type: int, key: str) -> dict[str, Any]:
         missing: dict[str, Any] = {"node_id": -1, "host": "", "port": -1}
         if key_type == _KeyType.TRANSACTION and not self._services.transactions.is_cluster_upgraded:
             return {
@@ -45,6 +47,14 @@ class FindCoordinatorHandler:
         if key_type not in (_KeyType.GROUP, _KeyType.TRANSACTION):
             message = f"unknown coordinator type {key_type}"
             return {**missing, "error_code": ErrorCode.invalid_request, "error_message": message}
+        # Unlike most later responses, this one has a message that can name the limit.
+        try:
+            if key_type == _KeyType.GROUP:
+                await self._services.groups.check_id(key)
+            else:
+                check(TRANSACTIONAL_ID, len(key.encode()), ErrorCode.invalid_request)
+        except Exception as error:
+            return {**missing, **error_fields(error)}
         broker = self._services.groups.coordinator(key)
         entry = broker_entry(broker, call.client.listener) if broker is not None else None
         if entry is None:

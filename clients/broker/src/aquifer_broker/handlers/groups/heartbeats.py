@@ -1,15 +1,16 @@
 """ConsumerGroupHeartbeat, ConsumerGroupDescribe, ShareGroupHeartbeat and ShareGroupDescribe."""
 
+import asyncio
 import uuid
 from typing import Any
 
 import structlog
+from aquifer_core.bounds.coordination import SUBSCRIBED_NAME
 from aquifer_core.errors import InvalidRequestError
 from aquifer_core.ids import KafkaUuid
 from kio.schema.errors import ErrorCode
 
 from aquifer_broker.coordination.assigned.assignors import PartitionKey, by_topic
-from aquifer_broker.coordination.assigned.group import topic_matcher
 from aquifer_broker.coordination.assigned.values import (
     JOIN_EPOCH,
     LEAVE_EPOCH,
@@ -19,6 +20,7 @@ from aquifer_broker.coordination.assigned.values import (
     Heartbeat,
     Member,
 )
+from aquifer_broker.coordination.limits import check, check_names, in_turns
 from aquifer_broker.handlers.services import BrokerServices
 from aquifer_broker.protocol.dispatch import Answer, Call
 from aquifer_broker.protocol.entities import millis
@@ -77,7 +79,15 @@ class GroupHeartbeatHandler:
             raise InvalidRequestError("group, member, instance and rack ids must not be empty")
         if request.epoch < (STATIC_LEAVE_EPOCH if request.instance_id else LEAVE_EPOCH):
             raise InvalidRequestError(f"member epoch {request.epoch} is invalid for this member")
+        if request.epoch >= JOIN_EPOCH:
+            check_names(request.rack_id)
+            check(
+                SUBSCRIBED_NAME,
+                max(map(len, request.topics or ()), default=0),
+                ErrorCode.invalid_request,
+            )
         if request.epoch == JOIN_EPOCH:
+            check_names(request.member_id, request.instance_id, request.client_id)
             is_share = self._kind is GroupType.SHARE
             if (request.topics, request.regex) == (None, None) or (is_share and not request.topics):
                 raise InvalidRequestError("the first heartbeat needs a subscription")
@@ -90,8 +100,6 @@ class GroupHeartbeatHandler:
                 ErrorCode.unsupported_assignor,
                 f"the assignor must be one of {', '.join(assignors)}",
             )
-        if request.regex:
-            topic_matcher(request.regex)
 
 
 def _heartbeat(call: Call) -> Heartbeat:
@@ -129,9 +137,8 @@ class GroupDescribeHandler:
 
     async def __call__(self, call: Call) -> Answer:
         """GROUP_ID_NOT_FOUND for a classic group makes clients fall back to DescribeGroups."""
-        return {
-            "groups": [{"group_id": each, **await self._one(each)} for each in call.body.group_ids]
-        }
+        group_ids = in_turns(dict.fromkeys(call.body.group_ids))
+        return {"groups": [{"group_id": each, **await self._one(each)} async for each in group_ids]}
 
     async def _one(self, group_id: str) -> dict[str, Any]:
         try:
@@ -145,7 +152,7 @@ class GroupDescribeHandler:
                 "assignor_name": "",
                 "members": (),
             }
-        return {
+        described = {
             "error_code": ErrorCode.none,
             "group_state": group.state,
             "group_epoch": group.epoch,
@@ -153,6 +160,9 @@ class GroupDescribeHandler:
             "assignor_name": group.assignor,
             "members": [self._member(each) for each in group.members.values()],
         }
+        # One group can take long to describe.
+        await asyncio.sleep(0)
+        return described
 
     def _member(self, member: Member) -> dict[str, Any]:
         described = {

@@ -1,23 +1,34 @@
 """OffsetCommit, OffsetFetch and OffsetDelete."""
 
+import asyncio
 from collections.abc import Sequence
+from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any, Final
 
 import structlog
+from aquifer_core.bounds.coordination import OFFSET_COMMIT, OFFSET_FETCH
 from aquifer_core.cluster_metadata.topology import GroupOffset
 from kio.schema.errors import ErrorCode
 
 from aquifer_broker.coordination.assigned.values import GroupType
+from aquifer_broker.coordination.classic.coordinator import limit_code
 from aquifer_broker.coordination.classic.subscriptions import subscribed_topics
 from aquifer_broker.coordination.classic.values import GroupState, MemberIdentity
+from aquifer_broker.coordination.limits import GroupLimitError, check, in_turns
 from aquifer_broker.handlers.services import BrokerServices, topic_key
 from aquifer_broker.protocol.dispatch import Answer, Call
 from aquifer_broker.protocol.error_codes import coordinator_error_code
+from aquifer_broker.protocol.group_repeats import distinct_groups, distinct_topics
 
 logger = structlog.get_logger(__name__)
 
 _MEMBER_EPOCH_FROM_VERSION: Final = 9
+_OFFSET_BYTES: Final = 44
+"""The most that an offset takes in a gRPC message, without its topic name and metadata."""
+_FETCHED_OFFSET_BYTES: Final = 250
+"""The memory of an offset in a response, without its metadata."""
+_MAX_TOPIC_LENGTH: Final = 249
 _RETRY_OFFSET_FETCH: Final = ErrorCode.coordinator_load_in_progress
 """After COORDINATOR_NOT_AVAILABLE, librdkafka leaves the partitions idle until the next rebalance."""
 
@@ -31,30 +42,36 @@ class OffsetCommitHandler:
     async def __call__(self, call: Call) -> Answer:
         """Commits the valid offsets, with one shared result."""
         body = call.body
-        offsets: list[GroupOffset] = []
-        codes = {
-            (place, each.partition_index): self._take(requested, each, offsets)
-            for place, requested in enumerate(body.topics)
-            for each in requested.partitions
-        }
-        outcome = await self._commit(body, offsets)
+        offsets: dict[tuple[str, int], GroupOffset] = {}
+        codes = [
+            [self._take(requested, each, offsets) async for each in in_turns(requested.partitions)]
+            async for requested in in_turns(body.topics)
+        ]
+        try:
+            size_bytes = sum(
+                _OFFSET_BYTES + len(each.topic) + len(each.metadata.encode())
+                for each in offsets.values()
+            )
+            check(OFFSET_COMMIT, size_bytes, ErrorCode.invalid_commit_offset_size)
+            outcome = await self._commit(body, list(offsets.values()))
+        except GroupLimitError as error:
+            outcome = limit_code(body.group_id, error)
         return {
             "topics": [
                 {
                     **topic_key(requested),
                     "partitions": [
-                        {
-                            "partition_index": each.partition_index,
-                            "error_code": codes[place, each.partition_index] or outcome,
-                        }
-                        for each in requested.partitions
+                        {"partition_index": each.partition_index, "error_code": code or outcome}
+                        for each, code in zip(requested.partitions, own_codes, strict=True)
                     ],
                 }
-                for place, requested in enumerate(body.topics)
+                for requested, own_codes in zip(body.topics, codes, strict=True)
             ]
         }
 
-    def _take(self, requested: Any, each: Any, offsets: list[GroupOffset]) -> ErrorCode:
+    def _take(
+        self, requested: Any, each: Any, offsets: dict[tuple[str, int], GroupOffset]
+    ) -> ErrorCode:
         topic = self._services.topic_of(requested)
         if topic is None and hasattr(requested, "topic_id"):
             return ErrorCode.unknown_topic_id
@@ -63,15 +80,13 @@ class OffsetCommitHandler:
         metadata = each.committed_metadata or ""
         if len(metadata) > self._services.config.offset_metadata_max_bytes:
             return ErrorCode.offset_metadata_too_large
-        offsets.append(
-            GroupOffset(
-                topic=topic.name,
-                partition=each.partition_index,
-                offset=each.committed_offset,
-                leader_epoch=getattr(each, "committed_leader_epoch", -1),
-                metadata=metadata,
-                commit_timestamp_ms=self._services.clock.now_ms(),
-            )
+        offsets[topic.name, each.partition_index] = GroupOffset(
+            topic=topic.name,
+            partition=each.partition_index,
+            offset=each.committed_offset,
+            leader_epoch=getattr(each, "committed_leader_epoch", -1),
+            metadata=metadata,
+            commit_timestamp_ms=self._services.clock.now_ms(),
         )
         return ErrorCode.none
 
@@ -85,6 +100,8 @@ class OffsetCommitHandler:
             return await self._services.groups.commit(
                 body.group_id, identity, body.generation_id_or_member_epoch, offsets
             )
+        except GroupLimitError:
+            raise
         except Exception as error:
             logger.warning("offsets_not_committed", group=body.group_id, error=str(error))
             return coordinator_error_code(error, ErrorCode.coordinator_not_available)
@@ -108,7 +125,7 @@ class OffsetFetchHandler:
         body = call.body
         stable = getattr(body, "require_stable", False) and self._services.transactions.has_log
         if hasattr(body, "groups"):
-            return {"groups": [await self._group(each, stable=stable) for each in body.groups]}
+            return {"groups": await self._groups(distinct_groups(body.groups), stable=stable)}
         answer = await self._group(body, stable=stable)
         error = answer["error_code"]
         # v1 has no top-level error code.
@@ -121,7 +138,29 @@ class OffsetFetchHandler:
         ]
         return {"error_code": error, "topics": topics}
 
+    async def _groups(self, asked: Sequence[Any], *, stable: bool) -> list[dict[str, Any]]:
+        """Once the response is full, the remaining groups are refused."""
+        answers, size_bytes, full = [], 0, ErrorCode.none
+        async for each in in_turns(asked):
+            try:
+                if not full:
+                    check(OFFSET_FETCH, size_bytes, ErrorCode.invalid_request)
+            except GroupLimitError as error:
+                full = limit_code(each.group_id, error)
+            if full:
+                answers.append({"group_id": each.group_id, "topics": (), "error_code": full})
+                continue
+            answers.append(await self._group(each, stable=stable))
+            size_bytes += sum(
+                _FETCHED_OFFSET_BYTES + len(partition["metadata"])
+                for topic in answers[-1]["topics"]
+                for partition in topic["partitions"]
+            )
+        return answers
+
     async def _group(self, asked: Any, *, stable: bool) -> dict[str, Any]:
+        if asked.topics is not None:
+            asked = replace(asked, topics=tuple(distinct_topics(asked.topics)))
         error = self._services.groups.refusal(asked.group_id) or await self._check_member(asked)
         if error is ErrorCode.coordinator_not_available:
             error = _RETRY_OFFSET_FETCH
@@ -129,9 +168,12 @@ class OffsetFetchHandler:
         pending: set[tuple[str, int]] = set()
         if error is ErrorCode.none:
             try:
+                await self._services.groups.check_id(asked.group_id)
                 if stable:
                     pending = await self._services.transactions.offsets.pending(asked.group_id)
                 found = await self._fetch(asked)
+            except GroupLimitError as failure:
+                error = limit_code(asked.group_id, failure)
             except Exception as failure:
                 logger.warning("offsets_not_fetched", group=asked.group_id, error=str(failure))
                 error = coordinator_error_code(failure, _RETRY_OFFSET_FETCH)
@@ -219,23 +261,29 @@ class OffsetDeleteHandler:
     async def __call__(self, call: Call) -> Answer:
         """Deletes offsets of topics that no member consumes."""
         body = call.body
-        asked = [
-            (topic.name, each.partition_index) for topic in body.topics for each in topic.partitions
-        ]
+        names = {topic.name for topic in body.topics}
+        codes = {name: ErrorCode.unknown_topic_or_partition for name in names if _is_no_topic(name)}
         try:
             groups = self._services.groups
             async with groups.writing(body.group_id):
                 coordination = groups.coordination(body.group_id)
-                error, subscribed = await self._refusal(body.group_id)
-                free = [each for each in asked if each[0] not in subscribed]
-                if error is ErrorCode.none and free:
-                    await groups.delete_offsets(body.group_id, free, coordination)
+                error, subscribed = await self._refusal(body.group_id, names)
+                codes |= dict.fromkeys(subscribed, ErrorCode.group_subscribed_to_topic)
+                free = {
+                    (topic.name, each.partition_index): None
+                    for topic in body.topics
+                    if topic.name not in codes
+                    for each in topic.partitions
+                }
+                if error is ErrorCode.none:
+                    await groups.delete_offsets(body.group_id, list(free), coordination)
+        except GroupLimitError as failure:
+            error = limit_code(body.group_id, failure)
         except Exception as failure:
             logger.warning("offsets_not_deleted", group=body.group_id, error=str(failure))
             error = coordinator_error_code(failure, ErrorCode.coordinator_not_available)
         if error is not ErrorCode.none:
             return {"error_code": error, "topics": ()}
-        in_use = ErrorCode.group_subscribed_to_topic
         return {
             "error_code": ErrorCode.none,
             "topics": [
@@ -244,7 +292,7 @@ class OffsetDeleteHandler:
                     "partitions": [
                         {
                             "partition_index": each.partition_index,
-                            "error_code": in_use if topic.name in subscribed else ErrorCode.none,
+                            "error_code": codes.get(topic.name, ErrorCode.none),
                         }
                         for each in topic.partitions
                     ],
@@ -253,22 +301,27 @@ class OffsetDeleteHandler:
             ],
         }
 
-    async def _refusal(self, group_id: str) -> tuple[ErrorCode, set[str]]:
+    async def _refusal(self, group_id: str, names: set[str]) -> tuple[ErrorCode, set[str]]:
         groups = self._services.groups
         if stored := groups.loaded(group_id):
             code = (
                 ErrorCode.group_id_not_found if stored.kind is GroupType.SHARE else ErrorCode.none
             )
-            return code, {name for names in stored.subscriptions().values() for name in names}
+            return code, names & await groups.subscribed_topics(group_id)
         group = groups.get(group_id)
         if group is None:
-            known = await groups.offsets.fetch_offsets(group_id, None)
+            known = await groups.offsets.has_offsets(group_id)
             return ErrorCode.none if known else ErrorCode.group_id_not_found, set()
         if group.state is GroupState.EMPTY:
             return ErrorCode.none, set()
         if group.protocol_type != "consumer":
             return ErrorCode.non_empty_group, set()
-        return ErrorCode.none, subscribed_topics(group)
+        return ErrorCode.none, await asyncio.to_thread(subscribed_topics, group, names)
+
+
+def _is_no_topic(name: str) -> bool:
+    """Whether no topic can have the name. Offsets of a topic that no longer exists may be deleted."""
+    return len(name) > _MAX_TOPIC_LENGTH or not (name.isascii() and name.isprintable())
 
 
 def _partition(index: int, found: GroupOffset | None, code: ErrorCode) -> dict[str, Any]:

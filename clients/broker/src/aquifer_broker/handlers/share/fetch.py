@@ -2,18 +2,20 @@
 
 import asyncio
 import time
-from collections.abc import Awaitable, Mapping, Sequence
+from collections.abc import Awaitable, Collection, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from itertools import groupby
 from typing import Any, Final
 
-from aquifer_core.errors import InvalidRequestError
+from aquifer_core.bounds.coordination import SHARE_SESSION_PARTITIONS
+from aquifer_core.errors import AquiferError, InvalidRequestError
 from kio.schema.errors import ErrorCode
 from kio.schema.share_fetch.v2.request import ShareFetchRequest
 
 from aquifer_broker.coordination.assigned.assignors import PartitionKey, by_topic
 from aquifer_broker.coordination.assigned.values import GroupError
+from aquifer_broker.coordination.limits import check
 from aquifer_broker.handlers.groups.heartbeats import error_fields, partition_key
 from aquifer_broker.handlers.services import BrokerServices
 from aquifer_broker.handlers.share.offsets import initial_offset
@@ -57,14 +59,14 @@ class ShareHandlers:
             limits = self._limits(call)
             if body.share_session_epoch == OPEN_EPOCH and any(requested.values()):
                 raise InvalidRequestError("a request that opens a session cannot acknowledge")
-            session = self._session(call)
-        except (GroupError, InvalidRequestError) as error:
+            session = await self._session(call, requested)
+        except (GroupError, AquiferError) as error:
             await asyncio.sleep(_FAILURE_DELAY_S)
             return self._response(body, {}, _FETCHED) | error_fields(error)
         session.fetching.update(dict.fromkeys(requested))
         for topic in body.forgotten_topics_data:
             for number in topic.partitions:
-                session.fetching.pop(partition_key(topic.topic_id, number), None)
+                session.forget(partition_key(topic.topic_id, number))
         results = {
             key: {f"acknowledge_{name}": value for name, value in outcome.items()}
             for key, outcome in (await self._acknowledge(session, call, requested)).items()
@@ -76,16 +78,17 @@ class ShareHandlers:
 
     async def acknowledge(self, call: Call) -> Answer:
         """Applies acknowledgements durably."""
-        body = call.body
+        body, requested = call.body, _requested(call.body)
         try:
             if body.share_session_epoch == OPEN_EPOCH:
                 raise GroupError(
                     ErrorCode.invalid_share_session_epoch, "only ShareFetch can open a session"
                 )
-            session = self._session(call)
-        except (GroupError, InvalidRequestError) as error:
+            check(SHARE_SESSION_PARTITIONS, len(requested), ErrorCode.invalid_request)
+            session = await self._session(call, ())
+        except (GroupError, AquiferError) as error:
             return self._response(body, {}, _ACKNOWLEDGED) | error_fields(error)
-        results = await self._acknowledge(session, call, _requested(body))
+        results = await self._acknowledge(session, call, requested)
         return self._response(body, results, _ACKNOWLEDGED)
 
     def _limits(self, call: Call[ShareFetchRequest]) -> ReadLimits:
@@ -103,14 +106,15 @@ class ShareHandlers:
             exact=mode == 1,
         )
 
-    def _session(self, call: Call) -> ShareSession:
+    async def _session(self, call: Call, fetched: Collection[PartitionKey]) -> ShareSession:
         body = call.body
         if not body.group_id or not 0 < len(body.member_id or "") <= _MAX_MEMBER_ID_LENGTH:
             raise InvalidRequestError(
                 f"a group id and a member id of up to {_MAX_MEMBER_ID_LENGTH} characters are required"
             )
+        await self._services.groups.check_id(body.group_id)
         return self._shares.session(
-            body.group_id, body.member_id, body.share_session_epoch, call.client
+            body.group_id, body.member_id, body.share_session_epoch, call.client, fetched
         )
 
     async def _acknowledge(
@@ -151,6 +155,8 @@ class ShareHandlers:
         """Time spent on the store counts towards the wait, because clients derive their timeout from it."""
         deadline_s = started_s + limits.max_wait_s
         keys, failures = self._authorize(call, list(session.fetching))
+        failures |= {key: error_fields(error) for key, error in self._shares.not_led(keys).items()}
+        keys = [key for key in keys if key not in failures]
         loads = await self._shares.attach(
             session,
             keys,

@@ -13,9 +13,11 @@ from kio.schema.errors import ErrorCode
 from aquifer_broker.config.group_keys import reset_duration_ms
 from aquifer_broker.coordination.assigned.assignors import PartitionKey
 from aquifer_broker.coordination.assigned.values import GroupType
+from aquifer_broker.coordination.limits import in_turns
 from aquifer_broker.handlers.groups.heartbeats import error_fields
 from aquifer_broker.handlers.services import BrokerServices
 from aquifer_broker.protocol.dispatch import Answer, Call
+from aquifer_broker.protocol.group_repeats import distinct_groups
 from aquifer_broker.protocol.versions import ApiKey
 from aquifer_broker.replication.partition import Partition
 
@@ -66,7 +68,7 @@ class ShareOffsetsHandlers:
     async def describe(self, call: Call) -> Answer:
         """Start offsets and lag; -1 where unknown."""
         groups = []
-        for each in call.body.groups:
+        async for each in in_turns(distinct_groups(call.body.groups)):
             try:
                 result = {"error_code": ErrorCode.none, "topics": await self._describe_group(each)}
             except Exception as error:
@@ -128,20 +130,26 @@ class ShareOffsetsHandlers:
 
     async def _describe_group(self, requested: Any) -> list[dict[str, Any]]:
         self._groups.coordination(requested.group_id)
+        await self._groups.check_id(requested.group_id)
         stored: dict[str, dict[int, ShareState]] = {}
         for state in await self._groups.states.shares(requested.group_id):
             if state.start_offset >= 0 and (topic := self._view.topic_by_id(state.topic_id)):
                 stored.setdefault(topic.name, {})[state.partition] = state
+        wanted: dict[str, dict[int, None]] = {}
         if requested.topics is None:
-            wanted = {name: sorted(states) for name, states in stored.items()}
-        else:
-            wanted = {each.topic_name: each.partitions for each in requested.topics}
-        return await asyncio.gather(
-            *(
-                self._describe_topic(name, numbers, stored.get(name, {}))
-                for name, numbers in wanted.items()
-            )
+            wanted = {name: dict.fromkeys(sorted(states)) for name, states in stored.items()}
+        for each in requested.topics or ():
+            wanted.setdefault(each.topic_name, {}).update(dict.fromkeys(each.partitions))
+        # Only topics with state ask their leaders, and so need a task.
+        with_state = [name for name in wanted if name in stored]
+        described = await asyncio.gather(
+            *(self._describe_topic(name, wanted[name], stored[name]) for name in with_state)
         )
+        by_name = dict(zip(with_state, described, strict=True))
+        return [
+            by_name.get(name) or await self._describe_topic(name, numbers, {})
+            async for name, numbers in in_turns(wanted.items())
+        ]
 
     async def _describe_topic(
         self, name: str, numbers: Collection[int], states: Mapping[int, ShareState]

@@ -9,6 +9,7 @@ from aquifer_core.cluster_metadata.transactions import (
 )
 from kio.schema.errors import ErrorCode
 
+from aquifer_broker.coordination.limits import in_turns
 from aquifer_broker.handlers.services import BrokerServices
 from aquifer_broker.protocol.dispatch import Answer, Call
 from aquifer_broker.transactions.errors import TransactionError
@@ -70,9 +71,8 @@ class DescribeTransactionsHandler:
 
     async def __call__(self, call: Call) -> Answer:
         """Describes ids that this broker coordinates."""
-        return {
-            "transaction_states": [await self._describe(key) for key in call.body.transactional_ids]
-        }
+        keys = in_turns(dict.fromkeys(call.body.transactional_ids))
+        return {"transaction_states": [await self._describe(key) async for key in keys]}
 
     async def _describe(self, key: str) -> dict[str, Any]:
         try:

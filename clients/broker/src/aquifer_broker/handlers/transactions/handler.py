@@ -3,15 +3,22 @@
 from collections.abc import Sequence
 from typing import Any
 
+from aquifer_core.bounds.coordination import (
+    GROUP_ID,
+    TRANSACTIONAL_AND_GROUP_ID,
+    TRANSACTIONAL_ID,
+    stored_id_bytes,
+)
 from aquifer_core.cluster_metadata.topology import GroupOffset
 from aquifer_core.cluster_metadata.transactions import NO_PRODUCER, ProducerIdentity
 from kio.schema.errors import ErrorCode
 
 from aquifer_broker.coordination.classic.values import MemberIdentity
+from aquifer_broker.coordination.limits import check
 from aquifer_broker.handlers.groups.offsets import OffsetCommitHandler
 from aquifer_broker.handlers.services import BrokerServices
 from aquifer_broker.protocol.dispatch import Answer, Call
-from aquifer_broker.transactions.errors import TransactionError
+from aquifer_broker.transactions.errors import TransactionError, coordinator_errors
 
 
 def client_error(error: TransactionError, *, knows_fenced: bool) -> ErrorCode:
@@ -96,10 +103,13 @@ class AddOffsetsToTxnHandler:
 
     def __init__(self, services: BrokerServices) -> None:
         self._coordinator = services.transactions.coordinator
+        self._groups = services.groups
 
     async def __call__(self, call: Call) -> Answer:
         """Lets the transaction commit group offsets."""
         try:
+            with coordinator_errors():
+                await self._groups.check_id(call.body.group_id)
             await self._coordinator.add(
                 call.body.transactional_id, _producer(call.body), offsets=True
             )
@@ -117,6 +127,7 @@ class TxnOffsetCommitHandler(OffsetCommitHandler):
             group_instance_id=getattr(body, "group_instance_id", None),
         )
         try:
+            await self._check_ids(body.transactional_id, body.group_id)
             await self._services.transactions.offsets.stage(
                 body.transactional_id,
                 _producer(body),
@@ -132,6 +143,15 @@ class TxnOffsetCommitHandler(OffsetCommitHandler):
                 return ErrorCode.coordinator_load_in_progress
             return client_error(error, knows_fenced=False)
         return ErrorCode.none
+
+    async def _check_ids(self, key: str, group_id: str) -> None:
+        with coordinator_errors():
+            await self._services.groups.check_id(group_id)
+            check(TRANSACTIONAL_ID, len(key.encode()), ErrorCode.invalid_request)
+            # A stored group with a longer id has one that compresses.
+            if (group_bytes := stored_id_bytes(group_id)) <= GROUP_ID.most:
+                size_bytes = stored_id_bytes(key) + group_bytes
+                check(TRANSACTIONAL_AND_GROUP_ID, size_bytes, ErrorCode.invalid_group_id)
 
 
 class EndTxnHandler:
