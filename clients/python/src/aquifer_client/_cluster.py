@@ -18,6 +18,7 @@ from aquifer_core.ids import KafkaUuid
 from aquifer_rpc.channel import Channel, connect
 from aquifer_rpc.client.calls import call_stream, call_unary
 from aquifer_rpc.cluster_parts import watch_request, whole_changes
+from aquifer_rpc.group_pages import read_group_ids, read_offsets
 
 from aquifer_client._cluster_values import (
     ClusterSnapshot,
@@ -194,12 +195,9 @@ class ClusterMetadataClient:
 
     async def list_groups(self) -> list[str]:
         """Consumer groups that have offsets, sorted."""
-        answer = await call_unary(self._stub.ListGroups, pb.ListGroupsRequest())
-        return list(answer.group_ids)
+        return await read_group_ids(self._stub)
 
     async def fetch_offsets(self, group_id: str) -> dict[tuple[str, int], int]:
         """(topic, partition) -> next offset to read, of everything the group has committed."""
-        answer = await call_unary(
-            self._stub.FetchOffsets, pb.FetchOffsetsRequest(group_id=group_id)
-        )
-        return {(each.topic, each.partition): each.offset for each in answer.offsets}
+        offsets = await read_offsets(self._stub, group_id)
+        return {(each.topic, each.partition): each.offset for each in offsets}

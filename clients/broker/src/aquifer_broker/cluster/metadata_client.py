@@ -42,6 +42,7 @@ from aquifer_rpc.cluster_convert import (
 )
 from aquifer_rpc.cluster_parts import watch_request, whole_changes
 from aquifer_rpc.errors import is_unimplemented
+from aquifer_rpc.group_pages import PAGE_SIZE, pages, read_group_ids, read_offsets
 
 from aquifer_broker.cluster.access_client import GrpcAccessStore
 from aquifer_broker.cluster.group_state_client import GrpcGroupStateStore
@@ -268,19 +269,21 @@ class GrpcClusterMetadata:
                 offsets=map(group_offset_to_pb, offsets),
                 coordinator=coordination_to_pb(coordination),
             ),
-            deadline_s=_OFFSETS_DEADLINE_S,
+            deadline_s=_OFFSETS_DEADLINE_S + len(offsets) / PAGE_SIZE,
         )
 
     async def fetch_offsets(
         self, group_id: str, partitions: Sequence[tuple[str, int]] | None
     ) -> list[GroupOffset]:
         """Existing offsets; None selects all of the group's."""
-        answer = await call_unary(
-            self._stub.FetchOffsets,
-            pb.FetchOffsetsRequest(group_id=group_id, partitions=_partitions(partitions)),
-            deadline_s=_OFFSETS_DEADLINE_S,
-        )
-        return [group_offset_from_pb(each) for each in answer.offsets]
+        named = _partitions(partitions)
+        found = await read_offsets(self._stub, group_id, named, _OFFSETS_DEADLINE_S)
+        return [group_offset_from_pb(each) for each in found]
+
+    async def has_offsets(self, group_id: str) -> bool:
+        request = pb.FetchOffsetsRequest(group_id=group_id, page_size=1)
+        answer = await call_unary(self._stub.FetchOffsets, request, deadline_s=_OFFSETS_DEADLINE_S)
+        return bool(answer.offsets)
 
     async def delete_offsets(
         self,
@@ -289,21 +292,14 @@ class GrpcClusterMetadata:
         coordination: Coordination,
     ) -> None:
         """Deletes the given offsets, or the whole group for None. Idempotent."""
-        await call_unary(
-            self._stub.DeleteOffsets,
-            pb.DeleteOffsetsRequest(
-                group_id=group_id,
-                partitions=_partitions(partitions),
-                coordinator=coordination_to_pb(coordination),
-            ),
-            deadline_s=_OFFSETS_DEADLINE_S,
-        )
+        for page in pages(_partitions(partitions)):
+            request = pb.DeleteOffsetsRequest(
+                group_id=group_id, partitions=page, coordinator=coordination_to_pb(coordination)
+            )
+            await call_unary(self._stub.DeleteOffsets, request, deadline_s=_OFFSETS_DEADLINE_S)
 
     async def list_groups(self) -> list[str]:
-        answer = await call_unary(
-            self._stub.ListGroups, pb.ListGroupsRequest(), deadline_s=_OFFSETS_DEADLINE_S
-        )
-        return list(answer.group_ids)
+        return await read_group_ids(self._stub, _OFFSETS_DEADLINE_S)
 
 
 def _partitions(partitions: Sequence[tuple[str, int]] | None) -> list[pb.TopicPartition]:

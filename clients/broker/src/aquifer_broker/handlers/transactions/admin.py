@@ -1,5 +1,6 @@
 """DescribeProducers, DescribeTransactions and ListTransactions (KIP-664)."""
 
+import functools
 from typing import Any, Final
 
 from aquifer_core.cluster_metadata.transactions import (
@@ -29,17 +30,14 @@ class DescribeProducersHandler:
 
     async def __call__(self, call: Call) -> Answer:
         """Lists the producers of each partition."""
-        return {
-            "topics": [
-                {
-                    "name": each.name,
-                    "partitions": [
-                        self._describe(each.name, index) for index in each.partition_indexes
-                    ],
-                }
-                for each in call.body.topics
-            ]
-        }
+        topics = []
+        for each in call.body.topics:
+            partitions = await call.pace.map(
+                functools.partial(self._describe, each.name), each.partition_indexes
+            )
+            topics.append({"name": each.name, "partitions": partitions})
+            await call.pace.pause()
+        return {"topics": topics}
 
     def _describe(self, topic: str, index: int) -> dict[str, Any]:
         partition = self._partitions.get(topic, index) or self._partitions.leader(topic, index)

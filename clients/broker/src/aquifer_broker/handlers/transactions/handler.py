@@ -187,7 +187,11 @@ class WriteTxnMarkersHandler:
 
     async def __call__(self, call: Call) -> Answer:
         """Responds once the markers are replicated."""
-        return {"markers": [await self._write(each) for each in call.body.markers]}
+        markers = []
+        for each in call.body.markers:
+            markers.append(await self._write(each))
+            await call.pace.pause()
+        return {"markers": markers}
 
     async def _write(self, marker: Any) -> dict[str, Any]:
         codes = await self._markers.write(
