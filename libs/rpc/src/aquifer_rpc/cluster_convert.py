@@ -4,7 +4,6 @@ from collections.abc import Iterable, Mapping
 from dataclasses import asdict
 
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
-from aquifer_core.bounds.stored import shortened
 from aquifer_core.cluster_metadata.topology import (
     BrokerInfo,
     ClusterUpdate,
@@ -27,6 +26,7 @@ from aquifer_core.cluster_metadata.topology import (
 )
 from aquifer_core.errors import AquiferError, ErrorReason, InvalidRequestError
 from aquifer_core.ids import KafkaUuid
+from aquifer_core.text.escaping import shortened
 
 from aquifer_rpc.convert import uuid_from_pb
 

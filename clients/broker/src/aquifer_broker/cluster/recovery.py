@@ -47,11 +47,10 @@ async def report_local_logs(channel: Channel, broker_id: int, log_dirs: Sequence
         logs=[pb.LocalLog(**asdict(each)) for each in inventory.logs.values()],
         strays=[pb.LocalLog(**asdict(each)) for each in inventory.strays.values()],
     )
-    stub = ClusterRecoveryServiceStub(channel)
     for attempt in count():
         log = logger.debug if attempt % _ATTEMPTS_PER_LOG_LINE else logger.warning
         try:
-            response = await _send(stub, request)
+            response = await _send(channel, request)
         except AquiferError as error:
             if is_unimplemented(error) and _fits_one_message(request):
                 return
@@ -75,9 +74,8 @@ def _fits_one_message(request: pb.ReportLocalLogsRequest) -> bool:
     return request.ByteSize() <= _MESSAGE_BYTES
 
 
-async def _send(
-    stub: ClusterRecoveryServiceStub, request: pb.ReportLocalLogsRequest
-) -> pb.ReportLocalLogsResponse:
+async def _send(channel: Channel, request: pb.ReportLocalLogsRequest) -> pb.ReportLocalLogsResponse:
+    stub = ClusterRecoveryServiceStub(channel)
     if _fits_one_message(request):
         return await call_unary(stub.ReportLocalLogs, request)
 

@@ -5,7 +5,6 @@ from dataclasses import fields, replace
 from typing import Final
 
 import structlog
-from aquifer_core.bounds.stored import shortened
 from aquifer_core.config.definitions import refusal
 from aquifer_core.config.sizes import check_config_sizes
 from aquifer_core.config.topic import (
@@ -16,6 +15,7 @@ from aquifer_core.config.topic import (
     implied_configs,
 )
 from aquifer_core.errors import InvalidConfigurationError
+from aquifer_core.text.escaping import shortened
 
 from aquifer_broker.log.config import LogConfig, parse_log_config
 

@@ -72,8 +72,6 @@ SKEWED_CLOCKS: Final = Bound(
     "Processes that report a wrong clock", 1_000, "processes", "Synchronize the clocks."
 )
 
-_QUOTED_CHARACTERS: Final = 300
-
 
 def new_partitions_bound(max_partitions_per_topic: int) -> Bound:
     """`NEW_PARTITIONS`, raised so that the largest topic can be created."""
@@ -83,11 +81,6 @@ def new_partitions_bound(max_partitions_per_topic: int) -> Bound:
 def size_of(text: str) -> int:
     """The length in UTF-8."""
     return len(text) if text.isascii() else len(text.encode(errors="replace"))
-
-
-def shortened(text: str) -> str:
-    """Input as an error may quote it. A whole value could make the response too large to send."""
-    return text if len(text) <= _QUOTED_CHARACTERS else text[:_QUOTED_CHARACTERS] + "..."
 
 
 def check_no_nul(text: str, what: str) -> None:

@@ -5,8 +5,8 @@ from dataclasses import KW_ONLY, dataclass
 from enum import StrEnum
 from typing import Any, Final
 
-from aquifer_core.bounds.stored import shortened
 from aquifer_core.errors import InvalidConfigurationError
+from aquifer_core.text.escaping import shortened
 from aquifer_core.text.redaction import quotable
 
 __all__ = [

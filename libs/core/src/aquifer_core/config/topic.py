@@ -8,7 +8,6 @@ broker property.
 from collections.abc import Mapping
 from typing import Any, Final
 
-from aquifer_core.bounds.stored import shortened
 from aquifer_core.config.definitions import (
     LONG_MAX,
     ConfigType,
@@ -21,6 +20,7 @@ from aquifer_core.config.definitions import (
     refusal,
 )
 from aquifer_core.errors import InvalidConfigurationError
+from aquifer_core.text.escaping import shortened
 
 __all__ = [
     "DEFAULT_PROPERTIES",

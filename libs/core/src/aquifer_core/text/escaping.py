@@ -25,8 +25,8 @@ def one_line(message: str) -> str:
     return escaped(" ".join(filter(None, message.replace("\n", " ").split(" "))))
 
 
-def shortened(text: str, most: int) -> str:
-    """The first `most` characters, and how many were left out."""
+def shortened(text: str, most: int = 300) -> str:
+    """The first `most` characters, and how many were left out. The default suits input that an error quotes."""
     return text if len(text) <= most else f"{text[:most]}...[{len(text) - most} more characters]"
 
 

@@ -3,9 +3,10 @@
 from collections import Counter, defaultdict, deque
 from collections.abc import Collection, Mapping, Sequence
 
-from aquifer_core.bounds.stored import REPLICAS, shortened
+from aquifer_core.bounds.stored import REPLICAS
 from aquifer_core.cluster_metadata.topology import REPLICATION_FEATURE, BrokerInfo
 from aquifer_core.errors import ErrorReason, InvalidRequestError
+from aquifer_core.text.escaping import shortened
 
 
 def check_replica_count(count: int, most: int | None) -> None:

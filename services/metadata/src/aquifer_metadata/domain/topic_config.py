@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping, Sequence
 
-from aquifer_core.bounds.stored import LIST_CHANGES, shortened
+from aquifer_core.bounds.stored import LIST_CHANGES
 from aquifer_core.cluster_metadata.topology import ConfigChange, ConfigOperation
 from aquifer_core.config.definitions import ConfigType
 from aquifer_core.config.sizes import check_value_size
@@ -14,6 +14,7 @@ from aquifer_core.config.topic import (
     is_true,
 )
 from aquifer_core.errors import InvalidConfigurationError
+from aquifer_core.text.escaping import shortened
 
 __all__ = [
     "REMOTE_STORAGE_ENABLE",

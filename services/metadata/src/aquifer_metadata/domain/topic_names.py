@@ -2,8 +2,8 @@
 
 import re
 
-from aquifer_core.bounds.stored import shortened
 from aquifer_core.errors import ErrorReason, InvalidRequestError
+from aquifer_core.text.escaping import shortened
 
 _MAX_LENGTH = 249
 _LEGAL = re.compile(r"[a-zA-Z0-9._-]+\Z")

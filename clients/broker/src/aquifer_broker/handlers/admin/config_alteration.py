@@ -5,7 +5,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Final
 
-from aquifer_core.bounds.stored import CONFIG_CHANGES, CONFIG_KEY, CONFIG_VALUE, shortened, size_of
+from aquifer_core.bounds.stored import CONFIG_CHANGES, CONFIG_KEY, CONFIG_VALUE, size_of
 from aquifer_core.cluster_metadata.topology import ConfigChange, ConfigOperation
 from aquifer_core.config.definitions import ConfigType
 from aquifer_core.config.sizes import check_config_sizes
@@ -15,6 +15,7 @@ from aquifer_core.errors import (
     InvalidRequestError,
     RemoteResourceNotFoundError,
 )
+from aquifer_core.text.escaping import shortened
 
 from aquifer_broker.cluster.ports import ConfigResource
 from aquifer_broker.config.broker_keys import DEFINITIONS_BY_NAME, definition_of

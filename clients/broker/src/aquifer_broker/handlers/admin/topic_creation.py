@@ -6,9 +6,10 @@ from collections.abc import Mapping, Sequence
 from typing import Final, Self
 
 import structlog
-from aquifer_core.bounds.stored import NEW_PARTITIONS, TOPICS_PER_REQUEST, shortened
+from aquifer_core.bounds.stored import NEW_PARTITIONS, TOPICS_PER_REQUEST
 from aquifer_core.cluster_metadata.topology import NewTopic, TopicResult
 from aquifer_core.errors import AquiferError, ErrorReason, InvalidConfigurationError
+from aquifer_core.text.escaping import shortened
 from kio.schema.errors import ErrorCode
 
 from aquifer_broker.config.topic_config import validate_topic_configs

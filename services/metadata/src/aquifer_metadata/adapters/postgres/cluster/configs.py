@@ -3,13 +3,13 @@
 from collections.abc import Callable, Mapping, Sequence
 from typing import TypedDict
 
-from aquifer_core.bounds.stored import shortened
 from aquifer_core.cluster_metadata.groups import GROUP_CONFIG_PREFIX
 from aquifer_core.cluster_metadata.topology import ConfigChange
 from aquifer_core.config.sizes import check_config_sizes
 from aquifer_core.config.topic import implied_configs
 from aquifer_core.errors import ErrorReason, InvalidRequestError, RemoteResourceNotFoundError
 from aquifer_core.ports import Clock
+from aquifer_core.text.escaping import shortened
 from sqlalchemy import select, update
 from sqlalchemy.dialects.postgresql import insert
 from sqlalchemy.ext.asyncio import AsyncConnection

@@ -3,7 +3,6 @@
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import Protocol, TypeVar
 
-from aquifer_core.bounds.stored import shortened
 from aquifer_core.cluster_metadata.topology import (
     LEADER_RECOVERY_FEATURE,
     NO_LEADER,
@@ -21,6 +20,7 @@ from aquifer_core.errors import (
     PreconditionError,
     RemoteResourceNotFoundError,
 )
+from aquifer_core.text.escaping import shortened
 from sqlalchemy import ColumnElement, Integer, any_, literal
 from sqlalchemy.dialects.postgresql import ARRAY
 from sqlalchemy.ext.asyncio import AsyncConnection

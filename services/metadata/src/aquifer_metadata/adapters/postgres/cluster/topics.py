@@ -8,7 +8,6 @@ import uuid
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
-from aquifer_core.bounds.stored import shortened
 from aquifer_core.cluster_metadata.metadata_topic import STATE_CONFIG
 from aquifer_core.cluster_metadata.recovery import EXPIRATION_PAUSED
 from aquifer_core.cluster_metadata.topology import NewPartitions, NewTopic, TopicInfo, TopicResult
@@ -22,6 +21,7 @@ from aquifer_core.errors import (
 )
 from aquifer_core.ids import KafkaUuid
 from aquifer_core.ports import Clock
+from aquifer_core.text.escaping import shortened
 from sqlalchemy import delete, exists, select, update
 from sqlalchemy.dialects.postgresql import insert
 from sqlalchemy.ext.asyncio import AsyncConnection
