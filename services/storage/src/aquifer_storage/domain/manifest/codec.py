@@ -23,6 +23,8 @@ LARGEST_MARK_BYTES: Final = 512
 _WITHOUT_BUNDLE: Final = 1
 _WITH_BUNDLE: Final = 2
 _MAX_BUNDLE_BYTES: Final = (1 << 31) - 1
+_MAX_LOG_BYTES: Final = 1 << 62
+"""The sizes of a segment's objects must add up within 64 bits."""
 _ABANDONED: Final = "abandoned"
 _BUNDLE: Final = "bundle"
 _OWNER: Final = "owner"
@@ -150,13 +152,13 @@ def _decode_metadata(fields: JsonFields) -> RemoteLogSegmentMetadata:
     partition = TopicIdPartition(
         topic_id=KafkaUuid.parse(fields.text("topic_id")),
         topic=fields.text("topic"),
-        partition=fields.integer("partition"),
+        partition=fields.int32("partition"),
     )
     return RemoteLogSegmentMetadata(
         segment_id=RemoteLogSegmentId(partition, KafkaUuid.parse(fields.text("segment_id"))),
         start_offset=fields.integer("start_offset"),
         end_offset=fields.integer("end_offset"),
-        broker_id=fields.integer("broker_id"),
+        broker_id=fields.int32("broker_id"),
         max_timestamp_ms=fields.integer("max_timestamp_ms"),
         event_timestamp_ms=fields.integer("event_timestamp_ms"),
         segment_size_bytes=fields.integer("segment_size_bytes"),
@@ -176,9 +178,9 @@ def _decode_owner(fields: JsonFields) -> SegmentOwner:
 def _decode_log(fields: JsonFields) -> StoredLog:
     return StoredLog(
         original_bytes=fields.integer("original_bytes", minimum=0),
-        stored_bytes=fields.integer("stored_bytes", minimum=0),
+        stored_bytes=fields.integer("stored_bytes", minimum=0, maximum=_MAX_LOG_BYTES),
         sha256=fields.sha256("sha256"),
-        chunk_count=fields.integer("chunk_count", minimum=0),
+        chunk_count=fields.int32("chunk_count", minimum=0),
         codec=fields.text("codec"),
     )
 

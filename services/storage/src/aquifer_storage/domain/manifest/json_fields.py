@@ -12,6 +12,8 @@ from aquifer_core.errors import CorruptSegmentError
 
 _Member = TypeVar("_Member", bound=Enum)
 _SHA256: Final = re.compile(r"[0-9a-f]{64}")
+_SURROGATE: Final = re.compile(r"[\ud800-\udfff]")
+_MAX_INT32: Final = (1 << 31) - 1
 _MAX_INT64: Final = (1 << 63) - 1
 
 
@@ -58,6 +60,8 @@ class JsonFields:
         value = self._field(name)
         if not isinstance(value, str):
             raise self._refused(name, "a string")
+        if not value.isascii() and _SURROGATE.search(value):
+            raise self._refused(name, "valid Unicode")
         return value
 
     def boolean(self, name: str) -> bool:
@@ -76,6 +80,10 @@ class JsonFields:
         if not minimum <= value <= maximum:
             raise self._refused(name, f"between {minimum} and {maximum}")
         return value
+
+    def int32(self, name: str, *, minimum: int = -_MAX_INT32 - 1) -> int:
+        """An integer of 32 bits."""
+        return self.integer(name, minimum=minimum, maximum=_MAX_INT32)
 
     def sha256(self, name: str) -> str:
         """A SHA-256 in hex."""
@@ -108,8 +116,8 @@ class JsonFields:
             raise self._refused(name, f"one of {[member.name for member in kind]}") from error
 
     def key_as_integer(self, name: str) -> int:
-        """A field's name, which is an integer."""
-        if not re.fullmatch(r"-?[0-9]{1,10}", name):
+        """A field's name, which is an integer of 32 bits."""
+        if not re.fullmatch(r"-?[0-9]{1,10}", name) or not ~_MAX_INT32 <= int(name) <= _MAX_INT32:
             raise self._refused(name, "keyed by an integer")
         return int(name)
 
