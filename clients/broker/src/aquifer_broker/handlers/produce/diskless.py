@@ -15,14 +15,14 @@ from aquifer_broker.config.topic_config import effective_log_config
 from aquifer_broker.diskless.messages import CommitResult, ProduceOptions
 from aquifer_broker.diskless.telemetry import TRACER
 from aquifer_broker.diskless.writer import WriteRequest
+from aquifer_broker.handlers.produce.admission import BatchAdmission
 from aquifer_broker.handlers.services import BrokerServices
-from aquifer_broker.log.append.client_batch import validate_client_batch_async
 from aquifer_broker.log.append.validation import analyze_records
 from aquifer_broker.log.config import LogConfig
 from aquifer_broker.log.values import AppendOrigin
 from aquifer_broker.protocol.client import Client
 from aquifer_broker.protocol.entities import millis
-from aquifer_broker.protocol.messages.produce import ZSTD_SINCE, PartitionResponse, ProduceRequest
+from aquifer_broker.protocol.messages.produce import PartitionResponse, ProduceRequest
 
 _DEFAULT_TIMEOUT_S: Final = 30.0
 _MAX_TIMEOUT_S: Final = 120.0
@@ -31,9 +31,10 @@ _MAX_TIMEOUT_S: Final = 120.0
 class DisklessWrites:
     """Hands batches to the WAL writer. Any broker can do that."""
 
-    def __init__(self, services: BrokerServices, client: Client) -> None:
+    def __init__(self, services: BrokerServices, client: Client, admission: BatchAdmission) -> None:
         self._services = services
         self._client = client
+        self._admission = admission
         self._request: WriteRequest | None = None
         self._results: list[asyncio.Future[CommitResult]] = []
 
@@ -52,11 +53,8 @@ class DisklessWrites:
                 " set remote.log.storage.enable=true and the storage endpoints"
             )
         config = _log_config(tuple(topic.configs.items()), services.config.log_defaults)
-        now_ms = services.clock.now_ms()
-        batch = await validate_client_batch_async(
-            records, config, now_ms, allow_zstd=version >= ZSTD_SINCE
-        )
-        analyze_records(batch, AppendOrigin.CLIENT, config, now_ms)
+        batch = await self._admission.validate(records, config)
+        analyze_records(batch, AppendOrigin.CLIENT, config, services.clock.now_ms())
         self._request = self._request or self._begin(body, version)
         result = await services.wal.write(topic.id_of(index), batch, self._request)
         if body.acks == 0:

@@ -20,17 +20,16 @@ from kio.schema.errors import ErrorCode
 
 from aquifer_broker.diskless.messages import CommitResult
 from aquifer_broker.diskless.zones import is_diskless
+from aquifer_broker.handlers.produce.admission import BatchAdmission
 from aquifer_broker.handlers.produce.diskless import DisklessWrites
 from aquifer_broker.handlers.produce.gaps import SequencedBatch, SequenceGaps, sequenced_batches
 from aquifer_broker.handlers.services import INTERNAL_TOPICS, BrokerServices
-from aquifer_broker.log.append.client_batch import validate_client_batch_async
 from aquifer_broker.log.errors import InvalidRecordError, InvalidTimestampError
 from aquifer_broker.protocol.client import DEFAULT_WEIGHT, Deferred
 from aquifer_broker.protocol.dispatch import Call
 from aquifer_broker.protocol.entities import TopicKey, millis
 from aquifer_broker.protocol.error_codes import error_code_of
 from aquifer_broker.protocol.messages.produce import (
-    ZSTD_SINCE,
     PartitionProduceData,
     PartitionResponse,
     ProduceRequest,
@@ -66,10 +65,17 @@ class ProduceHandler:
         self._services.hot.seen()
         body, version = call.body, call.version
         commits = PendingCommits(millis(body.timeout) / 1000)
-        diskless = DisklessWrites(self._services, call.client)
+        admission = BatchAdmission(call, self._services.clock)
+        diskless = DisklessWrites(self._services, call.client, admission)
         appends = (
             self._append(
-                body, version, key_of(topic, version), data, commits=commits, diskless=diskless
+                body,
+                version,
+                key_of(topic, version),
+                data,
+                admission=admission,
+                commits=commits,
+                diskless=diskless,
             )
             for topic in body.topic_data
             for data in topic.partition_data
@@ -111,6 +117,7 @@ class ProduceHandler:
         key: TopicKey,
         data: PartitionProduceData,
         *,
+        admission: BatchAdmission,
         commits: PendingCommits,
         diskless: DisklessWrites,
     ) -> _Outcome:
@@ -119,15 +126,11 @@ class ProduceHandler:
             return refused(data.index, hosted)
         assert data.records is not None
         try:
+            admission.check_repeats(key, data.index)
             if isinstance(hosted, TopicInfo):
                 return await diskless.add(body, version, hosted, data.index, data.records)
             epoch, acks_all = hosted.leader_epoch, body.acks == _ALL
-            batch = await validate_client_batch_async(
-                data.records,
-                hosted.log.config,
-                self._services.clock.now_ms(),
-                allow_zstd=version >= ZSTD_SINCE,
-            )
+            batch = await admission.validate(data.records, hosted.log.config)
             await diskless.drain(hosted.topic_id_partition, batch)
             info = await self._services.transactions.appender.append(
                 hosted,

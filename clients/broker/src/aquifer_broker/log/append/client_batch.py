@@ -4,12 +4,11 @@ Needs only the topic's configuration, not a log. Rules run in Kafka's order, so 
 faults gets the same error code. Producer sequences and offsets are the caller's concern.
 """
 
-import asyncio
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from itertools import islice
 from typing import Final
 
+from aquifer_core.bounds.records import RECORDS_PER_BATCH, RENUMBERED_RECORDS
 from aquifer_core.errors import CorruptRecordError
 from aquifer_core.formats.batches.batch_layout import (
     BATCH_PREFIX,
@@ -26,10 +25,20 @@ from aquifer_core.formats.batches.record_batch import (
     validate_crc,
 )
 from aquifer_core.formats.batches.record_compression import compress_records
-from aquifer_core.formats.batches.record_decompression import decompress_records
+from aquifer_core.formats.batches.record_decompression import ExpansionError, decompress_new_records
 from aquifer_core.formats.batches.record_scan import renumber_records, scan_records
 from aquifer_core.formats.batches.records import decode_records
 
+from aquifer_broker.log.append.lanes import (
+    INLINE,
+    LARGE,
+    MEDIUM,
+    SMALL,
+    LaneMeter,
+    LaneOverrunError,
+    check_limit,
+)
+from aquifer_broker.log.append.request_work import RequestWork
 from aquifer_broker.log.config import LogConfig
 from aquifer_broker.log.diskless.placeholder import PLACEHOLDER_MASK
 from aquifer_broker.log.errors import (
@@ -41,10 +50,15 @@ from aquifer_broker.log.errors import (
 
 _NO_TIMESTAMP: Final = -1
 _MAX_RECORD_ERRORS: Final = 1000
-_INLINE_BYTES: Final = 2 << 20
-_INLINE_RECORDS: Final = 10_000
-# Separate from the disk threads; its size bounds the memory held by decompressed batches.
-_WORKERS: Final = ThreadPoolExecutor(2, thread_name_prefix="validate")
+# Input that keeps rebuilding their code tables is slow to decompress, however little it yields.
+_ENTROPY_CODECS: Final = (CompressionCodec.GZIP, CompressionCodec.ZSTD)
+_INLINE_ENTROPY_BYTES: Final = 256 << 10
+_FAST_LEVELS: Final = {
+    CompressionCodec.GZIP: range(-1, 7),
+    CompressionCodec.LZ4: (1, 2, 9),
+    CompressionCodec.ZSTD: range(-131_072, 10),
+}
+_SLOW_LEVEL_FACTOR: Final = 32
 
 
 def validate_client_batch(records: Buffer, config: LogConfig, now_ms: int) -> RecordBatch:
@@ -55,31 +69,49 @@ def validate_client_batch(records: Buffer, config: LogConfig, now_ms: int) -> Re
 
     Raises:
         CorruptRecordError: The checksum or the batch length is wrong.
-        RecordTooLargeError: The batch exceeds `max.message.bytes`, as sent or as stored.
-        InvalidRecordError: The header or a record is malformed, or a required key is missing.
+        RecordTooLargeError: The batch exceeds `max.message.bytes`, as sent or as stored, or has too many records or headers.
+        InvalidRecordError: The header or a record is malformed, a required key is missing, or another limit is exceeded.
         InvalidTimestampError: A timestamp is outside the topic's limits.
     """
-    return _validate_records(_validate_header(records, config), config, now_ms)
+    return _validate_records(LaneMeter(LARGE), _validate_header(records, config), config, now_ms)
 
 
 async def validate_client_batch_async(
-    records: Buffer, config: LogConfig, now_ms: int, *, allow_zstd: bool = True
+    records: Buffer,
+    config: LogConfig,
+    now_ms: int,
+    *,
+    allow_zstd: bool = True,
+    work: RequestWork | None = None,
 ) -> RecordBatch:
     """Like `validate_client_batch`, but moves recompression and large batches to a thread.
 
     Raises:
         UnsupportedCompressionError: The batch uses zstd and `allow_zstd` is false.
+        RequestBudgetError: Earlier batches have used up `work`, the budget of the request.
     """
+    work = work or RequestWork()
+    work.check_budget()
     batch = _validate_header(records, config)
-    if batch.codec is CompressionCodec.ZSTD and not allow_zstd:
+    codec, count, size_bytes = batch.codec, batch.record_count, batch.size_bytes
+    if codec is CompressionCodec.ZSTD and not allow_zstd:
         raise UnsupportedCompressionError("zstd requires Produce version 7 or later")
-    small = batch.record_count <= _INLINE_RECORDS and batch.size_bytes <= _INLINE_BYTES
-    if small and _target_codec(batch, config) is batch.codec:
-        with suppress(CorruptRecordError):  # The thread retries with the full size limit.
-            data = decompress_records(batch.codec, batch.records_data, _INLINE_BYTES)
-            return _validate_records(batch, config, now_ms, data)
-    loop = asyncio.get_running_loop()
-    return await loop.run_in_executor(_WORKERS, _validate_records, batch, config, now_ms)
+    inline_bytes = _INLINE_ENTROPY_BYTES if codec in _ENTROPY_CODECS else INLINE.size_bytes
+    if (
+        count <= INLINE.records
+        and size_bytes <= inline_bytes
+        and _target_codec(batch, config) is codec
+    ):
+        try:
+            return work.run_inline(INLINE, _validate_records, batch, config, now_ms)
+        except LaneOverrunError:
+            pass
+    else:
+        for lane in (SMALL, MEDIUM):
+            if count <= lane.records and size_bytes <= lane.size_bytes:
+                with suppress(LaneOverrunError):
+                    return await work.run_in_thread(lane, _validate_records, batch, config, now_ms)
+    return await work.run_in_thread(LARGE, _validate_records, batch, config, now_ms)
 
 
 def check_batch_size(batch: RecordBatch, config: LogConfig) -> None:
@@ -104,6 +136,8 @@ def _validate_header(records: Buffer, config: LogConfig) -> RecordBatch:
     check_batch_size(batch, config)
     validate_crc(batch)
     _check_fields(batch)
+    # On this error the Java producer splits the batch and sends it again.
+    check_limit(RECORDS_PER_BATCH, batch.record_count, RecordTooLargeError)
     return batch
 
 
@@ -127,12 +161,11 @@ def _check_fields(batch: RecordBatch) -> None:
 
 
 def _validate_records(
-    batch: RecordBatch, config: LogConfig, now_ms: int, data: bytes | None = None
+    meter: LaneMeter, batch: RecordBatch, config: LogConfig, now_ms: int
 ) -> RecordBatch:
     try:
-        if data is None:
-            data = decompress_records(batch.codec, batch.records_data)
-        deltas, keyed, sequential = scan_records(data, batch.record_count)
+        data = _decompressed(meter, batch)
+        deltas, keyed, sequential = scan_records(data, batch.record_count, meter)
     except CorruptRecordError as error:
         # The checksum matched, so a retry, which CORRUPT_MESSAGE invites, cannot help.
         raise InvalidRecordError(error.message) from error
@@ -143,17 +176,46 @@ def _validate_records(
     extremes = (base_ms + min(deltas), base_ms + max(deltas)) if deltas else ()
     allowed = _allowed_timestamps(config, now_ms)
     if (config.compact and not keyed) or not all(each in allowed for each in extremes):
-        raise _record_errors(batch, data, allowed, keys_required=config.compact)
+        raise _record_errors(meter, batch, data, allowed, keys_required=config.compact)
     max_timestamp_ms = max((_NO_TIMESTAMP, *extremes))
     codec = _target_codec(batch, config)
     if codec is not batch.codec or not sequential:
-        level = getattr(config, f"compression_{codec.name.lower()}_level", None)
-        payload = compress_records(codec, data if sequential else renumber_records(data), level)
+        if not sequential:
+            check_limit(RENUMBERED_RECORDS, batch.record_count, InvalidRecordError)
+            data = renumber_records(data, meter)
+        payload = _compressed(meter, codec, data, config)
         batch = rebuild_batch(batch, payload, codec=codec, max_timestamp_ms=max_timestamp_ms)
         check_batch_size(batch, config)
     elif max_timestamp_ms != batch.max_timestamp_ms:
         batch = rebuild_batch(batch, batch.records_data, max_timestamp_ms=max_timestamp_ms)
     return batch
+
+
+def _decompressed(meter: LaneMeter, batch: RecordBatch) -> bytes:
+    codec, limit_bytes = batch.codec, meter.lane.size_bytes
+    if codec is CompressionCodec.NONE:
+        return bytes(batch.records_data)
+    try:
+        data = decompress_new_records(codec, batch.records_data, limit_bytes, meter)
+    except CorruptRecordError as error:
+        if isinstance(error, ExpansionError):
+            meter.decompressed_bytes = limit_bytes
+        # Only the text of a codec's error tells damage from a full buffer, so the last lane decides.
+        if meter.lane is not LARGE:
+            raise LaneOverrunError from error
+        raise
+    meter.decompressed_bytes = len(data)
+    return data
+
+
+def _compressed(meter: LaneMeter, codec: CompressionCodec, data: bytes, config: LogConfig) -> bytes:
+    if codec is CompressionCodec.NONE:
+        return data
+    level = getattr(config, f"compression_{codec.name.lower()}_level", None)
+    is_fast = level is None or level in _FAST_LEVELS[codec]
+    if len(data) * (1 if is_fast else _SLOW_LEVEL_FACTOR) > meter.lane.compress_bytes:
+        raise LaneOverrunError
+    return compress_records(codec, data, level, config.max_message_bytes)
 
 
 def _target_codec(batch: RecordBatch, config: LogConfig) -> CompressionCodec:
@@ -173,12 +235,12 @@ def _allowed_timestamps(config: LogConfig, now_ms: int) -> range:
 
 
 def _record_errors(
-    batch: RecordBatch, data: bytes, allowed: range, *, keys_required: bool
+    meter: LaneMeter, batch: RecordBatch, data: bytes, allowed: range, *, keys_required: bool
 ) -> InvalidRecordError | InvalidTimestampError:
     """Names the invalid records (KIP-467). As in Kafka, a timestamp error decides the error code."""
     kind: type[InvalidRecordError | InvalidTimestampError] = InvalidRecordError
     errors: list[tuple[int, str]] = []
-    for index, record in enumerate(decode_records(batch, lambda *_: data)):
+    for index, record in enumerate(meter.paced(decode_records(batch, lambda *_: data))):
         if keys_required and record.key is None:
             errors.append((index, "a compacted topic requires a key in every record"))
         elif (timestamp := record.timestamp_ms) != _NO_TIMESTAMP and timestamp not in allowed:
@@ -192,6 +254,8 @@ def _record_errors(
             )
         if len(errors) == _MAX_RECORD_ERRORS:
             break
+    if not errors:
+        return InvalidTimestampError("a record's timestamp does not fit in 64 bits")
     error = kind(f"record {errors[0][0]}: {errors[0][1]}")
     error.record_errors = errors
     return error

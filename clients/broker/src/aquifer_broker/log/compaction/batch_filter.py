@@ -11,7 +11,7 @@ from aquifer_core.formats.batches.batch_layout import CompressionCodec, Timestam
 from aquifer_core.formats.batches.record_batch import RecordBatch, rebuild_batch
 from aquifer_core.formats.batches.record_compression import compress_records
 from aquifer_core.formats.batches.record_decompression import decompress_records
-from aquifer_core.formats.batches.varint import append_varint, read_varint, read_varlong
+from aquifer_core.formats.batches.varint import append_varint, as_int64, read_varint, read_varlong
 from aquifer_core.formats.indexes.transaction_index import AbortedTransaction
 
 from aquifer_broker.log.compaction.offset_map import OffsetMap
@@ -114,7 +114,7 @@ class BatchFilter:
                     return self._retain(batch, self._new_horizon_ms)
                 self.next_horizon_ms = min(self.next_horizon_ms, base_ms)
             head = bytearray(1)
-            append_varint(head, timestamp_ms - base_ms)
+            append_varint(head, as_int64(timestamp_ms - base_ms))
             append_varint(out, len(head) + len(tail))
             out += head + tail
             count, max_ms = count + 1, max(max_ms, timestamp_ms)
@@ -152,7 +152,7 @@ def _records(batch: RecordBatch) -> Iterator[tuple[int, int, bytes | None, bool,
             if not (at < end and previous < delta <= last_delta):
                 raise CorruptRecordError(f"{batch!r} has a malformed record")
             previous = delta
-            timestamp_ms = batch.max_timestamp_ms if append_time else base_ms + delta_ms
+            timestamp_ms = batch.max_timestamp_ms if append_time else as_int64(base_ms + delta_ms)
             yield base_offset + delta, timestamp_ms, key, bool(data[at] & 1), data[tail_at:end]
             if not number % _YIELD_EVERY:
                 # Releases the GIL, for which the event loop would wait 5 ms after each system call.

@@ -25,6 +25,7 @@ class RecordRun(NamedTuple):
     end: int
     timestamp_deltas: set[int]
     keyed: bool
+    headers_each: int
 
 
 class _Layout(NamedTuple):
@@ -35,6 +36,7 @@ class _Layout(NamedTuple):
     timestamp: range
     offset: range
     keyed: bool
+    headers: int
 
 
 def scan_run(data: bytes, start: int, index: int, count: int) -> RecordRun | None:
@@ -63,7 +65,7 @@ def scan_run(data: bytes, start: int, index: int, count: int) -> RecordRun | Non
             return None
     encoded = set(zip(*map(column, layout.timestamp), strict=True))
     timestamps = {read_varlong(bytes(each), 0)[0] for each in encoded}
-    return RecordRun(records, start + records * size, timestamps, layout.keyed)
+    return RecordRun(records, start + records * size, timestamps, layout.keyed, layout.headers)
 
 
 def _layout(data: bytes, start: int) -> _Layout | None:
@@ -93,7 +95,7 @@ def _layout(data: bytes, start: int) -> _Layout | None:
         if read_length() < 0:
             return None
         read_length()
-    return _Layout(end - start, lengths, timestamp, offset, keyed) if at == end else None
+    return _Layout(end - start, lengths, timestamp, offset, keyed, headers) if at == end else None
 
 
 def _equal_prefix(column: bytes) -> int:

@@ -1,6 +1,8 @@
 """Compression of a batch's records, in the framing that every Kafka client reads."""
 
-import gzip
+import sys
+import zlib
+from collections.abc import Iterator
 
 import cramjam
 
@@ -10,26 +12,55 @@ from aquifer_core.formats.batches.snappy_framing import frame_snappy_blocks
 __all__ = ["compress_records"]
 
 _SNAPPY_BLOCK_BYTES = 32 << 10
+_PIECE_BYTES = 256 << 10
 
 
-def compress_records(codec: CompressionCodec, data: bytes, level: int | None = None) -> bytes:
-    """Compresses encoded records; a level of None is the codec's default."""
+def compress_records(
+    codec: CompressionCodec, data: bytes, level: int | None = None, limit_bytes: int = sys.maxsize
+) -> bytes:
+    """Compresses encoded records; a level of None is the codec's default.
+
+    A result above `limit_bytes` may be incomplete: gzip and lz4, whose high levels can take seconds for a megabyte, stop there.
+    """
     match codec:
         case CompressionCodec.NONE:
             return data
         case CompressionCodec.GZIP:
-            return gzip.compress(data, -1 if level is None else level, mtime=0)
+            return _up_to(limit_bytes, _gzip_pieces(data, -1 if level is None else level))
         case CompressionCodec.SNAPPY:
             return frame_snappy_blocks(
                 bytes(cramjam.snappy.compress_raw(data[at : at + _SNAPPY_BLOCK_BYTES]))
                 for at in range(0, len(data), _SNAPPY_BLOCK_BYTES)
             )
         case CompressionCodec.LZ4:
-            # Kafka's default level, 9, selects the fast compressor. Java cannot read linked blocks.
-            compressor = cramjam.lz4.Compressor(
-                level=0 if level in (None, 9) else level, content_checksum=False, block_linked=False
-            )
-            compressor.compress(data)
-            return bytes(compressor.finish())
+            # Kafka's default level, 9, selects the fast compressor.
+            return _up_to(limit_bytes, _lz4_pieces(data, 0 if level in (None, 9) else level))
         case CompressionCodec.ZSTD:
             return bytes(cramjam.zstd.compress(data, level=level))
+
+
+def _gzip_pieces(data: bytes, level: int) -> Iterator[bytes]:
+    compressor = zlib.compressobj(level, wbits=16 + zlib.MAX_WBITS)
+    for at in range(0, len(data), _PIECE_BYTES):
+        yield compressor.compress(data[at : at + _PIECE_BYTES])
+    yield compressor.flush()
+
+
+def _lz4_pieces(data: bytes, level: int | None) -> Iterator[bytes]:
+    # Java cannot read linked blocks.
+    compressor = cramjam.lz4.Compressor(level=level, content_checksum=False, block_linked=False)
+    for at in range(0, len(data), _PIECE_BYTES):
+        if at:
+            yield bytes(compressor.flush())
+        compressor.compress(data[at : at + _PIECE_BYTES])
+    yield bytes(compressor.finish())
+
+
+def _up_to(limit_bytes: int, pieces: Iterator[bytes]) -> bytes:
+    taken = []
+    for piece in pieces:
+        taken.append(piece)
+        limit_bytes -= len(piece)
+        if limit_bytes < 0:
+            break
+    return b"".join(taken)

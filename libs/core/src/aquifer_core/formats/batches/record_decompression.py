@@ -1,26 +1,37 @@
 """Decompression of record batches."""
 
+import mmap
+import zlib
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from typing import Any, Final
 
 import cramjam
 
+from aquifer_core.bounds.records import DECOMPRESSED_BATCH
 from aquifer_core.errors import CorruptRecordError
 from aquifer_core.formats.batches.record_batch import CompressionCodec, RecordBatch
 from aquifer_core.formats.batches.records import Record, decode_records
 from aquifer_core.formats.batches.snappy_framing import iter_snappy_blocks
+from aquifer_core.formats.batches.work_meter import UNMETERED, WorkMeter
 
-__all__ = ["decompress_records", "open_batch"]
+__all__ = ["ExpansionError", "decompress_new_records", "decompress_records", "open_batch"]
 
-_LIMIT_BYTES: Final = 128 << 20
-"""Maximum decompressed size of a batch; guards against decompression bombs."""
 _FIRST_BYTES: Final = 64 << 10
+_GZIP_WINDOW_BITS: Final = 16 + zlib.MAX_WBITS
+# zlib copies the input that follows a member, so it gets the input in pieces.
+_GZIP_PIECE_BYTES: Final = 64 << 10
+_BUFFER_IS_FULL: Final = "failed to write whole buffer"
 
 _DECOMPRESS_INTO: Final[dict[CompressionCodec, Callable[[Any, Any], int]]] = {
     CompressionCodec.GZIP: cramjam.gzip.decompress_into,
     CompressionCodec.LZ4: cramjam.lz4.decompress_into,
     CompressionCodec.ZSTD: cramjam.zstd.decompress_into,
 }
+
+
+class ExpansionError(CorruptRecordError):
+    """Compressed records are larger than the reader allows."""
 
 
 def open_batch(batch: RecordBatch) -> Iterator[Record]:
@@ -33,43 +44,96 @@ def open_batch(batch: RecordBatch) -> Iterator[Record]:
 
 
 def decompress_records(
-    codec: CompressionCodec, data: memoryview, limit_bytes: int = _LIMIT_BYTES
+    codec: CompressionCodec, data: memoryview, limit_bytes: int = DECOMPRESSED_BATCH.most
 ) -> bytes:
-    """Returns the encoded records of a batch of any codec.
+    """Returns the encoded records of a stored batch of any codec.
 
     Raises:
         CorruptRecordError: The data is damaged or expands beyond the limit.
+    """
+    try:
+        return decompress_new_records(codec, data, limit_bytes)
+    except CorruptRecordError as error:
+        # Logs can hold gzip data that only cramjam has accepted.
+        if codec is CompressionCodec.GZIP and not isinstance(error, ExpansionError):
+            with suppress(cramjam.DecompressionError):
+                return _decompress_stream(codec, data, limit_bytes)
+        raise
+
+
+def decompress_new_records(
+    codec: CompressionCodec, data: memoryview, limit_bytes: int, meter: WorkMeter = UNMETERED
+) -> bytes:
+    """Returns the encoded records of a producer's batch. A size that the data declares reserves no memory.
+
+    Raises:
+        ExpansionError: The data expands beyond the limit.
+        CorruptRecordError: The data is damaged, or is zstd with a window above 128 MiB.
     """
     if codec is CompressionCodec.NONE:
         return bytes(data)
     try:
         if codec is CompressionCodec.SNAPPY:
-            return _decompress_snappy(data, limit_bytes)
+            return _decompress_snappy(data, limit_bytes, meter)
+        if codec is CompressionCodec.GZIP:
+            return _decompress_gzip(data, limit_bytes, meter)
         return _decompress_stream(codec, data, limit_bytes)
-    except cramjam.DecompressionError as error:
-        raise CorruptRecordError(
-            f"{codec.name.lower()} data is damaged or expands beyond {limit_bytes} bytes: {error}"
-        ) from error
+    except (cramjam.DecompressionError, zlib.error) as error:
+        if _BUFFER_IS_FULL in str(error):
+            raise _too_large(codec, limit_bytes) from error
+        raise CorruptRecordError(f"{codec.name.lower()} data is damaged: {error}") from error
 
 
 def _decompress_stream(codec: CompressionCodec, data: memoryview, limit_bytes: int) -> bytes:
-    size = max(_FIRST_BYTES, 8 * len(data))
-    while True:
-        buffer = bytearray(min(size, limit_bytes))
-        try:
-            return bytes(memoryview(buffer)[: _DECOMPRESS_INTO[codec](data, buffer)])
-        except cramjam.DecompressionError:
-            # Damaged data and a full buffer raise the same error.
-            if size >= limit_bytes:
-                raise
-            size *= 8
+    decompress_into = _DECOMPRESS_INTO[codec]
+    # Damaged data and a full buffer raise the same error.
+    with suppress(cramjam.DecompressionError):
+        buffer = bytearray(min(max(_FIRST_BYTES, 8 * len(data)), limit_bytes))
+        return bytes(memoryview(buffer)[: decompress_into(data, buffer)])
+    # Only the pages that are written take memory.
+    with mmap.mmap(-1, max(limit_bytes, 1), access=mmap.ACCESS_COPY) as pages:
+        return pages[: decompress_into(data, pages)]
 
 
-def _decompress_snappy(data: memoryview, limit_bytes: int) -> bytes:
-    blocks = list(iter_snappy_blocks(data))
-    size_bytes = sum(cramjam.snappy.decompress_raw_len(block) for block in blocks)
-    if size_bytes > limit_bytes:
-        raise CorruptRecordError(
-            f"{size_bytes} bytes of records in one batch; the limit is {limit_bytes}"
-        )
-    return b"".join(bytes(cramjam.snappy.decompress_raw(block)) for block in blocks)
+def _decompress_gzip(data: memoryview, limit_bytes: int, meter: WorkMeter) -> bytes:
+    """Uses zlib, because cramjam takes seconds for a megabyte of empty deflate blocks."""
+    pieces: list[bytes] = []
+    member = zlib.decompressobj(_GZIP_WINDOW_BITS)
+    meter.add_block()
+    at, left_bytes = 0, limit_bytes
+    while at < len(data):
+        if member.eof:
+            meter.add_block()
+            member = zlib.decompressobj(_GZIP_WINDOW_BITS)
+        piece = data[at : at + _GZIP_PIECE_BYTES]
+        pieces.append(member.decompress(piece, left_bytes + 1))
+        left_bytes -= len(pieces[-1])
+        if left_bytes < 0:
+            raise _too_large(CompressionCodec.GZIP, limit_bytes)
+        at += len(piece) - len(member.unused_data)
+    if not member.eof:
+        raise CorruptRecordError("gzip data is truncated")
+    return b"".join(pieces)
+
+
+def _decompress_snappy(data: memoryview, limit_bytes: int, meter: WorkMeter) -> bytes:
+    pieces: list[cramjam.Buffer] = []
+    left_bytes = limit_bytes
+    for block in iter_snappy_blocks(data):
+        meter.add_block()
+        declared_bytes = cramjam.snappy.decompress_raw_len(block)
+        left_bytes -= declared_bytes
+        if left_bytes < 0:
+            raise _too_large(CompressionCodec.SNAPPY, limit_bytes)
+        # The densest element of snappy makes 64 bytes of 3.
+        if declared_bytes > 22 * len(block):
+            raise CorruptRecordError(f"{len(block)} bytes of snappy cannot hold {declared_bytes}")
+        pieces.append(cramjam.snappy.decompress_raw(block))
+    return b"".join(map(bytes, pieces))
+
+
+def _too_large(codec: CompressionCodec, limit_bytes: int) -> ExpansionError:
+    return ExpansionError(
+        f"{DECOMPRESSED_BATCH.name}: {codec.name.lower()} data expands beyond the limit of"
+        f" {limit_bytes:,} bytes. {DECOMPRESSED_BATCH.remedy}"
+    )

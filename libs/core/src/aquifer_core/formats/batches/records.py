@@ -19,7 +19,7 @@ from aquifer_core.formats.batches.batch_layout import (
 )
 from aquifer_core.formats.batches.checksum import crc32c
 from aquifer_core.formats.batches.record_batch import RecordBatch
-from aquifer_core.formats.batches.varint import append_varint, read_varint, read_varlong
+from aquifer_core.formats.batches.varint import append_varint, as_int64, read_varint, read_varlong
 
 __all__ = ["Record", "decode_records", "encode_batch"]
 
@@ -176,7 +176,7 @@ def _decode_record(
         raise _corrupt(batch, f"record of {length} bytes ends {position - end} bytes off")
     timestamp_ms = fixed_timestamp_ms
     if timestamp_ms is None:
-        timestamp_ms = batch.base_timestamp_ms + timestamp_delta
+        timestamp_ms = as_int64(batch.base_timestamp_ms + timestamp_delta)
     record = Record(
         offset=batch.base_offset + offset_delta,
         timestamp_ms=timestamp_ms,

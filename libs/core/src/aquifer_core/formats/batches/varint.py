@@ -2,7 +2,12 @@
 
 from aquifer_core.errors import CorruptRecordError
 
-__all__ = ["append_varint", "read_varint", "read_varlong"]
+__all__ = ["append_varint", "as_int64", "read_varint", "read_varlong"]
+
+
+def as_int64(value: int) -> int:
+    """Wrap around as Java's `long` does; a timestamp's delta from a distant base relies on it."""
+    return (value + 2**63) % 2**64 - 2**63 if value.bit_length() > 63 else value
 
 
 def append_varint(out: bytearray, value: int) -> None:

@@ -1,0 +1,75 @@
+"""Validates the batches of one Produce request, within the limits of a request."""
+
+import asyncio
+from collections import Counter
+from collections.abc import Mapping
+from typing import Final
+
+from aquifer_core.bounds.records import BATCHES_PER_PARTITION
+from aquifer_core.formats.batches.record_batch import RecordBatch
+from aquifer_core.ports import Clock
+
+from aquifer_broker.log.append.client_batch import validate_client_batch_async
+from aquifer_broker.log.append.request_work import RequestWork
+from aquifer_broker.log.config import LogConfig
+from aquifer_broker.log.errors import InvalidRecordError, InvalidTimestampError
+from aquifer_broker.protocol.dispatch import Call
+from aquifer_broker.protocol.entities import TopicKey
+from aquifer_broker.protocol.messages.produce import ZSTD_SINCE, ProduceRequest, key_of
+
+_MAX_NAMED_RECORDS: Final = 1000
+
+
+class BatchAdmission:
+    """Validates one batch at a time, in the order of the calls."""
+
+    __slots__ = ("_allow_zstd", "_clock", "_lock", "_records_to_name", "_repeats", "_work")
+
+    def __init__(self, call: Call[ProduceRequest], clock: Clock) -> None:
+        body, version, client = call.body, call.version, call.client
+        self._clock = clock
+        self._allow_zstd = version >= ZSTD_SINCE
+        self._work = RequestWork((client.principal, client.host))
+        self._records_to_name = _MAX_NAMED_RECORDS
+        # Only the partitions of a transaction are handled concurrently.
+        self._lock = None if body.transactional_id is None else asyncio.Lock()
+        self._repeats = _batches_by_partition(body, version)
+
+    def check_repeats(self, key: TopicKey, index: int) -> None:
+        """Raises `InvalidRequestError` for every batch of a partition that the request names too often."""
+        if self._repeats:
+            BATCHES_PER_PARTITION.check(self._repeats[key, index])
+
+    async def validate(self, records: bytes, config: LogConfig) -> RecordBatch:
+        """As `validate_client_batch_async`. Errors name 1,000 records in all, and then one each."""
+        if self._lock is not None:
+            await self._lock.acquire()
+        try:
+            if self._work.has_had_its_turn():
+                await self._work.let_others_run()
+            return await validate_client_batch_async(
+                records, config, self._clock.now_ms(), allow_zstd=self._allow_zstd, work=self._work
+            )
+        except (InvalidRecordError, InvalidTimestampError) as error:
+            error.record_errors = error.record_errors[: max(1, self._records_to_name)]
+            self._records_to_name -= len(error.record_errors)
+            raise
+        finally:
+            if self._lock is not None:
+                self._lock.release()
+
+
+def _batches_by_partition(
+    body: ProduceRequest, version: int
+) -> Mapping[tuple[TopicKey, int], int] | None:
+    """None if the whole request is too short to exceed the limit."""
+    total = 0
+    for topic in body.topic_data:
+        total += len(topic.partition_data)
+    if total <= BATCHES_PER_PARTITION.most:
+        return None
+    return Counter(
+        (key_of(topic, version), data.index)
+        for topic in body.topic_data
+        for data in topic.partition_data
+    )

@@ -1,0 +1,80 @@
+"""The validation work of one Produce request: its budget, and its turns on the event loop and the threads."""
+
+import asyncio
+import time
+from collections.abc import Callable, Hashable
+from typing import ClassVar, Final, TypeVar
+from weakref import WeakValueDictionary
+
+from aquifer_core.bounds.records import DECOMPRESSED_REQUEST, VALIDATION_TIME
+from aquifer_core.errors import InvalidRequestError
+
+from aquifer_broker.log.append.lanes import Lane, LaneMeter, check_limit
+
+_T = TypeVar("_T")
+_TURN_S: Final = 0.01
+
+_shares: Final[WeakValueDictionary[Hashable, asyncio.Semaphore]] = WeakValueDictionary()
+"""By event loop, lane and client, while the client has work in the lane."""
+
+
+class RequestBudgetError(InvalidRequestError):
+    """A batch was not looked at, because of those before it (REQUEST_TIMED_OUT, which every client retries)."""
+
+    kafka_error_code: ClassVar[int] = 7
+
+
+class RequestWork:
+    """Runs the validations of one request, which must come one at a time."""
+
+    __slots__ = ("_client", "_cpu_s", "_decompressed_bytes", "_turn_ends_s")
+
+    def __init__(self, client: Hashable = None) -> None:
+        """Requests with an equal `client` share its part of the threads."""
+        self._client = client
+        self._cpu_s = 0.0
+        self._decompressed_bytes = 0
+        self._turn_ends_s = time.perf_counter() + _TURN_S
+
+    def has_had_its_turn(self) -> bool:
+        """Whether `let_others_run` is due."""
+        return time.perf_counter() > self._turn_ends_s
+
+    async def let_others_run(self) -> None:
+        """Yields to the event loop, and starts a new turn."""
+        await asyncio.sleep(0)
+        self._turn_ends_s = time.perf_counter() + _TURN_S
+
+    def check_budget(self) -> None:
+        """Raises `RequestBudgetError` once the budget is used up. The first batch always passes, so retries make progress."""
+        if self._cpu_s or self._decompressed_bytes:
+            check_limit(DECOMPRESSED_REQUEST, self._decompressed_bytes, RequestBudgetError)
+            check_limit(VALIDATION_TIME, int(self._cpu_s * 1000), RequestBudgetError)
+
+    def run_inline(self, lane: Lane, work: Callable[..., _T], *args: object) -> _T:
+        """Calls `work(meter, *args)` at once, and charges it to the request even if it fails."""
+        # The thread's CPU clock needs a system call.
+        return self._charged(time.perf_counter, lane, work, args)
+
+    async def run_in_thread(self, lane: Lane, work: Callable[..., _T], *args: object) -> _T:
+        """Like `run_inline`, on the lane's threads. Clients that wait for them take turns."""
+        loop = asyncio.get_running_loop()
+        share = asyncio.Semaphore(lane.threads_per_client)
+        async with _shares.setdefault((loop, lane, self._client), share):
+            return await loop.run_in_executor(
+                lane.threads, self._charged, time.thread_time, lane, work, args
+            )
+
+    def _charged(
+        self,
+        clock: Callable[[], float],
+        lane: Lane,
+        work: Callable[..., _T],
+        args: tuple[object, ...],
+    ) -> _T:
+        meter, started_s = LaneMeter(lane), clock()
+        try:
+            return work(meter, *args)
+        finally:
+            self._cpu_s += clock() - started_s
+            self._decompressed_bytes += meter.decompressed_bytes
