@@ -13,6 +13,7 @@ INPUT ?=
 # Set on the command line only: environments often define these names for other purposes.
 STORE :=
 DATABASE :=
+TARGETS := requests batches wal manifests
 JOBS ?= 2
 # CI gives no second attempt, so a flaky test fails it.
 RERUNS := $(if $(filter true,$(CI)),0,1)
@@ -81,6 +82,9 @@ test-images: setup ## Build the Python images with docker or buildah and tier a 
 	$(RUN) $(BIN)/pytest tests/images --timeout 3600 -rfEs $(ARGS)
 soak: setup ## Long runs under load and faults, and the rolling upgrade
 	$(RUN) $(BIN)/pytest tests/soak --timeout 3600 -rfEs $(ARGS)
+fuzz: setup ## Fuzz four parsers with atheris, ten minutes each (TARGETS=wal, ARGS='--seconds 60')
+	test -d build/atheris || $(BIN)/python -m pip install -q --disable-pip-version-check --target build/atheris atheris
+	for target in $(TARGETS); do PYTHONPATH=tests:build/atheris $(BIN)/python -m fuzz $$target $(ARGS) || exit; done
 bench: setup ## Run the benchmarks; print a table and write build/bench.json
 	$(RUN) PYTHONPATH=tests $(BIN)/python -m bench $(ARGS)
 
@@ -98,4 +102,4 @@ down: setup ## Stop the local cluster
 status: setup ## Show the local cluster's processes and addresses
 	$(RUN) $(BIN)/aquifer-standalone status --data $(DATA)
 
-.PHONY: help setup lock clean java fmt lint types imports protos protos-check docs docs-check check test test-slow test-unit test-e2e test-chaos test-images soak bench demo demo-kafka demo-diskless up down status
+.PHONY: help setup lock clean java fmt lint types imports protos protos-check docs docs-check check test test-slow test-unit test-e2e test-chaos test-images soak fuzz bench demo demo-kafka demo-diskless up down status
