@@ -66,7 +66,7 @@ async def test_limits_of_a_diskless_topic(tmp_path, monkeypatch):
 
 async def test_refused_batches_use_up_the_cpu_time_too(topic, monkeypatch):
     monkeypatch.setattr(f"{WORK}.VALIDATION_TIME", replace(bounds.VALIDATION_TIME, most=0))
-    first, second = await produce(topic, [repeated_record(100_001), raw_batch()])
+    first, second = await produce(topic, [repeated_record(1_000_000), raw_batch()])
     assert bounds.RENUMBERED_RECORDS.name in first.error_message
     assert bounds.VALIDATION_TIME.name in second.error_message
     assert (await topic.produce(raw_batch())).base_offset == 0

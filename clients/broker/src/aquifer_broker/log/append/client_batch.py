@@ -8,7 +8,7 @@ from contextlib import suppress
 from itertools import islice
 from typing import Final
 
-from aquifer_core.bounds.records import RECORDS_PER_BATCH, RENUMBERED_RECORDS
+from aquifer_core.bounds.records import RECORDS_PER_BATCH
 from aquifer_core.errors import CorruptRecordError
 from aquifer_core.formats.batches.batch_layout import (
     BATCH_PREFIX,
@@ -181,7 +181,6 @@ def _validate_records(
     codec = _target_codec(batch, config)
     if codec is not batch.codec or not sequential:
         if not sequential:
-            check_limit(RENUMBERED_RECORDS, batch.record_count, InvalidRecordError)
             data = renumber_records(data, meter)
         payload = _compressed(meter, codec, data, config)
         batch = rebuild_batch(batch, payload, codec=codec, max_timestamp_ms=max_timestamp_ms)

@@ -17,6 +17,7 @@ from aquifer_core.bounds.records import (
     HEADERS_PER_BATCH,
     HEADERS_PER_RECORD,
     RECORDS_PER_BATCH,
+    RENUMBERED_RECORDS,
 )
 from aquifer_core.errors import InvalidRequestError
 from aquifer_core.formats.batches.work_meter import WorkMeter
@@ -117,6 +118,9 @@ class LaneMeter(WorkMeter):
         check_limit(BLOCKS_PER_BATCH, self._blocks, InvalidRecordError)
         if self._blocks > self.lane.blocks:
             raise LaneOverrunError
+
+    def needs_renumbering(self, records: int) -> None:
+        check_limit(RENUMBERED_RECORDS, records, InvalidRecordError)
 
     def paced(self, records: Iterable[_T]) -> Iterable[_T]:
         return records if self.lane.threads is None else _with_pauses(records)

@@ -117,7 +117,7 @@ def _decompress_gzip(data: memoryview, limit_bytes: int, meter: WorkMeter) -> by
 
 
 def _decompress_snappy(data: memoryview, limit_bytes: int, meter: WorkMeter) -> bytes:
-    pieces: list[cramjam.Buffer] = []
+    pieces: list[bytes] = []
     left_bytes = limit_bytes
     for block in iter_snappy_blocks(data):
         meter.add_block()
@@ -128,8 +128,8 @@ def _decompress_snappy(data: memoryview, limit_bytes: int, meter: WorkMeter) -> 
         # The densest element of snappy makes 64 bytes of 3.
         if declared_bytes > 22 * len(block):
             raise CorruptRecordError(f"{len(block)} bytes of snappy cannot hold {declared_bytes}")
-        pieces.append(cramjam.snappy.decompress_raw(block))
-    return b"".join(map(bytes, pieces))
+        pieces.append(bytes(cramjam.snappy.decompress_raw(block)))
+    return b"".join(pieces)
 
 
 def _too_large(codec: CompressionCodec, limit_bytes: int) -> ExpansionError:

@@ -64,8 +64,9 @@ def scan_records(  # noqa: C901, PLR0912, PLR0915
             else:
                 delta, at = read_varint(data, at)
                 byte = delta + delta
-            if byte != index + index:
+            if byte != index + index and sequential:
                 sequential = False
+                meter.needs_renumbering(count)
             # Key.
             byte = data[at]
             if byte == 1:

@@ -19,6 +19,9 @@ class WorkMeter:
     def add_block(self) -> None:
         """A snappy block or gzip member follows."""
 
+    def needs_renumbering(self, records: int) -> None:
+        """A batch of that many records has a wrong offset delta."""
+
     def paced(self, records: Iterable[_T]) -> Iterable[_T]:
         """The same items, for a loop that may be long."""
         return records
