@@ -1,3 +1,5 @@
+from dataclasses import replace
+
 import pytest
 from aquifer_broker.log.config import LogConfig
 from aquifer_broker.log.errors import (
@@ -9,6 +11,7 @@ from aquifer_broker.log.errors import (
 from aquifer_broker.log.partition_log import PartitionLog
 from aquifer_broker.log.producers.entry import is_next_sequence
 from aquifer_broker.log.values import AppendInfo, AppendOrigin, FetchIsolation
+from aquifer_core.bounds.records import PRODUCERS_PER_PARTITION
 from aquifer_core.formats.indexes.transaction_index import decode_entries
 from aquifer_core.formats.log_dir.producer_snapshot import decode_snapshot
 from fixtures.broker.logs import LogWorkshop, client_batch, end_marker, read_values
@@ -229,3 +232,21 @@ async def test_truncation_rolls_back_producer_state(workshop: LogWorkshop) -> No
 
     assert (await _send(log, 2)).first_offset == 2
     assert [offset for offset, _ in await read_values(log)] == [0, 1, 2]
+
+
+async def test_invented_producer_ids_push_out_the_idlest_producers(
+    workshop: LogWorkshop, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    bound = replace(PRODUCERS_PER_PARTITION, most=20)
+    monkeypatch.setattr("aquifer_broker.log.producers.state.PRODUCERS_PER_PARTITION", bound)
+    log = await workshop.open()
+    await _send_in_txn(log, 0, pid=1)
+    await _send_in_txn(log, 0, pid=2)
+    await _end(log, 2, commit=True)
+    for number in range(100):
+        await _send(log, number, pid=3)
+        await _send(log, 0, pid=100 + number)
+    known = [each for each in range(200) if log.producer(each) is not None]
+    assert len(known) <= 20
+    assert known[:3] + known[-10:] == [1, 2, 3, *range(190, 200)]
+    assert (await _send(log, 99, pid=3)).duplicate

@@ -3,6 +3,7 @@
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
+from aquifer_core.bounds.records import PRODUCERS_PER_PARTITION
 from aquifer_core.formats.batches.control_records import ControlRecordType, EndTxnMarker
 from aquifer_core.formats.batches.record_batch import RecordBatch
 from aquifer_core.formats.indexes.transaction_index import AbortedTransaction
@@ -114,6 +115,8 @@ class ProducerState:
             return None
         entry = self._entries.get(producer_id)
         if entry is None:
+            if len(self._entries) >= PRODUCERS_PER_PARTITION.most:
+                self._expire_oldest()
             entry = self._entries[producer_id] = ProducerEntry(producer_id=producer_id)
         if batch.producer_epoch >= entry.epoch:
             entry.move_to_epoch(batch.producer_epoch)
@@ -184,6 +187,16 @@ class ProducerState:
         self._unreplicated = {
             first: last for first, last in self._unreplicated.items() if last >= log_start_offset
         }
+
+    def _expire_oldest(self) -> None:
+        """Frees a tenth of the limit, since a client can invent producer ids.
+
+        Goes by offset, which a client cannot choose. Transactional producers, whose epochs fence, go last.
+        """
+        idle = [each for each in self._entries.values() if each.txn_first_offset is None]
+        idle.sort(key=lambda each: (each.coordinator_epoch >= 0, each.last_offset))
+        for each in idle[: len(self._entries) - PRODUCERS_PER_PARTITION.most * 9 // 10]:
+            del self._entries[each.producer_id]
 
     def _end_transaction(
         self, entry: ProducerEntry, marker: EndTxnMarker, marker_offset: int

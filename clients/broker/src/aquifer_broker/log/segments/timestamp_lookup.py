@@ -7,7 +7,7 @@ from functools import partial
 import structlog
 from aquifer_core.errors import CorruptRecordError, OffsetOutOfRangeError
 from aquifer_core.formats.batches.record_batch import RecordBatch, TimestampType
-from aquifer_core.formats.batches.record_decompression import open_batch
+from aquifer_core.formats.batches.record_search import first_record_since
 
 from aquifer_broker.log.disk_work import on_disk
 from aquifer_broker.log.diskless.log import DisklessLog
@@ -117,14 +117,11 @@ def _in_batch(batch: RecordBatch, start_offset: int, timestamp_ms: int) -> tuple
     if batch.timestamp_type is TimestampType.LOG_APPEND_TIME:
         return batch.max_timestamp_ms, max(batch.base_offset, start_offset)
     try:
-        for record in open_batch(batch):
-            if record.timestamp_ms >= timestamp_ms and record.offset >= start_offset:
-                return record.timestamp_ms, record.offset
+        return first_record_since(batch, timestamp_ms, start_offset)
     except CorruptRecordError as error:
         # Its records are unvalidated; a consumer that starts at this batch misses none that it asked for.
         logger.warning("batch_not_opened", base_offset=batch.base_offset, error=error.message)
         return batch.max_timestamp_ms, max(batch.base_offset, start_offset)
-    return None
 
 
 def _with_epoch(state: LogState, found: tuple[int, int]) -> TimestampAndOffset:

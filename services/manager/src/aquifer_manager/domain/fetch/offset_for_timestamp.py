@@ -1,5 +1,6 @@
 """Finds the first remote record at or after a timestamp."""
 
+import asyncio
 from collections.abc import AsyncIterator
 from dataclasses import dataclass
 from typing import Final
@@ -7,7 +8,7 @@ from typing import Final
 import structlog
 from aquifer_core.errors import CorruptRecordError, RemoteResourceNotFoundError
 from aquifer_core.formats.batches.record_batch import RecordBatch, TimestampType, iter_batches
-from aquifer_core.formats.batches.record_decompression import open_batch
+from aquifer_core.formats.batches.record_search import first_record_since
 from aquifer_core.formats.indexes.time_index import TimeIndex
 from aquifer_core.ids import RemoteLogSegmentId, TopicIdPartition
 from aquifer_core.ports import Clock, RemoteStorageManager
@@ -134,7 +135,7 @@ class OffsetForTimestamp:
             async for batch in batches:
                 if batch.last_offset > last_offset:
                     break
-                found = self._first_in(batch, query)
+                found = await self._first_in(batch, query)
                 if found is not None:
                     return found
         return None
@@ -153,7 +154,7 @@ class OffsetForTimestamp:
                 return
             offset = batch.next_offset
 
-    def _first_in(self, batch: RecordBatch, query: TimestampQuery) -> FoundOffset | None:
+    async def _first_in(self, batch: RecordBatch, query: TimestampQuery) -> FoundOffset | None:
         """The first matching record of a batch; batches that cannot match are not decoded."""
         if (
             batch.max_timestamp_ms < query.timestamp_ms
@@ -171,14 +172,10 @@ class OffsetForTimestamp:
                 leader_epoch=epoch,
             )
         try:
-            for record in open_batch(batch):
-                if (
-                    record.timestamp_ms >= query.timestamp_ms
-                    and record.offset >= query.log_start_offset
-                ):
-                    return FoundOffset(
-                        offset=record.offset, timestamp_ms=record.timestamp_ms, leader_epoch=epoch
-                    )
+            if found := await asyncio.to_thread(
+                first_record_since, batch, query.timestamp_ms, query.log_start_offset
+            ):
+                return FoundOffset(offset=found[1], timestamp_ms=found[0], leader_epoch=epoch)
         except CorruptRecordError as error:
             # As for local batches: a consumer that starts at this batch misses no matching record.
             logger.warning("batch_not_opened", base_offset=batch.base_offset, error=error.message)

@@ -10,6 +10,7 @@ import io
 import uuid
 import zlib
 from collections.abc import Mapping
+from itertools import islice
 from typing import Any, Final
 
 from aquifer_core.errors import CorruptDataError, InvalidRequestError
@@ -187,7 +188,8 @@ def decode(data: bytes) -> ClusterManifest:
     """
     try:
         with gzip.open(io.BytesIO(data)) as file:
-            content = file.read(_MAX_JSON_BYTES)
+            # One read would allocate the whole limit.
+            content = b"".join(islice(iter(lambda: file.read(1 << 20), b""), _MAX_JSON_BYTES >> 20))
         if (found := _Header.model_validate_json(content).format) > FORMAT:
             raise InvalidRequestError(
                 f"the cluster manifest has format {found} and this release reads {FORMAT}; upgrade the metadata service"
