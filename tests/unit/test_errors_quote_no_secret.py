@@ -146,7 +146,7 @@ def test_broker_overrides(tmp_path, capsys, monkeypatch, override):
     "dsn",
     [
         f"postgresql://alice:p@{SECRET}@host/db",
-        f"postgresql://alice:p@a?{SECRET}=x@host/db",
+        f"postgresql://alice:password@a?{SECRET}=x@host/db",
         f"postgresql://alice:p@{SECRET}/x@host/db",
         f"postgresql://alice:{SECRET}@[::1/db",
         f"postgresql://host/db?password=a&{SECRET}=b",

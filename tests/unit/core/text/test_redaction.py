@@ -7,7 +7,7 @@ from aquifer_core.text.redaction import quotable
 @pytest.mark.parametrize(
     ("value", "shown"),
     [
-        ("https://alice:p@s/s@host:9000/a", "https://alice:[hidden]@host:9000/a"),
+        ("https://alice:password@s/s@localhost:9000/a", "https://alice:[hidden]@localhost:9000/a"),
         ("alice:pass@host:9000", "alice:[hidden]@host:9000"),
         ("3ssl.key.password = two words", "3ssl.key.password =[hidden]"),
         ("-----BEGIN PRIVATE KEY-----\nMIIE", "-----BEGIN[hidden]"),

@@ -31,7 +31,7 @@ def fail():
 logger.info("value", value=text, word="a\\x1bb", plain="é注")
 logger.info(text, **{{text: [{{text: text, (1, 2): Raw()}}]}}, raw=Raw())
 logger.info("huge", value="x" * 10**6, many=["y" * 1000] * 10**4, after=1)
-logger.info("url", error="cannot reach https://alice:Tr0ub4dor@store:9000")
+logger.info("url", error="cannot reach https://alice:Tr0ub4dor@localhost:9000")
 logging.getLogger("library").warning("saw %s", text, extra={{"more": text}})
 warnings.warn(text)
 for _ in range(100):
@@ -84,7 +84,7 @@ def test_huge_values_are_cut(log):
 
 
 def test_passwords_of_urls_are_hidden(log):
-    assert having(log, "https://alice:[hidden]@store:9000")
+    assert having(log, "https://alice:[hidden]@localhost:9000")
 
 
 def test_lines_that_a_client_provokes_are_limited(log):

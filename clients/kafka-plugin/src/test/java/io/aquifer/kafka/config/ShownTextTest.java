@@ -15,8 +15,8 @@ class ShownTextTest {
     @ParameterizedTest
     @CsvSource({
         "aquifer.storage.endpoints, alice:Tr0ub4dor@storage:7100",
-        "aquifer.storage.endpoints, https://alice:p@Tr0ub4dor@storage:7100",
-        "aquifer.telemetry.endpoint, https://alice:Tr0ub4dor@collector:4317/path",
+        "aquifer.storage.endpoints, https://alice:password@Tr0ub4dor@storage:7100",
+        "aquifer.telemetry.endpoint, https://alice:Tr0ub4dor@localhost:4317/path",
         "aquifer.tls.key.file, -----BEGIN PRIVATE KEY----- Tr0ub4dor -----END PRIVATE KEY-----",
         "aquifer.tls.key.file, Tr0ub4dor0123456789abcdef0123456789abcdef",
         "aquifer.tls.enable, truessl.key.password=Tr0ub4dor",
