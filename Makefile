@@ -20,6 +20,8 @@ RERUNS := $(if $(filter true,$(CI)),0,1)
 # Reproducible, with the long groups before the unit tests. Plain `pytest` shuffles.
 FIXED_ORDER := --no-loadscope-reorder --randomly-dont-reorganize --randomly-seed=1
 PARALLEL := -n $(JOBS) --dist loadgroup $(FIXED_ORDER) --reruns $(RERUNS) -rfERs
+# pytest exits with 5 if it selects no test, which ARGS may cause in one of two runs.
+MAY_BE_EMPTY := $(if $(ARGS),|| test $$? = 5)
 
 help: ## Print this help
 	@awk 'BEGIN {FS = ":.*## "} /^##@/ {printf "\n%s\n", substr($$0, 5)} /^[a-z0-9-]+:.*## / {printf "  %-18s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -71,7 +73,8 @@ check: lint types imports protos-check docs-check ## All checks
 test: setup ## Unit, property and contract tests, and the main job end to end (ARGS=PATH runs all tests there)
 	$(RUN) $(BIN)/pytest $(PARALLEL) --quick $(ARGS)
 test-slow: setup ## All other tests except soak and images; some need Java, MinIO or helm
-	$(RUN) $(BIN)/pytest $(PARALLEL) -m slow $(ARGS)
+	$(RUN) $(BIN)/pytest $(PARALLEL) -m 'slow and not alone' $(ARGS) $(MAY_BE_EMPTY)
+	$(RUN) $(BIN)/pytest $(PARALLEL) -n 0 -m alone $(ARGS) $(MAY_BE_EMPTY)
 test-unit: setup ## Unit and property tests; a few start PostgreSQL
 	$(RUN) $(BIN)/pytest tests/unit tests/property $(ARGS)
 test-e2e: setup ## End-to-end tests with real processes and Kafka clients

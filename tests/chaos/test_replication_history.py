@@ -7,6 +7,9 @@ from history.faults import Injection
 from history.run import run_history
 from history.workloads import Workload, standard_workloads
 
+# Their load is paced by the clock. Beside other tests they fall behind it and take three times as long.
+pytestmark = pytest.mark.alone
+
 
 @pytest.mark.timeout(600)
 async def test_only_the_topic_with_a_broken_election_rule_loses_records(tmp_path):
@@ -27,7 +30,7 @@ async def test_only_the_topic_with_a_broken_election_rule_loses_records(tmp_path
     assert violations == {}
 
 
-@pytest.mark.timeout(900)
+@pytest.mark.timeout(1200)
 async def test_stale_state_costs_no_more_than_the_stated_bound(tmp_path):
     require_program("faketime")
     rounds = [
