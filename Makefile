@@ -4,7 +4,7 @@ SHELL := bash
 PYTHON ?= $(shell command -v python3.11 || command -v python3)
 BIN := .venv/bin
 RUN := PATH="$(CURDIR)/$(BIN):$$PATH"
-MEMBERS := protos libs/core libs/rpc services/storage services/metadata services/manager clients/python clients/broker clients/admin deploy/standalone
+MEMBERS := protos libs/core libs/rpc services/storage services/metadata services/manager services/coordinator clients/python clients/broker clients/admin deploy/standalone
 SOURCES := libs services clients deploy tests protos/generate.py
 TYPED := $(addsuffix /src,$(filter-out protos,$(MEMBERS))) protos/generate.py deploy/suite_metadata.py
 DATA ?= data

@@ -3,8 +3,8 @@
 import subprocess
 from functools import partial
 
-from aquifer_broker.log.diskless.placeholder import coordinates_of
 from aquifer_core.formats.batches.record_batch import iter_batches
+from aquifer_core.journal.placeholder import coordinates_of
 from fixtures.broker.diskless_brokers import DisklessBrokers
 from fixtures.broker.node import bootstrap
 from fixtures.clients.kafka_clients import in_thread

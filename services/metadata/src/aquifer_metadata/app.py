@@ -18,6 +18,7 @@ from aquifer.metadata.v1.cluster_recovery_service_pb2_grpc import (
 from aquifer.metadata.v1.database_service_pb2_grpc import add_DatabaseServiceServicer_to_server
 from aquifer.metadata.v1.group_lag_service_pb2_grpc import add_GroupLagServiceServicer_to_server
 from aquifer.metadata.v1.group_state_service_pb2_grpc import add_GroupStateServiceServicer_to_server
+from aquifer.metadata.v1.journal_service_pb2_grpc import add_JournalServiceServicer_to_server
 from aquifer.metadata.v1.metadata_topic_service_pb2_grpc import (
     add_MetadataTopicServiceServicer_to_server,
 )
@@ -58,6 +59,7 @@ from aquifer_metadata.adapters.postgres.cluster.watch import SqlClusterWatch
 from aquifer_metadata.adapters.postgres.engine.change_signal import ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database, DatabaseOptions
 from aquifer_metadata.adapters.postgres.engine.tracing import trace_statements
+from aquifer_metadata.adapters.postgres.journal.store import SqlJournalStore
 from aquifer_metadata.adapters.postgres.recovery.positions import SqlPositionStore
 from aquifer_metadata.adapters.postgres.recovery.store import SqlRecoveryStore
 from aquifer_metadata.adapters.postgres.remote_log.manager import PostgresRemoteLogMetadataManager
@@ -78,6 +80,7 @@ from aquifer_metadata.servicer.database_guard import DatabaseGuard
 from aquifer_metadata.servicer.database_servicer import DatabaseServicer
 from aquifer_metadata.servicer.group_lag_servicer import GroupLagServicer
 from aquifer_metadata.servicer.group_state_servicer import GroupStateServicer
+from aquifer_metadata.servicer.journal_servicer import JournalServicer
 from aquifer_metadata.servicer.metadata_topic_servicer import MetadataTopicServicer
 from aquifer_metadata.servicer.remote_log_history_servicer import RemoteLogHistoryServicer
 from aquifer_metadata.servicer.remote_store_servicer import RemoteStoreServicer
@@ -186,6 +189,7 @@ async def running_server(settings: MetadataSettings) -> AsyncIterator[GrpcServer
         )
         for loop in _history_loops(settings, manager):
             await stack.enter_async_context(loop)
+        server.add(add_JournalServiceServicer_to_server, JournalServicer(SqlJournalStore(database)))
         wal = SqlWalCatalog(database)
         server.add(add_WalMetadataServiceServicer_to_server, WalMetadataServicer(wal))
         await epochs.set_epoch_length(database, settings.cluster.wal_epoch_ms)

@@ -11,6 +11,9 @@ import structlog
 from aquifer.storage.v1.cluster_manifest_service_pb2_grpc import (
     add_ClusterManifestServiceServicer_to_server,
 )
+from aquifer.storage.v1.journal_mirror_service_pb2_grpc import (
+    add_JournalMirrorServiceServicer_to_server,
+)
 from aquifer.storage.v1.remote_storage_service_pb2_grpc import (
     add_RemoteStorageServiceServicer_to_server,
 )
@@ -32,6 +35,7 @@ from aquifer_storage.adapters.s3.client import S3Options
 from aquifer_storage.adapters.s3.store import S3ObjectStore
 from aquifer_storage.adapters.sweep_record import recorded
 from aquifer_storage.domain.cluster_manifests import ClusterManifests
+from aquifer_storage.domain.journal_mirror import JournalMirrors
 from aquifer_storage.domain.limits.limited_store import LimitedObjectStore
 from aquifer_storage.domain.limits.work_limits import Work, WorkLimits
 from aquifer_storage.domain.maintenance.leftover_sweeper import LeftoverSweeper
@@ -54,6 +58,7 @@ from aquifer_storage.domain.write.upload_claims import UploadClaims
 from aquifer_storage.servicer import RemoteStorageServicer
 from aquifer_storage.servicer.cluster_manifests import ClusterManifestServicer
 from aquifer_storage.servicer.copy_stream import decode_copy_message
+from aquifer_storage.servicer.journal_mirror import JournalMirrorServicer
 from aquifer_storage.servicer.wal_files import PUT_WAL_FILE, WalStorageServicer, decode_put_message
 from aquifer_storage.settings import Backend, S3Settings, StorageSettings
 
@@ -149,6 +154,8 @@ async def running_server(settings: StorageSettings) -> AsyncIterator[GrpcServer]
             add_ClusterManifestServiceServicer_to_server,
             ClusterManifestServicer(manifests, takeover),
         )
+        mirrors = JournalMirrors(objects, settings.key_prefix, storage.require_identity)
+        server.add(add_JournalMirrorServiceServicer_to_server, JournalMirrorServicer(mirrors))
         wal = WalFiles(
             objects,
             key_prefix=settings.key_prefix,

@@ -9,13 +9,9 @@ from itertools import takewhile
 
 import confluent_kafka
 import pytest
-from aquifer_broker.log.diskless.placeholder import (
-    PLACEHOLDER_BYTES,
-    coordinates_of,
-    is_placeholder,
-)
 from aquifer_broker.protocol.versions import ApiKey
 from aquifer_core.formats.batches.record_batch import iter_batches, validate_crc
+from aquifer_core.journal.placeholder import PLACEHOLDER_BYTES, coordinates_of, is_placeholder
 from fixtures.broker.diskless_brokers import DisklessBrokers
 from fixtures.broker.logs import NOW_MS, client_batch
 from fixtures.broker.node import bootstrap

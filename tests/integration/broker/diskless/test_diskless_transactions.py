@@ -7,8 +7,8 @@ from dataclasses import replace
 from functools import partial
 
 import pytest
-from aquifer_broker.log.diskless.placeholder import coordinates_of, is_placeholder
 from aquifer_core.formats.batches.record_batch import iter_batches
+from aquifer_core.journal.placeholder import coordinates_of, is_placeholder
 from confluent_kafka import Producer
 from fixtures.broker.diskless_brokers import DisklessBrokers
 from fixtures.broker.node import bootstrap

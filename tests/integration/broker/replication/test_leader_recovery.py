@@ -6,7 +6,6 @@ from dataclasses import replace
 import pytest
 from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.log.config import LogConfig
-from aquifer_broker.log.diskless.placeholder import make_placeholder
 from aquifer_broker.tiering.restore.released_tail import ReleasedTails
 from aquifer_core.cluster_metadata.topology import Coordination, GroupOffset
 from aquifer_core.cluster_metadata.wal import WalFile, WalFileId
@@ -16,6 +15,7 @@ from aquifer_core.errors import (
     StaleLeaderEpochError,
 )
 from aquifer_core.formats.batches.record_batch import RecordBatch
+from aquifer_core.journal.placeholder import make_placeholder
 from aquifer_metadata.adapters.postgres.wal.catalog import SqlWalCatalog
 from fixtures.broker.logs import client_batch
 from fixtures.broker.tiered_broker import fill, partition_of, tiered_topic

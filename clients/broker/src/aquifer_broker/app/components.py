@@ -49,7 +49,7 @@ async def start_components(
     transactions, hot = coordinators.transactions, HotTraffic()
     await base.partitions.start()
     await enter(base.partitions.loop)
-    remote = wal = None
+    remote = diskless = None
     if plugins is not None:
         from aquifer_broker.app.remote_storage import start_remote_storage  # noqa: PLC0415
 
@@ -70,9 +70,7 @@ async def start_components(
     await enter(peers)
     await enter(replication)
     if remote is not None:
-        wal = await remote.start_diskless(
-            starting, base, transactions.appender, peers, peer_requests
-        )
+        diskless = await remote.start_diskless(starting, base, transactions, peers, peer_requests)
     for loop in parts.group_loops(base, coordinators):
         await enter(loop)
     await enter(transactions.running())
@@ -97,7 +95,8 @@ async def start_components(
         peers=peers,
         replication=replication,
         remote=remote.tiering.remote_log if remote else None,
-        wal=wal,
+        wal=diskless.writer if diskless else None,
+        coordinated_wal=diskless.coordinated_writer if diskless else None,
         hot=hot,
     )
     return Components(

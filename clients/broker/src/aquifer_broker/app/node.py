@@ -15,6 +15,7 @@ from aquifer_core.cluster_metadata.transactions import CHECKED_MARKERS_FEATURE, 
 from aquifer_core.errors import AquiferError, InvalidConfigurationError
 from aquifer_core.formats.log_dir.segment_files import META_PROPERTIES_NAME
 from aquifer_core.ids import KafkaUuid
+from aquifer_core.journal.logs import COORDINATED_FEATURE
 from aquifer_core.ports import Clock
 from aquifer_core.runtime.clock import SystemClock
 from aquifer_rpc.channel import connect
@@ -282,6 +283,7 @@ class BrokerNode:
                 LEADER_RECOVERY_FEATURE,
                 CHECKED_MARKERS_FEATURE,
                 *((METADATA_TOPIC_FEATURE,) if components.metadata_topic else ()),
+                *((COORDINATED_FEATURE,) if components.services.coordinated_wal else ()),
             ),
             previous_broker_epoch=logs.previous_broker_epoch(),
             topic_defaults=self.config.static_topic_defaults(),

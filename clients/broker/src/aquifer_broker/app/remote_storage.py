@@ -4,18 +4,20 @@ from contextlib import AsyncExitStack
 from dataclasses import dataclass
 from functools import partial
 
+from aquifer_client.journal.coordinator import CoordinatorClient
+from aquifer_client.journal.store import GrpcJournalStore
 from aquifer_client.topic_metadata.config import TopicManagerConfig
 from aquifer_core.cluster_metadata.wal import WalStore
+from aquifer_core.journal.logs import ONLY_SHARD, wal_namespace
 from aquifer_rpc.channel import Channel, connect
 
 from aquifer_broker.app.parts import Foundation
 from aquifer_broker.config.plugins import Plugins
 from aquifer_broker.config.suite_tls import client_settings
-from aquifer_broker.diskless.components import DisklessComponents
+from aquifer_broker.diskless.components import CoordinatedPorts, DisklessComponents
 from aquifer_broker.diskless.messages import Commit
 from aquifer_broker.diskless.settings import DisklessSettings
 from aquifer_broker.diskless.store import connect_store
-from aquifer_broker.diskless.writer import WalWriter
 from aquifer_broker.handlers.hot_traffic import HotTraffic
 from aquifer_broker.log.values import AppendInfo
 from aquifer_broker.peers.client import PeerClient
@@ -26,6 +28,8 @@ from aquifer_broker.tiering.plugin_properties import metadata_properties, wal_st
 from aquifer_broker.tiering.restore.released_tail import ReleasedTails
 from aquifer_broker.tiering.tiering import TieringComponents
 from aquifer_broker.transactions.appender import VerifyingAppender
+from aquifer_broker.transactions.components import Transactions
+from aquifer_broker.transactions.coordinated_markers import CoordinatedMarkers
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,13 +44,17 @@ class RemoteStorage:
         self,
         running: AsyncExitStack,
         base: Foundation,
-        appender: VerifyingAppender,
+        transactions: Transactions,
         peers: PeerClient,
         peer_requests: PeerDispatcher,
-    ) -> WalWriter | None:
+    ) -> DisklessComponents | None:
         """Enables diskless topics if the broker can reach the storage service; `running` stops them."""
         if self.wal_store is None:
             return None
+        coordinated = await self._connect_coordinator(running, base)
+        transactions.markers.coordinated = CoordinatedMarkers(
+            base.view, coordinated.client.end_transaction
+        )
         diskless = DisklessComponents(
             base.config.read(DisklessSettings),
             node_id=base.config.node_id,
@@ -55,16 +63,36 @@ class RemoteStorage:
             partitions=base.partitions,
             clock=base.clock,
             peer=peers.peer,
-            append=partial(_append_placeholder, appender),
+            append=partial(_append_placeholder, transactions.appender),
             store=self.wal_store,
             metadata=self.tiering.metadata,
             register=self.tiering.manager.register_wal_file,
+            coordinated=coordinated,
         )
         await running.enter_async_context(diskless)
         self.tiering.broker_logs.wal_reports = diskless.reports
         for kind, handler in diskless.peer_handlers.items():
             peer_requests.register(kind, handler)
-        return diskless.writer
+        return diskless
+
+    async def _connect_coordinator(
+        self, running: AsyncExitStack, base: Foundation
+    ) -> CoordinatedPorts:
+        config, cluster_id = base.config, base.view.cluster_id or ""
+        journal = GrpcJournalStore(await _connect_metadata(running, base))
+        client = CoordinatorClient(ONLY_SHARD, journal, client_settings(config.values))
+        store = await connect_store(
+            running,
+            wal_namespace(cluster_id),
+            wal_store_properties(config, cluster_id),
+            config.read(DisklessSettings).storage_endpoints,
+        )
+        assert store is not None
+        return CoordinatedPorts(
+            client=await running.enter_async_context(client),
+            store=store,
+            bootstrap=self.tiering.bootstrap,
+        )
 
 
 async def start_remote_storage(

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
 from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadataServiceStub
+from aquifer_client.transaction_log import GrpcTransactionLog
 from aquifer_core.cluster_metadata.lag import EndOffsets, LagKind, LagSummary
 from aquifer_core.cluster_metadata.offset_expiry import DueOffsets, OffsetExpiry
 from aquifer_core.cluster_metadata.topology import (
@@ -51,7 +52,6 @@ from aquifer_broker.cluster.access_client import GrpcAccessStore
 from aquifer_broker.cluster.group_lag_client import GrpcGroupLag
 from aquifer_broker.cluster.group_state_client import GrpcGroupStateStore
 from aquifer_broker.cluster.ports import ConfigResource, ProducerIdBlock
-from aquifer_broker.cluster.transaction_log_client import GrpcTransactionLog
 
 if TYPE_CHECKING:
     from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import (

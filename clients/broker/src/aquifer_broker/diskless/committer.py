@@ -9,6 +9,7 @@ from typing import Final, Protocol
 from aquifer_core.cluster_metadata.topology import NO_LEADER
 from aquifer_core.formats.batches.record_batch import RecordBatch
 from aquifer_core.ids import TopicIdPartition
+from aquifer_core.journal.placeholder import Coordinates, coordinates_of
 from kio.schema.errors import ErrorCode
 
 from aquifer_broker.cluster.view import ClusterChange, ClusterView
@@ -20,7 +21,6 @@ from aquifer_broker.diskless.messages import (
     encode_commit,
 )
 from aquifer_broker.diskless.outbox import Outbox
-from aquifer_broker.log.diskless.placeholder import Coordinates, coordinates_of
 
 _RESEND_S: Final = 2.0
 _BACKOFF_S: Final = 0.1

@@ -4,12 +4,14 @@ import asyncio
 import shutil
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import AsyncExitStack, suppress
+from dataclasses import dataclass, replace
 from functools import partial
 from itertools import accumulate
 from pathlib import Path
 from typing import Final, Self
 
 import structlog
+from aquifer_client.journal.coordinator import CoordinatorClient
 from aquifer_core.cluster_metadata.wal import WalFileId, WalReport, WalSection, WalStore
 from aquifer_core.errors import AquiferError
 from aquifer_core.ids import TopicIdPartition
@@ -19,6 +21,8 @@ from aquifer_rpc.process.supervised import SupervisedLoop
 from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.diskless import release, telemetry
 from aquifer_broker.diskless.committer import LeaderCommitter
+from aquifer_broker.diskless.coordinated.committer import CoordinatorCommitter
+from aquifer_broker.diskless.coordinated.copies import Copies
 from aquifer_broker.diskless.leader import Append, CommitHandler
 from aquifer_broker.diskless.materialiser import Materialiser, MaterialiserResources
 from aquifer_broker.diskless.outbox import Outbox
@@ -33,6 +37,7 @@ from aquifer_broker.log.partition_log import PartitionLog
 from aquifer_broker.peers.client import Peer
 from aquifer_broker.peers.dispatch import PeerHandler
 from aquifer_broker.peers.messages import RequestKind
+from aquifer_broker.replication.follower import RemoteBootstrap
 from aquifer_broker.replication.hosted_partitions import HostedPartitions, LeadershipListener
 from aquifer_broker.replication.partition import Partition
 
@@ -46,6 +51,15 @@ _MAX_REFRESHES: Final = 8
 
 Register = Callable[[WalFileId, int, Sequence[TopicIdPartition]], Awaitable[None]]
 """Tells the WAL File Manager of a file, with its size and partitions."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CoordinatedPorts:
+    """What coordinated topics need. Their WAL files have a `store` of their own."""
+
+    client: CoordinatorClient
+    store: WalStore
+    bootstrap: RemoteBootstrap
 
 
 class DisklessComponents:
@@ -69,6 +83,7 @@ class DisklessComponents:
         store: WalStore,
         metadata: RemoteLogMetadataManager,
         register: Register,
+        coordinated: CoordinatedPorts | None = None,
     ) -> None:
         self._segment_ms = settings.segment_ms
         self._node_id = node_id
@@ -107,12 +122,29 @@ class DisklessComponents:
             tasks=tasks,
             on_stored=self._on_stored,
         )
+        self.coordinated_writer: WalWriter | None = None
+        self._coordinated = self._shared
+        self._copies: Copies | None = None
+        if coordinated is not None:
+            reader = WalReader(coordinated.store, tasks, settings.buffer_bytes // 2)
+            self._coordinated = replace(self._shared, reader=reader)
+            self._copies = Copies(coordinated.client, partitions, coordinated.bootstrap, tasks)
+            self.coordinated_writer = WalWriter(
+                settings,
+                node_id=node_id,
+                view=view,
+                store=coordinated.store,
+                committer=CoordinatorCommitter(coordinated.client, tasks),
+                tasks=tasks,
+                on_stored=partial(_remember, reader),
+            )
 
     async def __aenter__(self) -> Self:
         await self._delete_cache()
         self._running.push_async_callback(self._delete_cache)
         self._running.push_async_callback(self._shared.tasks.close)
-        self._running.push_async_callback(self.writer.close, _DRAIN_S)
+        for writer in filter(None, (self.writer, self.coordinated_writer)):
+            self._running.push_async_callback(writer.close, _DRAIN_S)
         self._logs.on_log_dir_offline(self._move_cache)
         self._partitions.add_listener(
             LeadershipListener(on_hosted=self._attach, on_stopped=lambda *_: None)
@@ -121,6 +153,8 @@ class DisklessComponents:
             await self._running.enter_async_context(
                 SupervisedLoop(name, run, interval_s=_INTERVAL_S)
             )
+        for loop in self._copies.loops if self._copies else ():
+            await self._running.enter_async_context(loop)
         return self
 
     async def __aexit__(self, *_: object) -> None:
@@ -145,7 +179,8 @@ class DisklessComponents:
 
     def _attach(self, partition: Partition) -> None:
         if partition.log.diskless.source is None:
-            partition.log.diskless.source = Materialiser(partition, self._shared)
+            shared = self._coordinated if partition.log.config.is_coordinated else self._shared
+            partition.log.diskless.source = Materialiser(partition, shared)
 
     async def _send(self, kind: RequestKind, broker_id: int, payload: bytes) -> None:
         if kind is RequestKind.COMMIT_BATCHES:
@@ -157,9 +192,7 @@ class DisklessComponents:
             await self._peer(broker_id, "diskless commits").call(kind, payload)
 
     def _on_stored(self, file: WalFileId, sections: Sequence[WalSection]) -> None:
-        batches = [batch for section in sections for batch in section.batches]
-        *positions, size_bytes = accumulate(map(len, batches), initial=0)
-        self._shared.reader.remember(file, dict(zip(positions, batches, strict=True)))
+        size_bytes = _remember(self._shared.reader, file, sections)
         partitions = [section.topic_id_partition for section in sections]
         self._shared.tasks.start(self._try_register(file, size_bytes, partitions))
 
@@ -240,3 +273,11 @@ class DisklessComponents:
     async def _delete_cache(self) -> None:
         for directory in self._cache_directories():
             await on_disk(partial(shutil.rmtree, directory, ignore_errors=True))
+
+
+def _remember(reader: WalReader, file: WalFileId, sections: Sequence[WalSection]) -> int:
+    """Gives an upload to the reader, and returns its size."""
+    batches = [batch for section in sections for batch in section.batches]
+    *positions, size_bytes = accumulate(map(len, batches), initial=0)
+    reader.remember(file, dict(zip(positions, batches, strict=True)))
+    return size_bytes

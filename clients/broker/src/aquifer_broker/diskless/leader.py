@@ -13,8 +13,9 @@ from aquifer_core.errors import (
     UnavailableError,
 )
 from aquifer_core.ids import TopicIdPartition
+from aquifer_core.journal.placeholder import Coordinates, coordinates_of
+from aquifer_core.producers.gaps import UnknownProducers
 from aquifer_rpc.telemetry import semconv
-from cachetools import TTLCache
 from kio.schema.errors import ErrorCode
 
 from aquifer_broker.cluster.view import ClusterView
@@ -22,7 +23,6 @@ from aquifer_broker.diskless.messages import Commit, CommitResult, decode_commit
 from aquifer_broker.diskless.outbox import Outbox
 from aquifer_broker.diskless.tasks import BackgroundTasks
 from aquifer_broker.diskless.telemetry import TRACER
-from aquifer_broker.log.diskless.placeholder import Coordinates, coordinates_of
 from aquifer_broker.log.values import AppendInfo
 from aquifer_broker.protocol.error_codes import error_code_of
 from aquifer_broker.protocol.traffic_metrics import produced
@@ -33,8 +33,6 @@ from aquifer_broker.replication.partition import Partition
 _GAP_WAIT_S: Final = 1.0
 _NEW_LOG_WAIT_S: Final = 10.0
 _REPLICATION_TIMEOUT_S: Final = 120.0
-_UNKNOWN_PRODUCERS: Final = 10_000
-_REFUSAL_MEMORY_S: Final = 60.0
 
 Append = Callable[[Partition, Commit], Awaitable[AppendInfo]]
 """The append path of classic Produce requests, transaction verification included."""
@@ -57,9 +55,7 @@ class CommitHandler:
         self._results = results
         self._tasks = tasks
         self._in_progress: set[tuple[Coordinates, int]] = set()
-        self._lowest_refused: TTLCache[object, tuple[int, Coordinates]] = TTLCache(
-            _UNKNOWN_PRODUCERS, _REFUSAL_MEMORY_S
-        )
+        self._unknown = UnknownProducers()
         self._new_logs: WeakValueDictionary[TopicIdPartition, asyncio.Event] = WeakValueDictionary()
         partitions.on_role_changed(self._on_role_changed)
 
@@ -147,25 +143,11 @@ class CommitHandler:
         if _is_ready(partition, commit):
             return
         is_known = partition.log.diskless.knows_producer(commit.placeholder.producer_id)
-        if commit.predecessor is not None or not (is_known or self._is_oldest(commit, stored)):
+        if commit.predecessor is not None or not (
+            is_known
+            or self._unknown.is_oldest(partition.topic_id_partition, commit.placeholder, stored)
+        ):
             raise UnavailableError("an earlier batch of this producer was not committed; retry")
-
-    def _is_oldest(self, commit: Commit, stored: Coordinates) -> bool:
-        """Tells an expired producer, which may continue at any sequence, from a new one whose first batch is late.
-
-        Producers retry in order, so the lowest sequence is accepted when it comes a second time.
-        A batch whose predecessor failed at the sending broker does not get here.
-        """
-        batch = commit.placeholder
-        key = (commit.topic_id, commit.partition, batch.producer_id, batch.producer_epoch)
-        seen = (batch.base_sequence, stored)
-        sequence, earlier = self._lowest_refused.setdefault(key, seen)
-        if batch.base_sequence < sequence:
-            self._lowest_refused[key] = seen
-        elif batch.base_sequence == sequence and stored != earlier:
-            del self._lowest_refused[key]
-            return True
-        return False
 
 
 def _is_ready(partition: Partition, commit: Commit) -> bool:

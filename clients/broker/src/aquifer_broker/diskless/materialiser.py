@@ -13,6 +13,7 @@ from aquifer_core.errors import (
     RemoteStorageUnavailableError,
 )
 from aquifer_core.formats.batches.checksum import Buffer
+from aquifer_core.journal.placeholder import append_materialised, coordinates_of
 from aquifer_core.ports import RemoteLogMetadataManager
 from aquifer_core.runtime.limits import WeightedSemaphore
 from aquifer_rpc.telemetry import semconv
@@ -22,7 +23,6 @@ from aquifer_broker.diskless.release import refresh_release
 from aquifer_broker.diskless.tasks import BackgroundTasks
 from aquifer_broker.diskless.wal_reader import WalReader
 from aquifer_broker.log.diskless.cache import SegmentCache
-from aquifer_broker.log.diskless.placeholder import append_materialised, coordinates_of
 from aquifer_broker.log.diskless.segment import DisklessSegment
 from aquifer_broker.log.values import FetchIsolation
 from aquifer_broker.replication.partition import Partition

@@ -5,25 +5,25 @@ whose followers are slow delays no other. Either message may be lost; the upload
 """
 
 import struct
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from typing import Final, NamedTuple
 
 from aquifer_core.formats.batches.record_batch import RecordBatch
 from aquifer_core.ids import KafkaUuid
+from aquifer_core.journal.placeholder import PLACEHOLDER_BYTES, Coordinates
 from kio.schema.errors import ErrorCode
-
-from aquifer_broker.log.diskless.placeholder import PLACEHOLDER_BYTES, Coordinates
 
 _COMMIT: Final = struct.Struct(f">16siii{PLACEHOLDER_BYTES}s?40s?hi")
 _RESULT: Final = struct.Struct(">40shqqqi")
 
 
 class ProduceOptions(NamedTuple):
-    """What the leader needs to know of a Produce request."""
+    """What the leader or coordinator needs to know of a Produce request. A leader knows its topics' timestamp type itself."""
 
     acks_all: bool
     version: int
     transactional_id: str | None = None
+    log_append_time_topics: Container[str] = ()
 
 
 class Commit(NamedTuple):

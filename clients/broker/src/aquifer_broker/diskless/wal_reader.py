@@ -7,10 +7,10 @@ from typing import Final
 from aquifer_core.cluster_metadata.wal import WalFileId, WalStore
 from aquifer_core.errors import CorruptDataError, UnavailableError
 from aquifer_core.formats.batches.checksum import Buffer
+from aquifer_core.journal.placeholder import Coordinates
 from cachetools import FIFOCache
 
 from aquifer_broker.diskless.tasks import BackgroundTasks
-from aquifer_broker.log.diskless.placeholder import Coordinates
 
 _TIMEOUT_S: Final = 10.0
 _MAX_READS: Final = 32

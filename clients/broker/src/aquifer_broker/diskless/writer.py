@@ -14,6 +14,7 @@ from aquifer_core.cluster_metadata.wal import WalFileId, WalSection, WalStore
 from aquifer_core.errors import AquiferError
 from aquifer_core.formats.batches.record_batch import RecordBatch
 from aquifer_core.ids import TopicIdPartition
+from aquifer_core.journal.placeholder import Coordinates, coordinates_of, make_placeholder
 from aquifer_core.runtime.limits import WeightedSemaphore
 from aquifer_rpc.telemetry import semconv
 from cachetools import TTLCache
@@ -26,7 +27,6 @@ from aquifer_broker.diskless.committer import Committer
 from aquifer_broker.diskless.messages import CommitResult, ProduceOptions
 from aquifer_broker.diskless.settings import DisklessSettings
 from aquifer_broker.diskless.tasks import BackgroundTasks
-from aquifer_broker.log.diskless.placeholder import Coordinates, coordinates_of, make_placeholder
 
 logger = structlog.get_logger(__name__)
 
@@ -80,7 +80,7 @@ class WalWriter:
         store: WalStore,
         committer: Committer,
         tasks: BackgroundTasks,
-        on_stored: Callable[[WalFileId, Sequence[WalSection]], None],
+        on_stored: Callable[[WalFileId, Sequence[WalSection]], object],
     ) -> None:
         """`on_stored` must not block."""
         self.buffer = WeightedSemaphore(settings.buffer_bytes)

@@ -67,6 +67,7 @@ class BrokerServices:
     transactions: Transactions
     remote: RemoteLog | None
     wal: WalWriter | None
+    coordinated_wal: WalWriter | None = None
     hot: HotTraffic
 
     @property

@@ -46,6 +46,7 @@ class LogConfig:
     min_compaction_lag_ms: int = 0
     max_compaction_lag_ms: int = LONG_MAX
     diskless_enable: bool = False
+    diskless_mode: str = "leader"
     remote_storage_enable: bool = False
     remote_log_copy_disable: bool = False
     remote_log_delete_on_disable: bool = False
@@ -61,6 +62,11 @@ class LogConfig:
     def delete(self) -> bool:
         """Whether retention by time and size applies."""
         return "delete" in self.cleanup_policy
+
+    @property
+    def is_coordinated(self) -> bool:
+        """Whether the log is a copy of what a batch coordinator has ordered."""
+        return self.diskless_mode == "coordinator"
 
     @property
     def tiered(self) -> bool:

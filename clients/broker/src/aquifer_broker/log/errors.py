@@ -1,13 +1,17 @@
 """Errors of the local log, each with its Kafka error code."""
 
+# Producer state shares some of these with the batch coordinator.
+# ruff: noqa: PLC0414
+
 from collections.abc import Sequence
 from typing import ClassVar
 
-from aquifer_core.errors import (
-    ErrorReason,
-    InvalidRequestError,
-    PreconditionError,
-    UnavailableError,
+from aquifer_core.errors import ErrorReason, InvalidRequestError, UnavailableError
+from aquifer_core.producers.errors import InvalidProducerEpochError as InvalidProducerEpochError
+from aquifer_core.producers.errors import InvalidTxnStateError as InvalidTxnStateError
+from aquifer_core.producers.errors import OutOfOrderSequenceError as OutOfOrderSequenceError
+from aquifer_core.producers.errors import (
+    TransactionCoordinatorFencedError as TransactionCoordinatorFencedError,
 )
 
 
@@ -42,30 +46,6 @@ class UnsupportedCompressionError(InvalidRequestError):
     """The request's version predates the batch's codec (UNSUPPORTED_COMPRESSION_TYPE)."""
 
     kafka_error_code: ClassVar[int] = 76
-
-
-class OutOfOrderSequenceError(PreconditionError):
-    """The sequence does not follow the producer's last one (OUT_OF_ORDER_SEQUENCE_NUMBER)."""
-
-    kafka_error_code: ClassVar[int] = 45
-
-
-class InvalidProducerEpochError(PreconditionError):
-    """The producer was replaced by one with a higher epoch (INVALID_PRODUCER_EPOCH)."""
-
-    kafka_error_code: ClassVar[int] = 47
-
-
-class InvalidTxnStateError(PreconditionError):
-    """A non-transactional batch inside a transaction (INVALID_TXN_STATE)."""
-
-    kafka_error_code: ClassVar[int] = 48
-
-
-class TransactionCoordinatorFencedError(PreconditionError):
-    """A transaction marker of a replaced coordinator (TRANSACTION_COORDINATOR_FENCED)."""
-
-    kafka_error_code: ClassVar[int] = 52
 
 
 class LogStorageError(UnavailableError):

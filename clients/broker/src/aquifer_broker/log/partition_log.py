@@ -12,6 +12,7 @@ from aquifer_core.formats.batches.record_batch import RecordBatch
 from aquifer_core.formats.indexes.transaction_index import AbortedTransaction
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.leader_epoch import LeaderEpochCache, LeaderEpochEntry
+from aquifer_core.producers.entry import ProducerEntry
 from aquifer_core.remote_log.local_log import RetentionPreview, RolledSegment
 from aquifer_core.runtime.checked_clock import expiry_time_ms
 from aquifer_core.segment import LogSegmentData
@@ -28,7 +29,6 @@ from aquifer_broker.log.dirs.log_dir import LogDir
 from aquifer_broker.log.dirs.move_completion import install_copy
 from aquifer_broker.log.disk_work import on_disk
 from aquifer_broker.log.diskless.log import DisklessLog
-from aquifer_broker.log.producers.entry import ProducerEntry
 from aquifer_broker.log.producers.snapshots import write_snapshot
 from aquifer_broker.log.reader import (
     local_aborted_transactions,

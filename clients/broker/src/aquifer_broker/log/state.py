@@ -7,10 +7,10 @@ from pathlib import Path
 
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.leader_epoch import LeaderEpochCache
+from aquifer_core.producers.state import ProducerState
 
 from aquifer_broker.log.compaction.checkpoint import CleanerCheckpoint
 from aquifer_broker.log.config import LogConfig
-from aquifer_broker.log.producers.state import ProducerState
 from aquifer_broker.log.segments.collection import LogSegments
 from aquifer_broker.log.segments.segment import LogSegment
 from aquifer_broker.log.values import FetchIsolation, LogOffsets

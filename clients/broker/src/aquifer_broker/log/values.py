@@ -1,23 +1,19 @@
 """Argument and result types of a partition log."""
 
+# Producer state shares some of these with the batch coordinator.
+# ruff: noqa: PLC0414
+
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from enum import IntEnum
-from typing import Final, NamedTuple
+from typing import Final
 
 from aquifer_core.formats.batches.checksum import Buffer
-from aquifer_core.formats.batches.record_batch import RecordBatch
 from aquifer_core.formats.indexes.transaction_index import AbortedTransaction
+from aquifer_core.producers.values import AppendedBatch as AppendedBatch
+from aquifer_core.producers.values import AppendOrigin as AppendOrigin
 
 SYNCED_EPOCH_NAME: Final = "synced-epoch"
-
-
-class AppendOrigin(IntEnum):
-    """Origin of an append, which determines how strictly it is validated (Kafka's `AppendOrigin`)."""
-
-    REPLICATION = 0
-    COORDINATOR = 1
-    CLIENT = 2
 
 
 class FetchIsolation(IntEnum):
@@ -47,20 +43,6 @@ class AppendInfo:
     log_start_offset: int
     size_bytes: int
     duplicate: bool = False
-
-
-class AppendedBatch(NamedTuple):
-    """Batch metadata with final offsets, for indexes and producer state."""
-
-    base_offset: int
-    last_offset: int
-    size_bytes: int
-    max_timestamp_ms: int
-
-    @classmethod
-    def of(cls, batch: RecordBatch) -> "AppendedBatch":
-        """Describe a batch that has its final offsets."""
-        return cls(batch.base_offset, batch.last_offset, batch.size_bytes, batch.max_timestamp_ms)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -198,6 +198,12 @@ class HostedPartitions:
             self._dirty[tip.topic] = None
             self.loop.wake()
 
+    def reconsider(self, hosted: Partition) -> None:
+        """Call when a coordinated partition's copy has caught up, so that it starts to lead."""
+        self._start_if_ready(hosted)
+        self._dirty[hosted.topic_id_partition.topic] = None
+        self.loop.wake()
+
     async def write_checkpoints(self) -> None:
         """Call after shortening a held-back log: a stale recovery point would exempt its next records from crash recovery."""
         await self._logs.write_checkpoints()
@@ -250,7 +256,10 @@ class HostedPartitions:
         if not self._may_act(info):
             hosted.stop()
         elif not (
-            self._is_recovering(info) or self._must_await_remote(log, info) or log.is_restructuring
+            self._is_recovering(info)
+            or self._must_await_remote(log, info)
+            or log.is_restructuring
+            or (log.config.is_coordinated and log.diskless.joined_epoch != info.leader_epoch)
         ):
             hosted.start()
 
@@ -263,11 +272,13 @@ class HostedPartitions:
         return self._node_id in info.replicas and (is_registered or is_first)
 
     def _must_await_remote(self, log: PartitionLog, info: PartitionInfo) -> bool:
-        """A follower gets what its log lacks through its leader instead."""
+        """A follower gets what its log lacks through its leader instead, and a copy through its coordinator."""
         follows = len(info.replicas) > 1 and info.leader not in (NO_LEADER, self._node_id)
         is_unchecked = self._is_recovering(info) and log.checked_epoch != info.leader_epoch
         may_lack_records = log.may_lack_records or (is_unchecked and log.tiering_enabled)
-        return self._remote_storage and may_lack_records and not follows
+        return (
+            self._remote_storage and may_lack_records and not (follows or log.config.is_coordinated)
+        )
 
     def _live_epoch(self, broker_id: int) -> int | None:
         broker = self._view.brokers.get(broker_id)

@@ -258,7 +258,7 @@ class Partition:
         """
 
         def admit() -> None:
-            if not self.leads_in(leader_epoch):
+            if not self.leads_in(leader_epoch) or self.log.config.is_coordinated:
                 raise NotLeaderError(f"this broker no longer leads {self.topic_id_partition}")
             if require_min_isr and self.is_under_min_isr:
                 raise NotEnoughReplicasError(

@@ -45,6 +45,31 @@ class VerifyingAppender:
         self._first_sequences: LRUCache[tuple[TopicIdPartition, ProducerIdentity], int] = LRUCache(
             _NEW_PRODUCERS
         )
+        self._added: LRUCache[tuple[TopicIdPartition, ProducerIdentity], bool] = LRUCache(
+            _NEW_PRODUCERS
+        )
+
+    async def add_implicitly(
+        self,
+        partition: TopicIdPartition,
+        batch: RecordBatch,
+        transactional_id: str | None,
+        produce_version: int,
+    ) -> None:
+        """Prepares a transactional batch for a batch coordinator, which verifies the transaction but cannot add to it.
+
+        Raises:
+            TransactionError: The partition cannot be added.
+        """
+        if transactional_id is None:
+            raise _without_id()
+        # With these versions every transaction has its own producer epoch.
+        producer = ProducerIdentity(batch.producer_id, batch.producer_epoch)
+        if produce_version < _IMPLICIT_ADD_FROM_VERSION or (partition, producer) in self._added:
+            return
+        if code := await self._coordinators.verify(transactional_id, producer, partition, add=True):
+            raise _produce_error(code, produce_version)
+        self._added[partition, producer] = True
 
     async def append(
         self,
@@ -68,10 +93,7 @@ class VerifyingAppender:
         if not batch.is_transactional:
             return await append()
         if transactional_id is None:
-            raise TransactionError(
-                ErrorCode.transactional_id_authorization_failed,
-                "a transactional batch needs a transactional id",
-            )
+            raise _without_id()
         tip = partition.topic_id_partition
         producer = ProducerIdentity(batch.producer_id, batch.producer_epoch)
         add = produce_version >= _IMPLICIT_ADD_FROM_VERSION
@@ -148,6 +170,13 @@ class VerifyingAppender:
                 raise OutOfOrderSequenceError(
                     f"producer {batch.producer_id} must start at sequence {first}, not {batch.base_sequence}"
                 )
+
+
+def _without_id() -> TransactionError:
+    return TransactionError(
+        ErrorCode.transactional_id_authorization_failed,
+        "a transactional batch needs a transactional id",
+    )
 
 
 def _produce_error(code: ErrorCode, version: int) -> TransactionError:

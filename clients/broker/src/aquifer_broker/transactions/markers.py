@@ -14,6 +14,7 @@ from aquifer_core.cluster_metadata.transactions import (
     Transaction,
     TransactionPhase,
 )
+from aquifer_core.config.topic import is_coordinated
 from aquifer_core.errors import AquiferError, UnavailableError
 from aquifer_core.formats.batches.control_records import (
     ControlRecordType,
@@ -34,6 +35,7 @@ from aquifer_broker.protocol.versions import ApiKey
 from aquifer_broker.replication.commits import PendingCommits
 from aquifer_broker.replication.hosted_partitions import HostedPartitions
 from aquifer_broker.replication.partition import Partition
+from aquifer_broker.transactions.coordinated_markers import CoordinatedMarkers
 from aquifer_broker.transactions.last_ended import Ended, LastEnded, Position
 from aquifer_broker.transactions.lost_markers import Fate, fate_of, open_position
 from aquifer_broker.transactions.marker_messages import (
@@ -61,9 +63,14 @@ class _AlreadyEndedError(Exception):
 
 
 class MarkerWriter:
-    """Appends markers to the partitions that this broker leads."""
+    """Appends markers to the partitions that this broker leads.
+
+    Attributes:
+        coordinated: Takes those of coordinated partitions, if this broker has remote storage.
+    """
 
     def __init__(self, partitions: HostedPartitions, clock: Clock) -> None:
+        self.coordinated: CoordinatedMarkers | None = None
         self._partitions = partitions
         self._clock = clock
         self._guards: dict[tuple[Partition, int], set[asyncio.Event]] = {}
@@ -116,7 +123,10 @@ class MarkerWriter:
         codes: dict[PartitionName, ErrorCode] = {}
         ended: dict[PartitionName, Ended] = {}
         commits = PendingCommits(_REPLICATION_TIMEOUT_S)
+        ordered = await self.coordinated.end(request) if self.coordinated else {}
         for name, last in request.partitions.items():
+            if name in ordered:
+                continue
             partition = self._partitions.leader(*name)
             if isinstance(partition, ErrorCode):
                 codes[name] = partition
@@ -130,7 +140,7 @@ class MarkerWriter:
             else:
                 commits.add(partition, offset, epoch, partial(codes.__setitem__, name))
         await commits.wait()
-        return {
+        return ordered | {
             name: MarkerResult(code, None if code else ended[name]) for name, code in codes.items()
         }
 
@@ -246,7 +256,9 @@ class MarkerSender:
             topic = self._view.topic_by_id(each.topic_id)
             info = topic.partition(each.partition) if topic else None
             is_deleted = info is None and self._view.version >= state.cluster_version
-            if not is_deleted:
+            if topic and info and self._local.coordinated and is_coordinated(topic.configs):
+                by_leader.setdefault(self._node_id, []).append(each)
+            elif not is_deleted:
                 by_leader.setdefault(info.leader if info else NO_LEADER, []).append(each)
         failed = dict.fromkeys(by_leader.pop(NO_LEADER, ()), ErrorCode.leader_not_available)
         last_ended = LastEnded(state.last_ended)

@@ -81,6 +81,12 @@ LOCAL_LOGS_REPORT: Final = Bound(
 )
 """About 200,000 logs with the longest names."""
 PEER_REQUEST: Final = Bound("Size of a private request between brokers", 32 << 20, "bytes", _SPLIT)
+COORDINATOR_REQUEST: Final = Bound(
+    "Batches or logs in a request to a coordinator", 8_192, "", _SPLIT
+)
+CHECKPOINT: Final = Bound(
+    "Size of a checkpoint of the journal", 512 << 20, "bytes", "Use fewer producer ids."
+)
 
 
 def check_topic_names(*names: str) -> None:

@@ -26,6 +26,7 @@ from aquifer_core.text.escaping import shortened
 __all__ = [
     "DEFAULT_PROPERTIES",
     "DISKLESS_ENABLE",
+    "DISKLESS_MODE",
     "DISKLESS_USED",
     "REMOTE_STORAGE_ENABLE",
     "TOPIC_DEFINITIONS",
@@ -38,6 +39,7 @@ __all__ = [
 ]
 
 DISKLESS_ENABLE: Final = "diskless.enable"
+DISKLESS_MODE: Final = "diskless.mode"
 DISKLESS_USED: Final = "aquifer.diskless.used"
 REMOTE_STORAGE_ENABLE: Final = "remote.storage.enable"
 UNCLEAN_ELECTION: Final = "unclean.leader.election.enable"
@@ -112,6 +114,13 @@ _TABLE: Final = (
         _B,
         False,
         "Writes records straight to object storage and replicates only their coordinates. Enables tiering permanently.",
+    ),
+    define(
+        DISKLESS_MODE,
+        _S,
+        "leader",
+        "What orders the batches of a diskless topic: the partition's `leader`, or the batch `coordinator`. Fixed at creation.",
+        validator=one_of("leader", "coordinator"),
     ),
     define(
         "errors.deadletterqueue.group.enable",
@@ -362,6 +371,11 @@ def is_true(configs: Mapping[str, str], key: str) -> bool:
     return configs.get(key, "").strip().lower() == "true"
 
 
+def is_coordinated(configs: Mapping[str, str]) -> bool:
+    """Whether a batch coordinator orders the topic's batches."""
+    return configs.get(DISKLESS_MODE, "").strip() == "coordinator"
+
+
 def may_have_placeholders(configs: Mapping[str, str]) -> bool:
     """Whether a topic is or was diskless, so that its logs may refer to WAL files."""
     return is_true(configs, DISKLESS_ENABLE) or is_true(configs, DISKLESS_USED)
@@ -408,6 +422,7 @@ def check_topic_configs(
                 f"Unknown topic config name: {shortened(key)}; check its spelling or remove it",
                 metadata={"key": shortened(key), "value": shortened(text)},
             )
+    _check_mode(configs, before)
     if may_have_placeholders(configs):
         _check_diskless(values)
     if values.get(REMOTE_STORAGE_ENABLE):
@@ -421,6 +436,15 @@ def check_topic_configs(
             "disabling tiering requires remote.log.delete.on.disable=true, which deletes the topic's remote data;"
             " to keep the data, leave it true (MirrorMaker 2: add it to config.properties.exclude)",
         )
+
+
+def _check_mode(configs: Mapping[str, str], before: Mapping[str, str] | None) -> None:
+    if before is not None and is_coordinated(before) != is_coordinated(configs):
+        remedy = "the mode is fixed when a topic is created; copy the records to a new topic"
+        raise refusal(DISKLESS_MODE, configs.get(DISKLESS_MODE, "leader"), remedy)
+    if is_coordinated(configs) and not is_true(configs, DISKLESS_ENABLE):
+        remedy = f"a topic with {DISKLESS_MODE}=coordinator is always diskless; set it to true"
+        raise refusal(DISKLESS_ENABLE, "false", remedy)
 
 
 def _check_diskless(values: Mapping[str, Any]) -> None:

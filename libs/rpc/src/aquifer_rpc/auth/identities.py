@@ -25,6 +25,7 @@ class Role(StrEnum):
     """The set of RPCs that a principal may call."""
 
     BROKER = "broker"
+    COORDINATOR = "coordinator"
     MANAGER = "manager"
     OPERATOR = "operator"
     VIEWER = "viewer"

@@ -36,6 +36,7 @@ def _without_incarnations(response: Any) -> Any:
 
 
 _BROKER: Final = frozenset({Role.BROKER})
+_COORDINATOR: Final = frozenset({Role.COORDINATOR})
 _MANAGER: Final = frozenset({Role.MANAGER})
 _OPERATOR: Final = frozenset({Role.OPERATOR})
 _VIEWER: Final = frozenset({Role.VIEWER})
@@ -114,6 +115,29 @@ _SERVICES: Final = {
         "ListStalledDeletions": Rule(_ANY),
         "ListRemotePartitions": Rule(_ANY),
     },
+    "aquifer.storage.v1.JournalMirrorService": {
+        "PutMirrorObject": Rule(_COORDINATOR | _OPERATOR),
+        "ListMirrorObjects": Rule(_COORDINATOR | _MANAGER | _OPERATOR),
+        "GetMirrorObject": Rule(_OPERATOR),
+        "DeleteMirrorObjects": Rule(_MANAGER, audited=True),
+    },
+    "aquifer.coordinator.v1.BatchCoordinatorService": {
+        "CommitBatches": Rule(_BROKER),
+        "WriteMarkers": Rule(_BROKER),
+        "FollowLogs": Rule(_BROKER),
+        "SyncLogs": Rule(_BROKER),
+    },
+    "aquifer.metadata.v1.JournalService": {
+        "DescribeShards": Rule(_ANY),
+        "DescribeEpochUse": Rule(_ANY),
+        "ClaimShards": Rule(_COORDINATOR),
+        "ReleaseShard": Rule(_COORDINATOR),
+        "AppendRound": Rule(_COORDINATOR),
+        "ListRounds": Rule(_COORDINATOR),
+        "ListCoordinatedLogs": Rule(_COORDINATOR),
+        "GetChunks": Rule(_COORDINATOR),
+        "PutCheckpoint": Rule(_COORDINATOR),
+    },
     "aquifer.metadata.v1.WalMetadataService": {
         "AddWalFile": Rule(_MANAGER),
         "DescribeWal": Rule(_ANY),
@@ -164,7 +188,7 @@ _SERVICES: Final = {
     },
     "aquifer.metadata.v1.TransactionService": {
         "AcquireTransaction": Rule(_BROKER),
-        "GetTransaction": Rule(_BROKER),
+        "GetTransaction": Rule(_BROKER | _COORDINATOR),
         "PutTransaction": Rule(_BROKER),
         "ListTransactions": Rule(_BROKER),
         "ExpireTransactions": Rule(_BROKER),

@@ -12,6 +12,8 @@ from aquifer.manager.v1.remote_log_manager_service_pb2_grpc import (
 )
 from aquifer.manager.v1.wal_manager_service_pb2_grpc import add_WalManagerServiceServicer_to_server
 from aquifer_client import RemoteRoleConfig
+from aquifer_client.journal.mirror import GrpcJournalMirror
+from aquifer_client.journal.store import GrpcJournalStore
 from aquifer_client.topic_metadata.config import TopicManagerConfig
 from aquifer_client.topic_metadata.subscriptions import subscription_loop
 from aquifer_client.wal import GrpcWalStore
@@ -53,6 +55,7 @@ from aquifer_manager.domain.remote_index.indexes import RemoteIndexes
 from aquifer_manager.domain.remote_log_manager import RemoteLogManager
 from aquifer_manager.domain.retention.deletion_failures import DeletionFailures
 from aquifer_manager.domain.scheduling.tasks import TaskState
+from aquifer_manager.domain.wal_epochs import EpochCollector
 from aquifer_manager.domain.wal_file_manager import WalFileManager
 from aquifer_manager.servicer import RemoteLogManagerServicer
 from aquifer_manager.servicer.wal_servicer import WalManagerServicer
@@ -224,7 +227,12 @@ class Manager:
                 brokers=parts.registry.brokers,
                 reports=lambda address, led: brokers.logs_at(address).wal_reports(led),
             )
-            await self._start_wal(stack, wal)
+            epochs = EpochCollector(
+                GrpcJournalStore(channels[0]).epoch_use,
+                partial(GrpcWalStore, channels[1]),
+                partial(GrpcJournalMirror, channels[1]),
+            )
+            await self._start_wal(stack, wal, epochs)
         await stack.enter_async_context(self.server)
 
     async def _check_clock(self, stack: AsyncExitStack) -> None:
@@ -255,12 +263,15 @@ class Manager:
             stack.push_async_callback(channel.close)
         return channels
 
-    async def _start_wal(self, stack: AsyncExitStack, wal: WalFileManager) -> None:
+    async def _start_wal(
+        self, stack: AsyncExitStack, wal: WalFileManager, epochs: EpochCollector
+    ) -> None:
         self.server.add(add_WalManagerServiceServicer_to_server, WalManagerServicer(wal))
         observe_wal(wal)
         for name, body, interval_ms in (
             ("WAL scan", wal.scan, self._settings.wal_scan_interval_ms),
             ("WAL sweep", wal.sweep, self._settings.wal_interval_ms),
+            ("WAL epochs", epochs.collect, self._settings.wal_interval_ms),
         ):
             loop = self._loop(name, partial(_if_supported, body), interval_ms / 1000)
             await stack.enter_async_context(loop)

@@ -20,7 +20,7 @@ T = TypeVar("T")
 _NO_NEW_POSITION: Final = (
     *("Describe", "Fetch", "Find", "Get", "Is", "List", "Sample", "Summarize", "Sync"),
     # An idle or waiting process repeats these. Their loss is harmless, and must not cost a rebuild.
-    *("Heartbeat", "ClaimBrokerId", "ReportClock", "ReportLocalLogs"),
+    *("Heartbeat", "ClaimBrokerId", "ClaimShards", "ReportClock", "ReportLocalLogs"),
     *("ExpireTransactions", "ApplyWalReport"),
     # These commit a position themselves, except in a dry run.
     *("RestoreCluster", "CompleteSegmentRebuild"),

@@ -9,11 +9,11 @@ from aquifer_broker.log.errors import (
     TransactionCoordinatorFencedError,
 )
 from aquifer_broker.log.partition_log import PartitionLog
-from aquifer_broker.log.producers.entry import is_next_sequence
 from aquifer_broker.log.values import AppendInfo, AppendOrigin, FetchIsolation
 from aquifer_core.bounds.records import PRODUCERS_PER_PARTITION
 from aquifer_core.formats.indexes.transaction_index import decode_entries
 from aquifer_core.formats.log_dir.producer_snapshot import decode_snapshot
+from aquifer_core.producers.entry import is_next_sequence
 from fixtures.broker.logs import LogWorkshop, client_batch, end_marker, read_values
 
 
@@ -238,7 +238,7 @@ async def test_invented_producer_ids_push_out_the_idlest_producers(
     workshop: LogWorkshop, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     bound = replace(PRODUCERS_PER_PARTITION, most=20)
-    monkeypatch.setattr("aquifer_broker.log.producers.state.PRODUCERS_PER_PARTITION", bound)
+    monkeypatch.setattr("aquifer_core.producers.state.PRODUCERS_PER_PARTITION", bound)
     log = await workshop.open()
     await _send_in_txn(log, 0, pid=1)
     await _send_in_txn(log, 0, pid=2)

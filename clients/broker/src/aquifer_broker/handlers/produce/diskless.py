@@ -7,7 +7,7 @@ from typing import Final
 
 from aquifer_core.cluster_metadata.topology import TopicInfo
 from aquifer_core.errors import UnavailableError
-from aquifer_core.formats.batches.record_batch import RecordBatch
+from aquifer_core.formats.batches.record_batch import RecordBatch, TimestampType
 from aquifer_core.ids import TopicIdPartition
 from aquifer_rpc.telemetry import semconv
 
@@ -36,6 +36,7 @@ class DisklessWrites:
         self._client = client
         self._admission = admission
         self._request: WriteRequest | None = None
+        self._log_append_time_topics: set[str] = set()
         self._results: list[asyncio.Future[CommitResult]] = []
 
     async def add(
@@ -55,8 +56,18 @@ class DisklessWrites:
         config = _log_config(tuple(topic.configs.items()), services.config.log_defaults)
         batch = await self._admission.validate(records, config)
         analyze_records(batch, AppendOrigin.CLIENT, config, services.clock.now_ms())
+        writer = services.wal
+        if config.is_coordinated:
+            assert services.coordinated_wal is not None
+            writer = services.coordinated_wal
+            if batch.is_transactional:
+                await services.transactions.appender.add_implicitly(
+                    topic.id_of(index), batch, body.transactional_id, version
+                )
+            if config.message_timestamp_type is TimestampType.LOG_APPEND_TIME:
+                self._log_append_time_topics.add(topic.name)
         self._request = self._request or self._begin(body, version)
-        result = await services.wal.write(topic.id_of(index), batch, self._request)
+        result = await writer.write(topic.id_of(index), batch, self._request)
         if body.acks == 0:
             result.add_done_callback(self._close_on_failure)
         self._results.append(result)
@@ -85,7 +96,9 @@ class DisklessWrites:
         timeout_s = millis(body.timeout) / 1000 if body.acks == -1 else _DEFAULT_TIMEOUT_S
         return WriteRequest(
             connection=self._client,
-            options=ProduceOptions(body.acks == -1, version, body.transactional_id),
+            options=ProduceOptions(
+                body.acks == -1, version, body.transactional_id, self._log_append_time_topics
+            ),
             deadline_s=asyncio.get_running_loop().time() + min(timeout_s, _MAX_TIMEOUT_S),
             span=TRACER.start_span(semconv.DISKLESS_PRODUCE_SPAN.name),
         )

@@ -5,14 +5,14 @@ from collections.abc import Sequence
 from aquifer_core.formats.batches.checksum import Buffer
 from aquifer_core.formats.batches.control_records import EndTxnMarker, marker_of
 from aquifer_core.formats.batches.record_batch import RecordBatch
+from aquifer_core.journal.placeholder import coordinates_of, is_placeholder, logical_size
+from aquifer_core.producers.entry import BatchMetadata
 
 from aquifer_broker.log.append.plan import AppendPlan, plan_leader_append, plan_replica_append
 from aquifer_broker.log.append.roll import roll_log
 from aquifer_broker.log.append.validation import AnalyzedRecords, analyze_records
 from aquifer_broker.log.diskless.admission import check_above_floor, find_commit
-from aquifer_broker.log.diskless.placeholder import coordinates_of, is_placeholder, logical_size
 from aquifer_broker.log.diskless.segment import DisklessSegment
-from aquifer_broker.log.producers.entry import BatchMetadata
 from aquifer_broker.log.resources import LogResources
 from aquifer_broker.log.segments.segment import LogSegment
 from aquifer_broker.log.state import LogState

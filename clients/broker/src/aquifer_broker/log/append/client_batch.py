@@ -29,6 +29,7 @@ from aquifer_core.formats.batches.record_decompression import ExpansionError, de
 from aquifer_core.formats.batches.record_scan import renumber_records, scan_records
 from aquifer_core.formats.batches.records import decode_records
 from aquifer_core.formats.batches.varint import read_varint
+from aquifer_core.journal.placeholder import PLACEHOLDER_MASK
 
 from aquifer_broker.log.append.lanes import (
     INLINE,
@@ -41,7 +42,6 @@ from aquifer_broker.log.append.lanes import (
 )
 from aquifer_broker.log.append.request_work import RequestWork
 from aquifer_broker.log.config import LogConfig
-from aquifer_broker.log.diskless.placeholder import PLACEHOLDER_MASK
 from aquifer_broker.log.errors import (
     InvalidRecordError,
     InvalidTimestampError,

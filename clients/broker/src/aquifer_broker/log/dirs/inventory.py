@@ -16,9 +16,9 @@ from aquifer_core.formats.log_dir.leader_epoch_checkpoint import parse_leader_ep
 from aquifer_core.formats.log_dir.meta_properties import parse_meta_properties
 from aquifer_core.formats.log_dir.offset_checkpoint import parse_offsets
 from aquifer_core.formats.log_dir.partition_metadata import parse_partition_metadata
+from aquifer_core.journal.placeholder import is_placeholder
 
 from aquifer_broker.log.dirs.log_dir import MAX_NAME_BYTES, STRAY_SUFFIX
-from aquifer_broker.log.diskless.placeholder import is_placeholder
 
 T = TypeVar("T")
 

@@ -4,8 +4,8 @@ from typing import ClassVar
 
 from aquifer_core.errors import PreconditionError
 from aquifer_core.formats.batches.record_batch import RecordBatch, TimestampType
+from aquifer_core.journal.placeholder import Coordinates
 
-from aquifer_broker.log.diskless.placeholder import Coordinates
 from aquifer_broker.log.state import LogState
 from aquifer_broker.log.values import AppendInfo
 

@@ -8,12 +8,12 @@ from aquifer_core.cluster_metadata.wal import WalFileId
 from aquifer_core.errors import ErrorReason, UnavailableError
 from aquifer_core.formats.batches.checksum import Buffer
 from aquifer_core.formats.batches.record_batch import RecordBatch
+from aquifer_core.journal.placeholder import Coordinates
+from aquifer_core.producers.gaps import has_sequence_gap
 
 from aquifer_broker.log.dirs.guard import LogGuard
 from aquifer_broker.log.diskless.admission import find_commit
-from aquifer_broker.log.diskless.placeholder import Coordinates
 from aquifer_broker.log.diskless.segment import DisklessSegment
-from aquifer_broker.log.producers.entry import is_next_sequence
 from aquifer_broker.log.state import LogState
 from aquifer_broker.log.values import AppendInfo, FetchIsolation
 
@@ -35,17 +35,31 @@ class RecordSource(Protocol):
         """
 
 
+class JournalLink(Protocol):
+    """Connects a copy to the coordinator that orders its batches. Both methods raise `UnavailableError`."""
+
+    async def catch_up(self) -> None:
+        """Returns once the copy has every record that was acknowledged before the call."""
+
+    async def await_mirror(self) -> None:
+        """Returns once a rebuild would give the copy's records the same offsets. Only then may they be tiered."""
+
+
 class DisklessLog:
     """Available on every `PartitionLog`, whatever the topic's current mode.
 
     Attributes:
         source: Set when the partition is hosted by a broker with access to WAL files.
         recorded_start: The log start offset that the metadata service is known to have.
+        journal: Set if the log is a copy of a coordinated partition.
+        joined_epoch: The leader epoch that the journal has recorded and this copy has reached.
     """
 
     def __init__(self, state: LogState, guard: LogGuard) -> None:
         self.source: RecordSource | None = None
         self.recorded_start = 0
+        self.journal: JournalLink | None = None
+        self.joined_epoch = -1
         self._state = state
         self._guard = guard
 
@@ -107,12 +121,7 @@ class DisklessLog:
 
     def has_sequence_gap(self, batch: RecordBatch) -> bool:
         """Whether earlier batches of an idempotent producer are missing."""
-        entry = self._state.producers.get(batch.producer_id)
-        if entry is None or entry.epoch < batch.producer_epoch:
-            return batch.base_sequence != 0
-        is_ahead = 0 < (batch.base_sequence - entry.last_sequence) % 2**31 < 2**30
-        is_next = is_next_sequence(entry.last_sequence, batch.base_sequence)
-        return entry.epoch == batch.producer_epoch and is_ahead and not is_next
+        return has_sequence_gap(self._state.producers.get(batch.producer_id), batch)
 
     def placeholders(self, segment: DisklessSegment, batches: range) -> list[RecordBatch]:
         """Reads batches as they are on the disk.

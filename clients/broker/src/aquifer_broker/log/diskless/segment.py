@@ -8,8 +8,8 @@ import structlog
 from aquifer_core.cluster_metadata.wal import WalFileId
 from aquifer_core.errors import CorruptRecordError
 from aquifer_core.formats.batches.record_batch import RecordBatch, iter_batches, validate_crc
+from aquifer_core.journal.placeholder import Coordinates, coordinates_of, is_placeholder
 
-from aquifer_broker.log.diskless.placeholder import Coordinates, coordinates_of, is_placeholder
 from aquifer_broker.log.segments.segment import LogSegment
 from aquifer_broker.log.values import AppendedBatch
 

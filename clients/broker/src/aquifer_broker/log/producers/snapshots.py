@@ -13,8 +13,8 @@ from aquifer_core.formats.log_dir.segment_files import (
     parse_base_offset,
     segment_file_name,
 )
+from aquifer_core.producers.state import ProducerState
 
-from aquifer_broker.log.producers.state import ProducerState
 from aquifer_broker.log.segments.batch_scan import BatchLocation, find_batch, next_batch, read_batch
 from aquifer_broker.log.segments.segment import LogSegment
 from aquifer_broker.log.values import AppendedBatch

@@ -6,8 +6,8 @@ from aquifer_core.formats.batches.control_records import EndTxnMarker, marker_of
 from aquifer_core.formats.batches.record_batch import RecordBatch, validate_crc
 from aquifer_core.formats.indexes.entry_index import MAX_RELATIVE
 from aquifer_core.leader_epoch import LeaderEpochCache
+from aquifer_core.producers.state import ProducerState
 
-from aquifer_broker.log.producers.state import ProducerState
 from aquifer_broker.log.segments.batch_scan import next_batch, read_batch
 from aquifer_broker.log.segments.segment import LogSegment
 from aquifer_broker.log.values import AppendedBatch

@@ -9,6 +9,7 @@ import structlog
 from aquifer_core.formats.log_dir.leader_epoch_checkpoint import format_leader_epochs
 from aquifer_core.formats.log_dir.segment_files import LEADER_EPOCH_CHECKPOINT_NAME
 from aquifer_core.leader_epoch import LeaderEpochCache, LeaderEpochEntry
+from aquifer_core.producers.state import ProducerState
 
 from aquifer_broker.log.append.flush import save_leader_epochs
 from aquifer_broker.log.atomic_file import fsync_directory, write_atomically
@@ -19,7 +20,6 @@ from aquifer_broker.log.producers.snapshots import (
     snapshot_offsets,
     snapshot_path,
 )
-from aquifer_broker.log.producers.state import ProducerState
 from aquifer_broker.log.resources import LogResources
 from aquifer_broker.log.segments.segment import LogSegment
 from aquifer_broker.log.state import LogState

@@ -109,6 +109,8 @@ async def export_segment(
                 producer_snapshot=_snapshot(state, end),
                 leader_epochs=format_leader_epochs(state.leader_epochs.entries_in_range(-1, end)),
             )
+        if diskless.journal is not None:
+            await diskless.journal.await_mirror()
         if summary is not None:
             interval_bytes = state.config.index_interval_bytes
             data = await materialised_data(diskless, summary, base_offset, data, interval_bytes)

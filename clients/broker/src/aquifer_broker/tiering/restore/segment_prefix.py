@@ -14,11 +14,11 @@ from aquifer_core.formats.batches.control_records import marker_of
 from aquifer_core.formats.batches.record_batch import iter_batches
 from aquifer_core.leader_epoch import LeaderEpochCache
 from aquifer_core.ports import RemoteLogMetadataManager, RemoteStorageManager
+from aquifer_core.producers.state import ProducerState
 from aquifer_core.remote_log.lineage import readable_until
 from aquifer_core.segment import RemoteLogSegmentMetadata
 
 from aquifer_broker.log.partition_log import PartitionLog
-from aquifer_broker.log.producers.state import ProducerState
 from aquifer_broker.log.values import AppendedBatch
 from aquifer_broker.tiering.restore.remote_part import fetch_leader_epochs, fetch_producer_snapshot
 

@@ -447,3 +447,59 @@ client_quota = Table(
     Column("client_id", Text, primary_key=True),
     Column("bytes_per_second", Double, nullable=False),
 )
+
+# --- the journal of the batch coordinators --------------------------------------------------------
+
+journal_shard = Table(
+    "journal_shard",
+    metadata,
+    Column("shard", Integer, primary_key=True, autoincrement=False),
+    Column("term", BigInteger, nullable=False, server_default="0"),
+    Column("owner", Text, nullable=False, server_default=""),
+    Column("address", Text, nullable=False, server_default=""),
+    Column(
+        "lease_expires_at",
+        DateTime(timezone=True),
+        nullable=False,
+        server_default=text("to_timestamp(0)"),
+    ),
+    Column("head_sequence", BigInteger, nullable=False, server_default="0"),
+    Column("head_hash", LargeBinary, nullable=False),
+    Column("checkpoint_sequence", BigInteger, nullable=False, server_default="0"),
+    Column("floor", BigInteger, nullable=False, server_default="-1"),
+)
+
+journal = Table(
+    "journal",
+    metadata,
+    Column("shard", Integer, primary_key=True, autoincrement=False),
+    Column("sequence", BigInteger, primary_key=True, autoincrement=False),
+    Column("wal_epoch", BigInteger, nullable=False),
+    Column("data", LargeBinary, nullable=False),
+)
+
+coordinated_log = Table(
+    "coordinated_log",
+    metadata,
+    Column("topic_id", Uuid, primary_key=True),
+    Column("partition", Integer, primary_key=True, autoincrement=False),
+    Column("shard", Integer, nullable=False),
+    Column("leader_epoch", Integer, nullable=False, server_default="0"),
+    Column("log_start_offset", BigInteger, nullable=False, server_default="0"),
+    Column("released_offset", BigInteger, nullable=False, server_default="0"),
+    Column("released_epoch", Integer, nullable=False, server_default="-1"),
+    Column("end_offset", BigInteger, nullable=False, server_default="0"),
+    Column("producers", LargeBinary, nullable=False, server_default=""),
+)
+
+coordinated_chunk = Table(
+    "coordinated_chunk",
+    metadata,
+    Column("topic_id", Uuid, primary_key=True),
+    Column("partition", Integer, primary_key=True, autoincrement=False),
+    Column("end_offset", BigInteger, primary_key=True, autoincrement=False),
+    Column("start_offset", BigInteger, nullable=False),
+    Column("first_wal_epoch", BigInteger, nullable=False),
+    Column("last_wal_epoch", BigInteger, nullable=False),
+    Column("entries", LargeBinary, nullable=False),
+)

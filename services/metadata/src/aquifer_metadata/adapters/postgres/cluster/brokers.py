@@ -19,7 +19,7 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.cluster import broker_claims
 from aquifer_metadata.adapters.postgres.cluster import change_log as cluster_log
-from aquifer_metadata.adapters.postgres.cluster.partitions import apply_transition
+from aquifer_metadata.adapters.postgres.cluster.partitions import apply_transition, move_homes
 from aquifer_metadata.adapters.postgres.cluster.rows import (
     broker_from_row,
     broker_values,
@@ -242,6 +242,7 @@ class SqlBrokerStore:
             topic_partition.c.replicas.contains([announced.broker_id]),
             partial(leadership.registered, broker_id=announced.broker_id, intact=intact),
         )
+        await move_homes(changes, registered=announced.broker_id)
         await changes.finish()
         return self._registration(changes, broker_epoch)
 
@@ -263,6 +264,7 @@ async def _end_leases(changes: cluster_log.ClusterTransaction, gone: Collection[
         topic_partition.c.replicas.overlap(list(gone)),
         partial(leadership.fenced, broker_ids=gone),
     )
+    await move_homes(changes)
 
 
 def _refuse_older(found: Row[Any], announced: BrokerInfo) -> None:

@@ -1,7 +1,7 @@
 """Partition count, replica assignment and initial leaders of new partitions."""
 
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from aquifer_core.bounds.stored import new_partitions_bound
 from aquifer_core.cluster_metadata.topology import (
@@ -11,14 +11,17 @@ from aquifer_core.cluster_metadata.topology import (
     PartitionInfo,
     TopicInfo,
 )
-from aquifer_core.config.topic import DISKLESS_ENABLE, is_true
+from aquifer_core.config.definitions import refusal
+from aquifer_core.config.topic import DISKLESS_ENABLE, DISKLESS_MODE, is_coordinated, is_true
 from aquifer_core.errors import ErrorReason, InvalidRequestError
+from aquifer_core.journal.logs import COORDINATED_FEATURE
 from sqlalchemy import func, select
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.cluster.rows import load_brokers
 from aquifer_metadata.adapters.postgres.tables import topic_partition
 from aquifer_metadata.domain import leadership, placement
+from aquifer_metadata.domain.homes import home_of
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -69,6 +72,10 @@ class PartitionFactory:
             InvalidRequestError: the request is invalid (INVALID_PARTITIONS,
                 INVALID_REPLICATION_FACTOR).
         """
+        if is_coordinated(new.configs):
+            # Tools set a replication factor, which has no meaning here.
+            numbers = await self._replicas_of_new(connection, replace(new, replication_factor=1))
+            return await self._at_homes(connection, new.name, numbers)
         return await self._placed(connection, await self._replicas_of_new(connection, new))
 
     async def of_grown(
@@ -80,7 +87,26 @@ class PartitionFactory:
             InvalidRequestError: the request is invalid (INVALID_PARTITIONS,
                 INVALID_REPLICATION_FACTOR).
         """
-        return await self._placed(connection, await self._replicas_of_grown(connection, found, new))
+        replicas = await self._replicas_of_grown(connection, found, new)
+        if is_coordinated(found.configs):
+            return await self._at_homes(connection, found.name, replicas)
+        return await self._placed(connection, replicas)
+
+    async def _at_homes(
+        self, connection: AsyncConnection, name: str, numbers: Iterable[int]
+    ) -> tuple[PartitionInfo, ...]:
+        live = [each for each in await self._all_brokers(connection) if each.alive]
+        lacking = [each.broker_id for each in live if COORDINATED_FEATURE not in each.features]
+        if lacking or not live:
+            raise refusal(
+                DISKLESS_MODE,
+                "coordinator",
+                f"every broker must be upgraded and have remote storage enabled; check brokers {lacking}",
+            )
+        ids = [each.broker_id for each in live]
+        return await self._placed(
+            connection, {each: (home_of(name, each, ids),) for each in numbers}
+        )
 
     async def _placed(
         self, connection: AsyncConnection, replicas: Mapping[int, tuple[int, ...]]

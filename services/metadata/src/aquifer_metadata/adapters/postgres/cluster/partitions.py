@@ -21,7 +21,7 @@ from aquifer_core.errors import (
     RemoteResourceNotFoundError,
 )
 from aquifer_core.text.escaping import shortened
-from sqlalchemy import ColumnElement, Integer, any_, literal
+from sqlalchemy import ColumnElement, Integer, any_, literal, select
 from sqlalchemy.dialects.postgresql import ARRAY
 from sqlalchemy.ext.asyncio import AsyncConnection
 
@@ -41,8 +41,9 @@ from aquifer_metadata.adapters.postgres.cluster.rows import (
 )
 from aquifer_metadata.adapters.postgres.engine.change_signal import CLUSTER, ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database
-from aquifer_metadata.adapters.postgres.tables import topic, topic_partition
+from aquifer_metadata.adapters.postgres.tables import coordinated_log, topic, topic_partition
 from aquifer_metadata.domain import leadership, placement
+from aquifer_metadata.domain.homes import homed
 
 _Request = TypeVar("_Request", bound=IsrChange | ReplicaReport | TopicPartition)
 
@@ -60,12 +61,25 @@ class Transition(Protocol):
 async def apply_transition(
     changes: ClusterTransaction, condition: ColumnElement[bool], transition: Transition
 ) -> None:
-    """Applies a rule to every partition that meets a condition."""
+    """Applies a rule to every partition that meets a condition, unless it is coordinated."""
     live = await live_broker_epochs(changes.connection)
     changed = {
         each.key: after
         for each in await load_partitions(changes.connection, condition)
-        if (after := transition(each.state, live=live, unclean=each.unclean)) != each.state
+        if not each.coordinated
+        and (after := transition(each.state, live=live, unclean=each.unclean)) != each.state
+    }
+    await _store(changes, changed)
+
+
+async def move_homes(changes: ClusterTransaction, *, registered: int | None = None) -> None:
+    """Gives the coordinated partitions their homes among the brokers that are alive now."""
+    live = await live_broker_epochs(changes.connection)
+    has_log = topic_partition.c.topic_id.in_(select(coordinated_log.c.topic_id))
+    changed = {
+        each.key: after
+        for each in await load_partitions(changes.connection, has_log)
+        if (after := homed(each.state, each.topic, live, registered=registered)) != each.state
     }
     await _store(changes, changed)
 

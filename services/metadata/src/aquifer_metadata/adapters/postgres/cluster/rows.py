@@ -15,7 +15,13 @@ from aquifer_core.cluster_metadata.topology import (
     TopicInfo,
     TopicPartition,
 )
-from aquifer_core.config.topic import DISKLESS_ENABLE, DISKLESS_USED, may_have_placeholders
+from aquifer_core.config.topic import (
+    DISKLESS_ENABLE,
+    DISKLESS_MODE,
+    DISKLESS_USED,
+    is_coordinated,
+    may_have_placeholders,
+)
 from aquifer_core.ids import KafkaUuid
 from sqlalchemy import (
     ColumnElement,
@@ -41,7 +47,7 @@ from aquifer_metadata.domain.topic_config import UNCLEAN_ELECTION, is_true
 PartitionKey = tuple[uuid.UUID, int]
 
 _ROWS_PER_STEP = 1_000
-_ELECTION_CONFIGS = (UNCLEAN_ELECTION, DISKLESS_ENABLE, DISKLESS_USED)
+_ELECTION_CONFIGS = (UNCLEAN_ELECTION, DISKLESS_ENABLE, DISKLESS_MODE, DISKLESS_USED)
 
 
 class StoredPartition(NamedTuple):
@@ -52,6 +58,7 @@ class StoredPartition(NamedTuple):
     state: PartitionInfo
     unclean: bool
     diskless: bool
+    coordinated: bool = False
 
 
 def to_uuid(value: KafkaUuid) -> uuid.UUID:
@@ -234,6 +241,7 @@ async def load_partitions(
             and registered.issuperset(row.replicas)
             and not may_have_placeholders(topics[row.topic_id]),
             may_have_placeholders(topics[row.topic_id]),
+            is_coordinated(topics[row.topic_id]),
         )
         for row in rows
         if row.topic_id in topics

@@ -12,6 +12,7 @@ from aquifer_core.cluster_metadata.metadata_topic import STATE_CONFIG
 from aquifer_core.cluster_metadata.recovery import EXPIRATION_PAUSED
 from aquifer_core.cluster_metadata.topology import NewPartitions, NewTopic, TopicInfo, TopicResult
 from aquifer_core.config.declared import configs_to_store
+from aquifer_core.config.topic import is_coordinated
 from aquifer_core.errors import (
     AlreadyExistsError,
     AquiferError,
@@ -46,6 +47,7 @@ from aquifer_metadata.adapters.postgres.cluster.rows import (
 )
 from aquifer_metadata.adapters.postgres.engine.change_signal import CLUSTER, ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database, Work
+from aquifer_metadata.adapters.postgres.journal.new_logs import start_logs
 from aquifer_metadata.adapters.postgres.remote_log.deletions import mark_topic
 from aquifer_metadata.adapters.postgres.remote_log.ownership import STATE_IN_USE
 from aquifer_metadata.adapters.postgres.tables import (
@@ -336,6 +338,8 @@ async def _grown(
     if not validate_only:
         topic_id = to_uuid(found.topic_id)
         await insert_partitions(changes.connection, [(topic_id, each) for each in added])
+        if is_coordinated(found.configs):
+            await start_logs(changes.connection, [(topic_id, each.partition) for each in added])
         changes.topic_ids.add(topic_id)
     grown = replace(found, partitions=found.partitions + added)
     return TopicResult(name=new.name, topic_id=found.topic_id, topic=grown)
@@ -384,6 +388,15 @@ async def insert_topics(changes: ClusterTransaction, topics: Collection[TopicInf
     await insert_partitions(
         changes.connection,
         [(topic_id, each) for topic_id, made in by_id.items() for each in made.partitions],
+    )
+    await start_logs(
+        changes.connection,
+        [
+            (topic_id, each.partition)
+            for topic_id, made in by_id.items()
+            if is_coordinated(made.configs)
+            for each in made.partitions
+        ],
     )
     changes.topic_ids.update(by_id)
 

@@ -25,7 +25,7 @@ from aquifer_metadata.adapters.postgres.engine.database import Database
 
 _PAGE_SIZE: Final = 200
 _NOW_MS: Final = "(extract(epoch FROM now()) * 1000)::bigint"
-_SUSPENDED: Final = (
+DELETION_SUSPENDED: Final = (
     "EXISTS (SELECT FROM cluster_recovery WHERE outdated OR cardinality(awaited_brokers) > 0)"
 )
 _PAUSED: Final = f"coalesce(lower(trim(t.configs ->> '{EXPIRATION_PAUSED}')) = 'true', false)"
@@ -41,7 +41,7 @@ FROM added, unnest(CAST(:topic_ids AS uuid[]), CAST(:partitions AS int[]), CAST(
 ON CONFLICT DO NOTHING
 """)
 _SUMMARY: Final = text(f"""
-SELECT cluster_id, wal_epoch AS epoch, wal_floor AS floor, {_SUSPENDED} AS suspended, f.*
+SELECT cluster_id, wal_epoch AS epoch, wal_floor AS floor, {DELETION_SUSPENDED} AS suspended, f.*
 FROM cluster, (
   SELECT count(*) AS files, coalesce(sum(size_bytes), 0)::bigint AS size_bytes,
     greatest({_NOW_MS} - min(created_ms), 0) AS oldest_age_ms FROM wal_file) f
@@ -51,7 +51,7 @@ SELECT f.*, pins.* FROM wal_file f, LATERAL (
   SELECT array_agg(topic_id) AS topic_ids, array_agg(topic) AS topics, array_agg(partition) AS partitions
   FROM wal_pin p WHERE :with_pins AND p.name = f.name) pins
 WHERE (epoch, name) > (:epoch, :name) AND (NOT :deletable OR (
-  epoch <= (SELECT wal_floor FROM cluster) AND NOT {_SUSPENDED}
+  epoch <= (SELECT wal_floor FROM cluster) AND NOT {DELETION_SUSPENDED}
   AND NOT EXISTS (SELECT FROM wal_pin p WHERE p.name = f.name)))
 ORDER BY epoch, name LIMIT {_PAGE_SIZE}
 """)
@@ -69,7 +69,7 @@ ORDER BY p.topic, p.partition
 # One statement, so the leader epoch is not older than the floor.
 _FLOOR_AND_LEADER_EPOCH: Final = text(f"""
 SELECT wal_floor, leader_epoch FROM cluster, topic_partition JOIN topic t USING (topic_id)
-WHERE topic_id = :topic_id AND partition = :partition AND NOT {_PAUSED} AND NOT {_SUSPENDED}
+WHERE topic_id = :topic_id AND partition = :partition AND NOT {_PAUSED} AND NOT {DELETION_SUSPENDED}
 """)
 _RELEASE: Final = text("""
 DELETE FROM wal_pin WHERE topic_id = :topic_id AND partition = :partition AND epoch <= :floor
@@ -80,10 +80,10 @@ _RELEASE_DELETED: Final = text(f"""
 DELETE FROM wal_pin p USING remote_log_partition r
 WHERE r.topic_id = p.topic_id AND r.partition = p.partition
   AND r.delete_state > {int(RemotePartitionDeleteState.DELETE_PARTITION_MARKED)}
-  AND NOT EXISTS (SELECT FROM topic t WHERE t.topic_id = p.topic_id) AND NOT {_SUSPENDED}
+  AND NOT EXISTS (SELECT FROM topic t WHERE t.topic_id = p.topic_id) AND NOT {DELETION_SUSPENDED}
 """)
 _MAY_EXIST: Final = text(
-    f"SELECT EXISTS (SELECT FROM topic WHERE topic_id = :topic_id) OR {_SUSPENDED}"
+    f"SELECT EXISTS (SELECT FROM topic WHERE topic_id = :topic_id) OR {DELETION_SUSPENDED}"
 )
 _RELEASE_TOPIC: Final = text("DELETE FROM wal_pin WHERE topic_id = :topic_id")
 _REMOVE: Final = text("""

@@ -12,15 +12,14 @@ from aquifer_core.formats.log_dir.producer_snapshot import (
     decode_producers,
     encode_producers,
 )
-
-from aquifer_broker.log.errors import (
+from aquifer_core.producers.entry import BatchMetadata, ProducerEntry, is_next_sequence
+from aquifer_core.producers.errors import (
     InvalidProducerEpochError,
     InvalidTxnStateError,
     OutOfOrderSequenceError,
     TransactionCoordinatorFencedError,
 )
-from aquifer_broker.log.producers.entry import BatchMetadata, ProducerEntry, is_next_sequence
-from aquifer_broker.log.values import AppendedBatch, AppendOrigin
+from aquifer_core.producers.values import AppendedBatch, AppendOrigin
 
 
 class CompletedTransaction(NamedTuple):

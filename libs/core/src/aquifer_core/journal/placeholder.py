@@ -32,7 +32,9 @@ _VALUE_BYTES: Final = len(_MAGIC) + _COORDINATES.size
 _PREFIX: Final = bytes((2 * (_VALUE_BYTES + 6), 0, 0, 0, 1, 2 * _VALUE_BYTES)) + _MAGIC
 _SUFFIX: Final = b"\0"
 
-PLACEHOLDER_BYTES: Final = BATCH_HEADER_BYTES + len(_PREFIX) + _COORDINATES.size + len(_SUFFIX)
+_COORDINATES_POSITION: Final = BATCH_HEADER_BYTES + len(_PREFIX)
+
+PLACEHOLDER_BYTES: Final = _COORDINATES_POSITION + _COORDINATES.size + len(_SUFFIX)
 
 # The indexes of all partitions share one object per file.
 _file_id: Final = lru_cache(maxsize=1 << 14)(WalFileId)
@@ -78,6 +80,11 @@ def make_placeholder(batch: RecordBatch, file: WalFileId, position: int) -> Reco
 def coordinates_of(placeholder: RecordBatch) -> Coordinates:
     """Where the records of a placeholder are."""
     return Coordinates.decode(placeholder.records_data, len(_PREFIX))
+
+
+def encoded_coordinates(placeholder: bytes) -> bytes:
+    """As `coordinates_of(...).encode()`, without decoding anything."""
+    return placeholder[_COORDINATES_POSITION : _COORDINATES_POSITION + _COORDINATES.size]
 
 
 def logical_size(batch: RecordBatch) -> int:

@@ -1,0 +1,1 @@
+"""Clients of the batch coordinators, their journal and its mirror."""

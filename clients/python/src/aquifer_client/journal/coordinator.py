@@ -1,0 +1,112 @@
+"""Client of the batch coordinator that owns a shard."""
+
+import asyncio
+from collections.abc import Callable, Collection, Mapping, Sequence
+from typing import Any, Final, Self
+
+from aquifer.coordinator.v1 import batch_coordinator_service_pb2 as pb
+from aquifer.coordinator.v1.batch_coordinator_service_pb2_grpc import BatchCoordinatorServiceStub
+from aquifer_core.errors import DeadlineExceededError, NotLeaderError, UnavailableError
+from aquifer_core.journal.commits import Commit, EndRequest, Result, decode_results, encode_commits
+from aquifer_core.journal.following import Position, Update
+from aquifer_core.journal.logs import LogKey
+from aquifer_core.journal.store import JournalStore
+from aquifer_rpc.channel import Channel, connect
+from aquifer_rpc.client.calls import call_unary
+from aquifer_rpc.journal_convert import position_to_pb, update_from_pb
+from aquifer_rpc.settings import GrpcClientSettings
+
+_DEADLINE_S: Final = 5.0
+
+
+class CoordinatorClient:
+    """Makes one attempt per call, and looks the owner up again after a failure. An async context manager.
+
+    Raises from every call:
+        UnavailableError: No coordinator serves the shard now, or it did not respond; the outcome is unknown.
+    """
+
+    def __init__(self, shard: int, store: JournalStore, settings: GrpcClientSettings) -> None:
+        self._shard = shard
+        self._store = store
+        self._settings = settings
+        self._lookup = asyncio.Lock()
+        self._is_current = False
+        self._address = ""
+        self._owner: tuple[Channel, BatchCoordinatorServiceStub] | None = None
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        if self._owner is not None:
+            await self._owner[0].close()
+
+    async def commit(self, commits: Sequence[Commit], ids: Mapping[int, str]) -> list[Result]:
+        """Orders batches. `ids` has the transactional ids by producer id."""
+        request = pb.CommitBatchesRequest(
+            shard=self._shard, commits=encode_commits(commits), transactional_ids=ids
+        )
+        return decode_results((await self._call(lambda stub: stub.CommitBatches, request)).results)
+
+    async def end_transaction(self, keys: Sequence[LogKey], end: EndRequest) -> list[Result]:
+        """Orders markers."""
+        request = pb.WriteMarkersRequest(shard=self._shard, keys=keys, **end._asdict())
+        return decode_results((await self._call(lambda stub: stub.WriteMarkers, request)).results)
+
+    async def follow(
+        self,
+        session: int,
+        positions: Collection[Position],
+        forgotten: Collection[LogKey],
+        *,
+        opens: bool,
+        max_wait_s: float,
+    ) -> list[Update]:
+        """What a session's copies lack. Also raises `ConcurrentUpdateError` if the session is unknown."""
+        request = pb.FollowLogsRequest(
+            shard=self._shard,
+            session=session,
+            opens=opens,
+            positions=map(position_to_pb, positions),
+            forgotten=forgotten,
+            max_wait_ms=int(max_wait_s * 1000),
+        )
+        response = await self._call(lambda stub: stub.FollowLogs, request, max_wait_s)
+        return [update_from_pb(each) for each in response.updates]
+
+    async def sync(self, keys: Sequence[LogKey], *, mirrored: bool = False) -> Sequence[int]:
+        """End offsets that are no lower than any acknowledged one; -1 for an unknown log."""
+        request = pb.SyncLogsRequest(shard=self._shard, keys=keys, mirrored=mirrored)
+        return list((await self._call(lambda stub: stub.SyncLogs, request)).end_offsets)
+
+    async def _call(self, method: Callable[[Any], Any], request: Any, wait_s: float = 0) -> Any:
+        try:
+            stub = await self._stub()
+            return await call_unary(
+                method(stub), request, deadline_s=_DEADLINE_S + wait_s, retry=False
+            )
+        except (NotLeaderError, UnavailableError, DeadlineExceededError) as error:
+            self._is_current = False
+            raise UnavailableError(f"the batch coordinator is unavailable: {error}") from error
+
+    async def _stub(self) -> BatchCoordinatorServiceStub:
+        async with self._lookup:
+            if not self._is_current:
+                shards = (await self._store.describe()).shards
+                owned = [each for each in shards if each.shard == self._shard and each.owner]
+                if not owned:
+                    raise UnavailableError(
+                        f"no coordinator owns shard {self._shard}; start aquifer-coordinator"
+                    )
+                await self._connect(owned[0].address)
+                self._is_current = True
+            assert self._owner is not None
+            return self._owner[1]
+
+    async def _connect(self, address: str) -> None:
+        if address != self._address:
+            previous, channel = self._owner, connect(address, settings=self._settings)
+            self._address, self._owner = address, (channel, BatchCoordinatorServiceStub(channel))
+            if previous is not None:
+                await previous[0].close()

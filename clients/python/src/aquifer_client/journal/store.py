@@ -1,0 +1,94 @@
+"""Client of the journal in the metadata service."""
+
+from collections.abc import AsyncGenerator, AsyncIterator, Collection, Sequence
+from contextlib import aclosing
+from typing import Final
+
+from aquifer.metadata.v1 import journal_service_pb2 as pb
+from aquifer.metadata.v1.journal_service_pb2_grpc import JournalServiceStub
+from aquifer_core.journal.logs import LogKey
+from aquifer_core.journal.rounds import Head, Round, decode_rounds
+from aquifer_core.journal.store import Checkpoint, Chunk, EpochUse, Lease, Shards, StoredLog
+from aquifer_rpc import journal_convert as convert
+from aquifer_rpc.channel import Channel
+from aquifer_rpc.client.calls import call_stream, call_unary, call_upload
+from aquifer_rpc.group_pages import pages
+
+_DEADLINE_S: Final = 5.0
+_LEASE_DEADLINE_S: Final = 2.0
+_BULK_DEADLINE_S: Final = 60.0
+
+
+class GrpcJournalStore:
+    """Implements `JournalStore`."""
+
+    def __init__(self, channel: Channel) -> None:
+        self._stub = JournalServiceStub(channel)
+
+    async def describe(self) -> Shards:
+        request = pb.DescribeShardsRequest()
+        response = await call_unary(self._stub.DescribeShards, request, deadline_s=_DEADLINE_S)
+        return convert.shards_from_pb(response.shards)
+
+    async def claim(self, owner: str, address: str) -> Shards:
+        request = pb.ClaimShardsRequest(owner=owner, address=address)
+        response = await call_unary(self._stub.ClaimShards, request, deadline_s=_LEASE_DEADLINE_S)
+        return convert.shards_from_pb(response.shards)
+
+    async def release(self, lease: Lease) -> None:
+        request = pb.ReleaseShardRequest(lease=convert.lease_to_pb(lease))
+        await call_unary(self._stub.ReleaseShard, request, deadline_s=_LEASE_DEADLINE_S)
+
+    async def append(self, lease: Lease, previous: Head, added: Round | None) -> None:
+        request = pb.AppendRoundRequest(
+            lease=convert.lease_to_pb(lease),
+            previous=pb.JournalHead(sequence=previous.sequence, hash=previous.hash),
+            round=added.data if added else b"",
+        )
+        await call_unary(self._stub.AppendRound, request, deadline_s=_DEADLINE_S)
+
+    async def rounds(self, shard: int) -> AsyncIterator[Round]:
+        request = pb.ListRoundsRequest(shard=shard)
+        responses = call_stream(self._stub.ListRounds, request, deadline_s=_BULK_DEADLINE_S)
+        async with aclosing(responses):
+            async for response in responses:
+                for each in decode_rounds(response.round):
+                    yield each
+
+    async def logs(self, shard: int, keys: Collection[LogKey]) -> Sequence[StoredLog]:
+        request = pb.ListCoordinatedLogsRequest(shard=shard, keys=keys)
+        responses = call_stream(self._stub.ListCoordinatedLogs, request, deadline_s=_DEADLINE_S)
+        async with aclosing(responses):
+            return [convert.log_from_pb(each) async for page in responses for each in page.logs]
+
+    async def chunks(self, key: LogKey, offset: int) -> Sequence[Chunk]:
+        request = pb.GetChunksRequest(key=key, offset=offset)
+        response = await call_unary(self._stub.GetChunks, request, deadline_s=_DEADLINE_S)
+        return [convert.chunk_from_pb(each) for each in response.chunks]
+
+    async def checkpoint(self, lease: Lease, checkpoint: Checkpoint) -> None:
+        def part() -> pb.PutCheckpointRequest:
+            return pb.PutCheckpointRequest(
+                lease=convert.lease_to_pb(lease),
+                sequence=checkpoint.sequence,
+                floor=checkpoint.floor,
+                items=len(checkpoint.logs) + len(checkpoint.chunks),
+            )
+
+        async def parts() -> AsyncGenerator[pb.PutCheckpointRequest, None]:
+            for logs in pages(map(convert.log_to_pb, checkpoint.logs)):
+                (message := part()).logs.extend(logs)
+                yield message
+            for chunks in pages(map(convert.chunk_to_pb, checkpoint.chunks)):
+                (message := part()).chunks.extend(chunks)
+                yield message
+
+        async with aclosing(parts()) as messages:
+            await call_upload(self._stub.PutCheckpoint, messages, deadline_s=_BULK_DEADLINE_S)
+
+    async def epoch_use(self) -> EpochUse | None:
+        response = await call_unary(self._stub.DescribeEpochUse, pb.DescribeEpochUseRequest())
+        if not response.cluster_id:
+            return None
+        used = frozenset((each.first, each.last) for each in response.used)
+        return EpochUse(cluster_id=response.cluster_id, floor=response.floor, used=used)

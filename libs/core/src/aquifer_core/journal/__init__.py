@@ -1,0 +1,1 @@
+"""The journal of a batch coordinator: its formats, values and ports."""

@@ -1,0 +1,85 @@
+"""Commits and their results. They are packed, because a coordinator reads tens of thousands a second."""
+
+import struct
+from collections.abc import Iterable
+from enum import IntEnum
+from typing import Final, NamedTuple
+
+from aquifer_core.errors import InvalidRequestError
+from aquifer_core.journal.logs import KEY_BYTES, LogKey
+from aquifer_core.journal.placeholder import PLACEHOLDER_BYTES
+
+_COMMIT: Final = struct.Struct(f">{KEY_BYTES}s{PLACEHOLDER_BYTES}s?40s??")
+_RESULT: Final = struct.Struct(">hqqq")
+
+
+class Code(IntEnum):
+    """Kafka's error codes that a coordinator gives itself, beside those of producer state."""
+
+    EARLY = -2
+    """Not Kafka's: something must come first. Nothing is recorded; send the commit again."""
+    NONE = 0
+    UNKNOWN_TOPIC_OR_PARTITION = 3
+    REQUEST_TIMED_OUT = 7
+    INVALID_PRODUCER_EPOCH = 47
+    KAFKA_STORAGE_ERROR = 56
+    TRANSACTION_ABORTABLE = 120
+
+
+class Commit(NamedTuple):
+    """Asks for the offsets of a stored batch.
+
+    Attributes:
+        has_predecessor: The producer's previous batch had no result yet. An idempotent batch must then continue the sequence.
+        predecessor: Encoded coordinates of that batch.
+        log_append_time: The coordinator's clock gives the timestamp.
+        is_last_try: The sender will not wait for a predecessor any longer.
+    """
+
+    key: LogKey
+    placeholder: bytes
+    has_predecessor: bool = False
+    predecessor: bytes = b""
+    log_append_time: bool = False
+    is_last_try: bool = False
+
+
+class Result(NamedTuple):
+    """The outcome of a commit or marker, with the fields of a Produce response."""
+
+    error_code: int
+    base_offset: int = -1
+    log_append_time_ms: int = -1
+    log_start_offset: int = -1
+
+
+class EndRequest(NamedTuple):
+    """Asks for a transaction's markers. No batch of the transaction has a producer epoch below `batch_epoch`."""
+
+    producer_id: int
+    producer_epoch: int
+    coordinator_epoch: int
+    batch_epoch: int
+    commit: bool
+
+
+def encode_commits(commits: Iterable[Commit]) -> bytes:
+    """The field of a request."""
+    return b"".join([_COMMIT.pack(*each) for each in commits])
+
+
+def decode_commits(data: bytes) -> list[Commit]:
+    """Inverts `encode_commits`; raises `InvalidRequestError`."""
+    if len(data) % _COMMIT.size:
+        raise InvalidRequestError(f"commits take {_COMMIT.size} bytes each; got {len(data)} bytes")
+    return list(map(Commit._make, _COMMIT.iter_unpack(data)))
+
+
+def encode_results(results: Iterable[Result]) -> bytes:
+    """The field of a response."""
+    return b"".join([_RESULT.pack(*each) for each in results])
+
+
+def decode_results(data: bytes) -> list[Result]:
+    """Inverts `encode_results`."""
+    return list(map(Result._make, _RESULT.iter_unpack(data)))

@@ -1,0 +1,154 @@
+"""The decisions that a journal records. An entry is one byte for its kind, and a payload whose size the kind fixes."""
+
+import struct
+from collections.abc import Iterator
+from enum import IntEnum
+from typing import Final, NamedTuple
+
+from aquifer_core.errors import CorruptDataError
+from aquifer_core.formats.batches.control_records import (
+    ControlRecordType,
+    EndTxnMarker,
+    encode_end_txn_batch,
+)
+from aquifer_core.formats.batches.record_batch import RecordBatch, patch_header
+from aquifer_core.journal.placeholder import PLACEHOLDER_BYTES
+
+_MARKER: Final = struct.Struct(">Bqiqqhi?")
+_BOUNDS: Final = struct.Struct(">Biqqi")
+_OUTCOME: Final = struct.Struct(">B40shqq")
+_FLOOR: Final = struct.Struct(">Bq")
+
+
+class Kind(IntEnum):
+    """Only batches and markers take offsets. A batch's payload is its placeholder, with offset and leader epoch."""
+
+    BATCH = 1
+    MARKER = 2
+    BOUNDS = 3
+    OUTCOME = 4
+    FLOOR = 5
+
+
+_SIZES: Final[dict[int, int]] = {
+    Kind.BATCH: 1 + PLACEHOLDER_BYTES,
+    Kind.MARKER: _MARKER.size,
+    Kind.BOUNDS: _BOUNDS.size,
+    Kind.OUTCOME: _OUTCOME.size,
+    Kind.FLOOR: _FLOOR.size,
+}
+
+
+class Marker(NamedTuple):
+    """The end of a transaction in a partition. No file holds it."""
+
+    offset: int
+    leader_epoch: int
+    timestamp_ms: int
+    producer_id: int
+    producer_epoch: int
+    coordinator_epoch: int
+    commit: bool
+
+    def encode(self) -> bytes:
+        """The entry."""
+        return _MARKER.pack(Kind.MARKER, *self)
+
+    @classmethod
+    def decode(cls, entry: bytes) -> "Marker":
+        """Inverts `encode`."""
+        return cls(*_MARKER.unpack(entry)[1:])
+
+    @property
+    def record(self) -> EndTxnMarker:
+        """The content of its control batch."""
+        kind = ControlRecordType.COMMIT if self.commit else ControlRecordType.ABORT
+        return EndTxnMarker(control_type=kind, coordinator_epoch=self.coordinator_epoch)
+
+    def batch(self) -> RecordBatch:
+        """The control batch that consumers receive; the same bytes wherever it is generated."""
+        data = bytearray(
+            encode_end_txn_batch(
+                self.record,
+                base_offset=self.offset,
+                timestamp_ms=self.timestamp_ms,
+                producer_id=self.producer_id,
+                producer_epoch=self.producer_epoch,
+            )
+        )
+        patch_header(data, 0, self.offset, self.leader_epoch)
+        return RecordBatch(data)
+
+
+class Bounds(NamedTuple):
+    """What a partition's home decides. No field ever falls.
+
+    Attributes:
+        leader_epoch: Of the home. Later batches and markers carry it.
+        released_offset: Records below it are tiered or deleted, so their entries may go.
+        released_epoch: Leader epoch of the last of those records; -1 if it is deleted.
+    """
+
+    leader_epoch: int = 0
+    log_start_offset: int = 0
+    released_offset: int = 0
+    released_epoch: int = -1
+
+    def encode(self) -> bytes:
+        """The entry."""
+        return _BOUNDS.pack(Kind.BOUNDS, *self)
+
+    @classmethod
+    def decode(cls, entry: bytes) -> "Bounds":
+        """Inverts `encode`."""
+        return cls(*_BOUNDS.unpack(entry)[1:])
+
+
+class Outcome(NamedTuple):
+    """The result of a batch that took no offset, being refused or a duplicate. A resend gets it again."""
+
+    coordinates: bytes
+    error_code: int
+    base_offset: int
+    log_append_time_ms: int
+
+    def encode(self) -> bytes:
+        """The entry."""
+        return _OUTCOME.pack(Kind.OUTCOME, *self)
+
+    @classmethod
+    def decode(cls, entry: bytes) -> "Outcome":
+        """Inverts `encode`."""
+        return cls(*_OUTCOME.unpack(entry)[1:])
+
+
+def encode_floor(wal_epoch: int) -> bytes:
+    """The entry after which files of this WAL epoch and earlier ones are refused."""
+    return _FLOOR.pack(Kind.FLOOR, wal_epoch)
+
+
+def decode_floor(entry: bytes) -> int:
+    """Inverts `encode_floor`."""
+    floor: int = _FLOOR.unpack(entry)[1]
+    return floor
+
+
+def split_entries(data: bytes, prefix_bytes: int = 0) -> Iterator[bytes]:
+    """The entries in a concatenation, each with the prefix that precedes it there.
+
+    Raises:
+        CorruptDataError: An entry is incomplete, or of an unknown kind.
+    """
+    start = 0
+    while start < len(data):
+        kind = data[min(start + prefix_bytes, len(data) - 1)]
+        end = start + prefix_bytes + _SIZES.get(kind, len(data) + 1)
+        if end > len(data):
+            raise CorruptDataError(f"invalid journal entry of kind {kind} at position {start}")
+        yield data[start:end]
+        start = end
+
+
+def batch_of(entry: bytes) -> RecordBatch:
+    """What a log holds for an entry that takes offsets: a placeholder or a control batch."""
+    return RecordBatch(entry[1:]) if entry[0] == Kind.BATCH else Marker.decode(entry).batch()

@@ -1,0 +1,32 @@
+"""Names a partition whose batches a coordinator orders."""
+
+from typing import Final, NewType
+
+from aquifer_core.ids import KafkaUuid
+
+COORDINATED_FEATURE: Final = "coordinated-topics"
+
+KEY_BYTES: Final = 20
+
+LogKey = NewType("LogKey", bytes)
+"""Topic id and partition, big-endian."""
+
+NO_LOG: Final = LogKey(bytes(KEY_BYTES))
+
+ONLY_SHARD: Final = 0
+"""Tables and RPCs name a shard, but every partition is in this one."""
+
+
+def log_key(topic_id: KafkaUuid, partition: int) -> LogKey:
+    """The key of a partition."""
+    return LogKey(topic_id.raw + partition.to_bytes(4))
+
+
+def split_key(key: LogKey) -> tuple[KafkaUuid, int]:
+    """Inverts `log_key`."""
+    return KafkaUuid(key[:16]), int.from_bytes(key[16:])
+
+
+def wal_namespace(cluster_id: str) -> str:
+    """Takes the cluster id's place in the keys of these partitions' WAL files, which have no pins and must not be scanned for any."""
+    return f"{cluster_id}-coordinated"

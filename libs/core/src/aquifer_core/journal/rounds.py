@@ -1,0 +1,82 @@
+"""A round: the entries that one write adds to a shard's journal."""
+
+import hashlib
+import struct
+from collections.abc import Iterator, Sequence
+from typing import Final, NamedTuple
+
+from aquifer_core.errors import CorruptDataError, ErrorReason, PreconditionError
+from aquifer_core.journal.entries import split_entries
+from aquifer_core.journal.logs import KEY_BYTES, LogKey
+
+_VERSION: Final = 1
+_HEADER: Final = struct.Struct(">Bqqq16sI")
+_HASH_BYTES: Final = 16
+
+
+class Head(NamedTuple):
+    """The last round of a journal. Its hash covers every round before it."""
+
+    sequence: int = 0
+    hash: bytes = bytes(_HASH_BYTES)
+
+
+class Round(NamedTuple):
+    """An encoded round.
+
+    Attributes:
+        term: Of its writer, so that equal entries of two owners make different rounds.
+        wal_epoch: No file in this or an earlier round is of a later epoch.
+    """
+
+    head: Head
+    previous_hash: bytes
+    term: int
+    wal_epoch: int
+    data: bytes
+
+    @classmethod
+    def after(cls, previous: Head, term: int, wal_epoch: int, body: bytes) -> "Round":
+        """The next round. `body` has each entry behind the key of its log."""
+        sequence = previous.sequence + 1
+        data = _HEADER.pack(_VERSION, sequence, term, wal_epoch, previous.hash, len(body)) + body
+        return cls(Head(sequence, _hash(data)), previous.hash, term, wal_epoch, data)
+
+    @property
+    def previous(self) -> Head:
+        """The head that it was written onto."""
+        return Head(self.head.sequence - 1, self.previous_hash)
+
+    def entries(self) -> Iterator[tuple[LogKey, bytes]]:
+        """Its entries in order, each with the key of its log."""
+        for each in split_entries(self.data[_HEADER.size :], KEY_BYTES):
+            yield LogKey(each[:KEY_BYTES]), each[KEY_BYTES:]
+
+
+def decode_rounds(data: bytes) -> Sequence[Round]:
+    """The rounds in a concatenation.
+
+    Raises:
+        CorruptDataError: One is incomplete.
+        PreconditionError: A later release wrote one (SCHEMA_MISMATCH).
+    """
+    rounds, start = [], 0
+    while start < len(data):
+        if data[start] != _VERSION:
+            raise PreconditionError(
+                f"the journal has a round of format {data[start]}; upgrade this service",
+                reason=ErrorReason.SCHEMA_MISMATCH,
+            )
+        header = data[start : start + _HEADER.size].ljust(_HEADER.size, b"\xff")
+        _, sequence, term, wal_epoch, previous_hash, size = _HEADER.unpack(header)
+        encoded = data[start : (start := start + _HEADER.size + size)]
+        if start > len(data):
+            raise CorruptDataError(f"round {sequence} of the journal is incomplete")
+        rounds.append(
+            Round(Head(sequence, _hash(encoded)), previous_hash, term, wal_epoch, encoded)
+        )
+    return rounds
+
+
+def _hash(data: bytes) -> bytes:
+    return hashlib.sha256(data).digest()[:_HASH_BYTES]

@@ -1,0 +1,28 @@
+"""What producer state is told of an append."""
+
+from enum import IntEnum
+from typing import NamedTuple
+
+from aquifer_core.formats.batches.record_batch import RecordBatch
+
+
+class AppendOrigin(IntEnum):
+    """Origin of an append, which determines how strictly it is validated (Kafka's `AppendOrigin`)."""
+
+    REPLICATION = 0
+    COORDINATOR = 1
+    CLIENT = 2
+
+
+class AppendedBatch(NamedTuple):
+    """Batch metadata with final offsets, for indexes and producer state."""
+
+    base_offset: int
+    last_offset: int
+    size_bytes: int
+    max_timestamp_ms: int
+
+    @classmethod
+    def of(cls, batch: RecordBatch) -> "AppendedBatch":
+        """Describe a batch that has its final offsets."""
+        return cls(batch.base_offset, batch.last_offset, batch.size_bytes, batch.max_timestamp_ms)

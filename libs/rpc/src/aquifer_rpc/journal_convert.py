@@ -1,0 +1,160 @@
+"""Converts the values of the coordinators' journal to and from protobuf."""
+
+from collections.abc import Iterable
+
+from aquifer.common.v1.journal_pb2 import LogBounds
+from aquifer.coordinator.v1.batch_coordinator_service_pb2 import LogPosition, LogUpdate
+from aquifer.metadata.v1 import journal_service_pb2 as pb
+from aquifer.storage.v1 import journal_mirror_service_pb2 as mirror_pb
+from aquifer_core.errors import InvalidRequestError
+from aquifer_core.journal.entries import Bounds
+from aquifer_core.journal.following import Position, Update
+from aquifer_core.journal.logs import KEY_BYTES, LogKey
+from aquifer_core.journal.rounds import Head
+from aquifer_core.journal.store import Chunk, Lease, MirrorObject, ShardInfo, Shards, StoredLog
+
+
+def key_from_pb(key: bytes) -> LogKey:
+    """The key in a message."""
+    if len(key) != KEY_BYTES:
+        raise InvalidRequestError(f"the key of a log has {KEY_BYTES} bytes, not {len(key)}")
+    return LogKey(key)
+
+
+def keys_from_pb(keys: Iterable[bytes]) -> list[LogKey]:
+    """The keys in a message."""
+    return list(map(key_from_pb, keys))
+
+
+def bounds_to_pb(bounds: Bounds) -> LogBounds:
+    """The message for bounds."""
+    return LogBounds(**bounds._asdict())
+
+
+def bounds_from_pb(message: LogBounds) -> Bounds:
+    """The bounds in a message."""
+    return Bounds(
+        message.leader_epoch,
+        message.log_start_offset,
+        message.released_offset,
+        message.released_epoch,
+    )
+
+
+def position_to_pb(position: Position) -> LogPosition:
+    """The message for a position."""
+    key, offset, version, bounds = position
+    return LogPosition(
+        key=key, offset=offset, version=version, bounds=bounds_to_pb(bounds) if bounds else None
+    )
+
+
+def position_from_pb(message: LogPosition) -> Position:
+    """The position in a message."""
+    bounds = bounds_from_pb(message.bounds) if message.HasField("bounds") else None
+    return Position(key_from_pb(message.key), message.offset, message.version, bounds)
+
+
+def update_to_pb(update: Update) -> LogUpdate:
+    """The message for an update."""
+    key, version, bounds, end_offset, entries = update
+    return LogUpdate(
+        key=key,
+        version=version,
+        bounds=bounds_to_pb(bounds),
+        end_offset=end_offset,
+        entries=entries,
+    )
+
+
+def update_from_pb(message: LogUpdate) -> Update:
+    """The update in a message."""
+    bounds = bounds_from_pb(message.bounds)
+    return Update(LogKey(message.key), message.version, bounds, message.end_offset, message.entries)
+
+
+def lease_to_pb(lease: Lease) -> pb.ShardLease:
+    """The message for a lease."""
+    return pb.ShardLease(shard=lease.shard, term=lease.term)
+
+
+def lease_from_pb(message: pb.ShardLease) -> Lease:
+    """The lease in a message."""
+    return Lease(message.shard, message.term)
+
+
+def shards_to_pb(shards: Shards) -> pb.JournalShards:
+    """The message for shards."""
+    return pb.JournalShards(
+        cluster_id=shards.cluster_id,
+        wal_epoch=shards.wal_epoch,
+        wal_floor=shards.wal_floor,
+        shards=(
+            pb.JournalShard(
+                shard=each.shard,
+                term=each.term,
+                owner=each.owner,
+                address=each.address,
+                head_sequence=each.head.sequence,
+                head_hash=each.head.hash.hex(),
+                checkpoint_sequence=each.checkpoint_sequence,
+                floor=each.floor,
+            )
+            for each in shards.shards
+        ),
+    )
+
+
+def shards_from_pb(message: pb.JournalShards) -> Shards:
+    """The shards in a message."""
+    return Shards(
+        cluster_id=message.cluster_id,
+        wal_epoch=message.wal_epoch,
+        wal_floor=message.wal_floor,
+        shards=tuple(
+            ShardInfo(
+                shard=each.shard,
+                term=each.term,
+                owner=each.owner,
+                address=each.address,
+                head=Head(each.head_sequence, bytes.fromhex(each.head_hash)),
+                checkpoint_sequence=each.checkpoint_sequence,
+                floor=each.floor,
+            )
+            for each in message.shards
+        ),
+    )
+
+
+def log_to_pb(log: StoredLog) -> pb.CoordinatedLog:
+    """The message for a log."""
+    key, bounds, end_offset, producers = log
+    return pb.CoordinatedLog(
+        key=key, bounds=bounds_to_pb(bounds), end_offset=end_offset, producers=producers
+    )
+
+
+def log_from_pb(message: pb.CoordinatedLog) -> StoredLog:
+    """The log in a message."""
+    bounds = bounds_from_pb(message.bounds)
+    return StoredLog(key_from_pb(message.key), bounds, message.end_offset, message.producers)
+
+
+def chunk_to_pb(chunk: Chunk) -> pb.JournalChunk:
+    """The message for a chunk."""
+    return pb.JournalChunk(**chunk._asdict())
+
+
+def chunk_from_pb(message: pb.JournalChunk) -> Chunk:
+    """The chunk in a message."""
+    return Chunk(key_from_pb(message.key), *(getattr(message, name) for name in Chunk._fields[1:]))
+
+
+def mirror_object_to_pb(name: MirrorObject) -> mirror_pb.MirrorObject:
+    """The message for a mirror object."""
+    return mirror_pb.MirrorObject(**name._asdict())
+
+
+def mirror_object_from_pb(message: mirror_pb.MirrorObject) -> MirrorObject:
+    """The mirror object in a message."""
+    return MirrorObject(message.wal_epoch, message.shard, message.term, message.last_sequence)

@@ -1,0 +1,1 @@
+"""What connects shards to the process."""

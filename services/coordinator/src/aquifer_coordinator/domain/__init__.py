@@ -1,0 +1,1 @@
+"""Sequencing, and the life of a shard."""

@@ -1,0 +1,154 @@
+"""Writes a shard's rounds to the database, then to the mirror, and checkpoints them."""
+
+import asyncio
+from collections import deque
+from collections.abc import Callable, Collection
+from dataclasses import dataclass, field
+from typing import Final
+
+from aquifer_core.errors import NotLeaderError
+from aquifer_core.journal.rounds import Round
+from aquifer_core.journal.store import Checkpoint, JournalMirror, JournalStore, Lease, MirrorObject
+
+from aquifer_coordinator.domain.log import CoordinatedLog
+from aquifer_coordinator.domain.sequencer import ClosedRound, Sequencer
+
+# A round and one more request fit a gRPC message, as does a mirror object.
+_ROUND_BYTES: Final = 1 << 20
+_OBJECT_BYTES: Final = 3 << 20
+
+
+@dataclass(slots=True)
+class _Write:
+    closed: ClosedRound | None = None
+    done: asyncio.Event = field(default_factory=asyncio.Event)
+    is_written: bool = False
+
+
+class ShardJournal:
+    """`write`, `mirror` and `checkpoint` are each repeated by a supervised loop, and continue where they failed.
+
+    Attributes:
+        unsaved_bytes: Size of the closed rounds that no checkpoint covers.
+    """
+
+    def __init__(
+        self,
+        lease: Lease,
+        sequencer: Sequencer,
+        store: JournalStore,
+        mirror: JournalMirror,
+        *,
+        on_work: Callable[[], None],
+        on_published: Callable[[Collection[CoordinatedLog]], None],
+    ) -> None:
+        self.unsaved_bytes = 0
+        self._lease = lease
+        self._sequencer = sequencer
+        self._store = store
+        self._mirror = mirror
+        self._on_work = on_work
+        self._on_published = on_published
+        self._writes: deque[_Write] = deque()
+        self._unmirrored: deque[Round] = deque()
+        self._mirroring = asyncio.Lock()
+        self._checkpoint: tuple[Checkpoint, Collection[CoordinatedLog], int] | None = None
+        self._is_closed = False
+
+    def inherit(self, written: Round) -> None:
+        """Takes an earlier owner's round that no checkpoint covers, and so perhaps no mirror."""
+        self._unmirrored.append(written)
+        self.unsaved_bytes += len(written.data)
+
+    def flush_soon(self) -> None:
+        """Has the open round written."""
+        self._next_write()
+
+    async def flush(self) -> None:
+        """Returns once every decision so far is durable, and the database has confirmed the lease since the call (J1, J3).
+
+        Raises:
+            NotLeaderError: The shard was given up; the outcome is unknown.
+        """
+        if not self._is_closed:
+            write = self._next_write()
+            await write.done.wait()
+            if write.is_written:
+                return
+        raise NotLeaderError(f"this coordinator no longer owns shard {self._lease.shard}")
+
+    def close(self) -> None:
+        """Fails all who wait."""
+        self._is_closed = True
+        for write in self._writes:
+            write.done.set()
+
+    async def write(self) -> None:
+        """Writes the rounds that are due. After an unknown outcome the same round is repeated."""
+        while self._writes:
+            write = self._writes[0]
+            previous, added, published = write.closed or self._close(write)
+            await self._store.append(self._lease, previous, added)
+            self._writes.popleft()
+            if added is not None:
+                self._unmirrored.append(added)
+                for log, state in published:
+                    log.published = state
+                self._on_published([log for log, _ in published])
+            write.is_written = True
+            write.done.set()
+
+    async def mirror(self) -> None:
+        """Returns once every round that was written before the call is in the bucket."""
+        if not self._unmirrored:
+            return
+        wanted = self._unmirrored[-1].head.sequence
+        async with self._mirroring:
+            while self._unmirrored and self._unmirrored[0].head.sequence <= wanted:
+                rounds = self._next_object()
+                name = MirrorObject(rounds[0].wal_epoch, *self._lease, rounds[-1].head.sequence)
+                await self._mirror.put(name, b"".join(each.data for each in rounds))
+                for _ in rounds:
+                    self._unmirrored.popleft()
+
+    async def checkpoint(self) -> None:
+        """Stores what has changed. It is mirrored first, because the checkpoint's floor allows deletions (J6)."""
+        if self._checkpoint is None:
+            if not self.unsaved_bytes:
+                return
+            if self._sequencer.open_bytes:
+                self._close(self._next_write())
+            self._checkpoint = *self._sequencer.checkpoint(), self.unsaved_bytes
+        checkpoint, logs, size_bytes = self._checkpoint
+        await self.flush()
+        await self.mirror()
+        await self._store.checkpoint(self._lease, checkpoint)
+        self._checkpoint = None
+        self.unsaved_bytes -= size_bytes
+        for log in logs:
+            log.drop_saved()
+
+    def _next_write(self) -> _Write:
+        if not self._writes or self._writes[-1].closed is not None:
+            self._writes.append(_Write())
+            self._on_work()
+        write = self._writes[-1]
+        if self._sequencer.open_bytes > _ROUND_BYTES:
+            self._close(write)
+        return write
+
+    def _close(self, write: _Write) -> ClosedRound:
+        if write.closed is None:
+            self.unsaved_bytes += self._sequencer.open_bytes
+            write.closed = self._sequencer.close_round()
+        return write.closed
+
+    def _next_object(self) -> list[Round]:
+        rounds: list[Round] = []
+        size_bytes = 0
+        for each in self._unmirrored:
+            size_bytes += len(each.data)
+            if rounds and (size_bytes > _OBJECT_BYTES or each.wal_epoch != rounds[0].wal_epoch):
+                break
+            rounds.append(each)
+        return rounds

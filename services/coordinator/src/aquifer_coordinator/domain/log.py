@@ -1,0 +1,105 @@
+"""One partition in the coordinator's memory."""
+
+from array import array
+from bisect import bisect_right
+from typing import Final, NamedTuple
+
+from aquifer_core.formats.batches.record_batch import RecordBatch
+from aquifer_core.journal.entries import Bounds, Kind, Marker
+from aquifer_core.journal.store import Chunk, StoredLog
+from aquifer_core.producers.state import ProducerState
+from aquifer_core.producers.values import AppendedBatch
+
+_CHUNK_ENTRIES: Final = 8_000
+
+
+class Published(NamedTuple):
+    """A log as far as the journal holds it. `version` is the sequence of the round that last changed it."""
+
+    version: int
+    bounds: Bounds
+    end_offset: int
+
+
+class CoordinatedLog:
+    """Runs ahead of the journal; only `published` may be revealed.
+
+    Attributes:
+        tail_offset: Entries from this offset on are in memory, earlier ones in chunks.
+    """
+
+    __slots__ = (
+        "_ends",
+        "_entries",
+        "_first_wal_epoch",
+        "_saved",
+        "bounds",
+        "end_offset",
+        "key",
+        "last_wal_epoch",
+        "producers",
+        "published",
+        "tail_offset",
+    )
+
+    def __init__(self, stored: StoredLog) -> None:
+        self.key, self.bounds, self.end_offset, snapshot = stored
+        self.producers = (
+            ProducerState.from_snapshot(self.end_offset, snapshot) if snapshot else ProducerState()
+        )
+        self.published = Published(0, self.bounds, self.end_offset)
+        self.tail_offset = self.end_offset
+        self.last_wal_epoch = 0
+        self._first_wal_epoch = 0
+        self._entries: list[bytes] = []
+        self._ends = array("q")
+        self._saved = 0
+
+    def append(self, entry: bytes, batch: RecordBatch, timestamp_ms: int, wal_epoch: int) -> None:
+        """Adds a batch or marker at the end offset. `batch` need not have its offset or timestamp."""
+        first, last = self.end_offset, self.end_offset + batch.last_offset_delta
+        appended = AppendedBatch(first, last, 0, timestamp_ms)
+        if entry[0] == Kind.MARKER:
+            self.producers.apply(batch, appended, Marker.decode(entry).record)
+            self.producers.on_high_watermark(last + 1)
+        else:
+            self.producers.apply(batch, appended)
+        if len(self._entries) == self._saved or wal_epoch < self._first_wal_epoch:
+            self._first_wal_epoch = wal_epoch
+        self.end_offset = last + 1
+        self._entries.append(entry)
+        self._ends.append(last + 1)
+
+    def read(self, offset: int, most_entries: int) -> tuple[bytes, int]:
+        """Published entries from the one that holds an offset in the tail, and the offset after them."""
+        start = bisect_right(self._ends, offset)
+        stop = min(bisect_right(self._ends, self.published.end_offset), start + most_entries)
+        if stop <= start:
+            return b"", offset
+        return b"".join(self._entries[start:stop]), self._ends[stop - 1]
+
+    def save(self) -> tuple[StoredLog, list[Chunk]]:
+        """The state for a checkpoint, and the entries since the last one."""
+        chunks = []
+        for start in range(self._saved, len(self._entries), _CHUNK_ENTRIES):
+            entries = self._entries[start : start + _CHUNK_ENTRIES]
+            chunks.append(
+                Chunk(
+                    self.key,
+                    self._ends[start - 1] if start else self.tail_offset,
+                    self._ends[start + len(entries) - 1],
+                    self._first_wal_epoch,
+                    self.last_wal_epoch,
+                    b"".join(entries),
+                )
+            )
+        self._saved = len(self._entries)
+        snapshot = self.producers.to_snapshot() if len(self.producers) else b""
+        return StoredLog(self.key, self.bounds, self.end_offset, snapshot), chunks
+
+    def drop_saved(self) -> None:
+        """Frees what `save` returned, once it is stored."""
+        if self._saved:
+            self.tail_offset = self._ends[self._saved - 1]
+            del self._entries[: self._saved], self._ends[: self._saved]
+            self._saved = 0

@@ -1,0 +1,48 @@
+"""gRPC front end of `JournalMirrors`."""
+
+from collections.abc import AsyncIterator
+
+from aquifer.storage.v1 import journal_mirror_service_pb2 as pb
+from aquifer.storage.v1.journal_mirror_service_pb2_grpc import JournalMirrorServiceServicer
+from aquifer_rpc.group_pages import PAGE_SIZE
+from aquifer_rpc.journal_convert import mirror_object_from_pb, mirror_object_to_pb
+
+from aquifer_storage.domain.journal_mirror import JournalMirrors
+
+
+class JournalMirrorServicer(JournalMirrorServiceServicer):
+    """Serves `JournalMirrorService`."""
+
+    def __init__(self, mirrors: JournalMirrors) -> None:
+        self._mirrors = mirrors
+
+    async def PutMirrorObject(
+        self, request: pb.PutMirrorObjectRequest, context: object
+    ) -> pb.PutMirrorObjectResponse:
+        name = mirror_object_from_pb(request.name)
+        await self._mirrors.put(request.cluster_id, name, request.rounds)
+        return pb.PutMirrorObjectResponse()
+
+    async def ListMirrorObjects(
+        self, request: pb.ListMirrorObjectsRequest, context: object
+    ) -> AsyncIterator[pb.ListMirrorObjectsResponse]:
+        page = pb.ListMirrorObjectsResponse()
+        async for each in self._mirrors.objects(request.cluster_id):
+            page.names.append(mirror_object_to_pb(each))
+            if len(page.names) == PAGE_SIZE:
+                yield page
+                page = pb.ListMirrorObjectsResponse()
+        yield page
+
+    async def GetMirrorObject(
+        self, request: pb.GetMirrorObjectRequest, context: object
+    ) -> pb.GetMirrorObjectResponse:
+        rounds = await self._mirrors.get(request.cluster_id, mirror_object_from_pb(request.name))
+        return pb.GetMirrorObjectResponse(rounds=rounds)
+
+    async def DeleteMirrorObjects(
+        self, request: pb.DeleteMirrorObjectsRequest, context: object
+    ) -> pb.DeleteMirrorObjectsResponse:
+        names = [mirror_object_from_pb(each) for each in request.names]
+        await self._mirrors.delete(request.cluster_id, names)
+        return pb.DeleteMirrorObjectsResponse()
