@@ -124,20 +124,20 @@ def decode_producers(data: Buffer) -> list[StoredProducer]:
 
 def encode_producers(producers: Iterable[StoredProducer]) -> bytes:
     """Encode a snapshot with supplementary entries."""
-    return encode_snapshot(entry for each in producers for entry in _entries_of(each))
+    return _encode([entry for each in producers for entry in _entries_of(each)])
 
 
-def _entries_of(producer: StoredProducer) -> Iterator[ProducerSnapshotEntry]:
+def _entries_of(producer: StoredProducer) -> Iterator[bytes]:
     own = producer.entry
     identity = own.producer_id, own.producer_epoch
     # Kafka drops expired entries one by one, so a supplement must not outlive the producer's own entry.
     for sequence, offset, delta, timestamp_ms in producer.earlier_batches:
         capped_ms = min(timestamp_ms, own.timestamp_ms)
-        yield ProducerSnapshotEntry(*identity, sequence, offset, delta, capped_ms, _EARLIER_BATCH)
+        yield _ENTRY.pack(*identity, sequence, offset, delta, capped_ms, _EARLIER_BATCH, -1)
     if producer.committed is not None:
         kind = _COMMITTED if producer.committed else _ABORTED
-        yield ProducerSnapshotEntry(*identity, -1, -1, 0, own.timestamp_ms, kind)
-    yield own
+        yield _ENTRY.pack(*identity, -1, -1, 0, own.timestamp_ms, kind, -1)
+    yield _ENTRY.pack(*_VALUES(own))
 
 
 def _decode_entries(data: Buffer) -> list[ProducerSnapshotEntry]:
@@ -161,6 +161,9 @@ def _decode_entries(data: Buffer) -> list[ProducerSnapshotEntry]:
 
 def encode_snapshot(entries: Iterable[ProducerSnapshotEntry]) -> bytes:
     """Encode a snapshot; no entries give a valid snapshot of 10 bytes."""
-    packed = [_ENTRY.pack(*_VALUES(entry)) for entry in entries]
+    return _encode([_ENTRY.pack(*_VALUES(entry)) for entry in entries])
+
+
+def _encode(packed: list[bytes]) -> bytes:
     body = _COUNT.pack(len(packed)) + b"".join(packed)
     return struct.pack(">hI", _VERSION, crc32c(body)) + body
