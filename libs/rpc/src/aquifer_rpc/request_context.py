@@ -61,6 +61,15 @@ def despite_outdated_database() -> Iterator[None]:
         _RECOVERING.reset(token)
 
 
+@contextmanager
+def untraced() -> Iterator[None]:
+    """Calls made in the block are not sampled, here or at their servers. For what an idle process repeats."""
+    ids = int.from_bytes(os.urandom(16)) | 1, 1
+    unsampled = trace.NonRecordingSpan(trace.SpanContext(*ids, is_remote=False))
+    with trace.use_span(unsampled):
+        yield
+
+
 def current_trace_id() -> str:
     """Hex trace id of the current span, empty when there is none."""
     context = trace.get_current_span().get_span_context()

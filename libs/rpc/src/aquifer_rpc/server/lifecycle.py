@@ -2,7 +2,7 @@
 
 import asyncio
 import signal
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Awaitable, Callable, Collection, Mapping
 from contextlib import AsyncExitStack
 from typing import Final, Self, TypeVar, cast
 
@@ -58,6 +58,7 @@ class GrpcServer:
         endless_methods: Collection[str] = (),
         decoders: Mapping[str, Decoder] | None = None,
         guard: CallGuard | None = None,
+        before_draining: Callable[[], Awaitable[None]] | None = None,
     ) -> None:
         """Configures the server without binding.
 
@@ -69,10 +70,12 @@ class GrpcServer:
                 only these run without a deadline.
             decoders: custom request decoders, by full method name.
             guard: surrounds every authorized RPC, except those of health and reflection.
+            before_draining: runs first when the server stops, while RPCs are still served.
         """
         self.port = 0
         self._settings = settings
         self._name = name
+        self._before_draining = before_draining
         self._authorizer = _authorizer(settings)
         self._methods = ServedMethods(
             settings,
@@ -136,6 +139,8 @@ class GrpcServer:
         if server is None:
             return
         logger.info("server_draining", server=self._name)
+        if self._before_draining is not None:
+            await self._before_draining()
         await self._stack.aclose()
         await self._readiness.drain()
         self._methods.end_watches()
