@@ -1,17 +1,19 @@
 """Converts the values of the coordinators' journal to and from protobuf."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from itertools import groupby
+from typing import Final
 
 from aquifer.common.v1.journal_pb2 import LogBounds
-from aquifer.coordinator.v1.batch_coordinator_service_pb2 import LogPosition, LogUpdate
 from aquifer.metadata.v1 import journal_service_pb2 as pb
 from aquifer.storage.v1 import journal_mirror_service_pb2 as mirror_pb
 from aquifer_core.errors import InvalidRequestError
 from aquifer_core.journal.entries import Bounds
-from aquifer_core.journal.following import Position, Update
 from aquifer_core.journal.logs import KEY_BYTES, LogKey
 from aquifer_core.journal.rounds import Head
 from aquifer_core.journal.store import Chunk, Lease, MirrorObject, ShardInfo, Shards, StoredLog
+
+_SNAPSHOT_PART_BYTES: Final = 1 << 20
 
 
 def key_from_pb(key: bytes) -> LogKey:
@@ -41,38 +43,6 @@ def bounds_from_pb(message: LogBounds) -> Bounds:
     )
 
 
-def position_to_pb(position: Position) -> LogPosition:
-    """The message for a position."""
-    key, offset, version, bounds = position
-    return LogPosition(
-        key=key, offset=offset, version=version, bounds=bounds_to_pb(bounds) if bounds else None
-    )
-
-
-def position_from_pb(message: LogPosition) -> Position:
-    """The position in a message."""
-    bounds = bounds_from_pb(message.bounds) if message.HasField("bounds") else None
-    return Position(key_from_pb(message.key), message.offset, message.version, bounds)
-
-
-def update_to_pb(update: Update) -> LogUpdate:
-    """The message for an update."""
-    key, version, bounds, end_offset, entries = update
-    return LogUpdate(
-        key=key,
-        version=version,
-        bounds=bounds_to_pb(bounds),
-        end_offset=end_offset,
-        entries=entries,
-    )
-
-
-def update_from_pb(message: LogUpdate) -> Update:
-    """The update in a message."""
-    bounds = bounds_from_pb(message.bounds)
-    return Update(LogKey(message.key), message.version, bounds, message.end_offset, message.entries)
-
-
 def lease_to_pb(lease: Lease) -> pb.ShardLease:
     """The message for a lease."""
     return pb.ShardLease(shard=lease.shard, term=lease.term)
@@ -99,6 +69,7 @@ def shards_to_pb(shards: Shards) -> pb.JournalShards:
                 head_hash=each.head.hash.hex(),
                 checkpoint_sequence=each.checkpoint_sequence,
                 floor=each.floor,
+                problem=each.problem,
             )
             for each in shards.shards
         ),
@@ -120,6 +91,7 @@ def shards_from_pb(message: pb.JournalShards) -> Shards:
                 head=Head(each.head_sequence, bytes.fromhex(each.head_hash)),
                 checkpoint_sequence=each.checkpoint_sequence,
                 floor=each.floor,
+                problem=each.problem,
             )
             for each in message.shards
         ),
@@ -138,6 +110,23 @@ def log_from_pb(message: pb.CoordinatedLog) -> StoredLog:
     """The log in a message."""
     bounds = bounds_from_pb(message.bounds)
     return StoredLog(key_from_pb(message.key), bounds, message.end_offset, message.producers)
+
+
+def logs_to_pb(logs: Iterable[StoredLog]) -> Iterator[pb.CoordinatedLog]:
+    """The messages for logs. A log with many producers takes several."""
+    for log in logs:
+        for start in range(0, len(log.producers) or 1, _SNAPSHOT_PART_BYTES):
+            part = log.producers[start : start + _SNAPSHOT_PART_BYTES]
+            yield log_to_pb(log._replace(producers=part))
+
+
+def logs_from_pb(messages: Iterable[pb.CoordinatedLog]) -> list[StoredLog]:
+    """Inverts `logs_to_pb`."""
+    logs = []
+    for _, group in groupby(map(log_from_pb, messages), lambda log: log.key):
+        parts = list(group)
+        logs.append(parts[0]._replace(producers=b"".join(each.producers for each in parts)))
+    return logs
 
 
 def chunk_to_pb(chunk: Chunk) -> pb.JournalChunk:

@@ -13,18 +13,21 @@ from aquifer_client.transaction_log import GrpcTransactionLog
 from aquifer_core.runtime.clock import SystemClock
 from aquifer_rpc.channel import connect
 from aquifer_rpc.client.witness import DatabaseWitness
+from aquifer_rpc.clock_check import ClockCheck
+from aquifer_rpc.process.gc_tuning import collect_less_often
+from aquifer_rpc.process.supervised import SupervisedLoop
 from aquifer_rpc.server.lifecycle import GrpcServer
 
+from aquifer_coordinator.adapters.metrics import Gauges
 from aquifer_coordinator.adapters.ownership import Ownership
-from aquifer_coordinator.domain.shard import ShardPorts
+from aquifer_coordinator.domain.shard import ShardOptions, ShardPorts
 from aquifer_coordinator.servicer import BatchCoordinatorServicer
-from aquifer_coordinator.settings import CoordinatorSettings
-
-_ANY_HOST = ("0.0.0.0", "[::]", "")
+from aquifer_coordinator.settings import WILDCARD_HOSTS, CoordinatorSettings
 
 
 async def serve(settings: CoordinatorSettings) -> None:
     """Runs the service until SIGTERM, then hands its shards over."""
+    collect_less_often()
     async with running_server(settings) as server:
         await server.run_until_signal()
 
@@ -40,25 +43,39 @@ async def running_server(settings: CoordinatorSettings) -> AsyncIterator[GrpcSer
         )
         storage = await enter(connect(settings.storage.endpoints, settings=settings.storage.client))
         store = GrpcJournalStore(metadata)
+        name = f"coordinator {settings.advertised or socket.gethostname()}"
+        clocks = await enter(ClockCheck(metadata, SystemClock(), process=name))
 
         def ports_of(cluster_id: str) -> ShardPorts:
             return ShardPorts(
                 store=store,
                 mirror=GrpcJournalMirror(storage, cluster_id),
                 get_transaction=GrpcTransactionLog(metadata).get,
-                clock=SystemClock(),
+                clock=clocks.clock,
             )
 
-        server = GrpcServer(settings.grpc, name="coordinator")
-        ownership = Ownership(store, ports_of, lambda: _address(settings, server.port))
+        options = ShardOptions(
+            producer_id_expiration_ms=settings.producer_id_expiration_ms,
+            await_mirror=settings.await_mirror,
+        )
+        ownership = Ownership(store, ports_of, lambda: _address(settings, server.port), options)
+        server: GrpcServer = GrpcServer(
+            settings.grpc,
+            name="coordinator",
+            probes={"metadata service": ownership.probe},
+            before_draining=ownership.hand_over,
+        )
         server.add(
             add_BatchCoordinatorServiceServicer_to_server, BatchCoordinatorServicer(ownership.shard)
         )
         await enter(server)
         await enter(ownership)
+        await enter(SupervisedLoop("coordinator gauges", Gauges(ownership).record, interval_s=1.0))
         yield server
 
 
 def _address(settings: CoordinatorSettings, port: int) -> str:
     host = settings.grpc.listen.rpartition(":")[0]
-    return settings.advertised or f"{socket.gethostname() if host in _ANY_HOST else host}:{port}"
+    if host in WILDCARD_HOSTS:
+        host = socket.gethostname()
+    return settings.advertised or f"{host}:{port}"

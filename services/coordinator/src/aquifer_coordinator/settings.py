@@ -1,8 +1,10 @@
 """Coordinator settings (`AQUIFER_COORDINATOR_*`)."""
 
 from aquifer_rpc.settings import Group, GrpcClientSettings, ServiceSettings
+from pydantic import PositiveInt, field_validator
 
 ENV_PREFIX = "AQUIFER_COORDINATOR_"
+WILDCARD_HOSTS = ("0.0.0.0", "[::]", "")
 
 
 class Dependency(Group):
@@ -23,3 +25,17 @@ class CoordinatorSettings(ServiceSettings):
     """The storage service, which keeps the journal's mirror."""
     advertised: str | None = None
     """host:port at which brokers reach this process; unset: the address it listens on."""
+    producer_id_expiration_ms: PositiveInt = 86_400_000
+    """Time after which an inactive producer is forgotten; the brokers' `producer.id.expiration.ms` for coordinated topics."""
+    await_mirror: bool = False
+    """Acknowledge a batch only once its offset is in the bucket too, so that no rebuild can change it. Adds one PUT of latency."""
+
+    @field_validator("advertised")
+    @classmethod
+    def _one_address(cls, address: str | None) -> str | None:
+        if address is not None:
+            host, _, port = address.rpartition(":")
+            is_port = port.isascii() and port.isdigit() and 0 < int(port) < 2**16
+            if not is_port or host in WILDCARD_HOSTS or "," in host or " " in host:
+                raise ValueError("give one host:port at which brokers reach this process")
+        return address

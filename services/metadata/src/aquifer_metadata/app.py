@@ -59,6 +59,7 @@ from aquifer_metadata.adapters.postgres.cluster.watch import SqlClusterWatch
 from aquifer_metadata.adapters.postgres.engine.change_signal import ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database, DatabaseOptions
 from aquifer_metadata.adapters.postgres.engine.tracing import trace_statements
+from aquifer_metadata.adapters.postgres.journal.health import ShardHealth
 from aquifer_metadata.adapters.postgres.journal.store import SqlJournalStore
 from aquifer_metadata.adapters.postgres.recovery.positions import SqlPositionStore
 from aquifer_metadata.adapters.postgres.recovery.store import SqlRecoveryStore
@@ -186,6 +187,9 @@ async def running_server(settings: MetadataSettings) -> AsyncIterator[GrpcServer
         await stack.enter_async_context(_lease_loop(settings, stores.brokers))
         await stack.enter_async_context(
             SupervisedLoop("partition health", PartitionHealth(database).record, interval_s=5.0)
+        )
+        await stack.enter_async_context(
+            SupervisedLoop("shard health", ShardHealth(database).record, interval_s=5.0)
         )
         for loop in _history_loops(settings, manager):
             await stack.enter_async_context(loop)

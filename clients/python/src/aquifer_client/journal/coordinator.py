@@ -1,6 +1,5 @@
 """Client of the batch coordinator that owns a shard."""
 
-import asyncio
 from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any, Final, Self
 
@@ -8,15 +7,16 @@ from aquifer.coordinator.v1 import batch_coordinator_service_pb2 as pb
 from aquifer.coordinator.v1.batch_coordinator_service_pb2_grpc import BatchCoordinatorServiceStub
 from aquifer_core.errors import DeadlineExceededError, NotLeaderError, UnavailableError
 from aquifer_core.journal.commits import Commit, EndRequest, Result, decode_results, encode_commits
-from aquifer_core.journal.following import Position, Update
+from aquifer_core.journal.following import Position, Update, decode_updates, encode_positions
 from aquifer_core.journal.logs import LogKey
 from aquifer_core.journal.store import JournalStore
+from aquifer_core.runtime.gathered import RequestBatcher
 from aquifer_rpc.channel import Channel, connect
 from aquifer_rpc.client.calls import call_unary
-from aquifer_rpc.journal_convert import position_to_pb, update_from_pb
 from aquifer_rpc.settings import GrpcClientSettings
 
 _DEADLINE_S: Final = 5.0
+_MAX_WAITING: Final = 100_000
 
 
 class CoordinatorClient:
@@ -30,7 +30,9 @@ class CoordinatorClient:
         self._shard = shard
         self._store = store
         self._settings = settings
-        self._lookup = asyncio.Lock()
+        self._lookups: RequestBatcher[None, None] = RequestBatcher(
+            self._look_up, most_at_once=1, most_together=_MAX_WAITING, is_of_one=lambda _: False
+        )
         self._is_current = False
         self._address = ""
         self._owner: tuple[Channel, BatchCoordinatorServiceStub] | None = None
@@ -68,12 +70,12 @@ class CoordinatorClient:
             shard=self._shard,
             session=session,
             opens=opens,
-            positions=map(position_to_pb, positions),
+            positions=encode_positions(positions),
             forgotten=forgotten,
             max_wait_ms=int(max_wait_s * 1000),
         )
         response = await self._call(lambda stub: stub.FollowLogs, request, max_wait_s)
-        return [update_from_pb(each) for each in response.updates]
+        return decode_updates(response.updates)
 
     async def sync(self, keys: Sequence[LogKey], *, mirrored: bool = False) -> Sequence[int]:
         """End offsets that are no lower than any acknowledged one; -1 for an unknown log."""
@@ -91,18 +93,23 @@ class CoordinatorClient:
             raise UnavailableError(f"the batch coordinator is unavailable: {error}") from error
 
     async def _stub(self) -> BatchCoordinatorServiceStub:
-        async with self._lookup:
-            if not self._is_current:
-                shards = (await self._store.describe()).shards
-                owned = [each for each in shards if each.shard == self._shard and each.owner]
-                if not owned:
-                    raise UnavailableError(
-                        f"no coordinator owns shard {self._shard}; start aquifer-coordinator"
-                    )
-                await self._connect(owned[0].address)
-                self._is_current = True
-            assert self._owner is not None
-            return self._owner[1]
+        if not self._is_current:
+            await self._lookups.answer(None)
+        assert self._owner is not None
+        return self._owner[1]
+
+    async def _look_up(self, callers: Sequence[None]) -> Sequence[None]:
+        """Callers share a lookup, so they do not wait for one failure after another."""
+        if not self._is_current:
+            shards = (await self._store.describe()).shards
+            address = next((each.address for each in shards if each.shard == self._shard), "")
+            if not address:
+                raise UnavailableError(
+                    f"no coordinator owns shard {self._shard}; start aquifer-coordinator"
+                )
+            await self._connect(address)
+            self._is_current = True
+        return callers
 
     async def _connect(self, address: str) -> None:
         if address != self._address:

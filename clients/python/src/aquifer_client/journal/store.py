@@ -1,6 +1,6 @@
 """Client of the journal in the metadata service."""
 
-from collections.abc import AsyncGenerator, AsyncIterator, Collection, Sequence
+from collections.abc import AsyncGenerator, Collection, Mapping, Sequence
 from contextlib import aclosing
 from typing import Final
 
@@ -8,14 +8,22 @@ from aquifer.metadata.v1 import journal_service_pb2 as pb
 from aquifer.metadata.v1.journal_service_pb2_grpc import JournalServiceStub
 from aquifer_core.journal.logs import LogKey
 from aquifer_core.journal.rounds import Head, Round, decode_rounds
-from aquifer_core.journal.store import Checkpoint, Chunk, EpochUse, Lease, Shards, StoredLog
+from aquifer_core.journal.store import (
+    LEASE_S,
+    Checkpoint,
+    Chunk,
+    EpochUse,
+    Lease,
+    Shards,
+    StoredLog,
+)
 from aquifer_rpc import journal_convert as convert
 from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.calls import call_stream, call_unary, call_upload
 from aquifer_rpc.group_pages import pages
 
 _DEADLINE_S: Final = 5.0
-_LEASE_DEADLINE_S: Final = 2.0
+_CLAIM_DEADLINE_S: Final = LEASE_S / 2
 _BULK_DEADLINE_S: Final = 60.0
 
 
@@ -30,25 +38,31 @@ class GrpcJournalStore:
         response = await call_unary(self._stub.DescribeShards, request, deadline_s=_DEADLINE_S)
         return convert.shards_from_pb(response.shards)
 
-    async def claim(self, owner: str, address: str) -> Shards:
-        request = pb.ClaimShardsRequest(owner=owner, address=address)
-        response = await call_unary(self._stub.ClaimShards, request, deadline_s=_LEASE_DEADLINE_S)
+    async def claim(self, owner: str, address: str, problem: str = "") -> Shards:
+        request = pb.ClaimShardsRequest(owner=owner, address=address, problem=problem)
+        response = await call_unary(self._stub.ClaimShards, request, deadline_s=_CLAIM_DEADLINE_S)
         return convert.shards_from_pb(response.shards)
 
     async def release(self, lease: Lease) -> None:
         request = pb.ReleaseShardRequest(lease=convert.lease_to_pb(lease))
-        await call_unary(self._stub.ReleaseShard, request, deadline_s=_LEASE_DEADLINE_S)
+        await call_unary(self._stub.ReleaseShard, request, deadline_s=_CLAIM_DEADLINE_S)
 
     async def append(self, lease: Lease, previous: Head, added: Round | None) -> None:
-        request = pb.AppendRoundRequest(
-            lease=convert.lease_to_pb(lease),
-            previous=pb.JournalHead(sequence=previous.sequence, hash=previous.hash),
-            round=added.data if added else b"",
-        )
-        await call_unary(self._stub.AppendRound, request, deadline_s=_DEADLINE_S)
+        held = convert.lease_to_pb(lease)
+        head = pb.JournalHead(sequence=previous.sequence, hash=previous.hash)
+        if added is None:
+            check = pb.SyncJournalHeadRequest(lease=held, head=head)
+            await call_unary(self._stub.SyncJournalHead, check, deadline_s=_DEADLINE_S)
+        else:
+            request = pb.AppendRoundRequest(lease=held, previous=head, round=added.data)
+            await call_unary(self._stub.AppendRound, request, deadline_s=_DEADLINE_S)
 
-    async def rounds(self, shard: int) -> AsyncIterator[Round]:
-        request = pb.ListRoundsRequest(shard=shard)
+    async def require_round(self, shard: int, sequence: int) -> None:
+        request = pb.RequireRoundRequest(shard=shard, sequence=sequence)
+        await call_unary(self._stub.RequireRound, request, deadline_s=_DEADLINE_S, retry=False)
+
+    async def rounds(self, shard: int, after: int = 0) -> AsyncGenerator[Round, None]:
+        request = pb.ListRoundsRequest(shard=shard, after=after)
         responses = call_stream(self._stub.ListRounds, request, deadline_s=_BULK_DEADLINE_S)
         async with aclosing(responses):
             async for response in responses:
@@ -57,12 +71,16 @@ class GrpcJournalStore:
 
     async def logs(self, shard: int, keys: Collection[LogKey]) -> Sequence[StoredLog]:
         request = pb.ListCoordinatedLogsRequest(shard=shard, keys=keys)
-        responses = call_stream(self._stub.ListCoordinatedLogs, request, deadline_s=_DEADLINE_S)
+        responses = call_stream(
+            self._stub.ListCoordinatedLogs, request, deadline_s=_BULK_DEADLINE_S
+        )
         async with aclosing(responses):
-            return [convert.log_from_pb(each) async for page in responses for each in page.logs]
+            return convert.logs_from_pb([each async for page in responses for each in page.logs])
 
-    async def chunks(self, key: LogKey, offset: int) -> Sequence[Chunk]:
-        request = pb.GetChunksRequest(key=key, offset=offset)
+    async def chunks(self, offsets: Mapping[LogKey, int]) -> Sequence[Chunk]:
+        request = pb.GetChunksRequest(
+            offsets=(pb.LogOffset(key=key, offset=offset) for key, offset in offsets.items())
+        )
         response = await call_unary(self._stub.GetChunks, request, deadline_s=_DEADLINE_S)
         return [convert.chunk_from_pb(each) for each in response.chunks]
 
@@ -76,7 +94,7 @@ class GrpcJournalStore:
             )
 
         async def parts() -> AsyncGenerator[pb.PutCheckpointRequest, None]:
-            for logs in pages(map(convert.log_to_pb, checkpoint.logs)):
+            for logs in pages(convert.logs_to_pb(checkpoint.logs)):
                 (message := part()).logs.extend(logs)
                 yield message
             for chunks in pages(map(convert.chunk_to_pb, checkpoint.chunks)):

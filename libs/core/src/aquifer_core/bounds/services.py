@@ -84,6 +84,30 @@ PEER_REQUEST: Final = Bound("Size of a private request between brokers", 32 << 2
 COORDINATOR_REQUEST: Final = Bound(
     "Batches or logs in a request to a coordinator", 8_192, "", _SPLIT
 )
+COORDINATOR_WAITING: Final = Bound(
+    "Batches that wait at a coordinator",
+    65_536,
+    "batches",
+    "Retry; check PostgreSQL and the coordinator's CPU.",
+)
+COORDINATOR_BACKLOG: Final = Bound(
+    "Journal since a coordinator's checkpoint",
+    64 << 20,
+    "bytes",
+    "Retry; check PostgreSQL and the object store.",
+)
+COORDINATOR_RESULTS: Final = Bound(
+    "Results that a coordinator remembers",
+    256 << 20,
+    "bytes",
+    "Retry; shorten the metadata service's WAL epoch.",
+)
+COORDINATOR_SESSIONS: Final = Bound(
+    "Brokers that follow a coordinator", 2_000, "sessions", "Retry in a minute."
+)
+COORDINATOR_TEXT: Final = Bound(
+    "Length of a coordinator's id, address or problem", 600, "characters", _SHORTEN
+)
 CHECKPOINT: Final = Bound(
     "Size of a checkpoint of the journal", 512 << 20, "bytes", "Use fewer producer ids."
 )

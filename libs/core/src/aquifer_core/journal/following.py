@@ -1,9 +1,17 @@
 """How a broker keeps its copy of a partition in step with the coordinator."""
 
-from typing import NamedTuple
+import struct
+from collections.abc import Iterable
+from typing import Final, NamedTuple
 
+from aquifer_core.errors import InvalidRequestError
 from aquifer_core.journal.entries import Bounds
-from aquifer_core.journal.logs import LogKey
+from aquifer_core.journal.logs import KEY_BYTES, LogKey
+
+# Packed, because there is one of each for almost every batch.
+_POSITION: Final = struct.Struct(f">{KEY_BYTES}sqq?iqqi")
+_UPDATE: Final = struct.Struct(f">{KEY_BYTES}sqqIiqqi")
+_NO_BOUNDS: Final = Bounds()
 
 
 class Position(NamedTuple):
@@ -25,7 +33,7 @@ class Update(NamedTuple):
     """What a copy lacks.
 
     Attributes:
-        version: -1 if more entries follow.
+        version: For the next position; -1 if more entries follow. Versions have no order.
         entries: From the one that holds the copy's offset; none if that is released.
     """
 
@@ -34,3 +42,46 @@ class Update(NamedTuple):
     bounds: Bounds
     end_offset: int
     entries: bytes
+
+
+def encode_positions(positions: Iterable[Position]) -> bytes:
+    """The field of a request."""
+    return b"".join(
+        [
+            _POSITION.pack(key, offset, version, bounds is not None, *(bounds or _NO_BOUNDS))
+            for key, offset, version, bounds in positions
+        ]
+    )
+
+
+def decode_positions(data: bytes) -> list[Position]:
+    """Inverts `encode_positions`; raises `InvalidRequestError`."""
+    if len(data) % _POSITION.size:
+        raise InvalidRequestError(
+            f"positions take {_POSITION.size} bytes each; got {len(data)} bytes"
+        )
+    return [
+        Position(each[0], each[1], each[2], Bounds._make(each[4:]) if each[3] else None)
+        for each in _POSITION.iter_unpack(data)
+    ]
+
+
+def encode_updates(updates: Iterable[Update]) -> bytes:
+    """The field of a response."""
+    return b"".join(
+        [
+            _UPDATE.pack(key, version, end_offset, len(entries), *bounds) + entries
+            for key, version, bounds, end_offset, entries in updates
+        ]
+    )
+
+
+def decode_updates(data: bytes) -> list[Update]:
+    """Inverts `encode_updates`."""
+    updates, end = [], 0
+    while end < len(data):
+        key, version, end_offset, size_bytes, *bounds = _UPDATE.unpack_from(data, end)
+        start = end + _UPDATE.size
+        end = start + size_bytes
+        updates.append(Update(key, version, Bounds._make(bounds), end_offset, data[start:end]))
+    return updates

@@ -24,7 +24,13 @@ def log_key(topic_id: KafkaUuid, partition: int) -> LogKey:
 
 def split_key(key: LogKey) -> tuple[KafkaUuid, int]:
     """Inverts `log_key`."""
-    return KafkaUuid(key[:16]), int.from_bytes(key[16:])
+    return KafkaUuid(key[:16]), int.from_bytes(key[16:], signed=True)
+
+
+def log_name(key: LogKey) -> str:
+    """For messages."""
+    topic_id, partition = split_key(key)
+    return f"partition {partition} of the topic with id {topic_id}"
 
 
 def wal_namespace(cluster_id: str) -> str:

@@ -5,15 +5,21 @@ from functools import lru_cache
 from typing import Final, NamedTuple
 
 from aquifer_core.cluster_metadata.wal import WalFileId
-from aquifer_core.errors import CorruptRecordError
+from aquifer_core.errors import CorruptRecordError, InvalidRequestError
 from aquifer_core.formats.batches.batch_layout import (
+    ATTRIBUTES_POSITION,
     BATCH_HEADER,
     BATCH_HEADER_BYTES,
     CODEC_MASK,
+    CONTROL_MASK,
+    DELETE_HORIZON_MASK,
     LOG_OVERHEAD_BYTES,
+    MAGIC,
+    TIMESTAMP_TYPE_MASK,
+    TRANSACTIONAL_MASK,
     TimestampType,
 )
-from aquifer_core.formats.batches.checksum import Buffer
+from aquifer_core.formats.batches.checksum import Buffer, crc32c
 from aquifer_core.formats.batches.record_batch import (
     RecordBatch,
     patch_header,
@@ -35,6 +41,12 @@ _SUFFIX: Final = b"\0"
 _COORDINATES_POSITION: Final = BATCH_HEADER_BYTES + len(_PREFIX)
 
 PLACEHOLDER_BYTES: Final = _COORDINATES_POSITION + _COORDINATES.size + len(_SUFFIX)
+
+_LENGTH: Final = PLACEHOLDER_BYTES - LOG_OVERHEAD_BYTES
+_CHECKED_ATTRIBUTES: Final = (
+    PLACEHOLDER_MASK | CODEC_MASK | CONTROL_MASK | DELETE_HORIZON_MASK | TIMESTAMP_TYPE_MASK
+)
+_WHOLE: Final = struct.Struct(f"{BATCH_HEADER.format}{len(_PREFIX)}s{_COORDINATES.format[1:]}c")
 
 # The indexes of all partitions share one object per file.
 _file_id: Final = lru_cache(maxsize=1 << 14)(WalFileId)
@@ -75,6 +87,33 @@ def make_placeholder(batch: RecordBatch, file: WalFileId, position: int) -> Reco
     header[5] = batch.attributes & ~CODEC_MASK | PLACEHOLDER_MASK
     record = _PREFIX + Coordinates(file, position, batch.size_bytes, batch.crc).encode() + _SUFFIX
     return rebuild_batch(RecordBatch(BATCH_HEADER.pack(*header)), record, record_count=1)
+
+
+def parse_placeholder(data: bytes) -> RecordBatch:
+    """Checks that `PLACEHOLDER_BYTES` bytes are what `make_placeholder` returns, so that every log can append them.
+
+    Raises:
+        InvalidRequestError: They are not.
+    """
+    fields = _WHOLE.unpack(data)
+    _, length, _, magic, crc, attributes, delta, _, _, producer, epoch, sequence, count = fields[
+        :13
+    ]
+    if (length, magic, count, fields[13], fields[-1]) != (_LENGTH, MAGIC, 1, _PREFIX, _SUFFIX):
+        problem = "another layout"
+    elif crc != crc32c(data[ATTRIBUTES_POSITION:]):
+        problem = "a wrong checksum"
+    elif attributes & _CHECKED_ATTRIBUTES != PLACEHOLDER_MASK:
+        problem = f"the attributes {attributes:#x}"
+    elif delta < 0 or not BATCH_HEADER_BYTES <= fields[-3] < 2**31:
+        problem = "an invalid number of records or bytes"
+    elif (epoch < 0 or sequence < 0) if producer >= 0 else attributes & TRANSACTIONAL_MASK:
+        problem = "an invalid producer"
+    elif min(fields[14:18]) < 0:
+        problem = "an invalid file name"
+    else:
+        return RecordBatch.with_header(data, fields[:13])
+    raise InvalidRequestError(f"a placeholder has {problem}; no batch of the request was ordered")
 
 
 def coordinates_of(placeholder: RecordBatch) -> Coordinates:

@@ -1,12 +1,15 @@
 """Where a journal is kept: in the database, and in its mirror in the bucket. The services' contracts list the errors."""
 
-from collections.abc import AsyncIterator, Collection, Sequence
+from collections.abc import AsyncGenerator, Collection, Mapping, Sequence
 from dataclasses import dataclass
-from typing import NamedTuple, Protocol
+from typing import Final, NamedTuple, Protocol
 
 from aquifer_core.journal.entries import Bounds
 from aquifer_core.journal.logs import LogKey
 from aquifer_core.journal.rounds import Head, Round
+
+LEASE_S: Final = 6.0
+"""A claim holds for this long, by the database's clock."""
 
 
 class Lease(NamedTuple):
@@ -22,9 +25,10 @@ class ShardInfo:
 
     Attributes:
         owner: The id of the process whose lease is running; empty if there is none.
-        address: Where brokers reach the owner.
+        address: Where brokers reach the owner. Just after a release, the standby to ask; otherwise empty.
         checkpoint_sequence: The checkpoint and the mirror cover the rounds up to this one.
         floor: As of the checkpoint.
+        problem: Why the owner cannot serve the shard, or a part of it; usually empty.
     """
 
     shard: int
@@ -34,6 +38,7 @@ class ShardInfo:
     head: Head
     checkpoint_sequence: int
     floor: int
+    problem: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -101,7 +106,7 @@ class JournalStore(Protocol):
     async def describe(self) -> Shards:
         """Reads the shards."""
 
-    async def claim(self, owner: str, address: str) -> Shards:
+    async def claim(self, owner: str, address: str, problem: str = "") -> Shards:
         """Renews a process's leases, and gives it the shards that have none."""
 
     async def release(self, lease: Lease) -> None:
@@ -110,14 +115,17 @@ class JournalStore(Protocol):
     async def append(self, lease: Lease, previous: Head, added: Round | None) -> None:
         """Adds a round if the head is `previous`. Without a round it only checks that."""
 
-    def rounds(self, shard: int) -> AsyncIterator[Round]:
-        """The rounds that are not checkpointed, or whose files can still be committed, in order."""
+    async def require_round(self, shard: int, sequence: int) -> None:
+        """Marks the database as outdated if its head is before a round that it once had, and raises DATABASE_OUTDATED (J4)."""
+
+    def rounds(self, shard: int, after: int = 0) -> AsyncGenerator[Round, None]:
+        """The rounds after a sequence that are not checkpointed, or whose files can still be committed, in order."""
 
     async def logs(self, shard: int, keys: Collection[LogKey]) -> Sequence[StoredLog]:
         """The logs that exist."""
 
-    async def chunks(self, key: LogKey, offset: int) -> Sequence[Chunk]:
-        """The first few of a log's chunks that end after an offset."""
+    async def chunks(self, offsets: Mapping[LogKey, int]) -> Sequence[Chunk]:
+        """For one log after the other, its first chunks that end after its offset, until a size limit is reached."""
 
     async def checkpoint(self, lease: Lease, checkpoint: Checkpoint) -> None:
         """Stores a checkpoint, and drops the rounds and chunks that it makes needless."""

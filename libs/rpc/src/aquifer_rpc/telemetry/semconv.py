@@ -472,6 +472,62 @@ DISKLESS_CACHE_BYTES: Final = Metric(
     kind=InstrumentKind.GAUGE,
     doc="Used part of `diskless.cache.bytes`.",
 )
+COORDINATOR_TAKEOVER_SPAN: Final = Span(
+    name="coordinator/takeover",
+    doc="A coordinator compares a shard's journal with its mirror and replays it.",
+)
+COORDINATOR_CHECKPOINT_SPAN: Final = Span(
+    name="coordinator/checkpoint", doc="A coordinator mirrors and stores a checkpoint."
+)
+COORDINATOR_DECISION: Final = Attribute(
+    key="aquifer.coordinator.decision",
+    doc="`accepted`, `refused`, or `deferred` until an earlier batch has arrived.",
+)
+COORDINATOR_ROLE: Final = Attribute(key="aquifer.coordinator.role", doc="`owner` or `standby`.")
+COORDINATOR_BATCHES: Final = Metric(
+    name="aquifer.coordinator.batches",
+    unit="{batch}",
+    kind=InstrumentKind.COUNTER,
+    doc="Batches in the commit requests that a coordinator answered, resends included.",
+    attributes=(COORDINATOR_DECISION,),
+)
+COORDINATOR_SHARDS: Final = Metric(
+    name="aquifer.coordinator.shards",
+    unit="{shard}",
+    kind=InstrumentKind.GAUGE,
+    doc="Shards that a coordinator serves or follows.",
+    attributes=(COORDINATOR_ROLE,),
+)
+COORDINATOR_LOGS: Final = Metric(
+    name="aquifer.coordinator.partitions",
+    unit="{partition}",
+    kind=InstrumentKind.GAUGE,
+    doc="Partitions in a coordinator's memory.",
+)
+COORDINATOR_BACKLOG: Final = Metric(
+    name="aquifer.coordinator.backlog",
+    unit="By",
+    kind=InstrumentKind.GAUGE,
+    doc="Journal since the last checkpoint. Batches are refused above 64 MiB.",
+)
+COORDINATOR_MIRROR_AGE: Final = Metric(
+    name="aquifer.coordinator.unmirrored_age",
+    unit="s",
+    kind=InstrumentKind.GAUGE,
+    doc="Age of the oldest round of the journal that the bucket does not have yet.",
+)
+COORDINATOR_RESULTS: Final = Metric(
+    name="aquifer.coordinator.remembered_results",
+    unit="By",
+    kind=InstrumentKind.GAUGE,
+    doc="Memory of the results that a coordinator keeps for resends. Batches are refused above 256 MiB.",
+)
+UNSERVED_SHARDS: Final = Metric(
+    name="aquifer.cluster.shards.unserved",
+    unit="{shard}",
+    kind=InstrumentKind.GAUGE,
+    doc="Shards with partitions whose coordinator is missing or reports a problem. Every metadata replica reports the cluster's total.",
+)
 REPLICATION_BYTES: Final = Metric(
     name="aquifer.replication.bytes",
     unit="By",

@@ -1,155 +1,184 @@
-"""Claims shards, and runs the loops of those that this process owns."""
+"""Claims shards, and follows the journals of those that other processes own."""
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable, Collection
 from contextlib import AsyncExitStack, suppress
 from typing import Final, Self
 
-import structlog
-from aquifer_core.errors import AquiferError, NotLeaderError
+from aquifer_core.errors import AquiferError, ErrorReason, NotLeaderError, UnavailableError
 from aquifer_core.ids import KafkaUuid
-from aquifer_core.journal.store import JournalStore, Lease, ShardInfo, Shards
+from aquifer_core.journal.store import LEASE_S, JournalStore, ShardInfo, Shards
 from aquifer_rpc.process.supervised import SupervisedLoop
+from aquifer_rpc.request_context import untraced
 
-from aquifer_coordinator.domain.shard import Shard, ShardPorts
-
-logger = structlog.get_logger(__name__)
+from aquifer_coordinator.adapters.term import Term
+from aquifer_coordinator.domain.shard import Shard, ShardOptions, ShardPorts
+from aquifer_coordinator.domain.tail import JournalTail
 
 _CLAIM_S: Final = 1.0
-_MIRROR_S: Final = 1.0
 _CHECKPOINT_S: Final = 30.0
-_IDLE_S: Final = 10.0
-_RETRY_S: Final = 0.5
-_LEAVE_S: Final = 5.0
-
-
-class _Owned:
-    """One term of a shard. `shard` is None until the journal is replayed."""
-
-    def __init__(self, info: ShardInfo, ports: ShardPorts, on_lost: Callable[[], None]) -> None:
-        self.info = info
-        self.shard: Shard | None = None
-        self.is_lost = False
-        self._ports = ports
-        self._on_lost = on_lost
-        self._writer = self._loop("journal", self._write, _IDLE_S)
-        self._checkpoints = self._loop("checkpoints", self._checkpoint, _CHECKPOINT_S)
-        self._mirror = self._loop("mirror", self._write_mirror, _MIRROR_S)
-        self._running = AsyncExitStack()
-
-    async def start(self) -> None:
-        for loop in (self._writer, self._checkpoints, self._mirror):
-            await self._running.enter_async_context(loop)
-
-    async def stop(self) -> None:
-        """The mirror gets what was written, which a database that went back may lack."""
-        shard, self.shard = self.shard, None
-        await self._running.aclose()
-        if shard is not None:
-            shard.close()
-            with suppress(AquiferError, TimeoutError):
-                async with asyncio.timeout(_LEAVE_S):
-                    await shard.journal.mirror()
-
-    async def _write(self) -> None:
-        if self.shard is None:
-            shard = Shard(
-                self.info,
-                self._ports,
-                write_soon=self._writer.wake,
-                checkpoint_soon=self._checkpoints.wake,
-            )
-            await shard.take_over()
-            self.shard = shard
-            logger.info("shard_owned", shard=self.info.shard, term=self.info.term)
-        await self.shard.journal.write()
-
-    async def _checkpoint(self) -> None:
-        if self.shard is not None:
-            await self.shard.journal.checkpoint()
-
-    async def _write_mirror(self) -> None:
-        if self.shard is not None:
-            await self.shard.journal.mirror()
-
-    def _loop(
-        self, name: str, body: Callable[[], Awaitable[None]], interval_s: float
-    ) -> SupervisedLoop:
-        async def run() -> None:
-            try:
-                if not self.is_lost:
-                    await body()
-            except NotLeaderError as error:
-                logger.warning("shard_lost", shard=self.info.shard, error=error.message)
-                self.is_lost = True
-                if self.shard is not None:
-                    self.shard.close()
-                self._on_lost()
-
-        return SupervisedLoop(
-            f"coordinator {name}", run, interval_s=interval_s, backoff_max_s=_RETRY_S
-        )
+_TAKEOVER_WAIT_S: Final = 2.0
+_PROBLEM_CHARACTERS: Final = 500
 
 
 class Ownership:
     """An async context manager. A process without a shard is a standby."""
 
     def __init__(
-        self, store: JournalStore, ports_of: Callable[[str], ShardPorts], address: Callable[[], str]
+        self,
+        store: JournalStore,
+        ports_of: Callable[[str], ShardPorts],
+        address: Callable[[], str],
+        options: ShardOptions,
     ) -> None:
         """`ports_of` takes the cluster id."""
         self._store = store
         self._ports_of = ports_of
         self._address = address
+        self._options = options
         self._id = str(KafkaUuid.random())
-        self._owned: dict[int, _Owned] = {}
+        self._now_s = asyncio.get_running_loop().time
+        self._terms: dict[int, Term] = {}
+        self._followed: dict[int, tuple[ShardInfo, JournalTail]] = {}
+        self._claimed_s = self._now_s() - LEASE_S
+        self._claim_error: AquiferError | None = None
+        self._next_claim = asyncio.Event()
+        self._is_leaving = False
         self._claims = SupervisedLoop(
             "coordinator leases", self._claim, interval_s=_CLAIM_S, backoff_max_s=_CLAIM_S
         )
+        self._standby = SupervisedLoop(
+            "coordinator standby", self._follow, interval_s=_CLAIM_S, backoff_max_s=5.0
+        )
+        self._running = AsyncExitStack()
 
     async def __aenter__(self) -> Self:
-        await self._claims.__aenter__()
+        for loop in (self._claims, self._standby):
+            await self._running.enter_async_context(loop)
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        await self._claims.__aexit__()
-        for number in tuple(self._owned):
-            with suppress(AquiferError):
-                await self._give_up(number)
+        await self.hand_over()
 
-    def shard(self, number: int) -> Shard:
-        """Raises `NotLeaderError` unless this process serves the shard."""
-        owned = self._owned.get(number)
-        if owned is None or owned.shard is None or owned.is_lost:
-            # A broker may know of a new shard first.
-            if owned is None:
-                self._claims.wake()
-            raise NotLeaderError(f"this coordinator does not serve shard {number}")
-        return owned.shard
+    @property
+    def served(self) -> Collection[Shard]:
+        """The shards that this process serves."""
+        return [each.shard for each in self._terms.values() if each.shard and not each.is_over]
+
+    @property
+    def followed(self) -> Collection[JournalTail]:
+        """The journals for which it is a standby."""
+        return [tail for _, tail in self._followed.values()]
+
+    async def hand_over(self) -> None:
+        """Gives every shard to its standby, and claims none from now on. Idempotent."""
+        for term in tuple(self._terms.values()):
+            await term.prepare_handover()
+        self._is_leaving = True
+        await self._running.aclose()
+        while self._terms:
+            await self._terms.popitem()[1].hand_over()
+
+    async def probe(self) -> None:
+        """Raises unless the metadata service responds. It may refuse its database, which needs a running cluster to be rebuilt."""
+        if self._now_s() - self._claimed_s < 2 * _CLAIM_S:
+            return
+        try:
+            with untraced():
+                await self._store.describe()
+        except AquiferError as error:
+            if error.reason is not ErrorReason.DATABASE_OUTDATED:
+                raise
+
+    async def shard(self, number: int) -> Shard:
+        """A shard that this process serves. Waits briefly if it is just taking over.
+
+        Raises:
+            NotLeaderError: It does not own the shard.
+            UnavailableError: It does, but cannot serve it.
+        """
+        term = self._terms.get(number)
+        if not (self._is_leaving or (term and term.settled.is_set())):
+            with suppress(TimeoutError):
+                async with asyncio.timeout(_TAKEOVER_WAIT_S):
+                    await self._await_takeover(number)
+            term = self._terms.get(number)
+        if term is None or term.is_over or self._is_leaving:
+            raise NotLeaderError(f"this coordinator does not own shard {number}")
+        if self._claim_error is not None and self._now_s() - self._claimed_s > LEASE_S:
+            problem = f"its lease cannot be renewed: {self._claim_error.message}"
+        elif term.shard is None:
+            problem = term.problem or "its coordinator is still reading the journal"
+        else:
+            return term.shard
+        raise UnavailableError(f"shard {number} is not served: {problem}", retry_after_ms=500)
+
+    async def _await_takeover(self, number: int) -> None:
+        if number not in self._terms:
+            # A broker may know first of a new shard, or that its owner has left it to this process.
+            self._claims.wake()
+            await self._next_claim.wait()
+        if (term := self._terms.get(number)) is not None:
+            await term.settled.wait()
 
     async def _claim(self) -> None:
-        for number in [number for number, each in self._owned.items() if each.is_lost]:
-            await self._give_up(number)
-        shards = await self._store.claim(self._id, self._address())
-        for info in shards.shards:
-            await self._follow(shards, info)
+        finished, self._next_claim = self._next_claim, asyncio.Event()
+        try:
+            with untraced():
+                await self._renew()
+            self._claim_error = None
+        except AquiferError as error:
+            self._claim_error = error
+            raise
+        finally:
+            finished.set()
 
-    async def _follow(self, shards: Shards, info: ShardInfo) -> None:
-        owned = self._owned.get(info.shard)
-        if owned is not None and owned.info.term != info.term:
-            await self._owned.pop(info.shard).stop()
-            owned = None
-        if owned is None and info.owner == self._id:
-            ports = self._ports_of(shards.cluster_id)
-            owned = self._owned[info.shard] = _Owned(info, ports, self._claims.wake)
-            await owned.start()
-        if owned is not None and owned.shard is not None:
-            owned.shard.advance(shards.wal_epoch, shards.wal_floor)
+    async def _renew(self) -> None:
+        await self._give_up_ended()
+        written = {number: each.written_sequence for number, each in self._terms.items()}
+        problem = max((each.problem for each in self._terms.values()), default="")
+        asked_s = self._now_s()
+        shards = await self._store.claim(self._id, self._address(), problem[:_PROBLEM_CHARACTERS])
+        self._claimed_s = asked_s
+        infos = {each.shard: each for each in shards.shards}
+        self._followed = {each: self._followed[each] for each in infos.keys() & self._followed}
+        for number, term in self._terms.items():
+            info = infos.pop(number, None)
+            if info is None or info.term != term.lease.term:
+                term.lose("the lease has ended")
+            elif info.head.sequence < written[number]:
+                term.lose("the database lacks rounds that it had")
+            elif term.shard is not None and not term.is_over:
+                term.shard.advance(shards.wal_epoch, shards.wal_floor)
+        for info in infos.values():
+            _, tail = self._followed.pop(info.shard, (info, JournalTail(self._store)))
+            if info.owner == self._id:
+                await self._begin(info, tail, shards)
+            else:
+                self._followed[info.shard] = info, tail
 
-    async def _give_up(self, number: int) -> None:
+    async def _begin(self, info: ShardInfo, tail: JournalTail, shards: Shards) -> None:
+        term = self._terms[info.shard] = Term(
+            info,
+            tail,
+            self._ports_of(shards.cluster_id),
+            self._options,
+            wal_epoch=shards.wal_epoch,
+            checkpoint_s=_CHECKPOINT_S,
+            on_changed=self._claims.wake,
+        )
+        await term.start()
+
+    async def _give_up_ended(self) -> None:
         """A term is never continued with other memory, so it stays here until its lease has ended."""
-        owned = self._owned[number]
-        owned.is_lost = True
-        await owned.stop()
-        await self._store.release(Lease(number, owned.info.term))
-        del self._owned[number]
+        for number, term in tuple(self._terms.items()):
+            if term.is_over:
+                await self._store.require_round(number, term.written_sequence)
+                await self._store.release(term.lease)
+                await term.stop()
+                del self._terms[number]
+
+    async def _follow(self) -> None:
+        with untraced():
+            for info, tail in tuple(self._followed.values()):
+                await tail.catch_up(info)

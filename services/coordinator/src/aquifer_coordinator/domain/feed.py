@@ -1,97 +1,108 @@
 """Hands published entries to the brokers that keep copies. They pull, so a slow one costs no memory."""
 
 import asyncio
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
-from itertools import dropwhile, islice
+from itertools import dropwhile, groupby
 from typing import Final
 
-from aquifer_core.errors import ConcurrentUpdateError
+import structlog
+from aquifer_core.bounds.services import COORDINATOR_SESSIONS
+from aquifer_core.errors import AquiferError, ConcurrentUpdateError, UnavailableError
 from aquifer_core.journal.entries import batch_of, split_entries
 from aquifer_core.journal.following import Position, Update
-from aquifer_core.journal.logs import LogKey
-from aquifer_core.journal.store import JournalStore
+from aquifer_core.journal.logs import LogKey, log_name
+from aquifer_core.journal.store import Chunk, JournalStore
 from aquifer_core.ports import Clock
 
 from aquifer_coordinator.domain.log import CoordinatedLog
 
+logger = structlog.get_logger(__name__)
+
+# With the last update and a read of chunks, a response stays below gRPC's 4 MiB.
 _RESPONSE_BYTES: Final = 1 << 20
 _UPDATE_BYTES: Final = 64
 _UPDATE_ENTRIES: Final = 8_000
-_CHUNK_READS: Final = 8
+_LOGS_PER_READ: Final = 256
 _SESSION_S: Final = 60.0
+_PAUSE_S: Final = 2.0
 
 
 @dataclass(slots=True, eq=False)
 class _Session:
     used_s: float
-    positions: dict[LogKey, Position] = field(default_factory=dict)
+    offsets: dict[LogKey, int] = field(default_factory=dict)
     # Least recently served first.
     behind: dict[LogKey, None] = field(default_factory=dict)
     changed: asyncio.Event = field(default_factory=asyncio.Event)
 
 
 class Feed:
-    """A session moves only by the positions that its broker reports, so a lost response loses nothing."""
+    """A session moves only by the positions that its broker reports, so a lost response loses nothing.
+
+    Attributes:
+        incomplete: Followed logs that lack entries in the database.
+    """
 
     def __init__(
-        self, logs: Mapping[LogKey, CoordinatedLog], store: JournalStore, clock: Clock
+        self, shard: int, logs: Mapping[LogKey, CoordinatedLog], store: JournalStore, clock: Clock
     ) -> None:
+        self.incomplete: set[LogKey] = set()
+        self._shard = shard
         self._logs = logs
         self._store = store
         self._clock = clock
         self._sessions: dict[int, _Session] = {}
         self._followers: dict[LogKey, set[_Session]] = {}
+        # When the chunks of a log may be read again, after a failure.
+        self._paused_until_s: dict[LogKey, float] = {}
+
+    def is_followed(self, key: LogKey) -> bool:
+        """Whether a session needs the log in memory."""
+        return key in self._followers
 
     def move(
         self, number: int, positions: Iterable[Position], forgotten: Iterable[LogKey], opens: bool
     ) -> None:
-        """Changes a session. Unknown logs are left out.
+        """Changes a session, and ends the wait of its previous request. Unknown logs are left out.
 
         Raises:
             ConcurrentUpdateError: The session is unknown.
+            UnavailableError: There are too many sessions.
         """
-        if opens:
-            self._sessions.setdefault(number, _Session(0))
+        if opens and number not in self._sessions:
+            if len(self._sessions) >= COORDINATOR_SESSIONS.most:
+                raise UnavailableError(
+                    COORDINATOR_SESSIONS.refusal(len(self._sessions) + 1).message,
+                    retry_after_ms=1_000,
+                )
+            self._sessions[number] = _Session(0)
         session = self._session(number)
         session.used_s = self._clock.monotonic_s()
+        session.changed.set()
         self._forget(session, forgotten)
-        for each in positions:
-            if (log := self._logs.get(each.key)) is None:
+        offsets, behind = session.offsets, session.behind
+        for key, offset, version, _ in positions:
+            if (log := self._logs.get(key)) is None:
                 continue
-            session.positions[each.key] = each
-            self._followers.setdefault(each.key, set()).add(session)
-            session.behind.pop(each.key, None)
-            if each.version != log.published.version:
-                session.behind[each.key] = None
+            if key not in offsets:
+                self._followers.setdefault(key, set()).add(session)
+            offsets[key] = offset
+            behind.pop(key, None)
+            if version != log.published.version:
+                behind[key] = None
 
     async def updates(self, number: int, max_wait_s: float) -> list[Update]:
         """What a session's copies lack; nothing after `max_wait_s`."""
         session = self._session(number)
-        if not session.behind:
-            session.changed.clear()
-            with suppress(TimeoutError):
-                async with asyncio.timeout(max_wait_s):
-                    await session.changed.wait()
-        updates, old = [], []
-        room = _RESPONSE_BYTES
-        for key in session.behind:
-            log, offset = self._logs[key], session.positions[key].offset
-            if log.published.bounds.released_offset <= offset < log.tail_offset:
-                old.append((log, offset))
-            elif room > 0:
-                entries, end = (
-                    log.read(offset, _UPDATE_ENTRIES) if offset >= log.tail_offset else (b"", -1)
-                )
-                updates.append(_update(log, entries, end))
-                room -= _UPDATE_BYTES + len(entries)
-        reads = (self._from_chunks(*each) for each in old[:_CHUNK_READS])
-        for update in await asyncio.gather(*reads):
-            if room > 0:
-                updates.append(update)
-                room -= len(update.entries)
-        return updates
+        session.changed.clear()
+        if (updates := await self._collect(session)) or max_wait_s <= 0:
+            return updates
+        with suppress(TimeoutError):
+            async with asyncio.timeout(min(max_wait_s, _PAUSE_S) if session.behind else max_wait_s):
+                await session.changed.wait()
+        return await self._collect(session)
 
     def published(self, logs: Collection[CoordinatedLog]) -> None:
         """Wakes the sessions that follow logs."""
@@ -102,21 +113,67 @@ class Feed:
 
     def end_sessions(self, idle_s: float = _SESSION_S) -> None:
         """Ends the sessions that were not used for a time."""
-        oldest_s = self._clock.monotonic_s() - idle_s
+        now_s = self._clock.monotonic_s()
         for number, session in tuple(self._sessions.items()):
-            if session.used_s <= oldest_s:
+            if session.used_s <= now_s - idle_s:
                 del self._sessions[number]
-                self._forget(session, tuple(session.positions))
+                self._forget(session, tuple(session.offsets))
                 session.changed.set()
+        self.incomplete = set(filter(self.is_followed, self.incomplete))
+        self._paused_until_s = {
+            key: until_s for key, until_s in self._paused_until_s.items() if until_s > now_s
+        }
 
-    async def _from_chunks(self, log: CoordinatedLog, offset: int) -> Update:
-        chunks = await self._store.chunks(log.key, offset)
-        if not chunks or chunks[0].start_offset > offset:
-            return _update(log, b"", -1)
-        stored = split_entries(b"".join(each.entries for each in chunks))
-        wanted = dropwhile(lambda entry: batch_of(entry).last_offset < offset, stored)
-        entries = list(islice(wanted, _UPDATE_ENTRIES))
-        return _update(log, b"".join(entries), batch_of(entries[-1]).next_offset)
+    async def _collect(self, session: _Session) -> list[Update]:
+        updates = []
+        old: dict[CoordinatedLog, int] = {}
+        room, now_s = _RESPONSE_BYTES, self._clock.monotonic_s()
+        for key in session.behind:
+            log, offset = self._logs[key], session.offsets[key]
+            if offset >= log.tail_offset:
+                entries, reached = log.read(offset, _UPDATE_ENTRIES)
+            elif offset < log.published.bounds.released_offset:
+                entries, reached = b"", -1
+            else:
+                if len(old) < _LOGS_PER_READ and self._paused_until_s.get(key, now_s) <= now_s:
+                    old[log] = offset
+                continue
+            updates.append(_update(log, entries, reached))
+            if (room := room - _UPDATE_BYTES - len(entries)) <= 0:
+                break
+        if old:
+            try:
+                updates += await self._from_chunks(old)
+            except AquiferError as error:
+                logger.warning("chunks_not_read", logs=len(old), error=error.message)
+                self._pause(log.key for log in old)
+        return updates
+
+    async def _from_chunks(self, offsets: Mapping[CoordinatedLog, int]) -> list[Update]:
+        chunks = await self._store.chunks({log.key: offset for log, offset in offsets.items()})
+        found = {key: list(each) for key, each in groupby(chunks, lambda chunk: chunk.key)}
+        updates, lacking = [], []
+        for log, offset in offsets.items():
+            entries, reached = _entries_from(found.get(log.key, ()), offset)
+            if entries:
+                self.incomplete.discard(log.key)
+            if entries or offset < log.published.bounds.released_offset:
+                updates.append(_update(log, entries, reached if entries else -1))
+            else:
+                lacking.append(log.key)
+            # The read stopped at its size limit, or the other logs will be the first of the next one.
+            if chunks and log.key == chunks[-1].key:
+                break
+        if lacking:
+            self._pause(lacking)
+            # The log of a deleted topic is gone with its chunks.
+            for each in await self._store.logs(self._shard, set(lacking) - self.incomplete):
+                logger.error("journal_entries_missing", log=log_name(each.key))
+                self.incomplete.add(each.key)
+        return updates
+
+    def _pause(self, keys: Iterable[LogKey]) -> None:
+        self._paused_until_s |= dict.fromkeys(keys, self._clock.monotonic_s() + _PAUSE_S)
 
     def _session(self, number: int) -> _Session:
         if (session := self._sessions.get(number)) is None:
@@ -126,10 +183,28 @@ class Feed:
     def _forget(self, session: _Session, keys: Iterable[LogKey]) -> None:
         for key in keys:
             session.behind.pop(key, None)
-            if session.positions.pop(key, None) is not None:
+            if session.offsets.pop(key, None) is not None:
                 self._followers[key].remove(session)
                 if not self._followers[key]:
                     del self._followers[key]
+
+
+def _entries_from(chunks: Sequence[Chunk], offset: int) -> tuple[bytes, int]:
+    """Entries from the one that holds an offset up to the first gap, and the offset after them."""
+    parts = []
+    for chunk in chunks:
+        if chunk.start_offset > offset:
+            break
+        if chunk.start_offset == offset:
+            parts.append(chunk.entries)
+        else:
+            parts += _skip_to(chunk.entries, offset)
+        offset = chunk.end_offset
+    return b"".join(parts), offset
+
+
+def _skip_to(entries: bytes, offset: int) -> Iterable[bytes]:
+    return dropwhile(lambda entry: batch_of(entry).last_offset < offset, split_entries(entries))
 
 
 def _update(log: CoordinatedLog, entries: bytes, reached: int) -> Update:

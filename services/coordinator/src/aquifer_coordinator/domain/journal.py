@@ -30,6 +30,8 @@ class ShardJournal:
 
     Attributes:
         unsaved_bytes: Size of the closed rounds that no checkpoint covers.
+        written: The last round that the database has confirmed.
+        awaits_mirror: Results and entries are revealed only once the mirror has them too.
     """
 
     def __init__(
@@ -39,10 +41,14 @@ class ShardJournal:
         store: JournalStore,
         mirror: JournalMirror,
         *,
+        awaits_mirror: bool,
         on_work: Callable[[], None],
         on_published: Callable[[Collection[CoordinatedLog]], None],
     ) -> None:
         self.unsaved_bytes = 0
+        self.written = sequencer.head
+        self.awaits_mirror: Final = awaits_mirror
+        self.is_closed = False
         self._lease = lease
         self._sequencer = sequencer
         self._store = store
@@ -50,14 +56,30 @@ class ShardJournal:
         self._on_work = on_work
         self._on_published = on_published
         self._writes: deque[_Write] = deque()
-        self._unmirrored: deque[Round] = deque()
+        self._now_s = asyncio.get_running_loop().time
+        self._unmirrored: deque[tuple[Round, float]] = deque()
         self._mirroring = asyncio.Lock()
-        self._checkpoint: tuple[Checkpoint, Collection[CoordinatedLog], int] | None = None
-        self._is_closed = False
+        self._checkpointing = asyncio.Lock()
+        self._checkpoint: tuple[Checkpoint, int] | None = None
+
+    @property
+    def is_checkpointing(self) -> bool:
+        """Whether a checkpoint is being stored, or waits for another attempt."""
+        return self._checkpoint is not None
+
+    @property
+    def has_changes(self) -> bool:
+        """Whether `checkpoint` has something to store."""
+        return bool(self.unsaved_bytes or self._sequencer.open_bytes)
+
+    @property
+    def unmirrored_s(self) -> float:
+        """For how long a round has waited for the mirror."""
+        return self._now_s() - self._unmirrored[0][1] if self._unmirrored else 0.0
 
     def inherit(self, written: Round) -> None:
         """Takes an earlier owner's round that no checkpoint covers, and so perhaps no mirror."""
-        self._unmirrored.append(written)
+        self._unmirrored.append((written, self._now_s()))
         self.unsaved_bytes += len(written.data)
 
     def flush_soon(self) -> None:
@@ -70,7 +92,7 @@ class ShardJournal:
         Raises:
             NotLeaderError: The shard was given up; the outcome is unknown.
         """
-        if not self._is_closed:
+        if not self.is_closed:
             write = self._next_write()
             await write.done.wait()
             if write.is_written:
@@ -79,22 +101,26 @@ class ShardJournal:
 
     def close(self) -> None:
         """Fails all who wait."""
-        self._is_closed = True
+        self.is_closed = True
         for write in self._writes:
             write.done.set()
 
     async def write(self) -> None:
         """Writes the rounds that are due. After an unknown outcome the same round is repeated."""
-        while self._writes:
+        while self._writes and not self.is_closed:
             write = self._writes[0]
             previous, added, published = write.closed or self._close(write)
             await self._store.append(self._lease, previous, added)
-            self._writes.popleft()
             if added is not None:
-                self._unmirrored.append(added)
+                if self.written != added.head:
+                    self.written = added.head
+                    self._unmirrored.append((added, self._now_s()))
+                if self.awaits_mirror:
+                    await self.mirror()
                 for log, state in published:
                     log.published = state
                 self._on_published([log for log, _ in published])
+            self._writes.popleft()
             write.is_written = True
             write.done.set()
 
@@ -102,9 +128,9 @@ class ShardJournal:
         """Returns once every round that was written before the call is in the bucket."""
         if not self._unmirrored:
             return
-        wanted = self._unmirrored[-1].head.sequence
+        wanted = self.written.sequence
         async with self._mirroring:
-            while self._unmirrored and self._unmirrored[0].head.sequence <= wanted:
+            while self._unmirrored and self._unmirrored[0][0].head.sequence <= wanted:
                 rounds = self._next_object()
                 name = MirrorObject(rounds[0].wal_epoch, *self._lease, rounds[-1].head.sequence)
                 await self._mirror.put(name, b"".join(each.data for each in rounds))
@@ -113,20 +139,20 @@ class ShardJournal:
 
     async def checkpoint(self) -> None:
         """Stores what has changed. It is mirrored first, because the checkpoint's floor allows deletions (J6)."""
-        if self._checkpoint is None:
-            if not self.unsaved_bytes:
-                return
-            if self._sequencer.open_bytes:
-                self._close(self._next_write())
-            self._checkpoint = *self._sequencer.checkpoint(), self.unsaved_bytes
-        checkpoint, logs, size_bytes = self._checkpoint
-        await self.flush()
-        await self.mirror()
-        await self._store.checkpoint(self._lease, checkpoint)
-        self._checkpoint = None
-        self.unsaved_bytes -= size_bytes
-        for log in logs:
-            log.drop_saved()
+        async with self._checkpointing:
+            if self._checkpoint is None:
+                if not self.has_changes:
+                    return
+                if self._sequencer.open_bytes:
+                    self._close(self._next_write())
+                self._checkpoint = self._sequencer.checkpoint(), self.unsaved_bytes
+            checkpoint, size_bytes = self._checkpoint
+            await self.flush()
+            await self.mirror()
+            await self._store.checkpoint(self._lease, checkpoint)
+            self._checkpoint = None
+            self.unsaved_bytes -= size_bytes
+            self._sequencer.checkpoint_stored()
 
     def _next_write(self) -> _Write:
         if not self._writes or self._writes[-1].closed is not None:
@@ -146,7 +172,7 @@ class ShardJournal:
     def _next_object(self) -> list[Round]:
         rounds: list[Round] = []
         size_bytes = 0
-        for each in self._unmirrored:
+        for each, _ in self._unmirrored:
             size_bytes += len(each.data)
             if rounds and (size_bytes > _OBJECT_BYTES or each.wal_epoch != rounds[0].wal_epoch):
                 break

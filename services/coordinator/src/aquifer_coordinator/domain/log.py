@@ -14,7 +14,7 @@ _CHUNK_ENTRIES: Final = 8_000
 
 
 class Published(NamedTuple):
-    """A log as far as the journal holds it. `version` is the sequence of the round that last changed it."""
+    """A log as far as the journal holds it. `version` is new after every change."""
 
     version: int
     bounds: Bounds
@@ -42,12 +42,12 @@ class CoordinatedLog:
         "tail_offset",
     )
 
-    def __init__(self, stored: StoredLog) -> None:
+    def __init__(self, stored: StoredLog, version: int) -> None:
         self.key, self.bounds, self.end_offset, snapshot = stored
         self.producers = (
             ProducerState.from_snapshot(self.end_offset, snapshot) if snapshot else ProducerState()
         )
-        self.published = Published(0, self.bounds, self.end_offset)
+        self.published = Published(version, self.bounds, self.end_offset)
         self.tail_offset = self.end_offset
         self.last_wal_epoch = 0
         self._first_wal_epoch = 0
@@ -56,7 +56,10 @@ class CoordinatedLog:
         self._saved = 0
 
     def append(self, entry: bytes, batch: RecordBatch, timestamp_ms: int, wal_epoch: int) -> None:
-        """Adds a batch or marker at the end offset. `batch` need not have its offset or timestamp."""
+        """Adds a batch or marker at the end offset. `batch` need not have its offset.
+
+        Producers expire by `timestamp_ms`, the time of the append, so that old records do not cost their producer its state.
+        """
         first, last = self.end_offset, self.end_offset + batch.last_offset_delta
         appended = AppendedBatch(first, last, 0, timestamp_ms)
         if entry[0] == Kind.MARKER:

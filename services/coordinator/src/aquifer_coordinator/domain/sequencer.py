@@ -1,5 +1,7 @@
 """Decides on batches, markers and bounds, without I/O. Every decision is an entry of the open round."""
 
+import itertools
+import secrets
 from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import Final, NamedTuple
 
@@ -11,16 +13,8 @@ from aquifer_core.formats.batches.record_batch import (
     patch_max_timestamp_and_type,
 )
 from aquifer_core.journal.commits import Code, Commit, EndRequest, Result
-from aquifer_core.journal.entries import (
-    Bounds,
-    Kind,
-    Marker,
-    Outcome,
-    batch_of,
-    decode_floor,
-    encode_floor,
-)
-from aquifer_core.journal.logs import NO_LOG, LogKey
+from aquifer_core.journal.entries import Bounds, Kind, Marker, Outcome, batch_of, encode_floor
+from aquifer_core.journal.logs import NO_LOG, LogKey, log_name
 from aquifer_core.journal.placeholder import encoded_coordinates
 from aquifer_core.journal.rounds import Head, Round
 from aquifer_core.journal.store import Checkpoint, Chunk, StoredLog
@@ -34,11 +28,12 @@ from aquifer_coordinator.domain.log import CoordinatedLog, Published
 from aquifer_coordinator.domain.results import Remembered, RememberedResults, wal_epoch_of
 
 _BATCH: Final = bytes((Kind.BATCH,))
-_PRODUCER_EXPIRATION_MS: Final = 86_400_000
+# Each floor costs a round, a mirror object, a checkpoint and a manager's listings. In an idle shard it frees only uncommitted files.
+_IDLE_FLOOR_MS: Final = 180_000
 _EARLY: Final = Result(Code.EARLY)
 _UNKNOWN: Final = Result(Code.UNKNOWN_TOPIC_OR_PARTITION)
 # An earlier attempt may have succeeded.
-_BELOW_FLOOR: Final = Result(Code.REQUEST_TIMED_OUT)
+_WRONG_EPOCH: Final = Result(Code.REQUEST_TIMED_OUT)
 
 Verdict = Callable[[LogKey, RecordBatch], int]
 """Whether a batch may begin a transaction in a log: NONE, EARLY or an error code."""
@@ -57,36 +52,63 @@ class Sequencer:
 
     Attributes:
         logs: Those that are loaded. The others are unknown.
+        head: The last closed round.
+        wal_epoch: The cluster's. No file is of a later one.
         open_bytes: Size of the open round.
     """
 
-    def __init__(self, term: int, floor: int, clock: Clock) -> None:
+    def __init__(
+        self,
+        term: int,
+        head: Head,
+        wal_epoch: int,
+        results: RememberedResults,
+        *,
+        clock: Clock,
+        producer_expiration_ms: int,
+    ) -> None:
         self.logs: dict[LogKey, CoordinatedLog] = {}
-        self.head = Head()
-        self.floor = floor
+        self.head = head
+        self.results: Final = results
+        self.wal_epoch = max(wal_epoch, results.floor + 1)
         self.open_bytes = 0
         self._term = term
         self._clock = clock
-        self._wal_epoch = floor + 1
-        self._results = RememberedResults()
+        self._producer_expiration_ms = producer_expiration_ms
+        # A broker may still hold a version that another owner gave.
+        self._versions = itertools.count(secrets.randbits(62))
         self._unknown = UnknownProducers()
         self._body: list[bytes] = []
         self._touched: dict[CoordinatedLog, None] = {}
         self._unsaved: dict[CoordinatedLog, None] = {}
+        self._saving: Collection[CoordinatedLog] = ()
+        # The last epoch with a commit. Files may also have been written while the shard had no owner.
+        self._busy_epoch = wal_epoch
 
     def load(self, stored: Iterable[StoredLog]) -> None:
         """Adds logs from the checkpoint, unless they are loaded."""
         for each in stored:
             if each.key not in self.logs:
-                self.logs[each.key] = CoordinatedLog(each)
+                self.logs[each.key] = CoordinatedLog(each, next(self._versions))
 
-    def commit(self, commits: Iterable[Commit], verdict: Verdict) -> list[Result]:
-        """Decides on batches in order."""
+    def unload(self, is_idle: Callable[[LogKey], bool]) -> None:
+        """Drops the idle logs that the stored checkpoint describes in full."""
+        changed = {*self._touched, *self._unsaved, *self._saving}
+        for key in [key for key, log in self.logs.items() if log not in changed and is_idle(key)]:
+            del self.logs[key]
+
+    def commit(
+        self, commits: Iterable[Commit], batches: Iterable[RecordBatch], verdict: Verdict
+    ) -> list[Result]:
+        """Decides on commits in order. `batches` are their placeholders, from `parse_placeholder`."""
         now_ms = self._clock.now_ms()
-        try:
-            return [self._commit(each, verdict, now_ms) for each in commits]
-        finally:
-            self._results.forget_indexes()
+        self._busy_epoch = self.wal_epoch
+        results = [
+            self._commit(each, batch, verdict, now_ms)
+            for each, batch in zip(commits, batches, strict=True)
+        ]
+        self.results.forget_indexes()
+        return results
 
     def is_open(self, key: LogKey, batch: RecordBatch) -> bool:
         """Whether the log has an open transaction of the batch's producer and epoch."""
@@ -117,17 +139,17 @@ class Sequencer:
             log.producers.check(batch, AppendOrigin.COORDINATOR, marker.record)
         except ProducerError as error:
             return Result(error.kafka_error_code)
-        log.append(marker.encode(), batch, marker.timestamp_ms, self._wal_epoch)
+        log.append(marker.encode(), batch, marker.timestamp_ms, self.wal_epoch)
         self._record(log, marker.encode())
         return Result(Code.NONE, marker.offset)
 
     def raise_bounds(self, key: LogKey, proposed: Bounds) -> None:
         """Takes a home's bounds as far as they are higher, unless a later home has spoken."""
-        if (log := self.logs.get(key)) is None or proposed.leader_epoch < log.bounds.leader_epoch:
+        if (log := self.logs.get(key)) is None or proposed == (before := log.bounds):
             return
-        if max(proposed.log_start_offset, proposed.released_offset) > log.published.end_offset:
+        highest = max(proposed.log_start_offset, proposed.released_offset)
+        if proposed.leader_epoch < before.leader_epoch or highest > log.published.end_offset:
             return
-        before = log.bounds
         released = proposed if proposed.released_offset > before.released_offset else before
         bounds = released._replace(
             leader_epoch=proposed.leader_epoch,
@@ -138,10 +160,11 @@ class Sequencer:
             self._record(log, bounds.encode())
 
     def advance(self, wal_epoch: int, floor: int) -> None:
-        """Follows the cluster's WAL epoch and floor."""
-        self._wal_epoch = max(self._wal_epoch, wal_epoch, floor + 1)
-        if floor > self.floor:
-            self._raise_floor(floor)
+        """Follows the cluster's WAL epoch and floor. Both are times in milliseconds."""
+        self.wal_epoch = max(self.wal_epoch, wal_epoch, floor + 1)
+        lag_ms, is_idle = floor - self.results.floor, self._busy_epoch <= self.results.floor
+        if lag_ms >= (min(_IDLE_FLOOR_MS, 2 * (self.wal_epoch - floor)) if is_idle else 1):
+            self.results.raise_floor(floor)
             self._write(NO_LOG, encode_floor(floor))
 
     def close_round(self) -> ClosedRound:
@@ -149,63 +172,65 @@ class Sequencer:
         previous = self.head
         if not self._body:
             return ClosedRound(previous, None, ())
-        closed = Round.after(previous, self._term, self._wal_epoch, b"".join(self._body))
-        self._body, self.open_bytes = [], 0
-        return ClosedRound(previous, closed, self._closed(closed))
+        closed = Round.after(previous, self._term, self.wal_epoch, b"".join(self._body))
+        self.head, self._body, self.open_bytes = closed.head, [], 0
+        return ClosedRound(previous, closed, self._closed(closed.wal_epoch))
 
-    def replay(self, written: Round, *, is_checkpointed: bool) -> None:
-        """Applies a round of an earlier owner. Load its logs first, unless it is checkpointed.
+    def replay(self, wal_epoch: int, entries: Iterable[tuple[LogKey, bytes]]) -> None:
+        """Applies a round of an earlier owner to the logs. Load them first.
 
         Raises:
             CorruptDataError: It does not continue a log.
         """
-        self._wal_epoch = max(self._wal_epoch, written.wal_epoch)
-        for key, entry in written.entries():
-            log = None if is_checkpointed else self.logs.get(key)
-            if entry[0] == Kind.OUTCOME:
-                outcome = Outcome.decode(entry)
-                self._results.add(outcome.coordinates, outcome[1:])
-            elif entry[0] == Kind.FLOOR:
-                self._raise_floor(max(self.floor, decode_floor(entry)))
-            elif entry[0] != Kind.BOUNDS:
-                self._replay_append(log, entry)
-            elif log is not None:
+        now_ms = self._clock.now_ms()
+        for key, entry in entries:
+            if (log := self.logs.get(key)) is None or entry[0] == Kind.OUTCOME:
+                continue
+            if entry[0] == Kind.BOUNDS:
                 log.bounds = Bounds.decode(entry)
-                self._touched[log] = None
-        for log, published in self._closed(written):
+            else:
+                _replay_append(log, entry, wal_epoch, now_ms)
+            self._touched[log] = None
+        for log, published in self._closed(wal_epoch):
             log.published = published
 
-    def checkpoint(self) -> tuple[Checkpoint, Collection[CoordinatedLog]]:
-        """The changes since the last checkpoint, and their logs. The open round must be empty."""
+    def checkpoint(self) -> Checkpoint:
+        """The changes since the last checkpoint, which must be stored. The open round must be empty."""
         assert not self._body
-        unsaved, self._unsaved = self._unsaved, {}
+        assert not self._saving
+        self._saving, self._unsaved = self._unsaved, {}
+        now_ms = expiry_time_ms(self._clock)
         logs: list[StoredLog] = []
         chunks: list[Chunk] = []
-        for log in unsaved:
-            log.producers.remove_expired(expiry_time_ms(self._clock), _PRODUCER_EXPIRATION_MS)
+        for log in self._saving:
+            log.producers.remove_expired(now_ms, self._producer_expiration_ms)
             stored, added = log.save()
             logs.append(stored)
             chunks += added
-        sequence = self.head.sequence
-        return Checkpoint(sequence=sequence, floor=self.floor, logs=logs, chunks=chunks), unsaved
+        floor = self.results.floor
+        return Checkpoint(sequence=self.head.sequence, floor=floor, logs=logs, chunks=chunks)
 
-    def _commit(self, commit: Commit, verdict: Verdict, now_ms: int) -> Result:
+    def checkpoint_stored(self) -> None:
+        """Frees the entries that the database now has in chunks."""
+        for log in self._saving:
+            log.drop_saved()
+        self._saving = ()
+
+    def _commit(self, commit: Commit, batch: RecordBatch, verdict: Verdict, now_ms: int) -> Result:
         if (log := self.logs.get(commit.key)) is None:
             return _UNKNOWN
-        stored = encoded_coordinates(commit.placeholder)
-        if (wal_epoch := wal_epoch_of(stored)) <= self.floor:
-            return _BELOW_FLOOR
-        if (result := self._results.find(stored)) is None:
-            batch = RecordBatch(commit.placeholder)
+        stored, results = encoded_coordinates(commit.placeholder), self.results
+        if not results.floor < (wal_epoch := wal_epoch_of(stored)) <= self.wal_epoch:
+            return _WRONG_EPOCH
+        if (result := results.find(stored)) is None:
             result = self._refusal(log, commit, batch, verdict)
-            if result is not None and result[0] == Code.EARLY:
-                return _EARLY
-            self._wal_epoch = max(self._wal_epoch, wal_epoch)
             if result is None:
                 result = self._append(log, commit, batch, wal_epoch, now_ms)
+            elif result[0] == Code.EARLY:
+                return _EARLY
             else:
                 self._write(log.key, Outcome(stored, *result).encode())
-            self._results.add(stored, result)
+            results.add(stored, result)
         return Result(*result, log.bounds.log_start_offset)
 
     def _refusal(
@@ -229,7 +254,7 @@ class Sequencer:
     def _is_early(self, log: CoordinatedLog, commit: Commit, batch: RecordBatch) -> bool:
         """Whether an earlier batch of the producer, which may be at another broker, is missing."""
         if batch.producer_id < 0:
-            before = self._results.find(commit.predecessor) if commit.has_predecessor else None
+            before = self.results.find(commit.predecessor) if commit.has_predecessor else None
             return commit.has_predecessor and (before is None or before[0] != Code.NONE)
         entry = log.producers.get(batch.producer_id)
         if not has_sequence_gap(entry, batch):
@@ -249,32 +274,9 @@ class Sequencer:
         if commit.log_append_time:
             patch_max_timestamp_and_type(placeholder, 0, now_ms)
         entry = _BATCH + placeholder
-        timestamp_ms = now_ms if commit.log_append_time else batch.max_timestamp_ms
-        log.append(entry, batch, timestamp_ms, wal_epoch)
+        log.append(entry, batch, now_ms, wal_epoch)
         self._record(log, entry)
         return Code.NONE, offset, time_ms
-
-    def _replay_append(self, log: CoordinatedLog | None, entry: bytes) -> None:
-        batch, wal_epoch = batch_of(entry), self._wal_epoch
-        if entry[0] == Kind.BATCH:
-            stored = encoded_coordinates(entry[1:])
-            wal_epoch = wal_epoch_of(stored)
-            is_stamped = batch.timestamp_type is TimestampType.LOG_APPEND_TIME
-            time_ms = batch.max_timestamp_ms if is_stamped else -1
-            self._results.add(stored, (Code.NONE, batch.base_offset, time_ms))
-        if log is None:
-            return
-        if batch.base_offset != log.end_offset:
-            raise CorruptDataError(
-                f"the journal continues log {log.key.hex()} at offset {batch.base_offset}, not at its"
-                f" end {log.end_offset}; run aquifer metadata rebuild"
-            )
-        log.append(entry, batch, batch.max_timestamp_ms, wal_epoch)
-        self._touched[log] = None
-
-    def _raise_floor(self, floor: int) -> None:
-        self.floor = floor
-        self._results.forget_files(floor)
 
     def _record(self, log: CoordinatedLog, entry: bytes) -> None:
         self._touched[log] = None
@@ -284,10 +286,23 @@ class Sequencer:
         self._body += (key, entry)
         self.open_bytes += len(key) + len(entry)
 
-    def _closed(self, closed: Round) -> list[tuple[CoordinatedLog, Published]]:
-        touched, self._touched, self.head = self._touched, {}, closed.head
+    def _closed(self, wal_epoch: int) -> list[tuple[CoordinatedLog, Published]]:
+        touched, self._touched = self._touched, {}
         self._unsaved |= touched
         for log in touched:
-            log.last_wal_epoch = closed.wal_epoch
-        sequence = closed.head.sequence
-        return [(log, Published(sequence, log.bounds, log.end_offset)) for log in touched]
+            log.last_wal_epoch = wal_epoch
+        version = next(self._versions)
+        return [(log, Published(version, log.bounds, log.end_offset)) for log in touched]
+
+
+def _replay_append(log: CoordinatedLog, entry: bytes, wal_epoch: int, now_ms: int) -> None:
+    batch = batch_of(entry)
+    if batch.base_offset != log.end_offset:
+        raise CorruptDataError(
+            f"the journal continues {log_name(log.key)} at offset {batch.base_offset}, not at its end"
+            f" {log.end_offset}; run aquifer metadata rebuild on an empty database"
+        )
+    if entry[0] == Kind.BATCH:
+        wal_epoch = wal_epoch_of(encoded_coordinates(entry[1:]))
+    is_stamped = batch.is_control or batch.timestamp_type is TimestampType.LOG_APPEND_TIME
+    log.append(entry, batch, batch.max_timestamp_ms if is_stamped else now_ms, wal_epoch)

@@ -1,24 +1,36 @@
 """A shard while this process owns it."""
 
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+import asyncio
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Final
 
-from aquifer_core.errors import CorruptDataError, ErrorReason, UnavailableError
-from aquifer_core.formats.batches.record_batch import RecordBatch
+from aquifer_core.bounds.services import (
+    COORDINATOR_BACKLOG,
+    COORDINATOR_RESULTS,
+    COORDINATOR_WAITING,
+)
+from aquifer_core.errors import CorruptDataError, NotLeaderError, UnavailableError
 from aquifer_core.journal.commits import Commit, EndRequest, Result
 from aquifer_core.journal.following import Position, Update
-from aquifer_core.journal.logs import NO_LOG, LogKey
+from aquifer_core.journal.logs import NO_LOG, LogKey, log_name
+from aquifer_core.journal.placeholder import encoded_coordinates, parse_placeholder
 from aquifer_core.journal.store import JournalMirror, JournalStore, Lease, ShardInfo
 from aquifer_core.ports import Clock
 
 from aquifer_coordinator.domain.feed import Feed
 from aquifer_coordinator.domain.journal import ShardJournal
+from aquifer_coordinator.domain.results import wal_epoch_of
 from aquifer_coordinator.domain.sequencer import Sequencer
+from aquifer_coordinator.domain.tail import JournalTail
 from aquifer_coordinator.domain.verification import GetTransaction, Verifications
 
 _CHECKPOINT_BYTES: Final = 16 << 20
-_MAX_UNSAVED_BYTES: Final = 64 << 20
+_IDLE_LOG_S: Final = 120.0
+_LOGS_PER_LOAD: Final = 1_000
+# What a request counts towards `COORDINATOR_WAITING` besides its batches.
+_REQUEST_WEIGHT: Final = 8
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -31,99 +43,136 @@ class ShardPorts:
     clock: Clock
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ShardOptions:
+    """The settings of the same names."""
+
+    producer_id_expiration_ms: int = 86_400_000
+    await_mirror: bool = False
+
+
 class Shard:
-    """Its requests raise `NotLeaderError` after `close`, and `UnavailableError` while the database is."""
+    """Requests raise `NotLeaderError` after `close`, and `UnavailableError` under overload or while the database is unavailable."""
 
     def __init__(
         self,
         info: ShardInfo,
+        tail: JournalTail,
         ports: ShardPorts,
+        options: ShardOptions,
         *,
+        wal_epoch: int,
         write_soon: Callable[[], None],
         checkpoint_soon: Callable[[], None],
     ) -> None:
+        """Takes a complete tail and the cluster's WAL epoch. Call `take_over` next."""
         self.lease: Final = Lease(info.shard, info.term)
-        self._info = info
-        self._ports = ports
-        self._checkpoint_soon = checkpoint_soon
-        self._sequencer = Sequencer(info.term, info.floor, ports.clock)
-        self._feed = Feed(self._sequencer.logs, ports.store, ports.clock)
-        self._verifications = Verifications()
+        self.sequencer: Final = Sequencer(
+            info.term,
+            tail.head,
+            max(wal_epoch, tail.wal_epoch),
+            tail.results,
+            clock=ports.clock,
+            producer_expiration_ms=options.producer_id_expiration_ms,
+        )
+        self.feed: Final = Feed(info.shard, self.sequencer.logs, ports.store, ports.clock)
         self.journal: Final = ShardJournal(
             self.lease,
-            self._sequencer,
+            self.sequencer,
             ports.store,
             ports.mirror,
+            awaits_mirror=options.await_mirror,
             on_work=write_soon,
-            on_published=self._feed.published,
+            on_published=self.feed.published,
         )
+        self._ports = ports
+        self._checkpoint_soon = checkpoint_soon
+        self._verifications = Verifications()
+        self._waiting = 0
+        self._loading = asyncio.Lock()
+        self._used: set[LogKey] = set()
+        self._swept_s = ports.clock.monotonic_s()
 
-    async def take_over(self) -> None:
-        """Replays the journal. Call it once, first.
+    async def take_over(self, tail: JournalTail) -> None:
+        """Replays the rounds since the checkpoint.
 
         Raises:
-            UnavailableError: The mirror has rounds that the database lacks (DATABASE_OUTDATED; J4).
-            CorruptDataError: The rounds do not lead to the head.
+            CorruptDataError: They do not continue it.
         """
-        info, sequencer = self._info, self._sequencer
-        names = await self._ports.mirror.objects()
-        mirrored = max(
-            (each.last_sequence for each in names if each.shard == info.shard), default=0
+        for written in tail.rounds:
+            entries = list(written.entries())
+            await self._load({key for key, _ in entries})
+            self.sequencer.replay(written.wal_epoch, entries)
+            self.journal.inherit(written)
+            # The lease must be renewed meanwhile.
+            await asyncio.sleep(0)
+        if self.journal.awaits_mirror:
+            await self.journal.mirror()
+
+    @property
+    def problem(self) -> str:
+        """What an operator must repair; usually empty."""
+        if not (keys := self.feed.incomplete):
+            return ""
+        return (
+            f"the database lacks journal entries of {len(keys)} partitions, such as"
+            f" {log_name(min(keys))}; run aquifer metadata rebuild on an empty database"
         )
-        if mirrored > info.head.sequence:
-            raise UnavailableError(
-                f"the journal of shard {info.shard} ends at round {info.head.sequence}, but the bucket"
-                f" has round {mirrored}; the database is out of date, run aquifer metadata rebuild",
-                reason=ErrorReason.DATABASE_OUTDATED,
-            )
-        expected = info.checkpoint_sequence + 1
-        async for written in self._ports.store.rounds(info.shard):
-            is_checkpointed = written.head.sequence <= info.checkpoint_sequence
-            if not is_checkpointed:
-                if written.head.sequence != expected:
-                    break
-                expected += 1
-                await self._load(key for key, _ in written.entries())
-                self.journal.inherit(written)
-            sequencer.replay(written, is_checkpointed=is_checkpointed)
-        if info.head.sequence > info.checkpoint_sequence and sequencer.head != info.head:
-            raise CorruptDataError(
-                f"the journal of shard {info.shard} lacks round {expected} or has a wrong one;"
-                " run aquifer metadata rebuild"
-            )
-        sequencer.head = info.head
 
     def advance(self, wal_epoch: int, floor: int) -> None:
-        """Follows the cluster's WAL epoch and floor. Call it periodically."""
-        self._sequencer.advance(wal_epoch, floor)
-        self._feed.end_sessions()
+        """Follows the cluster's WAL epoch and floor, and frees idle sessions and logs. Call it periodically."""
+        is_new = wal_epoch > self.sequencer.wal_epoch
+        self.sequencer.advance(wal_epoch, floor)
         self._write_soon()
+        if is_new:
+            self._checkpoint_soon()
+        self.feed.end_sessions()
+        now_s = self._ports.clock.monotonic_s()
+        # A load that is under way could bring back an older state of a dropped log.
+        if now_s - self._swept_s >= _IDLE_LOG_S and not self._loading.locked():
+            used, self._used, self._swept_s = self._used, set(), now_s
+            self.sequencer.unload(lambda key: key not in used and not self.feed.is_followed(key))
 
     def close(self) -> None:
         """Ends all requests."""
         self.journal.close()
-        self._feed.end_sessions(idle_s=0)
+        self.feed.end_sessions(idle_s=0)
 
     async def commit(self, commits: Sequence[Commit], ids: Mapping[int, str]) -> list[Result]:
-        """Orders batches. `ids` has the transactional ids by producer id."""
-        await self._load(each.key for each in commits)
-        with self._verifications.of(self._begun(commits) if ids else ()) as verification:
-            if ids:
-                await verification.read(ids, self._ports.get_transaction)
-            self._check_room()
-            results = self._sequencer.commit(commits, verification.verdict)
-        await self.journal.flush()
+        """Orders batches. `ids` has the transactional ids by producer id.
+
+        Raises:
+            InvalidRequestError: A placeholder is malformed. No batch was ordered.
+        """
+        sequencer, keys = self.sequencer, [each.key for each in commits]
+        with self._admit(len(commits)):
+            batches = [parse_placeholder(each.placeholder) for each in commits]
+            await self._learn_epoch(commits)
+            await self._load(keys)
+            begun = {
+                (key, batch.producer_id)
+                for key, batch in zip(keys, batches, strict=True)
+                if batch.is_transactional and not sequencer.is_open(key, batch)
+            }
+            with self._verifications.of(begun) as verification:
+                if begun:
+                    await verification.read(ids, self._ports.get_transaction)
+                    await self._load(keys)
+                self._check_room()
+                results = sequencer.commit(commits, batches, verification.verdict)
+            await self.journal.flush()
         return results
 
     async def end_transaction(self, keys: Sequence[LogKey], request: EndRequest) -> list[Result]:
         """Orders markers."""
-        await self._load(keys)
-        self._check_room()
-        results = []
-        for key in keys:
-            self._verifications.note_marker(key, request.producer_id)
-            results.append(self._sequencer.end_transaction(key, request))
-        await self.journal.flush()
+        with self._admit(len(keys)):
+            await self._load(keys)
+            self._check_room()
+            results = []
+            for key in keys:
+                self._verifications.note_marker(key, request.producer_id)
+                results.append(self.sequencer.end_transaction(key, request))
+            await self.journal.flush()
         return results
 
     async def follow(
@@ -136,46 +185,98 @@ class Shard:
         max_wait_s: float,
     ) -> list[Update]:
         """Records the homes' bounds, and returns what the session's copies lack."""
-        await self._load(each.key for each in positions)
-        self._feed.move(session, positions, forgotten, opens)
-        for each in positions:
-            if each.bounds is not None:
-                self._sequencer.raise_bounds(each.key, each.bounds)
+        await self._load([each.key for each in positions])
+        self._check_open()
+        self.feed.move(session, positions, forgotten, opens)
+        for key, _, _, bounds in positions:
+            if bounds is not None:
+                self.sequencer.raise_bounds(key, bounds)
         self._write_soon()
-        return await self._feed.updates(session, max_wait_s)
+        return await self.feed.updates(session, max_wait_s)
 
     async def sync(self, keys: Sequence[LogKey], *, mirrored: bool) -> list[int]:
         """End offsets that are no lower than any acknowledged one; -1 for an unknown log."""
-        await self._load(keys)
-        await self.journal.flush()
-        logs = map(self._sequencer.logs.get, keys)
+        with self._admit(len(keys)):
+            await self._load(keys)
+            logs = list(map(self.sequencer.logs.get, keys))
+            await self.journal.flush()
         ends = [-1 if log is None else log.published.end_offset for log in logs]
         if mirrored:
             await self.journal.mirror()
         return ends
 
-    async def _load(self, keys: Iterable[LogKey]) -> None:
-        if missing := set(keys).difference(self._sequencer.logs, (NO_LOG,)):
-            self._sequencer.load(await self._ports.store.logs(self.lease.shard, missing))
+    async def _learn_epoch(self, commits: Sequence[Commit]) -> None:
+        """A broker may hear of a new WAL epoch first."""
+        newest = max([encoded_coordinates(each.placeholder) for each in commits], default=None)
+        if newest is not None and wal_epoch_of(newest) > self.sequencer.wal_epoch:
+            shards = await self._ports.store.describe()
+            self.advance(shards.wal_epoch, shards.wal_floor)
 
-    def _begun(self, commits: Iterable[Commit]) -> set[tuple[LogKey, int]]:
-        batches = ((each.key, RecordBatch(each.placeholder)) for each in commits)
-        return {
-            (key, batch.producer_id)
-            for key, batch in batches
-            if batch.is_transactional and not self._sequencer.is_open(key, batch)
-        }
+    async def _load(self, keys: Collection[LogKey]) -> None:
+        self._used.update(keys)
+        logs = self.sequencer.logs
+        if not (missing := {key for key in keys if key not in logs and key != NO_LOG}):
+            return
+        # After a takeover every broker asks for the same logs.
+        async with self._loading:
+            wanted = [key for key in missing if key not in logs]
+            for start in range(0, len(wanted), _LOGS_PER_LOAD):
+                some = wanted[start : start + _LOGS_PER_LOAD]
+                self.sequencer.load(await self._ports.store.logs(self.lease.shard, some))
+
+    @contextmanager
+    def _admit(self, count: int) -> Iterator[None]:
+        weight = _REQUEST_WEIGHT + count
+        if self._waiting + weight > COORDINATOR_WAITING.most:
+            raise _overload(COORDINATOR_WAITING.refusal(self._waiting + weight))
+        self._waiting += weight
+        try:
+            yield
+        finally:
+            self._waiting -= weight
+
+    def _check_open(self) -> None:
+        if self.journal.is_closed:
+            raise NotLeaderError(f"this coordinator no longer owns shard {self.lease.shard}")
 
     def _check_room(self) -> None:
-        if self.journal.unsaved_bytes > _CHECKPOINT_BYTES:
+        self._check_open()
+        unsaved_bytes = self.journal.unsaved_bytes
+        if unsaved_bytes > _CHECKPOINT_BYTES and not self.journal.is_checkpointing:
             self._checkpoint_soon()
-        if self.journal.unsaved_bytes > _MAX_UNSAVED_BYTES:
-            raise UnavailableError(
-                f"shard {self.lease.shard} cannot store its journal as fast as batches arrive;"
-                " check PostgreSQL and the object store",
-                retry_after_ms=500,
-            )
+        for bound, used in (
+            (COORDINATOR_BACKLOG, unsaved_bytes),
+            (COORDINATOR_RESULTS, self.sequencer.results.size_bytes),
+        ):
+            if used > bound.most:
+                raise _overload(bound.refusal(used))
 
     def _write_soon(self) -> None:
-        if self._sequencer.open_bytes:
+        if self.sequencer.open_bytes:
             self.journal.flush_soon()
+
+
+async def check_takeover(info: ShardInfo, tail: JournalTail, ports: ShardPorts) -> None:
+    """Completes the tail of a shard whose lease this process has just received.
+
+    Raises:
+        UnavailableError: The mirror has rounds that the database lacks, and that is now marked (DATABASE_OUTDATED; J4).
+        NotLeaderError: The lease has ended.
+        CorruptDataError: The rounds do not lead to the head.
+    """
+    names = await ports.mirror.objects()
+    mirrored = max((each.last_sequence for each in names if each.shard == info.shard), default=0)
+    if mirrored > info.head.sequence:
+        await ports.store.require_round(info.shard, mirrored)
+        # The database has that round.
+        raise NotLeaderError(f"another coordinator has written to shard {info.shard}")
+    try:
+        await tail.complete(info)
+    except CorruptDataError:
+        # A later owner's rounds look the same.
+        await ports.store.append(Lease(info.shard, info.term), info.head, None)
+        raise
+
+
+def _overload(refusal: Exception) -> UnavailableError:
+    return UnavailableError(str(refusal), retry_after_ms=500)

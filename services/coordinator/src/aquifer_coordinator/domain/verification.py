@@ -3,13 +3,17 @@
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping
 from contextlib import contextmanager
+from typing import Final
 
 from aquifer_core.cluster_metadata.transactions import Transaction, TransactionPhase
+from aquifer_core.errors import InvalidRequestError
 from aquifer_core.formats.batches.record_batch import RecordBatch
 from aquifer_core.journal.commits import Code
 from aquifer_core.journal.logs import LogKey, log_key
 
 GetTransaction = Callable[[str], Awaitable[Transaction | None]]
+
+_READS_AT_ONCE: Final = 32
 
 
 class Verification:
@@ -22,11 +26,17 @@ class Verification:
     async def read(self, ids: Mapping[int, str], get: GetTransaction) -> None:
         """Reads the transactional ids of the producers."""
         producers = list({producer for _, producer in self._unmarked if producer in ids})
-        states = await asyncio.gather(*(get(ids[each]) for each in producers))
-        for producer, state in zip(producers, states, strict=True):
-            if state is not None:
-                keys = {log_key(each.topic_id, each.partition) for each in state.partitions}
-                self._states[producer] = state, keys
+        for start in range(0, len(producers), _READS_AT_ONCE):
+            some = producers[start : start + _READS_AT_ONCE]
+            reads = (get(ids[each]) for each in some)
+            states = await asyncio.gather(*reads, return_exceptions=True)
+            for producer, state in zip(some, states, strict=True):
+                if isinstance(state, Transaction):
+                    keys = {log_key(each.topic_id, each.partition) for each in state.partitions}
+                    self._states[producer] = state, keys
+                # A client chooses its id. One that cannot exist must not fail the batches of others.
+                elif state is not None and not isinstance(state, InvalidRequestError):
+                    raise state
 
     def note_marker(self, key: LogKey, producer_id: int) -> None:
         """What was read may be the transaction that this marker ends."""

@@ -37,7 +37,7 @@ _PART_OF_RECOVERY: Final = frozenset(
 )
 
 _MAY_MARK_OUTDATED: Final = frozenset(
-    {"ReportLocalLogs", "ReportLocalLogsInParts", "ExportManifest"}
+    {"ReportLocalLogs", "ReportLocalLogsInParts", "ExportManifest", "RequireRound"}
 )
 
 

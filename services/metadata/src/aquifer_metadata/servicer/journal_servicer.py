@@ -4,10 +4,10 @@ from collections.abc import AsyncIterator
 
 from aquifer.metadata.v1 import journal_service_pb2 as pb
 from aquifer.metadata.v1.journal_service_pb2_grpc import JournalServiceServicer
-from aquifer_core.bounds.services import CHECKPOINT
-from aquifer_core.errors import InvalidRequestError
-from aquifer_core.journal.rounds import Head, decode_rounds
-from aquifer_core.journal.store import Checkpoint, Chunk, JournalStore, StoredLog
+from aquifer_core.bounds.services import CHECKPOINT, COORDINATOR_REQUEST, COORDINATOR_TEXT
+from aquifer_core.errors import CorruptDataError, InvalidRequestError
+from aquifer_core.journal.rounds import Head, Round, decode_rounds
+from aquifer_core.journal.store import Checkpoint, Chunk, JournalStore
 from aquifer_rpc import journal_convert as convert
 from aquifer_rpc.group_pages import pages
 
@@ -28,7 +28,8 @@ class JournalServicer(JournalServiceServicer):
     ) -> pb.ClaimShardsResponse:
         if not (request.owner and request.address):
             raise InvalidRequestError("a claim needs an owner and an address")
-        shards = await self._store.claim(request.owner, request.address)
+        COORDINATOR_TEXT.check(max(map(len, (request.owner, request.address, request.problem))))
+        shards = await self._store.claim(request.owner, request.address, request.problem)
         return pb.ClaimShardsResponse(shards=convert.shards_to_pb(shards))
 
     async def ReleaseShard(
@@ -40,43 +41,56 @@ class JournalServicer(JournalServiceServicer):
     async def AppendRound(
         self, request: pb.AppendRoundRequest, context: object
     ) -> pb.AppendRoundResponse:
-        rounds = decode_rounds(request.round)
-        if len(rounds) > 1:
-            raise InvalidRequestError("a request can append only one round")
         previous = Head(request.previous.sequence, request.previous.hash)
         lease = convert.lease_from_pb(request.lease)
-        await self._store.append(lease, previous, rounds[0] if rounds else None)
+        await self._store.append(lease, previous, _one_round(request.round))
         return pb.AppendRoundResponse()
+
+    async def SyncJournalHead(
+        self, request: pb.SyncJournalHeadRequest, context: object
+    ) -> pb.SyncJournalHeadResponse:
+        head = Head(request.head.sequence, request.head.hash)
+        await self._store.append(convert.lease_from_pb(request.lease), head, None)
+        return pb.SyncJournalHeadResponse()
+
+    async def RequireRound(
+        self, request: pb.RequireRoundRequest, context: object
+    ) -> pb.RequireRoundResponse:
+        await self._store.require_round(request.shard, request.sequence)
+        return pb.RequireRoundResponse()
 
     async def ListRounds(
         self, request: pb.ListRoundsRequest, context: object
     ) -> AsyncIterator[pb.ListRoundsResponse]:
-        async for each in self._store.rounds(request.shard):
+        async for each in self._store.rounds(request.shard, request.after):
             yield pb.ListRoundsResponse(round=each.data)
 
     async def ListCoordinatedLogs(
         self, request: pb.ListCoordinatedLogsRequest, context: object
     ) -> AsyncIterator[pb.ListCoordinatedLogsResponse]:
-        logs = await self._store.logs(request.shard, convert.keys_from_pb(request.keys))
-        for page in pages(map(convert.log_to_pb, logs)):
+        logs = await self._store.logs(request.shard, set(convert.keys_from_pb(request.keys)))
+        for page in pages(convert.logs_to_pb(logs)):
             yield pb.ListCoordinatedLogsResponse(logs=page)
 
     async def GetChunks(
         self, request: pb.GetChunksRequest, context: object
     ) -> pb.GetChunksResponse:
-        chunks = await self._store.chunks(convert.key_from_pb(request.key), request.offset)
+        COORDINATOR_REQUEST.check(len(request.offsets))
+        offsets = {convert.key_from_pb(each.key): each.offset for each in request.offsets}
+        chunks = await self._store.chunks(offsets)
         return pb.GetChunksResponse(chunks=map(convert.chunk_to_pb, chunks))
 
     async def PutCheckpoint(
         self, request_iterator: AsyncIterator[pb.PutCheckpointRequest], context: object
     ) -> pb.PutCheckpointResponse:
-        logs: list[StoredLog] = []
+        parts: list[pb.CoordinatedLog] = []
         chunks: list[Chunk] = []
         last, size_bytes = None, 0
         async for last in request_iterator:
             CHECKPOINT.check(size_bytes := size_bytes + last.ByteSize())
-            logs += map(convert.log_from_pb, last.logs)
+            parts += last.logs
             chunks += map(convert.chunk_from_pb, last.chunks)
+        logs = convert.logs_from_pb(parts)
         if last is None or last.items != len(logs) + len(chunks):
             raise InvalidRequestError("the checkpoint is incomplete; send all its logs and chunks")
         checkpoint = Checkpoint(sequence=last.sequence, floor=last.floor, logs=logs, chunks=chunks)
@@ -90,3 +104,13 @@ class JournalServicer(JournalServiceServicer):
             return pb.DescribeEpochUseResponse()
         used = (pb.EpochRange(first=first, last=last) for first, last in sorted(use.used))
         return pb.DescribeEpochUseResponse(cluster_id=use.cluster_id, floor=use.floor, used=used)
+
+
+def _one_round(data: bytes) -> Round:
+    try:
+        rounds = decode_rounds(data)
+    except CorruptDataError as error:
+        raise InvalidRequestError(error.message) from error
+    if len(rounds) != 1:
+        raise InvalidRequestError(f"a request must append one round, not {len(rounds)}")
+    return rounds[0]

@@ -88,6 +88,11 @@ class RecordBatch:
         batch.position = position
         return batch
 
+    @classmethod
+    def with_header(cls, buffer: Buffer, header: BatchHeader) -> "RecordBatch":
+        """The batch at the start of a buffer, whose header the caller has read and checked."""
+        return cls._of(memoryview(buffer), 0, header)
+
     def __repr__(self) -> str:
         return (
             f"RecordBatch(offsets={self.base_offset}..{self.last_offset}, "

@@ -22,10 +22,9 @@ _runtime_version.ValidateProtobufRuntimeVersion(
 _sym_db = _symbol_database.Default()
 
 
-from aquifer.common.v1 import journal_pb2 as aquifer_dot_common_dot_v1_dot_journal__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n6aquifer/coordinator/v1/batch_coordinator_service.proto\x12\x16\x61quifer.coordinator.v1\x1a\x1f\x61quifer/common/v1/journal.proto\"\xce\x01\n\x14\x43ommitBatchesRequest\x12\r\n\x05shard\x18\x01 \x01(\x05\x12\x0f\n\x07\x63ommits\x18\x02 \x01(\x0c\x12]\n\x11transactional_ids\x18\x03 \x03(\x0b\x32\x42.aquifer.coordinator.v1.CommitBatchesRequest.TransactionalIdsEntry\x1a\x37\n\x15TransactionalIdsEntry\x12\x0b\n\x03key\x18\x01 \x01(\x03\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"(\n\x15\x43ommitBatchesResponse\x12\x0f\n\x07results\x18\x01 \x01(\x0c\"\x9f\x01\n\x13WriteMarkersRequest\x12\r\n\x05shard\x18\x01 \x01(\x05\x12\x0c\n\x04keys\x18\x02 \x03(\x0c\x12\x13\n\x0bproducer_id\x18\x03 \x01(\x03\x12\x16\n\x0eproducer_epoch\x18\x04 \x01(\x05\x12\x19\n\x11\x63oordinator_epoch\x18\x05 \x01(\x05\x12\x13\n\x0b\x62\x61tch_epoch\x18\x06 \x01(\x05\x12\x0e\n\x06\x63ommit\x18\x07 \x01(\x08\"\'\n\x14WriteMarkersResponse\x12\x0f\n\x07results\x18\x01 \x01(\x0c\"i\n\x0bLogPosition\x12\x0b\n\x03key\x18\x01 \x01(\x0c\x12\x0e\n\x06offset\x18\x02 \x01(\x03\x12\x0f\n\x07version\x18\x03 \x01(\x03\x12,\n\x06\x62ounds\x18\x04 \x01(\x0b\x32\x1c.aquifer.common.v1.LogBounds\"\xa2\x01\n\x11\x46ollowLogsRequest\x12\r\n\x05shard\x18\x01 \x01(\x05\x12\x0f\n\x07session\x18\x02 \x01(\x03\x12\r\n\x05opens\x18\x03 \x01(\x08\x12\x36\n\tpositions\x18\x04 \x03(\x0b\x32#.aquifer.coordinator.v1.LogPosition\x12\x11\n\tforgotten\x18\x05 \x03(\x0c\x12\x13\n\x0bmax_wait_ms\x18\x06 \x01(\x05\"|\n\tLogUpdate\x12\x0b\n\x03key\x18\x01 \x01(\x0c\x12\x0f\n\x07version\x18\x02 \x01(\x03\x12,\n\x06\x62ounds\x18\x03 \x01(\x0b\x32\x1c.aquifer.common.v1.LogBounds\x12\x12\n\nend_offset\x18\x04 \x01(\x03\x12\x0f\n\x07\x65ntries\x18\x05 \x01(\x0c\"H\n\x12\x46ollowLogsResponse\x12\x32\n\x07updates\x18\x01 \x03(\x0b\x32!.aquifer.coordinator.v1.LogUpdate\"@\n\x0fSyncLogsRequest\x12\r\n\x05shard\x18\x01 \x01(\x05\x12\x0c\n\x04keys\x18\x02 \x03(\x0c\x12\x10\n\x08mirrored\x18\x03 \x01(\x08\"\'\n\x10SyncLogsResponse\x12\x13\n\x0b\x65nd_offsets\x18\x01 \x03(\x03\x32\xb6\x03\n\x17\x42\x61tchCoordinatorService\x12l\n\rCommitBatches\x12,.aquifer.coordinator.v1.CommitBatchesRequest\x1a-.aquifer.coordinator.v1.CommitBatchesResponse\x12i\n\x0cWriteMarkers\x12+.aquifer.coordinator.v1.WriteMarkersRequest\x1a,.aquifer.coordinator.v1.WriteMarkersResponse\x12\x63\n\nFollowLogs\x12).aquifer.coordinator.v1.FollowLogsRequest\x1a*.aquifer.coordinator.v1.FollowLogsResponse\x12]\n\x08SyncLogs\x12\'.aquifer.coordinator.v1.SyncLogsRequest\x1a(.aquifer.coordinator.v1.SyncLogsResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n6aquifer/coordinator/v1/batch_coordinator_service.proto\x12\x16\x61quifer.coordinator.v1\"\xce\x01\n\x14\x43ommitBatchesRequest\x12\r\n\x05shard\x18\x01 \x01(\x05\x12\x0f\n\x07\x63ommits\x18\x02 \x01(\x0c\x12]\n\x11transactional_ids\x18\x03 \x03(\x0b\x32\x42.aquifer.coordinator.v1.CommitBatchesRequest.TransactionalIdsEntry\x1a\x37\n\x15TransactionalIdsEntry\x12\x0b\n\x03key\x18\x01 \x01(\x03\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"(\n\x15\x43ommitBatchesResponse\x12\x0f\n\x07results\x18\x01 \x01(\x0c\"\x9f\x01\n\x13WriteMarkersRequest\x12\r\n\x05shard\x18\x01 \x01(\x05\x12\x0c\n\x04keys\x18\x02 \x03(\x0c\x12\x13\n\x0bproducer_id\x18\x03 \x01(\x03\x12\x16\n\x0eproducer_epoch\x18\x04 \x01(\x05\x12\x19\n\x11\x63oordinator_epoch\x18\x05 \x01(\x05\x12\x13\n\x0b\x62\x61tch_epoch\x18\x06 \x01(\x05\x12\x0e\n\x06\x63ommit\x18\x07 \x01(\x08\"\'\n\x14WriteMarkersResponse\x12\x0f\n\x07results\x18\x01 \x01(\x0c\"}\n\x11\x46ollowLogsRequest\x12\r\n\x05shard\x18\x01 \x01(\x05\x12\x0f\n\x07session\x18\x02 \x01(\x03\x12\r\n\x05opens\x18\x03 \x01(\x08\x12\x11\n\tpositions\x18\x04 \x01(\x0c\x12\x11\n\tforgotten\x18\x05 \x03(\x0c\x12\x13\n\x0bmax_wait_ms\x18\x06 \x01(\x05\"%\n\x12\x46ollowLogsResponse\x12\x0f\n\x07updates\x18\x01 \x01(\x0c\"@\n\x0fSyncLogsRequest\x12\r\n\x05shard\x18\x01 \x01(\x05\x12\x0c\n\x04keys\x18\x02 \x03(\x0c\x12\x10\n\x08mirrored\x18\x03 \x01(\x08\"\'\n\x10SyncLogsResponse\x12\x13\n\x0b\x65nd_offsets\x18\x01 \x03(\x03\x32\xb6\x03\n\x17\x42\x61tchCoordinatorService\x12l\n\rCommitBatches\x12,.aquifer.coordinator.v1.CommitBatchesRequest\x1a-.aquifer.coordinator.v1.CommitBatchesResponse\x12i\n\x0cWriteMarkers\x12+.aquifer.coordinator.v1.WriteMarkersRequest\x1a,.aquifer.coordinator.v1.WriteMarkersResponse\x12\x63\n\nFollowLogs\x12).aquifer.coordinator.v1.FollowLogsRequest\x1a*.aquifer.coordinator.v1.FollowLogsResponse\x12]\n\x08SyncLogs\x12\'.aquifer.coordinator.v1.SyncLogsRequest\x1a(.aquifer.coordinator.v1.SyncLogsResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -34,28 +33,24 @@ if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
   _globals['_COMMITBATCHESREQUEST_TRANSACTIONALIDSENTRY']._loaded_options = None
   _globals['_COMMITBATCHESREQUEST_TRANSACTIONALIDSENTRY']._serialized_options = b'8\001'
-  _globals['_COMMITBATCHESREQUEST']._serialized_start=116
-  _globals['_COMMITBATCHESREQUEST']._serialized_end=322
-  _globals['_COMMITBATCHESREQUEST_TRANSACTIONALIDSENTRY']._serialized_start=267
-  _globals['_COMMITBATCHESREQUEST_TRANSACTIONALIDSENTRY']._serialized_end=322
-  _globals['_COMMITBATCHESRESPONSE']._serialized_start=324
-  _globals['_COMMITBATCHESRESPONSE']._serialized_end=364
-  _globals['_WRITEMARKERSREQUEST']._serialized_start=367
-  _globals['_WRITEMARKERSREQUEST']._serialized_end=526
-  _globals['_WRITEMARKERSRESPONSE']._serialized_start=528
-  _globals['_WRITEMARKERSRESPONSE']._serialized_end=567
-  _globals['_LOGPOSITION']._serialized_start=569
-  _globals['_LOGPOSITION']._serialized_end=674
-  _globals['_FOLLOWLOGSREQUEST']._serialized_start=677
-  _globals['_FOLLOWLOGSREQUEST']._serialized_end=839
-  _globals['_LOGUPDATE']._serialized_start=841
-  _globals['_LOGUPDATE']._serialized_end=965
-  _globals['_FOLLOWLOGSRESPONSE']._serialized_start=967
-  _globals['_FOLLOWLOGSRESPONSE']._serialized_end=1039
-  _globals['_SYNCLOGSREQUEST']._serialized_start=1041
-  _globals['_SYNCLOGSREQUEST']._serialized_end=1105
-  _globals['_SYNCLOGSRESPONSE']._serialized_start=1107
-  _globals['_SYNCLOGSRESPONSE']._serialized_end=1146
-  _globals['_BATCHCOORDINATORSERVICE']._serialized_start=1149
-  _globals['_BATCHCOORDINATORSERVICE']._serialized_end=1587
+  _globals['_COMMITBATCHESREQUEST']._serialized_start=83
+  _globals['_COMMITBATCHESREQUEST']._serialized_end=289
+  _globals['_COMMITBATCHESREQUEST_TRANSACTIONALIDSENTRY']._serialized_start=234
+  _globals['_COMMITBATCHESREQUEST_TRANSACTIONALIDSENTRY']._serialized_end=289
+  _globals['_COMMITBATCHESRESPONSE']._serialized_start=291
+  _globals['_COMMITBATCHESRESPONSE']._serialized_end=331
+  _globals['_WRITEMARKERSREQUEST']._serialized_start=334
+  _globals['_WRITEMARKERSREQUEST']._serialized_end=493
+  _globals['_WRITEMARKERSRESPONSE']._serialized_start=495
+  _globals['_WRITEMARKERSRESPONSE']._serialized_end=534
+  _globals['_FOLLOWLOGSREQUEST']._serialized_start=536
+  _globals['_FOLLOWLOGSREQUEST']._serialized_end=661
+  _globals['_FOLLOWLOGSRESPONSE']._serialized_start=663
+  _globals['_FOLLOWLOGSRESPONSE']._serialized_end=700
+  _globals['_SYNCLOGSREQUEST']._serialized_start=702
+  _globals['_SYNCLOGSREQUEST']._serialized_end=766
+  _globals['_SYNCLOGSRESPONSE']._serialized_start=768
+  _globals['_SYNCLOGSRESPONSE']._serialized_end=807
+  _globals['_BATCHCOORDINATORSERVICE']._serialized_start=810
+  _globals['_BATCHCOORDINATORSERVICE']._serialized_end=1248
 # @@protoc_insertion_point(module_scope)

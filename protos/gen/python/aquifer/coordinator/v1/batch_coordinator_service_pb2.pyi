@@ -3,7 +3,6 @@
 isort:skip_file
 Orders the batches of diskless topics with `diskless.mode=coordinator` (KIP-1164)."""
 
-from aquifer.common.v1 import journal_pb2 as _journal_pb2
 from collections import abc as _abc
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
@@ -164,42 +163,6 @@ class WriteMarkersResponse(_message.Message):
 Global___WriteMarkersResponse: _TypeAlias = WriteMarkersResponse  # noqa: Y015
 
 @_typing.final
-class LogPosition(_message.Message):
-    """Where a broker's copy of a log stands."""
-
-    DESCRIPTOR: _descriptor.Descriptor
-
-    KEY_FIELD_NUMBER: _builtins.int
-    OFFSET_FIELD_NUMBER: _builtins.int
-    VERSION_FIELD_NUMBER: _builtins.int
-    BOUNDS_FIELD_NUMBER: _builtins.int
-    key: _builtins.bytes
-    """Log."""
-    offset: _builtins.int
-    """End of the copy."""
-    version: _builtins.int
-    """Of the last update that it applied; -1 asks for one at once."""
-    @_builtins.property
-    def bounds(self) -> _journal_pb2.LogBounds:
-        """Only from the home. They are recorded unless a later home has spoken."""
-
-    def __init__(
-        self,
-        *,
-        key: _builtins.bytes = ...,
-        offset: _builtins.int = ...,
-        version: _builtins.int = ...,
-        bounds: _journal_pb2.LogBounds | None = ...,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["bounds", b"bounds"]  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["bounds", b"bounds", "key", b"key", "offset", b"offset", "version", b"version"]  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-Global___LogPosition: _TypeAlias = LogPosition  # noqa: Y015
-
-@_typing.final
 class FollowLogsRequest(_message.Message):
     """Changes to a session."""
 
@@ -217,12 +180,10 @@ class FollowLogsRequest(_message.Message):
     """Chosen at random by the broker."""
     opens: _builtins.bool
     """Starts the session."""
+    positions: _builtins.bytes
+    """Positions that have changed, packed as in `aquifer_core.journal.following`. A home's bounds are recorded unless a later home has spoken."""
     max_wait_ms: _builtins.int
     """Longest wait for an update."""
-    @_builtins.property
-    def positions(self) -> _containers.RepeatedCompositeFieldContainer[Global___LogPosition]:
-        """Positions that have changed."""
-
     @_builtins.property
     def forgotten(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
         """Logs to follow no longer."""
@@ -233,7 +194,7 @@ class FollowLogsRequest(_message.Message):
         shard: _builtins.int = ...,
         session: _builtins.int = ...,
         opens: _builtins.bool = ...,
-        positions: _abc.Iterable[Global___LogPosition] | None = ...,
+        positions: _builtins.bytes = ...,
         forgotten: _abc.Iterable[_builtins.bytes] | None = ...,
         max_wait_ms: _builtins.int = ...,
     ) -> None: ...
@@ -246,60 +207,18 @@ class FollowLogsRequest(_message.Message):
 Global___FollowLogsRequest: _TypeAlias = FollowLogsRequest  # noqa: Y015
 
 @_typing.final
-class LogUpdate(_message.Message):
-    """What a copy lacks."""
-
-    DESCRIPTOR: _descriptor.Descriptor
-
-    KEY_FIELD_NUMBER: _builtins.int
-    VERSION_FIELD_NUMBER: _builtins.int
-    BOUNDS_FIELD_NUMBER: _builtins.int
-    END_OFFSET_FIELD_NUMBER: _builtins.int
-    ENTRIES_FIELD_NUMBER: _builtins.int
-    key: _builtins.bytes
-    """Log."""
-    version: _builtins.int
-    """For the next position; -1 if more entries follow."""
-    end_offset: _builtins.int
-    """Current end."""
-    entries: _builtins.bytes
-    """Batches and markers as in `aquifer_core.journal.entries`; none if the copy's offset is released."""
-    @_builtins.property
-    def bounds(self) -> _journal_pb2.LogBounds:
-        """Current bounds."""
-
-    def __init__(
-        self,
-        *,
-        key: _builtins.bytes = ...,
-        version: _builtins.int = ...,
-        bounds: _journal_pb2.LogBounds | None = ...,
-        end_offset: _builtins.int = ...,
-        entries: _builtins.bytes = ...,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["bounds", b"bounds"]  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["bounds", b"bounds", "end_offset", b"end_offset", "entries", b"entries", "key", b"key", "version", b"version"]  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-Global___LogUpdate: _TypeAlias = LogUpdate  # noqa: Y015
-
-@_typing.final
 class FollowLogsResponse(_message.Message):
     """Updates. One is repeated until the session has a newer position for its log."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
     UPDATES_FIELD_NUMBER: _builtins.int
-    @_builtins.property
-    def updates(self) -> _containers.RepeatedCompositeFieldContainer[Global___LogUpdate]:
-        """About 1 MiB at most."""
-
+    updates: _builtins.bytes
+    """Packed as in `aquifer_core.journal.following`; what does not fit follows in the next response."""
     def __init__(
         self,
         *,
-        updates: _abc.Iterable[Global___LogUpdate] | None = ...,
+        updates: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...

@@ -30,8 +30,8 @@ class BatchCoordinatorServiceStub:
 
     Errors common to all RPCs:
     * `FAILED_PRECONDITION` (NOT_LEADER): this process does not own the shard. Look the owner up and repeat the request.
-    * `UNAVAILABLE` (DATABASE_UNAVAILABLE, NOT_READY): retry after the delay in `RetryInfo`.
-    * `INVALID_ARGUMENT` (INVALID_REQUEST): a field is missing or malformed. Do not retry.
+    * `UNAVAILABLE` (DATABASE_UNAVAILABLE, DATABASE_OUTDATED, NOT_READY): the shard is overloaded or cannot be served. Retry after the delay in `RetryInfo`.
+    * `INVALID_ARGUMENT` (INVALID_REQUEST): a field is missing or malformed, and nothing was changed. Do not retry.
     """
 
     def __init__(self, channel):
@@ -67,8 +67,8 @@ class BatchCoordinatorServiceServicer:
 
     Errors common to all RPCs:
     * `FAILED_PRECONDITION` (NOT_LEADER): this process does not own the shard. Look the owner up and repeat the request.
-    * `UNAVAILABLE` (DATABASE_UNAVAILABLE, NOT_READY): retry after the delay in `RetryInfo`.
-    * `INVALID_ARGUMENT` (INVALID_REQUEST): a field is missing or malformed. Do not retry.
+    * `UNAVAILABLE` (DATABASE_UNAVAILABLE, DATABASE_OUTDATED, NOT_READY): the shard is overloaded or cannot be served. Retry after the delay in `RetryInfo`.
+    * `INVALID_ARGUMENT` (INVALID_REQUEST): a field is missing or malformed, and nothing was changed. Do not retry.
     """
 
     def CommitBatches(self, request, context):
@@ -144,8 +144,8 @@ class BatchCoordinatorService:
 
     Errors common to all RPCs:
     * `FAILED_PRECONDITION` (NOT_LEADER): this process does not own the shard. Look the owner up and repeat the request.
-    * `UNAVAILABLE` (DATABASE_UNAVAILABLE, NOT_READY): retry after the delay in `RetryInfo`.
-    * `INVALID_ARGUMENT` (INVALID_REQUEST): a field is missing or malformed. Do not retry.
+    * `UNAVAILABLE` (DATABASE_UNAVAILABLE, DATABASE_OUTDATED, NOT_READY): the shard is overloaded or cannot be served. Retry after the delay in `RetryInfo`.
+    * `INVALID_ARGUMENT` (INVALID_REQUEST): a field is missing or malformed, and nothing was changed. Do not retry.
     """
 
     @staticmethod

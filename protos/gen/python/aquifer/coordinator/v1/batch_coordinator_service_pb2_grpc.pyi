@@ -31,8 +31,8 @@ class BatchCoordinatorServiceStub:
 
     Errors common to all RPCs:
     * `FAILED_PRECONDITION` (NOT_LEADER): this process does not own the shard. Look the owner up and repeat the request.
-    * `UNAVAILABLE` (DATABASE_UNAVAILABLE, NOT_READY): retry after the delay in `RetryInfo`.
-    * `INVALID_ARGUMENT` (INVALID_REQUEST): a field is missing or malformed. Do not retry.
+    * `UNAVAILABLE` (DATABASE_UNAVAILABLE, DATABASE_OUTDATED, NOT_READY): the shard is overloaded or cannot be served. Retry after the delay in `RetryInfo`.
+    * `INVALID_ARGUMENT` (INVALID_REQUEST): a field is missing or malformed, and nothing was changed. Do not retry.
     """
 
     @_typing.overload
@@ -67,8 +67,8 @@ class BatchCoordinatorServiceAsyncStub(BatchCoordinatorServiceStub):
 
     Errors common to all RPCs:
     * `FAILED_PRECONDITION` (NOT_LEADER): this process does not own the shard. Look the owner up and repeat the request.
-    * `UNAVAILABLE` (DATABASE_UNAVAILABLE, NOT_READY): retry after the delay in `RetryInfo`.
-    * `INVALID_ARGUMENT` (INVALID_REQUEST): a field is missing or malformed. Do not retry.
+    * `UNAVAILABLE` (DATABASE_UNAVAILABLE, DATABASE_OUTDATED, NOT_READY): the shard is overloaded or cannot be served. Retry after the delay in `RetryInfo`.
+    * `INVALID_ARGUMENT` (INVALID_REQUEST): a field is missing or malformed, and nothing was changed. Do not retry.
     """
 
     def __init__(self, channel: _aio.Channel) -> None: ...
@@ -99,8 +99,8 @@ class BatchCoordinatorServiceServicer(metaclass=_abc_1.ABCMeta):
 
     Errors common to all RPCs:
     * `FAILED_PRECONDITION` (NOT_LEADER): this process does not own the shard. Look the owner up and repeat the request.
-    * `UNAVAILABLE` (DATABASE_UNAVAILABLE, NOT_READY): retry after the delay in `RetryInfo`.
-    * `INVALID_ARGUMENT` (INVALID_REQUEST): a field is missing or malformed. Do not retry.
+    * `UNAVAILABLE` (DATABASE_UNAVAILABLE, DATABASE_OUTDATED, NOT_READY): the shard is overloaded or cannot be served. Retry after the delay in `RetryInfo`.
+    * `INVALID_ARGUMENT` (INVALID_REQUEST): a field is missing or malformed, and nothing was changed. Do not retry.
     """
 
     @_abc_1.abstractmethod

@@ -85,6 +85,7 @@ class JournalShard(_message.Message):
     HEAD_HASH_FIELD_NUMBER: _builtins.int
     CHECKPOINT_SEQUENCE_FIELD_NUMBER: _builtins.int
     FLOOR_FIELD_NUMBER: _builtins.int
+    PROBLEM_FIELD_NUMBER: _builtins.int
     shard: _builtins.int
     """Shard."""
     term: _builtins.int
@@ -92,7 +93,7 @@ class JournalShard(_message.Message):
     owner: _builtins.str
     """Id of the process whose lease is running; empty if there is none."""
     address: _builtins.str
-    """Where brokers reach it."""
+    """Where brokers reach it. Just after a release, the standby to ask; otherwise empty."""
     head_sequence: _builtins.int
     """Sequence of the last round."""
     head_hash: _builtins.str
@@ -101,6 +102,8 @@ class JournalShard(_message.Message):
     """The checkpoint and the mirror cover the rounds up to this one."""
     floor: _builtins.int
     """Floor as of the checkpoint."""
+    problem: _builtins.str
+    """Why the owner cannot serve the shard, or a part of it; usually empty."""
     def __init__(
         self,
         *,
@@ -112,10 +115,11 @@ class JournalShard(_message.Message):
         head_hash: _builtins.str = ...,
         checkpoint_sequence: _builtins.int = ...,
         floor: _builtins.int = ...,
+        problem: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "checkpoint_sequence", b"checkpoint_sequence", "floor", b"floor", "head_hash", b"head_hash", "head_sequence", b"head_sequence", "owner", b"owner", "shard", b"shard", "term", b"term"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "checkpoint_sequence", b"checkpoint_sequence", "floor", b"floor", "head_hash", b"head_hash", "head_sequence", b"head_sequence", "owner", b"owner", "problem", b"problem", "shard", b"shard", "term", b"term"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -172,7 +176,7 @@ class CoordinatedLog(_message.Message):
     end_offset: _builtins.int
     """End offset."""
     producers: _builtins.bytes
-    """A producer snapshot, or empty."""
+    """A producer snapshot, or empty. A large one continues in the next messages, which have the same key."""
     @_builtins.property
     def bounds(self) -> _journal_pb2.LogBounds:
         """Bounds."""
@@ -284,19 +288,23 @@ class ClaimShardsRequest(_message.Message):
 
     OWNER_FIELD_NUMBER: _builtins.int
     ADDRESS_FIELD_NUMBER: _builtins.int
+    PROBLEM_FIELD_NUMBER: _builtins.int
     owner: _builtins.str
-    """Chosen at random. A process takes a new id to give up its terms."""
+    """Chosen at random by each process."""
     address: _builtins.str
     """Where brokers reach it."""
+    problem: _builtins.str
+    """Why it cannot serve its shards, or a part of them; usually empty."""
     def __init__(
         self,
         *,
         owner: _builtins.str = ...,
         address: _builtins.str = ...,
+        problem: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "owner", b"owner"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "owner", b"owner", "problem", b"problem"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -377,7 +385,7 @@ class AppendRoundRequest(_message.Message):
     PREVIOUS_FIELD_NUMBER: _builtins.int
     ROUND_FIELD_NUMBER: _builtins.int
     round: _builtins.bytes
-    """As in `aquifer_core.journal.rounds`; empty only checks lease and head."""
+    """As in `aquifer_core.journal.rounds`."""
     @_builtins.property
     def lease(self) -> Global___ShardLease:
         """Lease."""
@@ -419,22 +427,116 @@ class AppendRoundResponse(_message.Message):
 Global___AppendRoundResponse: _TypeAlias = AppendRoundResponse  # noqa: Y015
 
 @_typing.final
+class SyncJournalHeadRequest(_message.Message):
+    """What an owner knows."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    LEASE_FIELD_NUMBER: _builtins.int
+    HEAD_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def lease(self) -> Global___ShardLease:
+        """Lease."""
+
+    @_builtins.property
+    def head(self) -> Global___JournalHead:
+        """Head."""
+
+    def __init__(
+        self,
+        *,
+        lease: Global___ShardLease | None = ...,
+        head: Global___JournalHead | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["head", b"head", "lease", b"lease"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["head", b"head", "lease", b"lease"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SyncJournalHeadRequest: _TypeAlias = SyncJournalHeadRequest  # noqa: Y015
+
+@_typing.final
+class SyncJournalHeadResponse(_message.Message):
+    """Both are current."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SyncJournalHeadResponse: _TypeAlias = SyncJournalHeadResponse  # noqa: Y015
+
+@_typing.final
+class RequireRoundRequest(_message.Message):
+    """Names a round."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SHARD_FIELD_NUMBER: _builtins.int
+    SEQUENCE_FIELD_NUMBER: _builtins.int
+    shard: _builtins.int
+    """Shard."""
+    sequence: _builtins.int
+    """Sequence. A rebuilt journal continues above all earlier ones."""
+    def __init__(
+        self,
+        *,
+        shard: _builtins.int = ...,
+        sequence: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["sequence", b"sequence", "shard", b"shard"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RequireRoundRequest: _TypeAlias = RequireRoundRequest  # noqa: Y015
+
+@_typing.final
+class RequireRoundResponse(_message.Message):
+    """The database has the round, or a rebuild has replaced it or is doing so."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RequireRoundResponse: _TypeAlias = RequireRoundResponse  # noqa: Y015
+
+@_typing.final
 class ListRoundsRequest(_message.Message):
     """Names a shard."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
     SHARD_FIELD_NUMBER: _builtins.int
+    AFTER_FIELD_NUMBER: _builtins.int
     shard: _builtins.int
     """Shard."""
+    after: _builtins.int
+    """Rounds up to this sequence are left out."""
     def __init__(
         self,
         *,
         shard: _builtins.int = ...,
+        after: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["shard", b"shard"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["after", b"after", "shard", b"shard"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -515,8 +617,8 @@ class ListCoordinatedLogsResponse(_message.Message):
 Global___ListCoordinatedLogsResponse: _TypeAlias = ListCoordinatedLogsResponse  # noqa: Y015
 
 @_typing.final
-class GetChunksRequest(_message.Message):
-    """Names a place in a log."""
+class LogOffset(_message.Message):
+    """A place in a log."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -538,6 +640,30 @@ class GetChunksRequest(_message.Message):
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
+Global___LogOffset: _TypeAlias = LogOffset  # noqa: Y015
+
+@_typing.final
+class GetChunksRequest(_message.Message):
+    """Names places in logs."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    OFFSETS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def offsets(self) -> _containers.RepeatedCompositeFieldContainer[Global___LogOffset]:
+        """At most one for each log."""
+
+    def __init__(
+        self,
+        *,
+        offsets: _abc.Iterable[Global___LogOffset] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["offsets", b"offsets"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
 Global___GetChunksRequest: _TypeAlias = GetChunksRequest  # noqa: Y015
 
 @_typing.final
@@ -549,7 +675,7 @@ class GetChunksResponse(_message.Message):
     CHUNKS_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def chunks(self) -> _containers.RepeatedCompositeFieldContainer[Global___JournalChunk]:
-        """In offset order."""
+        """In the order of the request, then by offset."""
 
     def __init__(
         self,
@@ -682,7 +808,7 @@ class DescribeEpochUseResponse(_message.Message):
     FLOOR_FIELD_NUMBER: _builtins.int
     USED_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.str
-    """Empty while nothing may be deleted: there is no shard, or a recovery is not confirmed."""
+    """Empty while nothing may be deleted: there is no shard, or the database is being recovered."""
     floor: _builtins.int
     """The lowest floor that a shard has checkpointed and mirrored."""
     @_builtins.property

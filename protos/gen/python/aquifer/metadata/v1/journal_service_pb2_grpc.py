@@ -59,6 +59,16 @@ class JournalServiceStub:
                 request_serializer=aquifer_dot_metadata_dot_v1_dot_journal__service__pb2.AppendRoundRequest.SerializeToString,
                 response_deserializer=aquifer_dot_metadata_dot_v1_dot_journal__service__pb2.AppendRoundResponse.FromString,
                 _registered_method=True)
+        self.SyncJournalHead = channel.unary_unary(
+                '/aquifer.metadata.v1.JournalService/SyncJournalHead',
+                request_serializer=aquifer_dot_metadata_dot_v1_dot_journal__service__pb2.SyncJournalHeadRequest.SerializeToString,
+                response_deserializer=aquifer_dot_metadata_dot_v1_dot_journal__service__pb2.SyncJournalHeadResponse.FromString,
+                _registered_method=True)
+        self.RequireRound = channel.unary_unary(
+                '/aquifer.metadata.v1.JournalService/RequireRound',
+                request_serializer=aquifer_dot_metadata_dot_v1_dot_journal__service__pb2.RequireRoundRequest.SerializeToString,
+                response_deserializer=aquifer_dot_metadata_dot_v1_dot_journal__service__pb2.RequireRoundResponse.FromString,
+                _registered_method=True)
         self.ListRounds = channel.unary_stream(
                 '/aquifer.metadata.v1.JournalService/ListRounds',
                 request_serializer=aquifer_dot_metadata_dot_v1_dot_journal__service__pb2.ListRoundsRequest.SerializeToString,
@@ -113,7 +123,7 @@ class JournalServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def ReleaseShard(self, request, context):
-        """Ends a lease, so that a standby need not wait.
+        """Ends a lease, so that a standby need not wait, and directs brokers to one.
 
         Errors: only the common ones.
         """
@@ -126,6 +136,26 @@ class JournalServiceServicer:
 
         Errors:
         * `FAILED_PRECONDITION` (NOT_LEADER): the lease has ended, or the head is another.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def SyncJournalHead(self, request, context):
+        """Checks that a lease is running and that the head is the given one.
+
+        Errors:
+        * `FAILED_PRECONDITION` (NOT_LEADER): the lease has ended, or the head is another.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def RequireRound(self, request, context):
+        """Names a round that the database once had. If its head is before that round, the database is marked as outdated.
+
+        Errors:
+        * `UNAVAILABLE` (DATABASE_OUTDATED): it was. Run `aquifer metadata rebuild`.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -150,7 +180,7 @@ class JournalServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def GetChunks(self, request, context):
-        """Returns the first chunks of a log that end after an offset, about 1 MiB at most.
+        """Returns, for one log after the other, its first chunks that end after an offset. Stops after 500 KB.
 
         Errors: only the common ones.
         """
@@ -199,6 +229,16 @@ def add_JournalServiceServicer_to_server(servicer, server):
                     servicer.AppendRound,
                     request_deserializer=aquifer_dot_metadata_dot_v1_dot_journal__service__pb2.AppendRoundRequest.FromString,
                     response_serializer=aquifer_dot_metadata_dot_v1_dot_journal__service__pb2.AppendRoundResponse.SerializeToString,
+            ),
+            'SyncJournalHead': grpc.unary_unary_rpc_method_handler(
+                    servicer.SyncJournalHead,
+                    request_deserializer=aquifer_dot_metadata_dot_v1_dot_journal__service__pb2.SyncJournalHeadRequest.FromString,
+                    response_serializer=aquifer_dot_metadata_dot_v1_dot_journal__service__pb2.SyncJournalHeadResponse.SerializeToString,
+            ),
+            'RequireRound': grpc.unary_unary_rpc_method_handler(
+                    servicer.RequireRound,
+                    request_deserializer=aquifer_dot_metadata_dot_v1_dot_journal__service__pb2.RequireRoundRequest.FromString,
+                    response_serializer=aquifer_dot_metadata_dot_v1_dot_journal__service__pb2.RequireRoundResponse.SerializeToString,
             ),
             'ListRounds': grpc.unary_stream_rpc_method_handler(
                     servicer.ListRounds,
@@ -339,6 +379,60 @@ class JournalService:
             '/aquifer.metadata.v1.JournalService/AppendRound',
             aquifer_dot_metadata_dot_v1_dot_journal__service__pb2.AppendRoundRequest.SerializeToString,
             aquifer_dot_metadata_dot_v1_dot_journal__service__pb2.AppendRoundResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def SyncJournalHead(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/aquifer.metadata.v1.JournalService/SyncJournalHead',
+            aquifer_dot_metadata_dot_v1_dot_journal__service__pb2.SyncJournalHeadRequest.SerializeToString,
+            aquifer_dot_metadata_dot_v1_dot_journal__service__pb2.SyncJournalHeadResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RequireRound(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/aquifer.metadata.v1.JournalService/RequireRound',
+            aquifer_dot_metadata_dot_v1_dot_journal__service__pb2.RequireRoundRequest.SerializeToString,
+            aquifer_dot_metadata_dot_v1_dot_journal__service__pb2.RequireRoundResponse.FromString,
             options,
             channel_credentials,
             insecure,

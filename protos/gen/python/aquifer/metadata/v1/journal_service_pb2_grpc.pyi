@@ -49,7 +49,7 @@ class JournalServiceStub:
     Errors: only the common ones.
     """
     ReleaseShard: _grpc.UnaryUnaryMultiCallable[_journal_service_pb2.ReleaseShardRequest, _journal_service_pb2.ReleaseShardResponse]
-    """Ends a lease, so that a standby need not wait.
+    """Ends a lease, so that a standby need not wait, and directs brokers to one.
 
     Errors: only the common ones.
     """
@@ -58,6 +58,18 @@ class JournalServiceStub:
 
     Errors:
     * `FAILED_PRECONDITION` (NOT_LEADER): the lease has ended, or the head is another.
+    """
+    SyncJournalHead: _grpc.UnaryUnaryMultiCallable[_journal_service_pb2.SyncJournalHeadRequest, _journal_service_pb2.SyncJournalHeadResponse]
+    """Checks that a lease is running and that the head is the given one.
+
+    Errors:
+    * `FAILED_PRECONDITION` (NOT_LEADER): the lease has ended, or the head is another.
+    """
+    RequireRound: _grpc.UnaryUnaryMultiCallable[_journal_service_pb2.RequireRoundRequest, _journal_service_pb2.RequireRoundResponse]
+    """Names a round that the database once had. If its head is before that round, the database is marked as outdated.
+
+    Errors:
+    * `UNAVAILABLE` (DATABASE_OUTDATED): it was. Run `aquifer metadata rebuild`.
     """
     ListRounds: _grpc.UnaryStreamMultiCallable[_journal_service_pb2.ListRoundsRequest, _journal_service_pb2.ListRoundsResponse]
     """Streams the rounds that are not checkpointed, or whose files can still be committed.
@@ -70,7 +82,7 @@ class JournalServiceStub:
     Errors: only the common ones.
     """
     GetChunks: _grpc.UnaryUnaryMultiCallable[_journal_service_pb2.GetChunksRequest, _journal_service_pb2.GetChunksResponse]
-    """Returns the first chunks of a log that end after an offset, about 1 MiB at most.
+    """Returns, for one log after the other, its first chunks that end after an offset. Stops after 500 KB.
 
     Errors: only the common ones.
     """
@@ -107,7 +119,7 @@ class JournalServiceAsyncStub(JournalServiceStub):
     Errors: only the common ones.
     """
     ReleaseShard: _aio.UnaryUnaryMultiCallable[_journal_service_pb2.ReleaseShardRequest, _journal_service_pb2.ReleaseShardResponse]  # type: ignore[assignment]
-    """Ends a lease, so that a standby need not wait.
+    """Ends a lease, so that a standby need not wait, and directs brokers to one.
 
     Errors: only the common ones.
     """
@@ -116,6 +128,18 @@ class JournalServiceAsyncStub(JournalServiceStub):
 
     Errors:
     * `FAILED_PRECONDITION` (NOT_LEADER): the lease has ended, or the head is another.
+    """
+    SyncJournalHead: _aio.UnaryUnaryMultiCallable[_journal_service_pb2.SyncJournalHeadRequest, _journal_service_pb2.SyncJournalHeadResponse]  # type: ignore[assignment]
+    """Checks that a lease is running and that the head is the given one.
+
+    Errors:
+    * `FAILED_PRECONDITION` (NOT_LEADER): the lease has ended, or the head is another.
+    """
+    RequireRound: _aio.UnaryUnaryMultiCallable[_journal_service_pb2.RequireRoundRequest, _journal_service_pb2.RequireRoundResponse]  # type: ignore[assignment]
+    """Names a round that the database once had. If its head is before that round, the database is marked as outdated.
+
+    Errors:
+    * `UNAVAILABLE` (DATABASE_OUTDATED): it was. Run `aquifer metadata rebuild`.
     """
     ListRounds: _aio.UnaryStreamMultiCallable[_journal_service_pb2.ListRoundsRequest, _journal_service_pb2.ListRoundsResponse]  # type: ignore[assignment]
     """Streams the rounds that are not checkpointed, or whose files can still be committed.
@@ -128,7 +152,7 @@ class JournalServiceAsyncStub(JournalServiceStub):
     Errors: only the common ones.
     """
     GetChunks: _aio.UnaryUnaryMultiCallable[_journal_service_pb2.GetChunksRequest, _journal_service_pb2.GetChunksResponse]  # type: ignore[assignment]
-    """Returns the first chunks of a log that end after an offset, about 1 MiB at most.
+    """Returns, for one log after the other, its first chunks that end after an offset. Stops after 500 KB.
 
     Errors: only the common ones.
     """
@@ -180,7 +204,7 @@ class JournalServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _journal_service_pb2.ReleaseShardRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_journal_service_pb2.ReleaseShardResponse, _abc.Awaitable[_journal_service_pb2.ReleaseShardResponse]]:
-        """Ends a lease, so that a standby need not wait.
+        """Ends a lease, so that a standby need not wait, and directs brokers to one.
 
         Errors: only the common ones.
         """
@@ -195,6 +219,30 @@ class JournalServiceServicer(metaclass=_abc_1.ABCMeta):
 
         Errors:
         * `FAILED_PRECONDITION` (NOT_LEADER): the lease has ended, or the head is another.
+        """
+
+    @_abc_1.abstractmethod
+    def SyncJournalHead(
+        self,
+        request: _journal_service_pb2.SyncJournalHeadRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_journal_service_pb2.SyncJournalHeadResponse, _abc.Awaitable[_journal_service_pb2.SyncJournalHeadResponse]]:
+        """Checks that a lease is running and that the head is the given one.
+
+        Errors:
+        * `FAILED_PRECONDITION` (NOT_LEADER): the lease has ended, or the head is another.
+        """
+
+    @_abc_1.abstractmethod
+    def RequireRound(
+        self,
+        request: _journal_service_pb2.RequireRoundRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_journal_service_pb2.RequireRoundResponse, _abc.Awaitable[_journal_service_pb2.RequireRoundResponse]]:
+        """Names a round that the database once had. If its head is before that round, the database is marked as outdated.
+
+        Errors:
+        * `UNAVAILABLE` (DATABASE_OUTDATED): it was. Run `aquifer metadata rebuild`.
         """
 
     @_abc_1.abstractmethod
@@ -225,7 +273,7 @@ class JournalServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _journal_service_pb2.GetChunksRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_journal_service_pb2.GetChunksResponse, _abc.Awaitable[_journal_service_pb2.GetChunksResponse]]:
-        """Returns the first chunks of a log that end after an offset, about 1 MiB at most.
+        """Returns, for one log after the other, its first chunks that end after an offset. Stops after 500 KB.
 
         Errors: only the common ones.
         """

@@ -457,6 +457,7 @@ journal_shard = Table(
     Column("term", BigInteger, nullable=False, server_default="0"),
     Column("owner", Text, nullable=False, server_default=""),
     Column("address", Text, nullable=False, server_default=""),
+    Column("problem", Text, nullable=False, server_default=""),
     Column(
         "lease_expires_at",
         DateTime(timezone=True),
@@ -502,4 +503,11 @@ coordinated_chunk = Table(
     Column("first_wal_epoch", BigInteger, nullable=False),
     Column("last_wal_epoch", BigInteger, nullable=False),
     Column("entries", LargeBinary, nullable=False),
+)
+
+coordinator = Table(
+    "coordinator",
+    metadata,
+    Column("address", Text, primary_key=True),
+    Column("seen_at", DateTime(timezone=True), nullable=False),
 )

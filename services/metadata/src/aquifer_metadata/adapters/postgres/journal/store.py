@@ -1,16 +1,22 @@
-"""Rounds, leases and checkpoints. Nothing here locks the cluster row."""
+"""Rounds, leases and checkpoints. Only the report of a lost round locks the cluster row."""
 
 import uuid
-from collections.abc import AsyncIterator, Collection, Sequence
-from datetime import timedelta
-from typing import Any, Final
+from collections.abc import AsyncGenerator, Collection, Iterator, Mapping, Sequence
+from typing import Any, Final, TypeVar
 
-from aquifer_core.errors import InvalidRequestError, NotLeaderError
+from aquifer_core.cluster_metadata.database_position import REBUILD_REMEDY
+from aquifer_core.errors import (
+    ErrorReason,
+    InvalidRequestError,
+    NotLeaderError,
+    RemoteStorageUnavailableError,
+)
 from aquifer_core.ids import KafkaUuid
 from aquifer_core.journal.entries import Bounds
 from aquifer_core.journal.logs import LogKey, log_key, split_key
 from aquifer_core.journal.rounds import Head, Round, decode_rounds
 from aquifer_core.journal.store import (
+    LEASE_S,
     Checkpoint,
     Chunk,
     EpochUse,
@@ -19,19 +25,56 @@ from aquifer_core.journal.store import (
     Shards,
     StoredLog,
 )
-from sqlalchemy import BigInteger, Row, case, cast, func, select, text, update
+from sqlalchemy import Row, func, select, text, update
 from sqlalchemy.ext.asyncio import AsyncConnection
 
-from aquifer_metadata.adapters.postgres.cluster.change_log import not_initialized
+from aquifer_metadata.adapters.postgres.cluster import change_log
 from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.engine.driver_statement import DriverStatement
-from aquifer_metadata.adapters.postgres.tables import cluster, coordinated_chunk, journal_shard
-from aquifer_metadata.adapters.postgres.wal.catalog import DELETION_SUSPENDED
+from aquifer_metadata.adapters.postgres.recovery.positions import mark_outdated
+from aquifer_metadata.adapters.postgres.recovery.state import load_state
+from aquifer_metadata.adapters.postgres.tables import coordinated_chunk, journal_shard
+from aquifer_metadata.adapters.postgres.wal.guards import DELETION_SUSPENDED, TOPIC_PAUSED
 
-_LEASE: Final = timedelta(seconds=6)
+T = TypeVar("T", Chunk, StoredLog)
+
 _CHECKPOINTS: Final = 0x4A524E4C
+_STATEMENT_BYTES: Final = 8 << 20
 _SHARD: Final = journal_shard.c
 _IS_LEASED: Final = _SHARD.lease_expires_at > func.clock_timestamp()
+# One statement, because rounds wait while the shard's row is locked. The table `coordinator` has the standbys too.
+_CLAIM: Final = DriverStatement(f"""
+WITH forgotten AS (
+  DELETE FROM coordinator WHERE address IN (
+    SELECT address FROM coordinator WHERE address <> %(address)s AND seen_at < now() - interval '1 hour'
+    FOR UPDATE SKIP LOCKED)),
+seen AS (
+  INSERT INTO coordinator (address, seen_at) VALUES (%(address)s, now())
+  ON CONFLICT (address) DO UPDATE SET seen_at = excluded.seen_at)
+UPDATE journal_shard SET owner = %(owner)s, address = %(address)s, problem = %(problem)s,
+  term = CASE WHEN owner = %(owner)s AND lease_expires_at > clock_timestamp() THEN term
+    ELSE greatest(term + 1, (extract(epoch FROM clock_timestamp()) * 1000000)::bigint) END,
+  lease_expires_at = clock_timestamp() + interval '{LEASE_S} seconds'
+WHERE owner = %(owner)s OR lease_expires_at <= clock_timestamp() RETURNING shard
+""")
+# A standby that brokers ask claims at once, instead of at its next turn.
+_RELEASE: Final = text("""
+UPDATE journal_shard s SET owner = '', problem = '', lease_expires_at = to_timestamp(0), address = coalesce((
+  SELECT address FROM coordinator c WHERE c.address <> s.address AND seen_at > now() - interval '3 seconds'
+  ORDER BY seen_at DESC LIMIT 1), '')
+WHERE shard = :shard AND term = :term AND owner <> ''
+""")
+_SHARDS: Final = DriverStatement("""
+SELECT cluster_id, wal_epoch, wal_floor, shard, term, lease_expires_at > clock_timestamp(), owner,
+  owner = '' AND address IN (SELECT address FROM coordinator WHERE seen_at > now() - interval '3 seconds'), address,
+  head_sequence, head_hash, checkpoint_sequence, floor, problem
+FROM cluster LEFT JOIN journal_shard ON true ORDER BY shard
+""")
+# A rebuild holds the lease without an address, until it has set the head.
+_IS_BEHIND: Final = text("""
+SELECT head_sequence FROM journal_shard
+WHERE shard = :shard AND head_sequence < :sequence AND (address <> '' OR lease_expires_at <= clock_timestamp())
+""")
 _OWNED: Final = "shard = %(shard)s AND term = %(term)s AND lease_expires_at > clock_timestamp()"
 _APPEND: Final = DriverStatement(f"""
 WITH moved AS (
@@ -49,14 +92,15 @@ SELECT sequence, data FROM (
   FROM (SELECT * FROM journal WHERE shard = :shard AND sequence > :after ORDER BY sequence LIMIT 1000) page
 ) sized WHERE before < 4000000 ORDER BY sequence
 """)
-_CHUNKS: Final = text("""
-SELECT * FROM (
-  SELECT *, sum(length(entries)) OVER (ORDER BY end_offset) - length(entries) AS before FROM (
-    SELECT * FROM coordinated_chunk WHERE topic_id = :topic_id AND partition = :partition AND end_offset > :offset
-    ORDER BY end_offset LIMIT 100) page
-) sized WHERE before < 500000 ORDER BY end_offset
-""")
 _KEYS: Final = "CAST(:topic_id AS uuid[]), CAST(:partition AS int[])"
+_CHUNKS: Final = text(f"""
+SELECT * FROM (
+  SELECT place, page.*, sum(length(entries)) OVER (ORDER BY place, end_offset) - length(entries) AS before
+  FROM unnest({_KEYS}, CAST(:offset AS bigint[])) WITH ORDINALITY k (topic_id, partition, start, place), LATERAL (
+    SELECT * FROM coordinated_chunk c WHERE (c.topic_id, c.partition) = (k.topic_id, k.partition) AND end_offset > start
+    ORDER BY end_offset LIMIT 32) page
+) sized WHERE before < 500000 ORDER BY place, end_offset
+""")
 _LOGS: Final = text(f"""
 SELECT * FROM coordinated_log JOIN unnest({_KEYS}) k (topic_id, partition) USING (topic_id, partition)
 WHERE shard = :shard
@@ -71,6 +115,7 @@ WITH saved AS (
   WHERE (l.topic_id, l.partition) = (n.topic_id, n.partition) AND shard = :shard RETURNING l.*)
 DELETE FROM coordinated_chunk c USING saved
 WHERE (c.topic_id, c.partition) = (saved.topic_id, saved.partition) AND c.end_offset <= released_offset
+  AND NOT EXISTS (SELECT FROM topic t WHERE t.topic_id = c.topic_id AND {TOPIC_PAUSED})
 """)
 _SAVE_CHUNKS: Final = text(f"""
 INSERT INTO coordinated_chunk (topic_id, partition, start_offset, end_offset, first_wal_epoch, last_wal_epoch, entries)
@@ -93,33 +138,13 @@ class SqlJournalStore:
     async def describe(self) -> Shards:
         return await self._database.read(_shards)
 
-    async def claim(self, owner: str, address: str) -> Shards:
-        is_renewal = _IS_LEASED & (_SHARD.owner == owner)
-        now_us = cast(func.extract("epoch", func.clock_timestamp()) * 1_000_000, BigInteger)
-        statement = (
-            update(journal_shard)
-            .where(is_renewal | ~_IS_LEASED)
-            .values(
-                term=case((is_renewal, _SHARD.term), else_=func.greatest(_SHARD.term + 1, now_us)),
-                owner=owner,
-                address=address,
-                lease_expires_at=func.clock_timestamp() + _LEASE,
-            )
-        )
-
-        async def work(connection: AsyncConnection) -> Shards:
-            await connection.execute(statement)
-            return await _shards(connection)
-
-        return await self._database.write(work)
+    async def claim(self, owner: str, address: str, problem: str = "") -> Shards:
+        values = {"owner": owner, "address": address, "problem": problem}
+        await self._database.write_once(lambda connection: _CLAIM.rows(connection, values))
+        return await self.describe()
 
     async def release(self, lease: Lease) -> None:
-        statement = (
-            update(journal_shard)
-            .where(_SHARD.shard == lease.shard, _SHARD.term == lease.term)
-            .values(lease_expires_at=func.to_timestamp(0))
-        )
-        await self._database.write(lambda connection: connection.execute(statement))
+        await self._database.write(lambda connection: connection.execute(_RELEASE, lease._asdict()))
 
     async def append(self, lease: Lease, previous: Head, added: Round | None) -> None:
         if added is not None:
@@ -137,8 +162,26 @@ class SqlJournalStore:
         if not await self._database.read(lambda connection: _HAS_HEAD.rows(connection, head)):
             raise _deposed(lease)
 
-    async def rounds(self, shard: int) -> AsyncIterator[Round]:
-        after = 0
+    async def require_round(self, shard: int, sequence: int) -> None:
+        values = {"shard": shard, "sequence": sequence}
+
+        async def work(connection: AsyncConnection) -> int | None:
+            changes = await change_log.begin(connection)
+            head: int | None = await connection.scalar(_IS_BEHIND, values)
+            if head is not None:
+                await mark_outdated(changes, await load_state(connection))
+            return head
+
+        # A standby of PostgreSQL that merely lags refuses the write.
+        is_behind = await self._rows(_IS_BEHIND, values)
+        if is_behind and (head := await self._database.write(work)) is not None:
+            raise RemoteStorageUnavailableError(
+                f"the database is out of date: the journal of shard {shard} ends at round {head},"
+                f" but it had round {sequence}; {REBUILD_REMEDY}",
+                reason=ErrorReason.DATABASE_OUTDATED,
+            )
+
+    async def rounds(self, shard: int, after: int = 0) -> AsyncGenerator[Round, None]:
         while rows := await self._rows(_ROUNDS, {"shard": shard, "after": after}):
             for row in rows:
                 for each in decode_rounds(row.data):
@@ -156,35 +199,36 @@ class SqlJournalStore:
             for row in await self._rows(_LOGS, {"shard": shard, **_key_columns(keys)})
         ]
 
-    async def chunks(self, key: LogKey, offset: int) -> Sequence[Chunk]:
-        values = {name: column[0] for name, column in _key_columns([key]).items()}
+    async def chunks(self, offsets: Mapping[LogKey, int]) -> Sequence[Chunk]:
+        keys = list(offsets)
+        values = {"offset": list(offsets.values()), **_key_columns(keys)}
         return [
-            Chunk(key, *(getattr(row, name) for name in Chunk._fields[1:]))
-            for row in await self._rows(_CHUNKS, {"offset": offset, **values})
+            Chunk(keys[row.place - 1], *(getattr(row, name) for name in Chunk._fields[1:]))
+            for row in await self._rows(_CHUNKS, values)
         ]
 
     async def checkpoint(self, lease: Lease, checkpoint: Checkpoint) -> None:
-        logs, chunks = checkpoint.logs, checkpoint.chunks
         shard = {"shard": lease.shard}
-        log_values = shard | _key_columns([each.key for each in logs])
-        log_values |= _columns([each.bounds for each in logs], Bounds._fields)
-        log_values |= _columns(logs, ("end_offset", "producers"))
-        chunk_values = shard | _key_columns([each.key for each in chunks])
-        chunk_values |= _columns(chunks, Chunk._fields[1:])
         is_owned = (_SHARD.shard == lease.shard) & (_SHARD.term == lease.term) & _IS_LEASED
-        is_new = _SHARD.checkpoint_sequence < checkpoint.sequence
-        advance = update(journal_shard).where(is_owned, is_new)
+        advance = update(journal_shard).where(is_owned)
         advance = advance.values(checkpoint_sequence=checkpoint.sequence, floor=checkpoint.floor)
 
         async def work(connection: AsyncConnection) -> None:
             # Checkpoints queue here. The shard's row is locked last, so that rounds do not wait.
             await connection.execute(select(func.pg_advisory_xact_lock(_CHECKPOINTS, lease.shard)))
-            due = await connection.scalar(select(is_new).where(is_owned))
-            if due is None:
+            found = (await connection.execute(select(journal_shard).where(is_owned))).one_or_none()
+            if found is None or found.head_sequence < checkpoint.sequence:
                 raise _deposed(lease)
-            if due:
-                await connection.execute(_SAVE_CHUNKS, chunk_values)
-                await connection.execute(_SAVE_LOGS, log_values)
+            if found.checkpoint_sequence < checkpoint.sequence:
+                for chunks in _in_statements(checkpoint.chunks):
+                    values = shard | _key_columns([each.key for each in chunks])
+                    values |= _columns(chunks, Chunk._fields[1:])
+                    await connection.execute(_SAVE_CHUNKS, values)
+                for logs in _in_statements(checkpoint.logs):
+                    values = shard | _key_columns([each.key for each in logs])
+                    values |= _columns([each.bounds for each in logs], Bounds._fields)
+                    values |= _columns(logs, ("end_offset", "producers"))
+                    await connection.execute(_SAVE_LOGS, values)
                 trimmed = {"sequence": checkpoint.sequence, "floor": checkpoint.floor}
                 await connection.execute(_TRIM, shard | trimmed)
                 if not (await connection.execute(advance)).rowcount:
@@ -215,25 +259,35 @@ class SqlJournalStore:
 
 
 async def _shards(connection: AsyncConnection) -> Shards:
-    query = select(cluster.c.cluster_id, cluster.c.wal_epoch, cluster.c.wal_floor)
-    if (found := (await connection.execute(query)).one_or_none()) is None:
-        raise not_initialized()
-    rows = await connection.execute(
-        select(journal_shard, _IS_LEASED.label("is_leased")).order_by(_SHARD.shard)
+    if not (rows := await _SHARDS.rows(connection, {})):
+        raise change_log.not_initialized()
+    cluster_id, wal_epoch, wal_floor = rows[0][:3]
+    shards = tuple(_shard(row[3:]) for row in rows if row[3] is not None)
+    return Shards(cluster_id=cluster_id, wal_epoch=wal_epoch, wal_floor=wal_floor, shards=shards)
+
+
+def _shard(row: Sequence[Any]) -> ShardInfo:
+    shard, term, is_leased, owner, is_standby, address, *head, checkpointed, floor, problem = row
+    return ShardInfo(
+        shard=shard,
+        term=term,
+        owner=owner if is_leased else "",
+        address=address if is_leased or is_standby else "",
+        head=Head(*head),
+        checkpoint_sequence=checkpointed,
+        floor=floor,
+        problem=problem if is_leased else "",
     )
-    shards = tuple(
-        ShardInfo(
-            shard=row.shard,
-            term=row.term,
-            owner=row.owner if row.is_leased else "",
-            address=row.address,
-            head=Head(row.head_sequence, row.head_hash),
-            checkpoint_sequence=row.checkpoint_sequence,
-            floor=row.floor,
-        )
-        for row in rows
-    )
-    return Shards(**found._asdict(), shards=shards)
+
+
+def _in_statements(items: Sequence[T]) -> Iterator[Sequence[T]]:
+    """Splits by the size of the last field, so that each part is stored within the statement timeout."""
+    start = size_bytes = 0
+    for end, each in enumerate(items, 1):
+        size_bytes += 200 + len(each[-1])
+        if size_bytes >= _STATEMENT_BYTES or end == len(items):
+            yield items[start:end]
+            start, size_bytes = end, 0
 
 
 def _deposed(lease: Lease) -> NotLeaderError:

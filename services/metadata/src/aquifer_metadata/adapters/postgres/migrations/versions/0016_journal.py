@@ -18,6 +18,7 @@ def upgrade() -> None:
         sa.Column("term", sa.BigInteger, nullable=False, server_default="0"),
         sa.Column("owner", sa.Text, nullable=False, server_default=""),
         sa.Column("address", sa.Text, nullable=False, server_default=""),
+        sa.Column("problem", sa.Text, nullable=False, server_default=""),
         sa.Column(
             "lease_expires_at",
             sa.DateTime(timezone=True),
@@ -58,8 +59,14 @@ def upgrade() -> None:
         sa.Column("last_wal_epoch", sa.BigInteger, nullable=False),
         sa.Column("entries", sa.LargeBinary, nullable=False),
     )
+    op.create_table(
+        "coordinator",
+        sa.Column("address", sa.Text, primary_key=True),
+        sa.Column("seen_at", sa.DateTime(timezone=True), nullable=False),
+    )
 
 
 def downgrade() -> None:
+    op.drop_table("coordinator")
     for table in ("coordinated_chunk", "coordinated_log", "journal", "journal_shard"):
         op.drop_table(table)

@@ -1,0 +1,176 @@
+"""Runs the loops of one term of a shard."""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextlib import AsyncExitStack, suppress
+from typing import Final
+
+import structlog
+from aquifer_core.errors import AquiferError, NotLeaderError
+from aquifer_core.journal.store import Lease, ShardInfo
+from aquifer_rpc.process.supervised import SupervisedLoop
+from aquifer_rpc.telemetry import semconv
+from opentelemetry import trace
+
+from aquifer_coordinator.domain.shard import Shard, ShardOptions, ShardPorts, check_takeover
+from aquifer_coordinator.domain.tail import JournalTail
+
+logger = structlog.get_logger(__name__)
+
+_TRACER: Final = trace.get_tracer("aquifer_coordinator")
+_MIRROR_S: Final = 1.0
+_IDLE_S: Final = 10.0
+_WRITE_RETRY_S: Final = 0.5
+_RETRY_S: Final = 2.0
+_LEAVE_STEP_S: Final = 2.0
+
+
+class Term:
+    """Takes a shard over and keeps its journal, until the lease is lost or given up.
+
+    Attributes:
+        shard: None until the journal is replayed.
+        settled: Set once the shard serves, or has failed to.
+    """
+
+    def __init__(
+        self,
+        info: ShardInfo,
+        tail: JournalTail,
+        ports: ShardPorts,
+        options: ShardOptions,
+        *,
+        wal_epoch: int,
+        checkpoint_s: float,
+        on_changed: Callable[[], None],
+    ) -> None:
+        self.lease: Final = Lease(info.shard, info.term)
+        self.shard: Shard | None = None
+        self.settled: Final = asyncio.Event()
+        self.is_over = False
+        self._failure = ""
+        self._info = info
+        self._wal_epoch = wal_epoch
+        self._tail: JournalTail | None = tail
+        self._ports = ports
+        self._options = options
+        self._on_changed = on_changed
+        self._takeover = self._loop("takeover", self._take_over, _IDLE_S, _RETRY_S)
+        self._writer = self._loop("journal", self._write, _IDLE_S, _WRITE_RETRY_S)
+        self._checkpoints = self._loop("checkpoints", self._checkpoint, checkpoint_s, _RETRY_S)
+        self._mirror = SupervisedLoop(
+            "coordinator mirror", self._write_mirror, interval_s=_MIRROR_S, backoff_max_s=_RETRY_S
+        )
+        self._running = AsyncExitStack()
+
+    @property
+    def written_sequence(self) -> int:
+        """The last round that the database is known to have had."""
+        return (self._info.head if self.shard is None else self.shard.journal.written).sequence
+
+    @property
+    def problem(self) -> str:
+        """Why the shard, or a part of it, cannot be served; usually empty."""
+        return self._failure if self.shard is None else self.shard.problem
+
+    async def start(self) -> None:
+        """Starts the loops."""
+        for loop in (self._takeover, self._writer, self._checkpoints, self._mirror):
+            await self._running.enter_async_context(loop)
+
+    def end(self) -> None:
+        """Fails all requests. The mirror goes on, because a database that went back may lack what was written (J4)."""
+        if not self.is_over:
+            self.is_over = True
+            self.settled.set()
+            if self.shard is not None:
+                self.shard.close()
+            self._mirror.wake()
+
+    def lose(self, reason: str) -> None:
+        """Ends a term against the process's will."""
+        if not self.is_over:
+            logger.warning("shard_lost", **self.lease._asdict(), error=reason)
+            self.end()
+            self._on_changed()
+
+    async def prepare_handover(self) -> None:
+        """Takes a checkpoint while still serving, so that the next owner has little to replay."""
+        if not self.is_over:
+            await _briefly("checkpoint", self._checkpoint)
+
+    async def hand_over(self) -> None:
+        """Answers the requests that are ordered, ends the lease and stops."""
+        if self.shard is not None and not self.is_over:
+            await _briefly("flush", self.shard.journal.flush)
+        self.end()
+        await _briefly("release", lambda: self._ports.store.release(self.lease))
+        await self.stop()
+
+    async def stop(self) -> None:
+        """Stops the loops, after a last attempt to mirror."""
+        self.end()
+        await _briefly("mirror", self._write_mirror)
+        await self._running.aclose()
+
+    async def _take_over(self) -> None:
+        if (tail := self._tail) is None:
+            return
+        try:
+            with _TRACER.start_as_current_span(semconv.COORDINATOR_TAKEOVER_SPAN.name):
+                await check_takeover(self._info, tail, self._ports)
+                shard = Shard(
+                    self._info,
+                    tail,
+                    self._ports,
+                    self._options,
+                    wal_epoch=self._wal_epoch,
+                    write_soon=self._writer.wake,
+                    checkpoint_soon=self._checkpoints.wake,
+                )
+                await shard.take_over(tail)
+        except Exception as error:
+            self._failure = f"the takeover has failed: {error}"
+            raise
+        finally:
+            self.settled.set()
+        self.shard, self._tail = shard, None
+        logger.info("shard_owned", **self.lease._asdict(), replayed_rounds=len(tail.rounds))
+        self._on_changed()
+
+    async def _write(self) -> None:
+        if self.shard is not None:
+            await self.shard.journal.write()
+
+    async def _checkpoint(self) -> None:
+        if self.shard is not None and self.shard.journal.has_changes:
+            with _TRACER.start_as_current_span(semconv.COORDINATOR_CHECKPOINT_SPAN.name):
+                await self.shard.journal.checkpoint()
+
+    async def _write_mirror(self) -> None:
+        if self.shard is not None:
+            await self.shard.journal.mirror()
+
+    def _loop(
+        self, name: str, body: Callable[[], Awaitable[None]], interval_s: float, retry_s: float
+    ) -> SupervisedLoop:
+        async def run() -> None:
+            try:
+                if not self.is_over:
+                    await body()
+            except NotLeaderError as error:
+                self.lose(error.message)
+
+        return SupervisedLoop(
+            f"coordinator {name}", run, interval_s=interval_s, backoff_max_s=retry_s
+        )
+
+
+async def _briefly(step: str, work: Callable[[], Awaitable[None]]) -> None:
+    """The next owner does whatever fails here."""
+    try:
+        with suppress(NotLeaderError):
+            async with asyncio.timeout(_LEAVE_STEP_S):
+                await work()
+    except (AquiferError, TimeoutError) as error:
+        logger.warning("handover_step_failed", step=step, error=str(error) or "timed out")

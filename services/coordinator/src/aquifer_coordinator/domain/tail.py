@@ -1,0 +1,104 @@
+"""What a new owner needs of a shard's rounds. A standby keeps it current, so that a takeover reads little."""
+
+import asyncio
+from collections import deque
+from contextlib import aclosing
+from itertools import pairwise
+
+from aquifer_core.errors import CorruptDataError
+from aquifer_core.journal.entries import Kind, decode_floor
+from aquifer_core.journal.rounds import Head, Round
+from aquifer_core.journal.store import JournalStore, ShardInfo
+
+from aquifer_coordinator.domain.results import RememberedResults
+
+
+class JournalTail:
+    """It holds no logs, which the owner's checkpoints would change under it.
+
+    Attributes:
+        results: Of all rounds up to `head`.
+        rounds: Those that no checkpoint covers.
+        wal_epoch: Of the last round.
+    """
+
+    def __init__(self, store: JournalStore) -> None:
+        self.head = Head()
+        self.wal_epoch = 0
+        self.results = RememberedResults()
+        self.rounds: deque[Round] = deque()
+        self._store = store
+        self._term = 0
+        self._reading = asyncio.Lock()
+
+    async def catch_up(self, info: ShardInfo) -> None:
+        """Reads at least up to the head in `info`, from the start if the journal was replaced.
+
+        Raises:
+            CorruptDataError: The rounds end before that head.
+        """
+        async with self._reading:
+            is_ahead = self.head.sequence > info.head.sequence and info.term == self._term
+            if self.head != info.head and not is_ahead and not await self._continue(info):
+                await self._start_over(info)
+            self._follow_checkpoint(info)
+
+    async def complete(self, info: ShardInfo) -> None:
+        """As `catch_up`, for a shard that nobody else writes. `rounds` then lead from its checkpoint to its head."""
+        await self.catch_up(info)
+        if not self._is_complete(info):
+            await self._start_over(info)
+            if not self._is_complete(info):
+                raise _incomplete(info)
+
+    async def _continue(self, info: ShardInfo) -> bool:
+        if not 0 < self.head.sequence < info.head.sequence:
+            return False
+        async with aclosing(self._store.rounds(info.shard, self.head.sequence)) as rounds:
+            async for written in rounds:
+                if written.previous != self.head:
+                    return False
+                self._add(written, info)
+        return self.head.sequence >= info.head.sequence
+
+    async def _start_over(self, info: ShardInfo) -> None:
+        self.head, self.wal_epoch, self.results = Head(), 0, RememberedResults()
+        self.rounds.clear()
+        self._follow_checkpoint(info)
+        async with aclosing(self._store.rounds(info.shard)) as rounds:
+            async for written in rounds:
+                self._add(written, info)
+        if self.head.sequence < info.head.sequence:
+            if info.checkpoint_sequence < info.head.sequence:
+                raise _incomplete(info)
+            self.head = info.head
+
+    def _add(self, written: Round, info: ShardInfo) -> None:
+        for _, entry in list(written.entries()):
+            if entry[0] == Kind.FLOOR:
+                self.results.raise_floor(decode_floor(entry))
+            else:
+                self.results.add_entry(entry)
+        self.head, self.wal_epoch = written.head, written.wal_epoch
+        if written.head.sequence > info.checkpoint_sequence:
+            self.rounds.append(written)
+
+    def _follow_checkpoint(self, info: ShardInfo) -> None:
+        self._term = info.term
+        self.results.raise_floor(info.floor)
+        while self.rounds and self.rounds[0].head.sequence <= info.checkpoint_sequence:
+            self.rounds.popleft()
+
+    def _is_complete(self, info: ShardInfo) -> bool:
+        return (
+            self.head == info.head
+            and len(self.rounds) == info.head.sequence - info.checkpoint_sequence
+            and all(later.previous == each.head for each, later in pairwise(self.rounds))
+        )
+
+
+def _incomplete(info: ShardInfo) -> CorruptDataError:
+    return CorruptDataError(
+        f"the journal of shard {info.shard} lacks a round between {info.checkpoint_sequence + 1} and"
+        f" {info.head.sequence}, or has a wrong one; run aquifer metadata rebuild on an empty database"
+    )
