@@ -104,6 +104,27 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $value }} WAL files have an unreadable footer"
+      - alert: AquiferShardsUnserved
+        expr: max(aquifer_cluster_shards_unserved) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "no batch coordinator serves {{ $value }} shards in full"
+      - alert: AquiferJournalNotMirrored
+        expr: max(aquifer_coordinator_unmirrored_age_seconds) > 60
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "the offsets of the last {{ $value }} seconds are only in PostgreSQL"
+      - alert: AquiferCoordinatorNearlyFull
+        # Three quarters of the limits at which batches are refused.
+        expr: >-
+          max(aquifer_coordinator_backlog_bytes) > 48 * 2^20
+          or max(aquifer_coordinator_remembered_results_bytes) > 192 * 2^20
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "a batch coordinator is close to refusing batches"
       - alert: AquiferPartitionsOffline
         expr: max(aquifer_cluster_partitions_offline) > 0
         for: 1m
