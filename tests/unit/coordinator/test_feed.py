@@ -30,6 +30,7 @@ async def test_only_written_entries_are_sent_and_they_are_repeated_until_confirm
     owner.cut.add("append")
     committed = asyncio.create_task(owner.commit(commit_of()))
     assert await owner.follow(Position(KEYS[0], 0, empty.version), max_wait_s=1) == []
+    assert await owner.follow(Position(KEYS[0], 0), session=2) == [empty]
 
     owner.cut.clear()
     [update] = await owner.follow(max_wait_s=10)

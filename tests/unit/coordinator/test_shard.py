@@ -270,6 +270,23 @@ async def test_logs_leave_memory_unless_they_are_followed_or_unsaved(world):
     assert await outcomes(owner, *again) == [(0, 0), (Code.UNKNOWN_TOPIC_OR_PARTITION, -1)]
 
 
+@pytest.mark.parametrize("is_replayed", [False, True])
+@in_world
+async def test_a_chunk_keeps_the_epoch_of_a_file_that_came_late(world, is_replayed):
+    """DL-64: rule J6."""
+    owner, now = await world.start(), world.journal.wal_epoch
+    await owner.commit(commit_of(), commit_of(wal_epoch=now - EPOCH_MS), commit_of())
+    if is_replayed:
+        await owner.kill()
+        world.journal.expires_s = 0
+        owner = await world.start()
+
+    await owner.checkpoint()
+
+    [chunk] = world.journal.stored_chunks[KEYS[0]]
+    assert (chunk.first_wal_epoch, chunk.last_wal_epoch) == (now - EPOCH_MS, now)
+
+
 @in_world
 async def test_an_idle_shard_raises_its_floor_seldom(world):
     """DL-64: files that were never committed still become deletable."""

@@ -4,7 +4,9 @@ from collections import deque
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
+from aquifer_core.formats.batches.record_batch import RecordBatch
 from aquifer_core.formats.log_dir.producer_snapshot import (
+    ProducerFields,
     ProducerSnapshotEntry,
     StoredBatch,
     StoredProducer,
@@ -71,30 +73,42 @@ class ProducerEntry:
                 return batch
         return None
 
+    def is_continued_by(self, batch: RecordBatch) -> bool:
+        """Whether a client's batch is plainly the next one: no check can refuse it, and it begins no transaction."""
+        return (
+            bool(self.batches)
+            and self.batches[-1].last_sequence + 1 == batch.base_sequence
+            and self.epoch == batch.producer_epoch
+            and batch.is_transactional is (self.txn_first_offset is not None)
+        )
+
     def to_snapshot(self) -> StoredProducer:
         """The entry as a snapshot stores it."""
-        batches = [
-            StoredBatch(
-                each.last_sequence,
-                each.last_offset,
-                each.last_offset - each.first_offset,
-                each.timestamp_ms,
-            )
-            for each in self.batches
-        ]
-        entry = ProducerSnapshotEntry(
-            producer_id=self.producer_id,
-            producer_epoch=self.epoch,
-            last_sequence=self.last_sequence,
-            last_offset=self.last_offset,
-            offset_delta=batches[-1].offset_delta if batches else 0,
-            timestamp_ms=self.last_timestamp_ms,
-            coordinator_epoch=self.coordinator_epoch,
-            current_txn_first_offset=-1 if self.txn_first_offset is None else self.txn_first_offset,
-        )
+        own, earlier, committed = self.snapshot_fields()
         return StoredProducer(
-            entry=entry, earlier_batches=tuple(batches[:-1]), committed=self.txn_committed
+            entry=ProducerSnapshotEntry(*own),
+            earlier_batches=tuple(map(StoredBatch._make, earlier)),
+            committed=committed,
         )
+
+    def snapshot_fields(self) -> ProducerFields:
+        """As `to_snapshot`, in plain tuples."""
+        batches = [
+            (sequence, offset, offset - first_offset, time_ms)
+            for _, sequence, first_offset, offset, time_ms in self.batches
+        ]
+        sequence, offset, delta, _ = batches.pop() if batches else (-1, -1, 0, -1)
+        own = (
+            self.producer_id,
+            self.epoch,
+            sequence,
+            offset,
+            delta,
+            self.last_timestamp_ms,
+            self.coordinator_epoch,
+            -1 if self.txn_first_offset is None else self.txn_first_offset,
+        )
+        return own, batches, self.txn_committed
 
     @classmethod
     def from_snapshot(cls, producer: StoredProducer) -> "ProducerEntry":

@@ -10,7 +10,7 @@ from aquifer_core.formats.indexes.transaction_index import AbortedTransaction
 from aquifer_core.formats.log_dir.producer_snapshot import (
     StoredProducer,
     decode_producers,
-    encode_producers,
+    encode_fields,
 )
 from aquifer_core.producers.entry import BatchMetadata, ProducerEntry, is_next_sequence
 from aquifer_core.producers.errors import (
@@ -59,7 +59,7 @@ class ProducerState:
 
     def to_snapshot(self) -> bytes:
         """The snapshot file for `map_end_offset`."""
-        return encode_producers(entry.to_snapshot() for entry in self._entries.values())
+        return encode_fields(map(ProducerEntry.snapshot_fields, self._entries.values()))
 
     def __len__(self) -> int:
         return len(self._entries)

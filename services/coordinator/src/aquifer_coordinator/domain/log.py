@@ -11,6 +11,7 @@ from aquifer_core.producers.state import ProducerState
 from aquifer_core.producers.values import AppendedBatch
 
 _CHUNK_ENTRIES: Final = 8_000
+_MARKER: Final = int(Kind.MARKER)
 
 
 class Published(NamedTuple):
@@ -62,7 +63,7 @@ class CoordinatedLog:
         """
         first, last = self.end_offset, self.end_offset + batch.last_offset_delta
         appended = AppendedBatch(first, last, 0, timestamp_ms)
-        if entry[0] == Kind.MARKER:
+        if entry[0] == _MARKER:
             self.producers.apply(batch, appended, Marker.decode(entry).record)
             self.producers.on_high_watermark(last + 1)
         else:

@@ -30,6 +30,7 @@ from aquifer_coordinator.domain.results import Remembered, RememberedResults, wa
 _BATCH: Final = bytes((Kind.BATCH,))
 # Each floor costs a round, a mirror object, a checkpoint and a manager's listings. In an idle shard it frees only uncommitted files.
 _IDLE_FLOOR_MS: Final = 180_000
+_NONE: Final = int(Code.NONE)
 _EARLY: Final = Result(Code.EARLY)
 _UNKNOWN: Final = Result(Code.UNKNOWN_TOPIC_OR_PARTITION)
 # An earlier attempt may have succeeded.
@@ -223,7 +224,9 @@ class Sequencer:
         if not results.floor < (wal_epoch := wal_epoch_of(stored)) <= self.wal_epoch:
             return _WRONG_EPOCH
         if (result := results.find(stored)) is None:
-            result = self._refusal(log, commit, batch, verdict)
+            entry = log.producers.get(batch.producer_id)
+            if entry is None or not entry.is_continued_by(batch):
+                result = self._refusal(log, commit, batch, verdict)
             if result is None:
                 result = self._append(log, commit, batch, wal_epoch, now_ms)
             elif result[0] == Code.EARLY:
@@ -268,15 +271,13 @@ class Sequencer:
     def _append(
         self, log: CoordinatedLog, commit: Commit, batch: RecordBatch, wal_epoch: int, now_ms: int
     ) -> Remembered:
-        offset, time_ms = log.end_offset, now_ms if commit.log_append_time else -1
-        placeholder = bytearray(commit.placeholder)
-        patch_header(placeholder, 0, offset, log.bounds.leader_epoch)
+        offset, entry = log.end_offset, bytearray(_BATCH + commit.placeholder)
+        patch_header(entry, 1, offset, log.bounds.leader_epoch)
         if commit.log_append_time:
-            patch_max_timestamp_and_type(placeholder, 0, now_ms)
-        entry = _BATCH + placeholder
-        log.append(entry, batch, now_ms, wal_epoch)
-        self._record(log, entry)
-        return Code.NONE, offset, time_ms
+            patch_max_timestamp_and_type(entry, 1, now_ms)
+        log.append(frozen := bytes(entry), batch, now_ms, wal_epoch)
+        self._record(log, frozen)
+        return _NONE, offset, now_ms if commit.log_append_time else -1
 
     def _record(self, log: CoordinatedLog, entry: bytes) -> None:
         self._touched[log] = None
