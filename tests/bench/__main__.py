@@ -1,6 +1,6 @@
 """`make bench`: measures the suite and writes build/bench.json, one flat object of `area.figure: number`.
 
-python -m bench [AREA ...]      all areas but `far`, `growth`, `manager`, `metadata_topic`, `tracing` and `transactions` by default; figures of other areas in the file are kept
+python -m bench [AREA ...]      all areas but `coordinator`, `far`, `growth`, `manager`, `metadata_topic`, `tracing` and `transactions` by default; figures of other areas in the file are kept
 python -m bench manager         takes about five minutes by itself
 python -m bench manager.idle    one part of an area that has parts: cold_1p, cold_8p, cold_64p, latency, outages, backlog, idle
 python -m bench far.seeks       the parts of `far` share one stack: cold_1p, cold_64p, large_segments, seeks
@@ -23,6 +23,7 @@ from aquifer_rpc.settings import LogLevel, LogSettings
 from aquifer_rpc.telemetry.log_setup import configure_logging
 from bench.authorization import measure as measure_authorization
 from bench.compaction import measure as measure_compaction
+from bench.coordinator import measure as measure_coordinator
 from bench.diskless import PARTS as DISKLESS_PARTS
 from bench.e2e import measure as measure_e2e
 from bench.far import parts as far
@@ -52,6 +53,7 @@ AREAS: dict[str, dict[str, Measure]] = {
     "tracing": {"": measure_tracing},
     "replication": {"": measure_replication},
     "diskless": dict(DISKLESS_PARTS),
+    "coordinator": {"": measure_coordinator},
     "transactions": {"": measure_transactions},
     "share": {"": measure_share},
     "growth": {"": measure_growth},
@@ -59,7 +61,9 @@ AREAS: dict[str, dict[str, Measure]] = {
     "far": {part: partial(far.measure, [part]) for part in far.PARTS},
 }
 """The parts of each area; a part without name is the whole area."""
-LONG = frozenset({"metadata_topic", "far", "growth", "manager", "tracing", "transactions"})
+LONG = frozenset(
+    {"coordinator", "metadata_topic", "far", "growth", "manager", "tracing", "transactions"}
+)
 """Only measured when named, so that the others finish within ten minutes."""
 OUTPUT = Path("build/bench.json")
 
