@@ -17,6 +17,7 @@ from aquifer_core.errors import (
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_rpc.channel import connect
 from aquifer_storage.app import running_server
+from aquifer_storage.domain.limits.limited_store import LimitedObjectStore
 from aquifer_storage.settings import StorageSettings
 from fixtures.storage.key_rings import new_key_ring
 
@@ -95,6 +96,39 @@ async def test_a_file_is_downloaded_once_per_replica(on_disk, tmp_path):
         stored_path(tmp_path).unlink()
         reads = await asyncio.gather(writer.read(FILE, 25, 9), reader.read(FILE, 25, 9))
         assert reads == [DATA[25:34]] * 2
+
+
+async def test_readers_that_take_turns_in_a_backlog_do_not_download_files_once_each(
+    on_disk, encryption, tmp_path, monkeypatch
+):
+    """DL-66: the cache holds one of the two files."""
+    files, count, size = (FILE, FILE._replace(sequence=1)), 40, 1000
+    data = random.Random(2).randbytes(count * size)
+    sections = [
+        WalSection(TopicIdPartition(A.topic_id, "orders", n), [data[n * size :][:size]])
+        for n in range(count)
+    ]
+    async with wal_store(**on_disk, encryption=encryption) as store:
+        for file in files:
+            await store.put(file, sections)
+    downloads = []
+
+    async def get(self, *args, get=LimitedObjectStore.get):
+        downloads.append(found := await get(self, *args))
+        return found
+
+    monkeypatch.setattr(LimitedObjectStore, "get", get)
+    async with wal_store(**on_disk, encryption=encryption, wal={"cache_bytes": 1}) as store:
+        for position in range(5, (count - 1) * size, size):
+            for file in files:
+                assert await store.read(file, position, size) == data[position:][:size]
+        assert 2 <= sum(len(each) > len(data) for each in downloads) <= 4
+
+        for path in (tmp_path / "store").glob("wal/v1/cluster/*/7/*"):
+            path.write_bytes(bytes(10) + path.read_bytes()[10:])
+        await store.read(files[1], len(data) - 1, 1)
+        with pytest.raises(CorruptDataError, match="orders-0"):
+            await store.read(files[0], 0, 1)
 
 
 async def test_damage_fails_only_its_partition(on_disk, encryption, tmp_path):

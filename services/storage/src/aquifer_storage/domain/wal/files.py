@@ -8,9 +8,15 @@ from dataclasses import replace
 from typing import Final
 
 from aquifer_core.cluster_metadata.wal import MAX_WAL_FILE_BYTES, WalFile, WalSection
-from aquifer_core.errors import CorruptDataError, InvalidRequestError, RemoteResourceNotFoundError
+from aquifer_core.errors import (
+    CorruptDataError,
+    InvalidRequestError,
+    PositionOutOfRangeError,
+    RemoteResourceNotFoundError,
+)
 from aquifer_core.formats.batches.checksum import Buffer
 from aquifer_core.ids import TopicIdPartition
+from cachetools import LRUCache
 
 from aquifer_storage.domain.concurrency.cpu_threads import CpuThreads
 from aquifer_storage.domain.concurrency.loading_cache import LoadingCache
@@ -29,16 +35,21 @@ from aquifer_storage.domain.wal.format import (
     tail_bytes,
 )
 from aquifer_storage.domain.wal.keys import WalAddress, WalKeys
+from aquifer_storage.domain.wal.outline import Outline
 
 _TAIL_GUESS_BYTES: Final = 64 * 1024
 _INLINE_BYTES: Final = 256 * 1024
 """Smaller ranges are verified faster than a thread can be scheduled."""
 _ENTRY_OVERHEAD_BYTES: Final = 512
+_OUTLINES_BYTES: Final = 32 << 20
 _MAX_TOPIC_LENGTH: Final = 249
 
 
 class WalFiles:
-    """The WAL files of a store. Whole files are cached, so all partitions of a file share one GET."""
+    """The WAL files of a store. Whole files are cached, so all partitions of a file share one GET.
+
+    A backlog may not fit the cache. A file that was evicted before it was of much use is read by section.
+    """
 
     def __init__(
         self,
@@ -59,6 +70,9 @@ class WalFiles:
         self._ring = key_ring
         self._require_identity = require_identity
         self._cache: LoadingCache[WalAddress, WalObject] = LoadingCache(cache_bytes, _weight)
+        self._outlines: LRUCache[WalAddress, Outline] = LRUCache(
+            _OUTLINES_BYTES, lambda outline: min(outline.memory_bytes, _OUTLINES_BYTES)
+        )
         self._uploads = asyncio.Semaphore(max_transfers)
         self._downloads = asyncio.Semaphore(max_transfers)
         # Separate from the threads of segment copies, which would delay acknowledgements.
@@ -95,7 +109,36 @@ class WalFiles:
 
     async def read(self, address: WalAddress, position: int, size: int) -> Buffer:
         """Returns a verified range. Damage to other sections does not affect it."""
-        stored = await self._cache.get(address, lambda: self._load(address, self._reading))
+        data = None if address in self._cache else await self._by_section(address, position, size)
+        if data is None:
+            data = await self._from_whole(address, position, size)
+        if (outline := self._outlines.get(address)) is not None:
+            outline.asked_bytes += size
+        return data
+
+    async def _by_section(self, address: WalAddress, position: int, size: int) -> Buffer | None:
+        """None leaves the read, and the description of any damage, to the whole file."""
+        outline = self._outlines.get(address)
+        if outline is None or (wanted := outline.range_for(position, size)) is None:
+            return None
+        try:
+            async with self._downloads:
+                stored = await self._reading.get(
+                    self._keys.of(address), wanted.start, wanted.stop - wanted.start
+                )
+        except (RemoteResourceNotFoundError, PositionOutOfRangeError):
+            return None
+        if len(stored) <= _INLINE_BYTES:
+            return outline.read(position, size, stored)
+        return await self._threads.run(outline.read, position, size, stored)
+
+    async def _from_whole(self, address: WalAddress, position: int, size: int) -> Buffer:
+        async def download() -> WalObject:
+            stored = await self._load(address, self._reading)
+            self._outlines[address] = Outline(stored)
+            return stored
+
+        stored = await self._cache.get(address, download)
         try:
             if stored.cipher is None and size <= _INLINE_BYTES:
                 return stored.read(position, size)
@@ -131,6 +174,7 @@ class WalFiles:
         await self._writing.delete([self._keys.of(each) for each in addresses])
         for address in addresses:
             self._cache.forget(address)
+            self._outlines.pop(address, None)
 
     async def key_references(self) -> AsyncGenerator[KeyReference, None]:
         """The `KeySource` of WAL files."""

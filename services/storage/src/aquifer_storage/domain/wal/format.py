@@ -96,12 +96,18 @@ class WalObject:
         """Verifies and decrypts one section; raises `CorruptDataError`."""
         entry = self.footer.sections[index]
         stored = memoryview(self.data)[self.footer.stored_range(index)]
-        if crc32c(stored) == entry.crc:
-            if self.cipher is None:
-                return stored
-            if (opened := self.cipher.open(_content_position(entry.position), stored)) is not None:
-                return opened
+        if (opened := open_section(stored, entry.position, entry.crc, self.cipher)) is not None:
+            return opened
         raise _corrupt(self.footer.identity, f"the section of {entry.partition} fails its checksum")
+
+
+def open_section(
+    stored: memoryview, position: int, crc: int, cipher: SegmentCipher | None
+) -> Buffer | None:
+    """The record bytes of a section; None if it is damaged."""
+    if crc32c(stored) != crc:
+        return None
+    return stored if cipher is None else cipher.open(_content_position(position), stored)
 
 
 def cipher_for(identity: str, data_key: bytes) -> SegmentCipher:

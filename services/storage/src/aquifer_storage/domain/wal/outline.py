@@ -1,0 +1,68 @@
+"""What is kept of a downloaded WAL file, so that single sections can be read after it has left the cache."""
+
+from array import array
+from bisect import bisect_right
+from typing import Final
+
+from aquifer_core.formats.batches.checksum import Buffer
+
+from aquifer_storage.domain.transform.cipher import TAG_BYTES
+from aquifer_storage.domain.wal.format import WalObject, open_section
+
+_SECTION_BYTES: Final = 8
+_OVERHEAD_BYTES: Final = 1024
+
+
+class Outline:
+    """Section positions and checksums. Rewrapping the file's key leaves them valid.
+
+    Attributes:
+        asked_bytes: What reads have asked for since the download.
+    """
+
+    __slots__ = ("_cipher", "_crcs", "_positions", "asked_bytes")
+
+    def __init__(self, stored: WalObject) -> None:
+        sections = stored.footer.sections
+        self.asked_bytes = 0
+        self._cipher = stored.cipher
+        self._crcs = array("I", [each.crc for each in sections])
+        self._positions = array("I", [each.position for each in sections])
+        self._positions.append(sections[-1].position + sections[-1].size)
+
+    @property
+    def memory_bytes(self) -> int:
+        """An estimate."""
+        return _OVERHEAD_BYTES + _SECTION_BYTES * len(self._crcs)
+
+    def range_for(self, position: int, size: int) -> slice | None:
+        """The stored bytes that a read needs; None if it should download the whole file.
+
+        That is worth it again once half the file was asked for. Readers who take turns, each with its
+        own partition, then cause a few downloads in all instead of one each.
+        """
+        end = self._positions[-1]
+        if 2 * (self.asked_bytes + size) > end or not 0 <= position < position + size <= end:
+            return None
+        indexes = self._covering(position, size)
+        return slice(self._stored_position(indexes.start), self._stored_position(indexes.stop))
+
+    def read(self, position: int, size: int, stored: bytes) -> Buffer | None:
+        """The record bytes, given those of `range_for`; None if a section is damaged."""
+        indexes = self._covering(position, size)
+        base, sections = self._stored_position(indexes.start), []
+        for index in indexes:
+            start, end = self._stored_position(index), self._stored_position(index + 1)
+            data = memoryview(stored)[start - base : end - base]
+            section = open_section(data, self._positions[index], self._crcs[index], self._cipher)
+            if section is None:
+                return None
+            sections.append(section)
+        return memoryview(b"".join(sections))[position - self._positions[indexes.start] :][:size]
+
+    def _covering(self, position: int, size: int) -> range:
+        first, last = (bisect_right(self._positions, at) for at in (position, position + size - 1))
+        return range(first - 1, last)
+
+    def _stored_position(self, index: int) -> int:
+        return self._positions[index] + (index * TAG_BYTES if self._cipher else 0)
