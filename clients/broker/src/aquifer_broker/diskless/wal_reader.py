@@ -15,12 +15,14 @@ from aquifer_broker.diskless.tasks import BackgroundTasks
 _TIMEOUT_S: Final = 10.0
 _MAX_READS: Final = 32
 _OBJECT_OVERHEAD_BYTES: Final = 512
+# Reading this many bytes of other partitions costs less than another request.
+_MAX_GAP_BYTES: Final = 32 << 10
 
 _Read = tuple[Coordinates, asyncio.Future[Buffer]]
 
 
 class WalReader:
-    """Merges concurrent reads of adjacent batches, of any partitions, into one request."""
+    """Merges concurrent reads of nearby batches, of any partitions, into one request."""
 
     def __init__(self, store: WalStore, tasks: BackgroundTasks, recent_bytes: int) -> None:
         self._store = store
@@ -49,12 +51,12 @@ class WalReader:
     def _dispatch(self) -> None:
         queued, self._queued = self._queued, []
         groups: list[list[_Read]] = []
-        end = None
+        file, end = None, 0
         for stored, result in sorted(queued, key=lambda read: read[0]):
-            if (stored.file, stored.position) != end:
+            if stored.file != file or not 0 <= stored.position - end <= _MAX_GAP_BYTES:
                 groups.append([])
             groups[-1].append((stored, result))
-            end = (stored.file, stored.position + stored.size_bytes)
+            file, end = stored.file, stored.position + stored.size_bytes
         for group in groups:
             self._start(group)
 
@@ -67,7 +69,8 @@ class WalReader:
         self._tasks.start(self._download(reads)).add_done_callback(fail_if_cancelled)
 
     async def _download(self, reads: Sequence[_Read]) -> None:
-        first, size = reads[0][0], sum(stored.size_bytes for stored, _ in reads)
+        first, last = reads[0][0], reads[-1][0]
+        size = last.position + last.size_bytes - first.position
         try:
             async with asyncio.timeout(_TIMEOUT_S), self._slots:
                 data = memoryview(await self._store.read(first.file, first.position, size))
@@ -79,9 +82,12 @@ class WalReader:
                 elif not result.done():
                     result.set_exception(error)
             return
+        has_gaps = size > sum(stored.size_bytes for stored, _ in reads)
         for stored, result in reads:
             if not result.done():
-                result.set_result(data[stored.position - first.position :][: stored.size_bytes])
+                batch = data[stored.position - first.position :][: stored.size_bytes]
+                # Only the batches count towards the memory of downloads, so the gaps must go.
+                result.set_result(bytes(batch) if has_gaps else batch)
 
 
 def _weight(batches: Mapping[int, Buffer]) -> int:
