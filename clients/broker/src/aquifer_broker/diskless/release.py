@@ -35,7 +35,10 @@ async def refresh_release(log: PartitionLog, metadata: RemoteLogMetadataManager)
     try:
         async with asyncio.timeout(_TIMEOUT_S):
             start = await metadata.earliest_log_offset(log.topic_id_partition) or 0
-            if start > log.log_start_offset:
+            if log.diskless.journal is not None:
+                # A copy's log start comes from the journal alone; the manager raises it there.
+                start = min(start, log.log_start_offset)
+            elif start > log.log_start_offset:
                 recorded = await recorded_log_start(metadata, log.topic_id_partition)
                 shared = (
                     recorded.within(log.leader_epochs.entries, log.log_end_offset)

@@ -1,11 +1,13 @@
 """Keeps the clients of diskless topics within their availability zone."""
 
 import re
+from collections.abc import Sequence
 from hashlib import blake2b
 from typing import Final
 
 from aquifer_core.cluster_metadata.topology import PartitionInfo, TopicInfo
 from aquifer_core.config.topic import DISKLESS_ENABLE, is_true
+from aquifer_core.journal.logs import COORDINATED_FEATURE
 
 from aquifer_broker.cluster.view import ClusterView
 
@@ -40,3 +42,23 @@ def zone_leader(view: ClusterView, partition: PartitionInfo, zone: str, listener
     if not candidates or partition.leader in candidates:
         return partition.leader
     return max(candidates, key=lambda each: blake2b(b"%d/%d" % (partition.leader, each)).digest())
+
+
+def brokers_by_zone(view: ClusterView, listener: str) -> dict[str, list[int]]:
+    """The live brokers that can serve coordinated partitions through a listener."""
+    zones: dict[str, list[int]] = {}
+    for broker in view.live_brokers():
+        if broker.rack and COORDINATED_FEATURE in broker.features and broker.endpoint(listener):
+            zones.setdefault(broker.rack, []).append(broker.broker_id)
+    return zones
+
+
+def zone_broker(topic: str, partition: PartitionInfo, brokers: Sequence[int]) -> int:
+    """The broker of a zone that serves a coordinated partition; the home if it is among them, or there are none.
+
+    Rendezvous hashing spreads the partitions, and gives each one copy per zone.
+    """
+    if not brokers or partition.leader in brokers:
+        return partition.leader
+    name = f"{topic}/{partition.partition}".encode()
+    return max(brokers, key=lambda each: blake2b(b"%d/%s" % (each, name), digest_size=8).digest())

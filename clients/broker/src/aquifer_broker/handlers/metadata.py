@@ -2,17 +2,25 @@
 
 import re
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from typing import Any, Final
 
 import structlog
 from aquifer_core.bounds.requests import AUTO_CREATED_TOPICS
 from aquifer_core.cluster_metadata.internal_topics import INTERNAL_TOPICS, KRAFT_LOG
 from aquifer_core.cluster_metadata.topology import NO_LEADER, BrokerInfo, PartitionInfo, TopicInfo
+from aquifer_core.config.topic import is_coordinated
 from aquifer_core.ids import KafkaUuid
 from kio.schema.errors import ErrorCode
 
 from aquifer_broker.cluster.view import ClusterView
-from aquifer_broker.diskless.zones import is_diskless, zone_leader, zone_of
+from aquifer_broker.diskless.zones import (
+    brokers_by_zone,
+    is_diskless,
+    zone_broker,
+    zone_leader,
+    zone_of,
+)
 from aquifer_broker.handlers.admin.topic_creation import TopicCreation, check_topic_name
 from aquifer_broker.handlers.services import BrokerServices
 from aquifer_broker.protocol.dispatch import Answer, Call
@@ -27,6 +35,7 @@ logger = structlog.get_logger(__name__)
 
 _SOFTWARE: Final = re.compile(r"[a-zA-Z0-9](?:[a-zA-Z0-9\-.]*[a-zA-Z0-9])?")
 _BROKERS_ENDPOINT: Final = 1
+_JAVA_CLIENT: Final = "apache-kafka-java"
 
 
 class ApiVersionsHandler:
@@ -39,6 +48,7 @@ class ApiVersionsHandler:
             texts = (call.body.client_software_name, call.body.client_software_version)
             if not all(_SOFTWARE.fullmatch(text) for text in texts):
                 error = ErrorCode.invalid_request
+            call.client.is_java = call.body.client_software_name == _JAVA_CLIENT
         return {
             "error_code": error,
             "api_keys": [
@@ -158,12 +168,39 @@ class MetadataHandler:
     async def _describe(self, topic: TopicInfo, call: Call) -> dict[str, Any]:
         view, listener = self._services.view, call.client.listener
         zone = zone_of(call.request.client_id) if is_diskless(topic) else None
+        if is_coordinated(topic.configs):
+            return await self._describe_coordinated(topic, call, zone)
 
         def describe(info: PartitionInfo) -> dict[str, Any]:
             entry = _partition(view, info, listener)
             if zone and entry["error_code"] is ErrorCode.none:
                 entry["leader_id"] = zone_leader(view, info, zone, listener)
             return entry
+
+        return _topic(topic, await call.pace.map(describe, topic.partitions))
+
+    async def _describe_coordinated(
+        self, topic: TopicInfo, call: Call, zone: str | None
+    ) -> dict[str, Any]:
+        """The only replica is the broker that the client should use: the one in its zone, else the home.
+
+        Metadata does not carry `client.rack`, and the Java consumer follows a preferred read replica
+        only if it is listed. So Java clients without a zone get every zone's broker as a replica.
+        """
+        view, listener = self._services.view, call.client.listener
+        zones = brokers_by_zone(view, listener) if zone or call.client.is_java else {}
+
+        def describe(info: PartitionInfo) -> dict[str, Any]:
+            if zone in zones:
+                leader = zone_broker(topic.name, info, zones[zone])
+                info = replace(
+                    info, leader=leader, replicas=(leader,), isr=(leader,), offline_replicas=()
+                )
+            elif zones and not zone:
+                others = {zone_broker(topic.name, info, each) for each in zones.values()}
+                replicas = (*info.replicas, *sorted(others.difference(info.replicas)))
+                info = replace(info, replicas=replicas, isr=replicas)
+            return _partition(view, info, listener)
 
         return _topic(topic, await call.pace.map(describe, topic.partitions))
 

@@ -59,6 +59,10 @@ class RemoteLog(Protocol):
         """First remote record at or after a time, below the local log; None: look locally."""
         ...
 
+    async def max_timestamps(self, log: PartitionLog) -> Sequence[int]:
+        """The largest timestamp of each remote segment below the local log, in descending order."""
+        ...
+
     def log_start_raised(self, log: PartitionLog, leader_epoch: int) -> None:
         """DeleteRecords moved the log start: remote cleaning is scheduled, nothing waits for it."""
         ...

@@ -8,7 +8,7 @@ from typing import Final, Self
 from weakref import WeakValueDictionary
 
 import structlog
-from aquifer_core.errors import ErrorReason, RemoteResourceNotFoundError
+from aquifer_core.errors import ErrorReason, InvalidRequestError, RemoteResourceNotFoundError
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.ports import Clock
 from aquifer_core.runtime.clock import SystemClock
@@ -19,6 +19,7 @@ from aquifer_broker.log.dirs.log_dir import DELETE_SUFFIX, STRAY_SUFFIX, LogDir
 from aquifer_broker.log.dirs.log_dir_set import LogDirSet
 from aquifer_broker.log.dirs.moves import FutureLog, LogMoves
 from aquifer_broker.log.disk_work import on_disk
+from aquifer_broker.log.diskless.scratch import scratch_logs_in
 from aquifer_broker.log.errors import LogStorageError, TooManyOpenFilesError
 from aquifer_broker.log.maintenance import LogMaintenance, LogManagerSettings
 from aquifer_broker.log.partition_log import PartitionLog
@@ -93,6 +94,8 @@ class LogManager:
         await on_disk(self._dirs.open)
         for path in self._dirs.leftovers:
             self._cleaner.schedule([path], 0)
+        for log_dir in self._dirs.online:
+            self._cleaner.schedule(await on_disk(scratch_logs_in, log_dir.path), 0)
         await self._running.enter_async_context(self._maintenance)
         return self
 
@@ -111,6 +114,7 @@ class LogManager:
                     failed.add(log.directory.parent)
 
         await asyncio.gather(*map(close, self._logs.values()))
+        self._cleaner.schedule([log.directory for log in self._logs.values() if log.is_scratch], 0)
         await self._cleaner.remove_all()
         await on_disk(self._dirs.close, tuple(self._logs.values()), failed)
         self._logs.clear()
@@ -125,18 +129,23 @@ class LogManager:
         self._dirs.broker_epoch = broker_epoch
 
     def get(self, topic: str, partition: int) -> PartitionLog | None:
-        """The log if it is open here.
+        """The log if it is open here. A scratch log is lost with its log dir.
 
         Raises:
             LogStorageError: it is in an offline log dir.
         """
         key = (topic, partition)
         self._dirs.check_online(key)
-        return self._logs.get(key)
+        log = self._logs.get(key)
+        return None if log is not None and log.is_scratch and not log.is_online else log
 
     def logs(self) -> Iterable[PartitionLog]:
         """Every open log in an online log dir."""
-        return tuple(log for key, log in self._logs.items() if self._dirs.home_of(key).guard.online)
+        return tuple(
+            log
+            for key, log in self._logs.items()
+            if (log.is_online if log.is_scratch else self._dirs.home_of(key).guard.online)
+        )
 
     async def open_log(
         self,
@@ -167,8 +176,7 @@ class LogManager:
             if log is None:
                 home = await self._find_home(topic_id_partition, log_dir, is_new=is_new)
                 log = await self._load(topic_id_partition, config or self._default_config, home)
-                self._logs[key] = log
-                self._by_topic.setdefault(key[0], set()).add(log)
+                self._add(key, log)
                 if log.recovery_point < log.active_base_offset:
                     # Segments that a crash left in the page cache need a flush, like newly rolled
                     # ones.
@@ -178,6 +186,27 @@ class LogManager:
                 if config is not None:
                     log.update_config(config)
             log.set_replicated(replicated)
+            return log
+
+    async def create_scratch_log(
+        self, topic_id_partition: TopicIdPartition, config: LogConfig
+    ) -> PartitionLog:
+        """An empty copy of a coordinated partition, in place of any open log of that name.
+
+        Raises:
+            LogStorageError: Its log dir failed, or all are offline.
+        """
+        key = (topic_id_partition.topic, topic_id_partition.partition)
+        async with self._lock(key):
+            if key in self._logs:
+                await self._remove(key, DELETE_SUFFIX)
+            if not (online := self._dirs.online):
+                raise LogStorageError("every log dir is offline")
+            home = online[len(self._logs) % len(online)]
+            log = await PartitionLog.create_scratch(
+                home.path, topic_id_partition, config, self._resources(home)
+            )
+            self._add(key, log)
             return log
 
     async def delete_log(self, topic: str, partition: int) -> None:
@@ -211,6 +240,7 @@ class LogManager:
         Raises:
             RemoteResourceNotFoundError: (PARTITION_NOT_FOUND) the log is not open here.
             InvalidConfigurationError: the dir is not in `log.dirs`.
+            InvalidRequestError: it is a scratch log.
             LogStorageError: the log's dir or the new one is offline.
         """
         async with self._lock((topic, partition)):
@@ -220,6 +250,11 @@ class LogManager:
                 raise RemoteResourceNotFoundError(
                     f"{topic}-{partition} is not on this broker",
                     reason=ErrorReason.PARTITION_NOT_FOUND,
+                )
+            if log.is_scratch:
+                raise InvalidRequestError(
+                    f"{topic}-{partition} is a disposable copy of a coordinated partition;"
+                    " leave it out of the reassignment"
                 )
             await self._moves.start(log, target)
 
@@ -275,6 +310,10 @@ class LogManager:
     def _lock(self, key: _Key) -> asyncio.Lock:
         """Held while a log is opened, deleted or starts to move."""
         return self._locks.setdefault(key, asyncio.Lock())
+
+    def _add(self, key: _Key, log: PartitionLog) -> None:
+        self._logs[key] = log
+        self._by_topic.setdefault(key[0], set()).add(log)
 
     async def _find_home(
         self, topic_id_partition: TopicIdPartition, wanted: Path | None, *, is_new: bool
@@ -333,6 +372,9 @@ class LogManager:
             if not self._by_topic[key[0]]:
                 del self._by_topic[key[0]]
             await log.retire()
+            if log.is_scratch:
+                self._cleaner.schedule([log.directory], 0)
+                return
         try:
             path = await on_disk(self._dirs.put_aside, key, suffix)
         except (LogStorageError, TooManyOpenFilesError):

@@ -29,6 +29,7 @@ from aquifer_broker.log.dirs.log_dir import LogDir
 from aquifer_broker.log.dirs.move_completion import install_copy
 from aquifer_broker.log.disk_work import on_disk
 from aquifer_broker.log.diskless.log import DisklessLog
+from aquifer_broker.log.diskless.scratch import create_scratch_log
 from aquifer_broker.log.producers.snapshots import write_snapshot
 from aquifer_broker.log.reader import (
     local_aborted_transactions,
@@ -123,6 +124,21 @@ class PartitionLog:
             )
         return cls(state, resources)
 
+    @classmethod
+    async def create_scratch(
+        cls,
+        log_dir: Path,
+        topic_id_partition: TopicIdPartition,
+        config: LogConfig,
+        resources: LogResources,
+    ) -> "PartitionLog":
+        """An empty copy of a coordinated partition. Raises as `open` does."""
+        with resources.guard, needs_free_file(log_dir):
+            state = await on_disk(
+                create_scratch_log, log_dir, topic_id_partition, config, resources.clock.now_ms()
+            )
+        return cls(state, resources)
+
     @property
     def topic_id_partition(self) -> TopicIdPartition:
         return self._state.topic_id_partition
@@ -130,6 +146,16 @@ class PartitionLog:
     @property
     def directory(self) -> Path:
         return self._state.directory
+
+    @property
+    def log_dir(self) -> Path:
+        """The entry of `log.dirs` that holds it."""
+        return self._state.directory.parents[self._state.is_scratch]
+
+    @property
+    def is_scratch(self) -> bool:
+        """Whether the log ends with the process."""
+        return self._state.is_scratch
 
     @property
     def config(self) -> LogConfig:
@@ -643,7 +669,7 @@ class PartitionLog:
         """Flushes, takes a producer snapshot and releases every descriptor. Nothing may be called afterwards."""
         state = self._state
         try:
-            if self._guard.online:
+            if self._guard.online and not state.is_scratch:
                 with self._guard:
                     state.producers.map_end_offset = state.log_end_offset
                     write_snapshot(state.directory, state.producers)
@@ -731,7 +757,8 @@ class PartitionLog:
         )
         state.log_start_offset = log_start_offset
         state.first_local_offset = offset
-        await on_disk(fsync_directory, state.directory)
+        if not state.is_scratch:
+            await on_disk(fsync_directory, state.directory)
 
     def _release(self) -> None:
         for segment in self._state.segments:

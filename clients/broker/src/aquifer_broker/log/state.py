@@ -34,6 +34,7 @@ class LogState:
         epochs_saved: Whether the leader epoch checkpoint is up to date.
         may_lack_records: Local files were lost that remote storage may have; set until the two were compared.
         epochs_completed: Remote storage was asked for leader epochs older than the local log.
+        is_scratch: The log ends with the process, so nothing is made durable.
         flushing: Held while the log's files are made durable.
     """
 
@@ -57,6 +58,7 @@ class LogState:
     epochs_saved: bool = True
     may_lack_records: bool = False
     epochs_completed: bool = False
+    is_scratch: bool = False
     flushing: asyncio.Lock = field(default_factory=asyncio.Lock)
 
     @property

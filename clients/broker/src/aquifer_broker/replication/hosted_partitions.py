@@ -1,12 +1,13 @@
 """Reconciles local logs with the cluster metadata and tracks partition leadership."""
 
 import asyncio
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator
 from dataclasses import dataclass
 from typing import Final
 
 import structlog
 from aquifer_core.cluster_metadata.topology import NO_LEADER, PartitionInfo, TopicInfo
+from aquifer_core.config.topic import is_coordinated
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_rpc.process.supervised import SupervisedLoop
 from kio.schema.errors import ErrorCode
@@ -28,6 +29,9 @@ _INTERVAL_S: Final = 60.0
 _CONCURRENT_LOGS: Final = 16
 """Opening a log mostly waits for fsync, and concurrent calls share journal commits."""
 
+CatchUp = Callable[[Collection[TopicIdPartition]], Awaitable[Collection[TopicIdPartition]]]
+"""Waits until copies have all that the journal had at the call; returns the partitions that do not."""
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LeadershipListener:
@@ -48,6 +52,7 @@ class HostedPartitions:
     Attributes:
         awaited: Logs that are not hosted yet because remote storage may have records that they
             lost.
+        catch_up_copies: Set if this broker can reach batch coordinators.
     """
 
     def __init__(
@@ -69,6 +74,7 @@ class HostedPartitions:
             max_lag_s: `replica.lag.time.max.ms`.
         """
         self.awaited = AwaitedLogs()
+        self.catch_up_copies: CatchUp | None = None
         self._remote_storage = remote_storage
         self._node_id = node_id
         self._view = view
@@ -78,6 +84,8 @@ class HostedPartitions:
         # What each active partition was last brought in line with.
         self._applied: dict[TopicIdPartition, tuple[PartitionInfo, LogConfig]] = {}
         self._dirty: dict[str, None] = {}
+        # Copies to open although their home is elsewhere.
+        self._demanded: set[TopicIdPartition] = set()
         self._deleted: list[TopicInfo] = []
         self._listeners: list[LeadershipListener] = []
         self._role_listeners: list[Callable[[Partition], None]] = []
@@ -114,11 +122,11 @@ class HostedPartitions:
         self._checked_listeners.append(listener)
 
     def hosted(self) -> Iterable[Partition]:
-        """All partitions with a replica on this broker."""
+        """All partitions with a replica or a copy on this broker."""
         return tuple(self._hosted.values())
 
     def get(self, topic: str, partition: int) -> Partition | None:
-        """A partition with a replica here."""
+        """A partition with a replica or a copy here."""
         return self._hosted.get((topic, partition))
 
     def leader(self, topic: str, partition: int, expected_epoch: int = -1) -> Partition | ErrorCode:
@@ -139,14 +147,42 @@ class HostedPartitions:
             return ErrorCode.unknown_topic_id
         return self.leader(topic.name, partition, expected_epoch)
 
+    def serving(
+        self, topic: str, partition: int, expected_epoch: int = -1
+    ) -> Partition | ErrorCode:
+        """As `leader`, but any copy of a coordinated partition will do as well."""
+        hosted = self._hosted.get((topic, partition))
+        if hosted is None or not (hosted.is_leader or hosted.role is Role.READER):
+            return self._why_not(topic, partition)
+        hosted.was_read = True
+        return _in_epoch(hosted, expected_epoch)
+
     def readable(
         self, topic: str, partition: int, expected_epoch: int = -1
     ) -> Partition | ErrorCode:
-        """As `leader`, but an in-sync follower will do as well (KIP-392)."""
+        """As `serving`, but an in-sync follower will do as well (KIP-392)."""
         hosted = self._hosted.get((topic, partition))
         if hosted is not None and hosted.is_in_sync_follower:
             return _in_epoch(hosted, expected_epoch)
-        return self.leader(topic, partition, expected_epoch)
+        return self.serving(topic, partition, expected_epoch)
+
+    async def catch_up(self, topics: Iterable[tuple[str, Iterable[int]]]) -> set[tuple[str, int]]:
+        """Gives the coordinated partitions among these a copy with all that was acknowledged before the call.
+
+        Returns:
+            Those for which that failed.
+        """
+        if self.catch_up_copies is None:
+            return set()
+        wanted: set[TopicIdPartition] = set()
+        for name, numbers in topics:
+            topic = self._view.topic(name)
+            if topic is not None and is_coordinated(topic.configs):
+                wanted.update(topic.id_of(each) for each in set(numbers) if topic.partition(each))
+        for each in wanted:
+            self._demand(each)
+        behind = await self.catch_up_copies(wanted) if wanted else ()
+        return {(each.topic, each.partition) for each in behind}
 
     async def start(self) -> None:
         """Opens the logs that the view assigns to this broker and puts all others aside."""
@@ -199,14 +235,35 @@ class HostedPartitions:
             self.loop.wake()
 
     def reconsider(self, hosted: Partition) -> None:
-        """Call when a coordinated partition's copy has caught up, so that it starts to lead."""
+        """Call when a coordinated partition's copy has caught up, so that it starts to serve or to lead."""
+        was_leader = hosted.is_leader
         self._start_if_ready(hosted)
-        self._dirty[hosted.topic_id_partition.topic] = None
-        self.loop.wake()
+        if hosted.is_leader != was_leader:
+            for listener in self._listeners:
+                listener.on_hosted(hosted)
+
+    def discard_copy(self, hosted: Partition, *, reopen: bool) -> None:
+        """Stops serving a copy at once, and deletes it. The partition's home always gets an empty one."""
+        tip = hosted.topic_id_partition
+        if self._hosted.get((tip.topic, tip.partition)) is hosted:
+            self._notify_stopped(tip, was_hosted=self._forget(tip), deleted=False)
+            if reopen:
+                self._demanded.add(tip)
+            self._dirty[tip.topic] = None
+            self.loop.wake()
 
     async def write_checkpoints(self) -> None:
         """Call after shortening a held-back log: a stale recovery point would exempt its next records from crash recovery."""
         await self._logs.write_checkpoints()
+
+    def _demand(self, topic_id_partition: TopicIdPartition) -> None:
+        hosted = self._hosted.get((topic_id_partition.topic, topic_id_partition.partition))
+        if hosted is not None:
+            hosted.was_read = True
+        elif topic_id_partition not in self._demanded:
+            self._demanded.add(topic_id_partition)
+            self._dirty[topic_id_partition.topic] = None
+            self.loop.wake()
 
     def _has_unreported_recovery(self) -> bool:
         return any(
@@ -234,6 +291,7 @@ class HostedPartitions:
         self._deleted.extend(change.deleted_topics)
         for topic in change.deleted_topics:
             for each in topic.partitions:
+                self._demanded.discard(topic.id_of(each.partition))
                 self._forget(topic.id_of(each.partition))
         topics = change.topics
         if self._broker_epoch != self._view.broker_epoch:
@@ -253,15 +311,26 @@ class HostedPartitions:
 
     def _start_if_ready(self, hosted: Partition) -> None:
         log, info = hosted.log, hosted.info
-        if not self._may_act(info):
+        if log.config.is_coordinated:
+            self._start_copy(hosted)
+        elif not self._may_act(info):
             hosted.stop()
         elif not (
-            self._is_recovering(info)
-            or self._must_await_remote(log, info)
-            or log.is_restructuring
-            or (log.config.is_coordinated and log.diskless.joined_epoch != info.leader_epoch)
+            self._is_recovering(info) or self._must_await_remote(log, info) or log.is_restructuring
         ):
             hosted.start()
+
+    def _start_copy(self, hosted: Partition) -> None:
+        """The home leads once the journal has its epoch, which later batches then carry."""
+        diskless, info = hosted.log.diskless, hosted.info
+        has_joined = diskless.joined_epoch == info.leader_epoch
+        if has_joined and hosted.is_assigned_leader and self._may_act(info):
+            hosted.start()
+            return
+        if hosted.is_leader:
+            hosted.stop()
+        if diskless.is_ready:
+            hosted.start_reading()
 
     def _may_act(self, info: PartitionInfo) -> bool:
         """Until the view has this process's registration, its roles are those of the previous process, whose log may be lost."""
@@ -272,13 +341,11 @@ class HostedPartitions:
         return self._node_id in info.replicas and (is_registered or is_first)
 
     def _must_await_remote(self, log: PartitionLog, info: PartitionInfo) -> bool:
-        """A follower gets what its log lacks through its leader instead, and a copy through its coordinator."""
+        """A follower gets what its log lacks through its leader instead."""
         follows = len(info.replicas) > 1 and info.leader not in (NO_LEADER, self._node_id)
         is_unchecked = self._is_recovering(info) and log.checked_epoch != info.leader_epoch
         may_lack_records = log.may_lack_records or (is_unchecked and log.tiering_enabled)
-        return (
-            self._remote_storage and may_lack_records and not (follows or log.config.is_coordinated)
-        )
+        return self._remote_storage and may_lack_records and not follows
 
     def _live_epoch(self, broker_id: int) -> int | None:
         broker = self._view.brokers.get(broker_id)
@@ -286,7 +353,7 @@ class HostedPartitions:
 
     def _role_changed(self, hosted: Partition) -> None:
         self._applied.pop(hosted.topic_id_partition, None)
-        if hosted.role is not Role.INACTIVE:
+        if hosted.role not in (Role.INACTIVE, Role.READER):
             self.awaited.discard(hosted.topic_id_partition)
             logger.info(
                 "partition_hosted",
@@ -343,14 +410,40 @@ class HostedPartitions:
         if info is None or self._applied.get(topic_id_partition) == (info, config):
             return
         self._applied.pop(topic_id_partition, None)
-        if self._node_id not in info.replicas:
+        has_readers = config.is_coordinated and (
+            topic_id_partition in self._demanded
+            or (topic_id_partition.topic, topic_id_partition.partition) in self._hosted
+        )
+        if self._node_id not in info.replicas and not has_readers:
             await self._remove(topic_id_partition, deleted=False)
             return
+        host = self._host_copy if config.is_coordinated else self._host
         try:
-            if await self._host(topic_id_partition, info, config):
+            if await host(topic_id_partition, info, config):
                 self._applied[topic_id_partition] = (info, config)
         except LogStorageError as error:
             logger.warning("partition_offline", partition=str(topic_id_partition), error=str(error))
+
+    async def _host_copy(
+        self, topic_id_partition: TopicIdPartition, info: PartitionInfo, config: LogConfig
+    ) -> bool:
+        """As `_host`, for a coordinated partition. It stays until `discard_copy`, wherever its home moves."""
+        key = (topic_id_partition.topic, topic_id_partition.partition)
+        if (hosted := self._hosted.get(key)) is None:
+            try:
+                log = await self._logs.create_scratch_log(topic_id_partition, config)
+            except LogStorageError:
+                self._demanded.discard(topic_id_partition)
+                raise
+            if (current := self._current(topic_id_partition)) is None:
+                return False
+            hosted = self._hosted[key] = Partition(log, current, self._context)
+            hosted.was_read = topic_id_partition in self._demanded
+            self._demanded.discard(topic_id_partition)
+        self._start_if_ready(hosted)
+        for listener in self._listeners:
+            listener.on_hosted(hosted)
+        return hosted.info == info
 
     async def _host(
         self, topic_id_partition: TopicIdPartition, info: PartitionInfo, config: LogConfig
@@ -410,7 +503,8 @@ class HostedPartitions:
             # If the log dir comes back, the log in it is a stray. Remote data must not wait for that.
             self._notify_stopped(topic_id_partition, was_hosted=was_hosted, deleted=deleted)
             return
-        if log is None or log.topic_id_partition != topic_id_partition:
+        has_log = log is not None and log.topic_id_partition == topic_id_partition
+        if not (has_log or was_hosted):
             return
         await self._logs.delete_log(topic, partition)
         self._notify_stopped(topic_id_partition, was_hosted=was_hosted, deleted=deleted)

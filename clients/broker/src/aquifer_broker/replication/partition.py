@@ -40,9 +40,10 @@ class NotEnoughReplicasError(PreconditionError):
 
 
 class Role(Enum):
-    """What this broker does for a partition."""
+    """What this broker does for a partition. A READER serves consumers from its copy of a coordinated one."""
 
     INACTIVE = "inactive"
+    READER = "reader"
     FOLLOWER = "follower"
     LEADER = "leader"
 
@@ -95,6 +96,9 @@ class Partition:
 
     It lives as long as the replica does, so a caller that awaits must compare `leader_epoch` afterwards. It has no sockets, files,
     tasks or timers: events come in through its methods and go out through the context.
+
+    Attributes:
+        was_read: A consumer has asked for it since this was last cleared.
     """
 
     def __init__(self, log: PartitionLog, info: PartitionInfo, context: PartitionContext) -> None:
@@ -104,6 +108,7 @@ class Partition:
         self.info = info
         self.role = Role.INACTIVE
         self.epoch_start_offset = -1
+        self.was_read = False
         self._is_start_saved = False
         self._context = context
         self._last_watched = info
@@ -125,6 +130,21 @@ class Partition:
     def is_in_sync_follower(self) -> bool:
         """Whether this broker follows the leader as a member of the ISR."""
         return self.role is Role.FOLLOWER and self._context.node_id in self.info.isr
+
+    @property
+    def serves_consumers(self) -> bool:
+        """Whether a consumer may read here, if its protocol version allows."""
+        return self.role is Role.LEADER or self.role is Role.READER or self.is_in_sync_follower
+
+    @property
+    def is_assigned(self) -> bool:
+        """Whether the metadata names this broker as a replica."""
+        return self._context.node_id in self.info.replicas
+
+    @property
+    def is_assigned_leader(self) -> bool:
+        """Whether the metadata names this broker as the leader, which it may not be ready to be."""
+        return self.info.leader == self._context.node_id
 
     @property
     def leader_epoch(self) -> int:
@@ -200,7 +220,7 @@ class Partition:
 
     def start(self) -> None:
         """Takes the role that the metadata assigns. A leader's log must not be restructuring. Idempotent."""
-        if self.role is not Role.INACTIVE or self.info.leader == NO_LEADER:
+        if self.role is Role.LEADER or self.role is Role.FOLLOWER or self.info.leader == NO_LEADER:
             return
         if self.info.leader == self._context.node_id:
             self.log.begin_epoch(self.leader_epoch)
@@ -213,6 +233,12 @@ class Partition:
             self.role = Role.FOLLOWER
         self._context.on_role_changed(self)
         self.refresh()
+
+    def start_reading(self) -> None:
+        """Serves consumers from a copy, unless it has a role."""
+        if self.role is Role.INACTIVE:
+            self.role = Role.READER
+            self._context.on_role_changed(self)
 
     def stop(self) -> None:
         """Gives up the role and fails pending acknowledgements, whose records may be truncated next. Idempotent."""
@@ -286,11 +312,19 @@ class Partition:
         """Forgets a callback of `on_commit`. Idempotent."""
         self._pending_acks.pop(callback, None)
 
+    def end_offset_for_epoch(self, epoch: int) -> tuple[int, int]:
+        """As `PartitionLog.end_offset_for_epoch`. A reader does not know where epochs without records begin."""
+        latest = self.log.latest_epoch
+        has_no_records = latest is None or latest < epoch
+        if self.role is Role.READER and has_no_records and 0 <= epoch <= self.leader_epoch:
+            return epoch, self.log.log_end_offset
+        return self.log.end_offset_for_epoch(epoch)
+
     def divergence(self, fetch_offset: int, last_fetched_epoch: int) -> tuple[int, int] | None:
         """The last common epoch and its end offset if the fetcher's log has diverged (KIP-595); (-1, -1) for an unknown epoch."""
         if last_fetched_epoch < 0:
             return None
-        epoch, end_offset = self.log.end_offset_for_epoch(last_fetched_epoch)
+        epoch, end_offset = self.end_offset_for_epoch(last_fetched_epoch)
         if epoch < last_fetched_epoch or end_offset < fetch_offset:
             return epoch, end_offset
         return None

@@ -197,7 +197,7 @@ class TieringComponents:
             hosted=roles.roles,
             delete_when_stopped=roles.lost_tiering_with_deletion,
         )
-        self.remote_log = TieredRemoteLog(manager, reads, announcer, stalls)
+        self.remote_log = TieredRemoteLog(manager, reads, announcer, stalls, metadata)
         self.reconfigure(config)
         await starting.enter_async_context(announcer.loop)
         self._listen(announcer)

@@ -1,32 +1,36 @@
-"""Keeps the copies of the partitions whose home this broker is in step with the coordinator, through one session."""
+"""Keeps a broker's copies in step with the journal: those whose home it is, and those that its consumers read."""
 
 import asyncio
-import secrets
+from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
-from itertools import islice
+from dataclasses import dataclass
+from functools import partial
 from typing import Final
 
 import structlog
 from aquifer_client.journal.coordinator import CoordinatorClient
-from aquifer_core.bounds.services import COORDINATOR_REQUEST
-from aquifer_core.errors import AquiferError, ConcurrentUpdateError
+from aquifer_core.errors import AquiferError, UnavailableError
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.journal.entries import Bounds
-from aquifer_core.journal.following import Update
+from aquifer_core.journal.following import Position, Update
 from aquifer_core.journal.logs import LogKey, log_key
 from aquifer_rpc.process.supervised import SupervisedLoop
 
-from aquifer_broker.diskless.coordinated.copy import Copy
+from aquifer_broker.diskless.coordinated.copy import Copy, DivergedError
+from aquifer_broker.diskless.coordinated.end_offsets import EndOffsets
+from aquifer_broker.diskless.coordinated.session import MAX_WAIT_S, FollowSession
 from aquifer_broker.diskless.tasks import BackgroundTasks
+from aquifer_broker.log.waiters import LogWaiters
 from aquifer_broker.replication.follower import RemoteBootstrap
 from aquifer_broker.replication.hosted_partitions import HostedPartitions, LeadershipListener
 from aquifer_broker.replication.partition import Partition
 
 logger = structlog.get_logger(__name__)
 
-_MAX_WAIT_S: Final = 10.0
+_CATCH_UP_S: Final = 5.0
+_IDLE_S: Final = 60.0
 _RETRY_S: Final = 0.5
-_RESTARTS: Final = 16
+_RESTARTS: Final = 32
 
 
 class Copies:
@@ -45,102 +49,152 @@ class Copies:
         self._tasks = tasks
         self._copies: dict[LogKey, Copy] = {}
         self._paused: set[Copy] = set()
-        # Logs whose position, or absence, the session does not know yet.
-        self._moved: dict[LogKey, None] = {}
-        self._session: int | None = None
-        self._waiting: asyncio.Timeout | None = None
         self._restarts = asyncio.Semaphore(_RESTARTS)
+        self._progress = LogWaiters()
+        self._session = FollowSession(client, self._position_of, self._doubt_all)
+        self._ends = EndOffsets(client)
         self._follower = SupervisedLoop(
-            "coordinated copies", self._follow, interval_s=_MAX_WAIT_S, backoff_max_s=_RETRY_S
+            "coordinated copies", self._follow, interval_s=MAX_WAIT_S, backoff_max_s=_RETRY_S
         )
         self.loops = (
             self._follower,
-            SupervisedLoop("coordinated bounds", self._propose, interval_s=1.0),
+            self._ends.loop,
+            SupervisedLoop("coordinated bounds", self._tend, interval_s=1.0),
         )
         partitions.add_listener(LeadershipListener(on_hosted=self._add, on_stopped=self._remove))
+        partitions.catch_up_copies = self.catch_up
+
+    async def catch_up(self, partitions: Collection[TopicIdPartition]) -> set[TopicIdPartition]:
+        """Waits until copies have all that the journal had at the call (J3). Returns the partitions that do not."""
+        keys = {log_key(each.topic_id, each.partition): each for each in partitions}
+        checks: dict[LogKey, Callable[[], bool]] = {}
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_CATCH_UP_S):
+                ends = await self._ends.of(keys)
+                # Only an update shows the log start.
+                request = self._session.requests + 1
+                for key in keys.keys() & ends.keys():
+                    checks[key] = partial(self._has_reached, key, ends[key], request)
+                    if (copy := self._copies.get(key)) is not None:
+                        copy.wanted_in = request
+                        self._tell(key)
+                for check in checks.values():
+                    await self._progress.wait_until(check)
+        return {each for key, each in keys.items() if key not in checks or not checks[key]()}
+
+    async def await_mirror(self, copy: Copy) -> None:
+        """See `JournalLink`."""
+        end_offset = copy.log.log_end_offset
+        await self.catch_up_one(copy)
+        if (await self._client.sync([copy.key], mirrored=True))[0] < end_offset:
+            raise _unavailable(copy, "has not mirrored")
+
+    async def catch_up_one(self, copy: Copy) -> None:
+        """See `JournalLink`."""
+        if await self.catch_up([copy.log.topic_id_partition]) or copy.is_closed:
+            raise _unavailable(copy, "has not sent")
+
+    async def raise_start(self, copy: Copy, offset: int) -> None:
+        """See `JournalLink`."""
+        if offset <= copy.log.log_start_offset:
+            return
+        copy.wanted_start = max(copy.wanted_start, offset)
+        self._tell(copy.key)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_CATCH_UP_S):
+                await self._progress.wait_until(
+                    lambda: copy.log.log_start_offset >= offset or copy.is_closed
+                )
+        if copy.log.log_start_offset < offset:
+            raise _unavailable(copy, "has not recorded")
+
+    def _has_reached(self, key: LogKey, end_offset: int, request: int) -> bool:
+        copy = self._copies.get(key)
+        return copy is not None and copy.has_reached(end_offset, request)
 
     def _add(self, partition: Partition) -> None:
         if not partition.log.config.is_coordinated:
             return
         key = log_key(partition.topic_id_partition.topic_id, partition.info.partition)
-        known = self._copies.get(key)
-        if known is None or known.partition is not partition:
+        copy = self._copies.get(key)
+        if copy is None or copy.partition is not partition:
             self._remove(partition.topic_id_partition, False)
-            self._copies[key] = partition.log.diskless.journal = Copy(partition, self._client)
-        if partition.log.diskless.joined_epoch != partition.leader_epoch:
-            self._move(key)
+            copy = self._copies[key] = Copy(partition)
+            partition.log.diskless.journal = _Link(self, copy)
+        if copy.known is None or copy.proposal() is not None:
+            self._tell(key)
 
     def _remove(self, partition: TopicIdPartition, _is_deleted: bool) -> None:
         copy = self._copies.pop(log_key(partition.topic_id, partition.partition), None)
         if copy is not None:
             copy.is_closed = True
-            self._move(copy.key)
+            self._tell(copy.key)
+            self._progress.wake()
 
-    def _move(self, key: LogKey) -> None:
-        self._moved[key] = None
+    def _discard(self, copy: Copy, *, reopen: bool) -> None:
+        self._remove(copy.log.topic_id_partition, False)
+        self._partitions.discard_copy(copy.partition, reopen=reopen)
+
+    def _tell(self, key: LogKey) -> None:
+        self._session.tell(key)
         self._follower.wake()
-        if self._waiting is not None and not self._waiting.expired():
-            self._waiting.reschedule(0)
 
-    async def _propose(self) -> None:
-        for key, copy in self._copies.items():
-            is_new = copy.known is not None and copy.proposal() != copy.known
-            if is_new and copy.partition.is_leader:
-                self._move(key)
+    def _position_of(self, key: LogKey) -> Position | None:
+        copy = self._copies.get(key)
+        return None if copy is None or copy in self._paused else copy.position()
+
+    def _doubt_all(self) -> Iterable[LogKey]:
+        for copy in self._copies.values():
+            copy.doubt()
+        return self._copies
+
+    async def _tend(self) -> None:
+        """Drops idle copies, moves those in a failed log dir, and repeats what the coordinator has not taken."""
+        now_s = asyncio.get_running_loop().time()
+        for copy in tuple(self._copies.values()):
+            partition = copy.partition
+            if partition.was_read:
+                partition.was_read, copy.read_s = False, now_s
+            if now_s - copy.read_s >= _IDLE_S and not partition.is_assigned:
+                self._discard(copy, reopen=False)
+            elif not copy.log.is_online:
+                self._discard(copy, reopen=True)
+            elif copy.known is None or copy.proposal() is not None:
+                self._tell(copy.key)
 
     async def _follow(self) -> None:
-        if self._copies:
-            for update in await self._ask():
-                copy = self._copies.get(update.key)
-                if copy is not None and copy not in self._paused:
-                    await self._apply(copy, update)
-            self._follower.wake()
-
-    async def _ask(self) -> list[Update]:
-        """A request that waits is cancelled when there is more to tell."""
-        opens, session = self._session is None, self._session or secrets.randbits(62) + 1
-        if opens:
-            self._moved = dict.fromkeys(self._copies)
-        told = list(islice(self._moved, COORDINATOR_REQUEST.most))
-        positions = {}
-        for key in told:
-            del self._moved[key]
-            if (copy := self._copies.get(key)) is not None and copy not in self._paused:
-                positions[key] = copy.position()
-        forgotten = [key for key in told if key not in positions]
-        # A request with news is answered at once and never cancelled, so that constant changes cannot starve it.
-        is_urgent = opens or bool(self._moved) or any(p.version < 0 for p in positions.values())
-        try:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(None) as waiting:
-                    self._waiting = None if is_urgent else waiting
-                    updates = await self._client.follow(
-                        session,
-                        positions.values(),
-                        forgotten,
-                        opens=opens,
-                        max_wait_s=0 if is_urgent else _MAX_WAIT_S,
-                    )
-                    self._session, told = session, []
-                    return updates
-        except ConcurrentUpdateError:
-            self._session = None
-        finally:
-            self._waiting = None
-            self._moved.update(dict.fromkeys(told))
-        return []
+        if not (self._copies or self._session.has_news):
+            return
+        for update in await self._session.updates():
+            self._session.tell(update.key)
+            copy = self._copies.get(update.key)
+            if copy is not None and copy not in self._paused:
+                await self._apply(copy, update)
+        self._progress.wake()
+        self._follower.wake()
 
     async def _apply(self, copy: Copy, update: Update) -> None:
-        self._moved[copy.key] = None
-        if copy.must_restart(update):
-            self._pause(copy, update.bounds)
+        if copy.log.log_end_offset < update.bounds.released_offset:
+            if copy.is_ready:
+                self._discard(copy, reopen=True)
+            else:
+                self._pause(copy, update.bounds)
             return
         try:
             if await copy.apply(update):
                 self._partitions.reconsider(copy.partition)
+        except DivergedError as error:
+            partition = str(copy.log.topic_id_partition)
+            logger.error("copy_diverged_from_journal", partition=partition, error=str(error))
+            self._discard(copy, reopen=True)
         except AquiferError as error:
             _log_failure(copy, error)
             self._pause(copy, None)
+        else:
+            copy.updated_in = self._session.requests
+            if update.version < 0 and not update.entries:
+                # The coordinator did not find them, and asking again at once would spin.
+                self._pause(copy, None)
 
     def _pause(self, copy: Copy, restart_at: Bounds | None) -> None:
         """A copy that needs remote storage, or has failed, must not hold up the others."""
@@ -151,19 +205,44 @@ class Copies:
                     await asyncio.sleep(_RETRY_S)
                 else:
                     async with self._restarts:
-                        await copy.restart(restart_at, self._bootstrap)
+                        if not copy.is_closed:
+                            await copy.restart(restart_at, self._bootstrap)
             except (AquiferError, TimeoutError) as error:
                 _log_failure(copy, error)
                 await asyncio.sleep(_RETRY_S)
             finally:
                 self._paused.remove(copy)
-                self._move(copy.key)
+                self._tell(copy.key)
 
         self._paused.add(copy)
         self._tasks.start(work())
 
 
+@dataclass(frozen=True, slots=True)
+class _Link:
+    """Implements `JournalLink`."""
+
+    copies: Copies
+    copy: Copy
+
+    async def catch_up(self) -> None:
+        await self.copies.catch_up_one(self.copy)
+
+    async def await_mirror(self) -> None:
+        await self.copies.await_mirror(self.copy)
+
+    async def raise_start(self, offset: int) -> None:
+        await self.copies.raise_start(self.copy, offset)
+
+
+def _unavailable(copy: Copy, what: str) -> UnavailableError:
+    return UnavailableError(
+        f"the batch coordinator {what} the latest changes to {copy.log.topic_id_partition};"
+        " check it and PostgreSQL"
+    )
+
+
 def _log_failure(copy: Copy, error: Exception) -> None:
     if not copy.is_closed:
-        partition = str(copy.partition.topic_id_partition)
+        partition = str(copy.log.topic_id_partition)
         logger.warning("copy_not_updated", partition=partition, error=str(error) or "timed out")

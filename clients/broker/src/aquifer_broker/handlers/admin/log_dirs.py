@@ -75,7 +75,7 @@ class DescribeLogDirsHandler:
         """Sizes of this broker's logs and of ongoing moves, by directory."""
         logs = self._services.logs
         wanted = _wanted(call.body.topics)
-        replicas = [(log, log.directory.parent, _replica(log)) for log in logs.logs()]
+        replicas = [(log, log.log_dir, _replica(log)) for log in logs.logs()]
         replicas += [
             (each.log, each.log_dir, _replica(each.log, each.lag_bytes, future=True))
             for each in logs.future_logs()

@@ -1,13 +1,14 @@
 """DeleteRecords and OffsetForLeaderEpoch."""
 
 import asyncio
+from collections.abc import Container
 from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
 import structlog
 from aquifer_core.cluster_metadata.metadata_topic import TopicState, state_of
-from aquifer_core.errors import AquiferError
+from aquifer_core.errors import AquiferError, UnavailableError
 from kio.schema.errors import ErrorCode
 
 from aquifer_broker.handlers.services import INTERNAL_TOPICS, BrokerServices
@@ -19,6 +20,8 @@ from aquifer_broker.replication.partition import Partition
 logger = structlog.get_logger(__name__)
 
 _TO_HIGH_WATERMARK = -1
+
+_Key = tuple[str, int]
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,11 +62,12 @@ class DeleteRecordsHandler:
             for topic in call.body.topics
             for each in topic.partitions
         }
+        results = await self._delete_coordinated(offsets)
+        offsets = {key: offset for key, offset in offsets.items() if key not in results}
         deletions = []
         for (name, index), offset in offsets.items():
             deletions.append(await self._delete(name, index, offset))
             await call.pace.pause()
-        results = {}
         for key, deletion in zip(offsets, await self._checkpointed(deletions), strict=True):
             results[key] = await _deletion_result(key[1], deletion, deadline_s)
             await call.pace.pause()
@@ -73,6 +77,36 @@ class DeleteRecordsHandler:
             return {"name": topic.name, "partitions": partitions}
 
         return {"topics": await call.pace.map(answer, call.body.topics)}
+
+    async def _delete_coordinated(self, offsets: dict[_Key, int]) -> dict[_Key, dict[str, Any]]:
+        """The results of the coordinated partitions. All their log starts reach the journal together."""
+        partitions = self._services.partitions
+        offsets = {key: offset for key, offset in offsets.items() if self._may_delete(key[0])}
+        behind = await partitions.catch_up((name, (index,)) for name, index in offsets)
+        tasks = {}
+        async with asyncio.TaskGroup() as group:
+            for key, offset in offsets.items():
+                hosted = partitions.get(*key)
+                if key not in behind and hosted is not None and hosted.log.config.is_coordinated:
+                    tasks[key] = group.create_task(self._raise_in_journal(hosted, offset))
+        results = {key: _result(key[1], task.result()) for key, task in tasks.items()}
+        return results | {key: _result(key[1], ErrorCode.not_leader_or_follower) for key in behind}
+
+    async def _raise_in_journal(self, hosted: Partition, offset: int) -> int | ErrorCode:
+        log, remote = hosted.log, self._services.remote
+        if log.diskless.journal is None or remote is None or not hosted.serves_consumers:
+            return ErrorCode.not_leader_or_follower
+        if offset == _TO_HIGH_WATERMARK:
+            offset = log.high_watermark
+        if not 0 <= offset <= log.high_watermark:
+            return ErrorCode.offset_out_of_range
+        try:
+            await log.diskless.journal.raise_start(offset)
+        except UnavailableError:
+            return ErrorCode.request_timed_out
+        if hosted.is_leader:
+            remote.log_start_raised(log, hosted.leader_epoch)
+        return log.log_start_offset
 
     async def _checkpointed(
         self, deletions: list[_Deletion | ErrorCode]
@@ -85,9 +119,12 @@ class DeleteRecordsHandler:
             return [failed if isinstance(each, _Deletion) else each for each in deletions]
         return deletions
 
-    async def _delete(self, topic: str, partition: int, offset: int) -> _Deletion | ErrorCode:
+    def _may_delete(self, topic: str) -> bool:
         holds_metadata = state_of(self._services.view.topic(topic)) is not TopicState.RETIRED
-        if topic in INTERNAL_TOPICS or holds_metadata:
+        return not (topic in INTERNAL_TOPICS or holds_metadata)
+
+    async def _delete(self, topic: str, partition: int, offset: int) -> _Deletion | ErrorCode:
+        if not self._may_delete(topic):
             return ErrorCode.invalid_topic_exception
         hosted = self._services.partitions.leader(topic, partition)
         if isinstance(hosted, ErrorCode):
@@ -124,9 +161,12 @@ class DeleteRecordsHandler:
 async def _deletion_result(
     index: int, deletion: _Deletion | ErrorCode, deadline_s: float
 ) -> dict[str, Any]:
-    result = (
-        deletion if isinstance(deletion, ErrorCode) else await deletion.low_watermark(deadline_s)
-    )
+    if isinstance(deletion, ErrorCode):
+        return _result(index, deletion)
+    return _result(index, await deletion.low_watermark(deadline_s))
+
+
+def _result(index: int, result: int | ErrorCode) -> dict[str, Any]:
     if isinstance(result, ErrorCode):
         return {"partition_index": index, "low_watermark": -1, "error_code": result}
     return {"partition_index": index, "low_watermark": result, "error_code": ErrorCode.none}
@@ -140,25 +180,31 @@ class OffsetForLeaderEpochHandler:
 
     async def __call__(self, call: Call) -> Answer:
         """Return the end offsets of leader epochs."""
+        behind = await self._services.partitions.catch_up(
+            (topic.topic, (each.partition for each in topic.partitions))
+            for topic in call.body.topics
+        )
         topics = []
         for requested in call.body.topics:
-            look_up = partial(self._partition, requested.topic)
+            look_up = partial(self._partition, behind, requested.topic)
             partitions = await call.pace.map(look_up, requested.partitions)
             topics.append({"topic": requested.topic, "partitions": partitions})
             await call.pace.pause()
         return {"topics": topics}
 
-    def _partition(self, topic: str, requested: Any) -> dict[str, Any]:
-        hosted = self._services.partitions.leader(
+    def _partition(self, behind: Container[_Key], topic: str, requested: Any) -> dict[str, Any]:
+        hosted = self._services.partitions.serving(
             topic, requested.partition, requested.current_leader_epoch
         )
+        if (topic, requested.partition) in behind:
+            hosted = ErrorCode.not_leader_or_follower
         answer: dict[str, Any] = {"partition": requested.partition}
         if isinstance(hosted, ErrorCode):
             return {**answer, "error_code": hosted}
         if requested.leader_epoch == hosted.leader_epoch:
             epoch, end_offset = hosted.leader_epoch, hosted.log.log_end_offset
         else:
-            epoch, end_offset = hosted.log.end_offset_for_epoch(requested.leader_epoch)
+            epoch, end_offset = hosted.end_offset_for_epoch(requested.leader_epoch)
         return {
             **answer,
             "error_code": ErrorCode.none,

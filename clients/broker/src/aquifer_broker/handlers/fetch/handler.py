@@ -12,7 +12,7 @@ v17  The only version that is served to followers.
 
 import asyncio
 from collections.abc import AsyncIterator, Sequence
-from contextlib import ExitStack, asynccontextmanager, suppress
+from contextlib import ExitStack, asynccontextmanager, closing, suppress
 from functools import partial
 from itertools import islice
 from math import inf
@@ -27,6 +27,7 @@ from kio.schema.errors import ErrorCode
 from kio.schema.fetch.v17.request import FetchRequest as FollowerRequest
 
 from aquifer_broker.diskless.zones import zone_of
+from aquifer_broker.handlers.fetch.catch_up import FetchCatchUp
 from aquifer_broker.handlers.fetch.read import FetchPass, FetchTarget, PartitionRead
 from aquifer_broker.handlers.fetch.remote import read_remote
 from aquifer_broker.handlers.services import BrokerServices
@@ -74,7 +75,13 @@ class FetchHandler:
         # Epochs 0 and -1 mean a full fetch, whatever the session id; kafka-go sends the id -1.
         if version >= SESSIONS_SINCE and body.session_epoch not in (0, -1):
             return {"error_code": ErrorCode.fetch_session_id_not_found, "responses": ()}
-        async with self._read_min_bytes(call, await self._targets(call)) as reads:
+        with closing(FetchCatchUp(self._services.partitions)) as catch_up:
+            return await self._consumer_fetch(call, catch_up)
+
+    async def _consumer_fetch(
+        self, call: Call[FetchRequest], catch_up: FetchCatchUp
+    ) -> FetchResponse:
+        async with self._read_min_bytes(call, await self._targets(call), catch_up) as reads:
             self._services.hot.fetched(
                 call.client,
                 local=any(read.size_bytes for read in reads),
@@ -131,7 +138,7 @@ class FetchHandler:
 
     @asynccontextmanager
     async def _read_min_bytes(
-        self, call: Call[FetchRequest], targets: Sequence[FetchTarget]
+        self, call: Call[FetchRequest], targets: Sequence[FetchTarget], catch_up: FetchCatchUp
     ) -> AsyncIterator[Sequence[PartitionRead]]:
         """Reads until `min_bytes` are available or the timeout (Kafka's `DelayedFetch`).
 
@@ -149,6 +156,7 @@ class FetchHandler:
         # Never wait for more bytes than the fetch may return.
         min_bytes = min(body.min_bytes, max_bytes)
         while True:
+            catch_up.begin_pass()
             with self._pass(call, max_bytes) as fetch_pass:
                 reads = []
                 for target in targets:
@@ -167,7 +175,16 @@ class FetchHandler:
                     # The rest is on its way, and is given the time of a remote read.
                     deadline_s = min(deadline_s, loop.time() + download_wait_s)
                     is_enough, until_s = False, deadline_s
-                if (
+                catching_up = catch_up.check(fetch_pass.unsure)
+                # Copies that are behind get the time of a remote read, or more while nothing else is there.
+                awaits_copies = catching_up is not None and not (
+                    client.hurried
+                    or (
+                        loop.time() >= download_deadline_s
+                        and (size_bytes or any(read.remote for read in reads))
+                    )
+                )
+                if not awaits_copies and (
                     is_enough
                     or (size_bytes and fetch_pass.cut_short)
                     or any(read.remote or read.ends_the_wait for read in reads)
@@ -176,11 +193,13 @@ class FetchHandler:
                 ):
                     yield reads
                     return
-            if fetch_pass.downloads:
+            if catching_up is not None:
+                await asyncio.wait([catching_up], timeout=_DOWNLOAD_POLL_S)
+            elif fetch_pass.downloads:
                 timeout_s = min(_DOWNLOAD_POLL_S, until_s - loop.time())
                 await asyncio.wait(fetch_pass.downloads, timeout=timeout_s)
-                continue
-            await _wait_for_records(reads, _isolation(body), missing_bytes, deadline_s, client)
+            else:
+                await _wait_for_records(reads, _isolation(body), missing_bytes, deadline_s, client)
 
     def _pass(self, call: Call[FetchRequest], max_bytes: int) -> FetchPass:
         body = call.body
@@ -191,6 +210,7 @@ class FetchHandler:
             max_bytes=max_bytes,
             reader=call.client,
             has_zone=zone_of(call.request.client_id) is not None,
+            listener=call.client.listener,
         )
 
 
@@ -248,7 +268,7 @@ def _new_bytes(read: PartitionRead, isolation: FetchIsolation, missing_bytes: in
     log = hosted.log
     if (
         hosted.leader_epoch != read.leader_epoch
-        or not (hosted.is_leader or hosted.is_in_sync_follower)
+        or not hosted.serves_consumers
         or log.local_log_start_offset != before.local_log_start_offset
     ):
         return missing_bytes

@@ -3,7 +3,7 @@
 import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import IntEnum
 from typing import Final
 
@@ -118,6 +118,10 @@ class ListOffsetsHandler:
         counts = Counter(
             (topic.name, each.partition_index) for topic in body.topics for each in topic.partitions
         )
+        behind = await self._services.partitions.catch_up(
+            (topic.name, (each.partition_index for each in topic.partitions))
+            for topic in body.topics
+        )
         searches = _Searches()
         topics: list[TopicResponse] = []
         async with asyncio.TaskGroup() as group:
@@ -126,7 +130,9 @@ class ListOffsetsHandler:
                 for each in topic.partitions:
                     result = _response(each.partition_index, ErrorCode.invalid_request)
                     partitions.append(result)
-                    if counts[topic.name, each.partition_index] == 1:
+                    if (key := (topic.name, each.partition_index)) in behind:
+                        result["error_code"] = ErrorCode.not_leader_or_follower
+                    elif counts[key] == 1:
                         lookup = self._lookup(call, topic.name, each, searches)
                         if isinstance(lookup, ErrorCode):
                             result["error_code"] = lookup
@@ -147,7 +153,7 @@ class ListOffsetsHandler:
         searches: _Searches,
     ) -> _Lookup | ErrorCode:
         epoch = requested.current_leader_epoch if call.version >= LEADER_EPOCH_SINCE else -1
-        hosted = self._services.partitions.leader(topic, requested.partition_index, epoch)
+        hosted = self._services.partitions.serving(topic, requested.partition_index, epoch)
         if isinstance(hosted, ErrorCode):
             return hosted
         return _Lookup(
@@ -183,7 +189,25 @@ class ListOffsetsHandler:
         if lookup.version < _SINCE_VERSION[special]:
             return ErrorCode.unsupported_version
         found = await _ANSWERS[special](lookup)
+        if special is _Special.MAX_TIMESTAMP and lookup.log.config.is_coordinated:
+            found = await self._with_remote_maximum(lookup, found)
         return found if special in _UNBOUNDED else _bounded(lookup, found)
+
+    async def _with_remote_maximum(self, lookup: _Lookup, local: _Found) -> _Found:
+        """A new copy begins after the tiered records, and must answer as an old one does."""
+        log, remote = lookup.log, self._services.remote
+        if remote is None or log.log_start_offset >= log.local_log_start_offset:
+            return local
+        async with lookup.searches.remote:
+            timestamps = await remote.max_timestamps(log)
+        # The largest may be that of a deleted record.
+        for timestamp_ms in timestamps:
+            if timestamp_ms < max(0, local.timestamp_ms):
+                break
+            found = await self._by_time(replace(lookup, timestamp=timestamp_ms))
+            if found.offset >= 0:
+                return found
+        return local
 
     async def _by_time(self, lookup: _Lookup) -> _Found:
         """Search remote data, then local; no match is not an error."""
@@ -266,7 +290,10 @@ def _epoch_at(log: PartitionLog, offset: int) -> int:
 
 
 async def _latest(lookup: _Lookup) -> _Found:
-    return _Found(offset=lookup.last_fetchable_offset, leader_epoch=lookup.hosted.leader_epoch)
+    # A copy may get a new home's records before the broker hears of it. With the older epoch, the
+    # offset would later look truncated.
+    epoch = max(lookup.hosted.leader_epoch, lookup.log.latest_epoch or 0)
+    return _Found(offset=lookup.last_fetchable_offset, leader_epoch=epoch)
 
 
 async def _earliest(lookup: _Lookup) -> _Found:

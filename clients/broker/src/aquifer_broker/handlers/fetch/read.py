@@ -3,16 +3,18 @@
 import asyncio
 from collections.abc import Sequence
 from dataclasses import dataclass
+from functools import cached_property
 from typing import Self
 
 import structlog
+from aquifer_core.config.topic import is_coordinated
 from aquifer_core.errors import AquiferError, OffsetOutOfRangeError
 from aquifer_core.formats.batches.checksum import Buffer
 from aquifer_core.formats.indexes.transaction_index import AbortedTransaction
 from aquifer_core.ids import TopicIdPartition
 from kio.schema.errors import ErrorCode
 
-from aquifer_broker.diskless.zones import is_diskless
+from aquifer_broker.diskless.zones import brokers_by_zone, is_diskless, zone_broker
 from aquifer_broker.handlers.fetch.forwarding import is_beyond_leader
 from aquifer_broker.handlers.remote_log import RemoteReadRequest
 from aquifer_broker.handlers.services import BrokerServices
@@ -89,6 +91,7 @@ class FetchPass:
             the response budget is used up.
         downloads: of diskless records that this fetch or the next one needs.
         lacks_downloads: records were left out because they are not materialised yet.
+        unsure: reads of coordinated partitions that may have failed only because the copy is behind or missing.
     """
 
     def __init__(
@@ -100,10 +103,11 @@ class FetchPass:
         reader: object | None = None,
         rack: str | None = None,
         has_zone: bool = False,
+        listener: str = "",
     ) -> None:
         """`rack` is the consumer's, possibly empty; None if its protocol version cannot read from followers.
 
-        With `has_zone`, it may take this broker for the leader of a diskless partition.
+        With `has_zone`, it may take this broker for the leader of a diskless partition. `listener` is the one that it uses.
         """
         self._services = services
         self._reader = reader
@@ -116,7 +120,9 @@ class FetchPass:
         self.cut_short = False
         self.downloads: list[asyncio.Future[None]] = []
         self.lacks_downloads = False
+        self.unsure: list[PartitionRead] = []
         self._has_zone = has_zone
+        self._listener = listener
 
     def __enter__(self) -> Self:
         return self
@@ -134,6 +140,8 @@ class FetchPass:
         hosted = self._locate(target)
         if isinstance(hosted, ErrorCode):
             read.error = hosted
+            if hosted is ErrorCode.not_leader_or_follower and self._is_coordinated(target):
+                self.unsure.append(read)
             return read
         read.hosted = hosted
         try:
@@ -149,10 +157,22 @@ class FetchPass:
             logger.exception("read_failed", partition=str(target.topic))
             read.error = ErrorCode.unknown_server_error
         is_misplaced = read.diverging or read.error is ErrorCode.offset_out_of_range
-        if is_misplaced and not hosted.is_leader and not await self._leader_agrees(hosted, target):
+        if not is_misplaced:
+            return read
+        if hosted.log.config.is_coordinated:
+            self.unsure.append(read)
+        elif not hosted.is_leader and not await self._leader_agrees(hosted, target):
             # A follower may just be behind; only the leader can tell a consumer to reset its position.
             read.diverging, read.error = None, ErrorCode.not_leader_or_follower
         return read
+
+    def _is_coordinated(self, target: FetchTarget) -> bool:
+        topic = self._services.view.topic(target.topic.topic) if target.topic else None
+        return topic is not None and is_coordinated(topic.configs)
+
+    @cached_property
+    def _rack_brokers(self) -> Sequence[int]:
+        return brokers_by_zone(self._services.view, self._listener).get(self._rack or "", ())
 
     def _stands_in(self, topic: str) -> bool:
         return self._has_zone and is_diskless(self._services.view.topic(topic))
@@ -172,7 +192,7 @@ class FetchPass:
             return unknown
         partitions = self._services.partitions
         may_follow = self._rack is not None or self._stands_in(target.topic.topic)
-        find = partitions.readable if may_follow else partitions.leader
+        find = partitions.readable if may_follow else partitions.serving
         hosted = find(target.topic.topic, target.partition, target.current_leader_epoch)
         if isinstance(hosted, Partition) and hosted.topic_id_partition != target.topic:
             # The topic was deleted while the fetch waited, and another has its name.
@@ -259,12 +279,15 @@ class FetchPass:
         return divergence is not None
 
     def _redirects(self, read: PartitionRead, hosted: Partition) -> bool:
-        """Sends the consumer to a follower in its rack (KIP-392)."""
-        services, offset = self._services, read.target.fetch_offset
-        if (
-            self._rack
-            and (services.config.replica_selector or hosted.log.config.diskless_enable)
-            and offset >= hosted.log.log_start_offset
-        ):
+        """Sends the consumer to a broker in its rack (KIP-392)."""
+        services, log, offset = self._services, hosted.log, read.target.fetch_offset
+        if not self._rack or offset < log.log_start_offset:
+            return False
+        if log.config.is_coordinated:
+            # A consumer that is out of range elsewhere returns here, and must be told so.
+            if hosted.is_assigned_leader and not self._has_zone and offset <= log.log_end_offset:
+                chosen = zone_broker(log.topic_id_partition.topic, hosted.info, self._rack_brokers)
+                read.preferred_replica = None if chosen == hosted.info.leader else chosen
+        elif services.config.replica_selector or log.config.diskless_enable:
             read.preferred_replica = follower_in_rack(hosted, services.view, self._rack, offset)
         return read.preferred_replica is not None

@@ -40,6 +40,9 @@ def append_records(
     # The data batches of one append come from one segment, so they are of one kind.
     data = next((batch for batch in analyzed.batches if not batch.is_control), None)
     is_diskless = None if data is None else is_placeholder(data)
+    if state.is_scratch:
+        # A marker holds its journal entry until it is tiered, so its segment must roll like the others.
+        is_diskless = True
     stored = None
     if data is not None and is_diskless and origin is AppendOrigin.CLIENT:
         stored = coordinates_of(data)

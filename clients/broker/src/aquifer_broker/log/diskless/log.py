@@ -36,13 +36,16 @@ class RecordSource(Protocol):
 
 
 class JournalLink(Protocol):
-    """Connects a copy to the coordinator that orders its batches. Both methods raise `UnavailableError`."""
+    """Connects a copy to the coordinator that orders its batches. All methods raise `UnavailableError`."""
 
     async def catch_up(self) -> None:
         """Returns once the copy has every record that was acknowledged before the call."""
 
     async def await_mirror(self) -> None:
         """Returns once a rebuild would give the copy's records the same offsets. Only then may they be tiered."""
+
+    async def raise_start(self, offset: int) -> None:
+        """Returns once the journal and the copy have this log start, or a higher one. It must not exceed the copy's end."""
 
 
 class DisklessLog:
@@ -52,6 +55,7 @@ class DisklessLog:
         source: Set when the partition is hosted by a broker with access to WAL files.
         recorded_start: The log start offset that the metadata service is known to have.
         journal: Set if the log is a copy of a coordinated partition.
+        is_ready: The copy has reached the journal's end once.
         joined_epoch: The leader epoch that the journal has recorded and this copy has reached.
     """
 
@@ -59,6 +63,7 @@ class DisklessLog:
         self.source: RecordSource | None = None
         self.recorded_start = 0
         self.journal: JournalLink | None = None
+        self.is_ready = False
         self.joined_epoch = -1
         self._state = state
         self._guard = guard

@@ -18,11 +18,13 @@ class HostedRoles:
 
     def roles(self, among: Iterable[TopicIdPartition] | None = None) -> Iterator[PartitionRole]:
         """Every tiered partition, led or followed, whose lineage is known: without it remote
-        segments would appear to be outside it.
+        segments would appear to be outside it. The journal, not the manager, serves the copies that do not lead.
         """
         found = self._partitions.hosted() if among is None else filter(None, map(self.find, among))
         for hosted in found:
-            if hosted.log.tiering_enabled and not hosted.log.lacks_leader_epochs:
+            log = hosted.log
+            has_role = hosted.is_leader or not log.config.is_coordinated
+            if has_role and log.tiering_enabled and not log.lacks_leader_epochs:
                 yield self.role_of(hosted)
 
     def role_of(self, hosted: Partition) -> PartitionRole:

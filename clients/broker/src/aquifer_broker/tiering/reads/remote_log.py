@@ -9,6 +9,7 @@ from aquifer_core.formats.batches.batch_layout import BATCH_HEADER_BYTES
 from aquifer_core.formats.batches.record_batch import RecordBatch, iter_batches
 from aquifer_core.formats.indexes.transaction_index import AbortedTransaction
 from aquifer_core.ids import TopicIdPartition
+from aquifer_core.ports import RemoteLogMetadataManager
 from aquifer_core.segment import IsolationLevel
 from cachetools import LRUCache
 
@@ -23,6 +24,7 @@ from aquifer_broker.tiering.reads.purgatory import ReadRecords, RemoteReads
 from aquifer_broker.tiering.reads.record_run import Piece, RecordRun, starts_with_empty_batch
 from aquifer_broker.tiering.reads.remote_fetch import RemoteFetch
 from aquifer_broker.tiering.reads.stall_detection import StallDetector
+from aquifer_broker.tiering.restore.remote_part import find_remote_part
 
 _FIND_OFFSET_DEADLINE_S: Final = 30.0
 # The least that is read after an empty batch, so that a small fetch does not pass them one at a time.
@@ -39,7 +41,10 @@ class TieredRemoteLog:
         reads: RemoteReads,
         announcer: Announcer,
         stall_detector: StallDetector,
+        metadata: RemoteLogMetadataManager | None = None,
     ) -> None:
+        """Only `max_timestamps` needs `metadata`."""
+        self._metadata = metadata
         self._manager = manager
         self._reads = reads
         self._stall_detector = stall_detector
@@ -155,6 +160,17 @@ class TieredRemoteLog:
             )
             if found is not None or log.local_log_start_offset == local_log_start_offset:
                 return found
+
+    async def max_timestamps(self, log: PartitionLog) -> Sequence[int]:
+        assert self._metadata is not None
+        remote = await find_remote_part(self._metadata, log.topic_id_partition)
+        timestamps = {
+            each.max_timestamp_ms
+            for each in remote.finished
+            if each.end_offset >= log.log_start_offset
+            and each.start_offset < log.local_log_start_offset
+        }
+        return sorted(timestamps, reverse=True)
 
     def log_start_raised(self, log: PartitionLog, leader_epoch: int) -> None:
         """DeleteRecords moved the log start: remote cleaning is scheduled, nothing waits for it."""

@@ -1,0 +1,92 @@
+"""A broker's session with the coordinator, which remembers where its copies stand."""
+
+import asyncio
+import secrets
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from itertools import islice
+from typing import Final
+
+from aquifer_client.journal.coordinator import CoordinatorClient
+from aquifer_core.bounds.services import COORDINATOR_REQUEST
+from aquifer_core.errors import ConcurrentUpdateError
+from aquifer_core.journal.following import Position, Update
+from aquifer_core.journal.logs import LogKey
+
+# A coordinator that hangs is noticed only after this time and the call's deadline.
+MAX_WAIT_S: Final = 2.0
+
+
+class FollowSession:
+    """Makes one request at a time.
+
+    Attributes:
+        requests: How many have begun.
+    """
+
+    def __init__(
+        self,
+        client: CoordinatorClient,
+        position_of: Callable[[LogKey], Position | None],
+        on_opening: Callable[[], Iterable[LogKey]],
+    ) -> None:
+        """`position_of` returns None for a log to forget; `on_opening` returns all logs."""
+        self.requests = 0
+        self._client = client
+        self._position_of = position_of
+        self._on_opening = on_opening
+        self._id: int | None = None
+        self._untold: dict[LogKey, None] = {}
+        self._waiting: asyncio.Timeout | None = None
+
+    @property
+    def has_news(self) -> bool:
+        """Whether a position, or the absence of a log, is untold."""
+        return bool(self._untold)
+
+    def tell(self, key: LogKey) -> None:
+        """Sends a log's position with the next request. One that waits for updates is cancelled."""
+        self._untold[key] = None
+        waiting, self._waiting = self._waiting, None
+        if waiting is not None:
+            waiting.reschedule(0)
+
+    async def updates(self) -> list[Update]:
+        """Waits for what the copies lack. An update is repeated until its log is told again.
+
+        Raises:
+            AquiferError: The coordinator is unavailable.
+        """
+        opens, session = self._id is None, self._id or secrets.randbits(62) + 1
+        if opens:
+            self._untold = dict.fromkeys(self._on_opening())
+        told = list(islice(self._untold, COORDINATOR_REQUEST.most))
+        positions, forgotten = [], []
+        for key in told:
+            del self._untold[key]
+            if (position := self._position_of(key)) is None:
+                forgotten.append(key)
+            else:
+                positions.append(position)
+        # A request that expects an answer at once is never cancelled, so constant changes cannot starve it.
+        is_urgent = opens or self.has_news or any(each.version < 0 for each in positions)
+        self.requests += 1
+        try:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(None) as waiting:
+                    self._waiting = None if is_urgent else waiting
+                    updates = await self._client.follow(
+                        session,
+                        positions,
+                        forgotten,
+                        opens=opens,
+                        max_wait_s=0 if is_urgent else MAX_WAIT_S,
+                    )
+                    self._id, told = session, []
+                    return updates
+        except ConcurrentUpdateError:
+            self._id = None
+        finally:
+            self._waiting = None
+            self._untold.update(dict.fromkeys(told))
+        return []
