@@ -33,17 +33,22 @@ class DescribeProducersHandler:
 
     async def __call__(self, call: Call) -> Answer:
         """Lists the producers of each partition."""
+        behind = await self._partitions.catch_up(
+            (each.name, each.partition_indexes) for each in call.body.topics
+        )
         topics = []
         for each in call.body.topics:
             partitions = await call.pace.map(
-                functools.partial(self._describe, each.name), each.partition_indexes
+                functools.partial(self._describe, behind, each.name), each.partition_indexes
             )
             topics.append({"name": each.name, "partitions": partitions})
             await call.pace.pause()
         return {"topics": topics}
 
-    def _describe(self, topic: str, index: int) -> dict[str, Any]:
+    def _describe(self, behind: set[tuple[str, int]], topic: str, index: int) -> dict[str, Any]:
         partition = self._partitions.get(topic, index) or self._partitions.leader(topic, index)
+        if (topic, index) in behind:
+            partition = ErrorCode.not_leader_or_follower
         if isinstance(partition, ErrorCode):
             return {"partition_index": index, "error_code": partition, "active_producers": ()}
         producers = [
