@@ -39,6 +39,7 @@ async def test_every_call_raises_unavailable(metadata):
     expiry = OffsetExpiry(topics=(), expiry_time_ms=0, retention_ms=None, now_ms=0)
     share = ShareState(topic_id=KafkaUuid.random(), partition=0)
     results = await asyncio.gather(
+        metadata.allocate_broker_id(),
         metadata.claim_broker_id(1, broker.incarnation, "locks"),
         metadata.register_broker(broker),
         metadata.heartbeat(1, 1),

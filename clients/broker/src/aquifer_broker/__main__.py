@@ -54,7 +54,7 @@ def main(argv: Sequence[str] | None = None) -> NoReturn:
         )
         settings = TelemetrySettings(
             otlp_endpoint=config.telemetry_endpoint,
-            instance_id=f"broker-{config.node_id}",
+            instance_id=None if config.is_stateless else f"broker-{config.node_id}",
         )
         with (
             telemetry(settings, _NAME),
@@ -114,7 +114,12 @@ async def _serve(config: BrokerConfig) -> None:
             raise InvalidConfigurationError(DATABASE_REPLACED)
         if node.superseded:
             raise PreconditionError(
-                f"another broker has registered with node.id={config.node_id}; each broker needs a unique id"
+                f"another broker has registered with node.id={node.config.node_id}; each broker needs a unique id"
+            )
+        if node.failed_scratch is not None:
+            raise PreconditionError(
+                f"the scratch space in {node.failed_scratch} has failed or is full; give it more room"
+                " or lower diskless.cache.bytes, and start the broker again"
             )
     except asyncio.CancelledError:
         if not asked:

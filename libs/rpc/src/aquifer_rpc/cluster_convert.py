@@ -206,6 +206,7 @@ def update_from_pb(message: pb.WatchClusterMetadataResponse) -> ClusterUpdate:
         broker_configs={key: dict(each.configs) for key, each in content.broker_configs.items()},
         wal_epoch=message.wal_epoch,
         wal_floor=message.wal_floor if message.HasField("wal_floor") else -1,
+        removed_broker_epoch=message.snapshot.removed_broker_epoch,
     )
 
 

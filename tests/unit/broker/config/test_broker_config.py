@@ -33,6 +33,33 @@ def refusal(properties: dict[str, str]) -> str:
     return caught.value.message
 
 
+STATELESS = {key: value for key, value in TIERED.items() if key != "node.id"} | {
+    "broker.stateless": "true"
+}
+
+
+@pytest.mark.parametrize(
+    ("key", "value", "remedy"),
+    [
+        ("node.id", "1", "gets its id from the metadata service"),
+        ("broker.id", "1", "gets its id from the metadata service"),
+        ("aquifer.lost.log.dirs", "AAAAAAAAAAAAAAAAAAAAZw", "has no logs to lose"),
+        ("remote.log.storage.enable", "false", "set remote.log.storage.enable=true"),
+        ("log.dirs", "/data/stateless.scratch/a", "use another one"),
+    ],
+)
+def test_a_stateless_broker_refuses_what_it_cannot_honour(key, value, remedy) -> None:
+    assert remedy in refusal({**STATELESS, key: value})
+
+
+def test_a_stateless_broker_keeps_its_id_and_log_dirs_under_dynamic_settings(tmp_path) -> None:
+    config = BrokerConfig.parse(STATELESS)
+    assert config.log_dirs == ()
+    changed = config.started_as(7, (tmp_path,)).with_dynamic({"log.retention.ms": "5"})
+    assert (changed.node_id, changed.values["node.id"]) == (7, 7)
+    assert (changed.log_dirs, changed.lasting_dirs) == ((tmp_path,), ())
+
+
 def test_a_minimal_file_gives_kafkas_defaults() -> None:
     config = parse()
     assert config.num_partitions == 1

@@ -18,6 +18,7 @@ from aquifer_core.cluster_metadata.topology import (
 )
 from aquifer_core.errors import ConcurrentUpdateError, UnavailableError
 from fixtures.broker.cluster_metadata import InMemoryClusterMetadata
+from fixtures.broker.cluster_steps import snapshot
 from fixtures.broker.logs import ManualClock
 from kio.schema.errors import ErrorCode
 
@@ -106,6 +107,16 @@ async def test_group_resets_after_unobserved_coordinator_change() -> None:
     cluster.look()
     assert not cluster.known(MOVING)
     assert cluster.known(STAYING)
+    cluster.groups.close()
+
+
+async def test_groups_reset_after_an_unobserved_broker_was_removed() -> None:
+    cluster = await Cluster().begin()
+    await cluster.other_comes()
+    await cluster.store.expire(OTHER)
+    await cluster.store.remove_broker(OTHER)
+    cluster.view.apply(await snapshot(cluster.store))
+    assert not cluster.known(MOVING)
     cluster.groups.close()
 
 

@@ -1,7 +1,10 @@
 """The life cycle of a broker node."""
 
 import asyncio
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, ExitStack
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
 from typing import Final
 
 import structlog
@@ -9,16 +12,18 @@ from aquifer_core.cluster_metadata.metadata_topic import METADATA_TOPIC_FEATURE
 from aquifer_core.cluster_metadata.topology import (
     LEADER_RECOVERY_FEATURE,
     REPLICATION_FEATURE,
+    STATELESS_FEATURE,
     BrokerInfo,
 )
 from aquifer_core.cluster_metadata.transactions import CHECKED_MARKERS_FEATURE, TRANSACTIONS_FEATURE
+from aquifer_core.config.topic import is_coordinated
 from aquifer_core.errors import AquiferError, InvalidConfigurationError
 from aquifer_core.formats.log_dir.segment_files import META_PROPERTIES_NAME
 from aquifer_core.ids import KafkaUuid
 from aquifer_core.journal.logs import COORDINATED_FEATURE
 from aquifer_core.ports import Clock
 from aquifer_core.runtime.clock import SystemClock
-from aquifer_rpc.channel import connect
+from aquifer_rpc.channel import Channel, connect
 from aquifer_rpc.client.witness import DatabaseWitness
 from aquifer_rpc.clock_check import ClockCheck
 
@@ -26,7 +31,7 @@ from aquifer_broker.app import parts
 from aquifer_broker.app.components import Components, start_components
 from aquifer_broker.app.dynamic_config import DynamicConfig
 from aquifer_broker.app.listening import advertised_endpoints, inter_broker_listener, listen
-from aquifer_broker.cluster.id_claim import BrokerIdClaim
+from aquifer_broker.cluster.id_claim import BrokerIdClaim, acquire_id
 from aquifer_broker.cluster.metadata_client import GrpcClusterMetadata
 from aquifer_broker.cluster.metadata_link import BrokerLease, ClusterWatch
 from aquifer_broker.cluster.ports import ClusterMetadata
@@ -39,6 +44,8 @@ from aquifer_broker.coordination.coordinator import UnifiedCoordinator
 from aquifer_broker.handlers.admin.topic_creation import TopicCreation
 from aquifer_broker.handlers.registry import build_handlers
 from aquifer_broker.handlers.services import BrokerServices
+from aquifer_broker.log.dirs.scratch import scratch_dirs
+from aquifer_broker.log.disk_work import on_disk
 from aquifer_broker.peers.dispatch import PeerDispatcher
 from aquifer_broker.protocol.client import Client, Deferred, Reply
 from aquifer_broker.protocol.dispatch import Dispatcher
@@ -54,7 +61,9 @@ _REGISTRATION_WAIT_S: Final = 10.0
 class BrokerNode:
     """A broker, as an async context manager: entering waits until it serves, and exiting drains it.
 
-    `stopping` is set when it must shut down, `superseded` when another process has its id.
+    `stopping` is set when it must shut down, `superseded` when another process has its id, and
+    `failed_scratch` when a stateless broker has lost a log dir. Entering gives a stateless broker's
+    `config` its id and log dirs.
 
     Shutdown order: unregister (which moves leadership), drain connections, close logs, close the
     metadata link.
@@ -76,6 +85,7 @@ class BrokerNode:
         self.stopping = asyncio.Event()
         self.superseded = False
         self.database_replaced = False
+        self.failed_scratch: Path | None = None
         self._serving = asyncio.Event()
         self._metadata = metadata
         self._plugins: Plugins | None = None
@@ -127,22 +137,34 @@ class BrokerNode:
 
     async def _start(self, starting: AsyncExitStack) -> None:
         enter = starting.enter_async_context
-        metadata = await self._connect(starting)
+        metadata, channel = await self._connect(starting)
+        if self.config.is_stateless:
+            await self._become_stateless(starting, metadata)
+        elif channel is not None:
+            await report_local_logs(channel, self.config.node_id, self.config.log_dirs)
+        if channel is not None:
+            check = ClockCheck(channel, self._clock, process=f"broker {self.config.node_id}")
+            await enter(check)
+            self._clock = await check.compared()
         await enter(ClusterWatch(metadata, self.view, on_replaced=self._database_replaced))
         # Retention runs while logs are being opened, so the dynamic settings must already apply.
         dynamic = DynamicConfig(self.config, self.view)
         logs = await enter(
             parts.log_manager(dynamic.current(), self.view.cluster_id or "", self._clock)
         )
-        claim = await enter(
-            BrokerIdClaim(
-                metadata, logs, broker_id=self.config.node_id, incarnation=self._incarnation
-            )
+        claim = BrokerIdClaim(
+            metadata, logs, broker_id=self.config.node_id, incarnation=self._incarnation
         )
+        if self.config.is_stateless:
+            loop = asyncio.get_running_loop()
+            logs.on_log_dir_offline(partial(loop.call_soon_threadsafe, self._scratch_failed))
+        else:
+            await enter(claim)
         await self._security.start(starting, metadata.access, self.view)
         base = await parts.foundation(
             starting, dynamic, clock=self._clock, view=self.view, metadata=metadata, logs=logs
         )
+        base = replace(base, metadata_channel=channel)
         components = await start_components(
             starting,
             base,
@@ -164,8 +186,8 @@ class BrokerNode:
             )
         )
         await claim.release()
-        for loop in (*parts.election_loops(base), services.producer_ids.loop):
-            await enter(loop)
+        for each in (*parts.election_loops(base), services.producer_ids.loop):
+            await enter(each)
         await self._await_registration(lease, components)
         if components.metadata_topic is not None:
             await enter(components.metadata_topic.loop)
@@ -176,12 +198,12 @@ class BrokerNode:
             inter_broker_port=self.port(inter_broker_listener(self.config)),
         )
 
-    async def _connect(self, starting: AsyncExitStack) -> ClusterMetadata:
+    async def _connect(self, starting: AsyncExitStack) -> tuple[ClusterMetadata, Channel | None]:
         if self._metadata is not None:
-            return self._metadata
+            return self._metadata, None
         settings = client_settings(self.config.values)
         witness = DatabaseWitness(
-            self.config.log_dirs,
+            self.config.lasting_dirs,
             only_beside=META_PROPERTIES_NAME,
             on_refused=lambda _error: self._database_replaced(),
         )
@@ -189,19 +211,24 @@ class BrokerNode:
         channel = await starting.enter_async_context(
             connect(self.config.metadata_endpoints, settings=settings, witness=witness)
         )
-        await report_local_logs(channel, self.config.node_id, self.config.log_dirs)
-        check = ClockCheck(channel, self._clock, process=f"broker {self.config.node_id}")
-        await starting.enter_async_context(check)
-        self._clock = await check.compared()
-        return GrpcClusterMetadata(channel, deadline_s=self.config.request_timeout_ms / 1000)
+        deadline_s = self.config.request_timeout_ms / 1000
+        return GrpcClusterMetadata(channel, deadline_s=deadline_s), channel
+
+    async def _become_stateless(self, starting: AsyncExitStack, metadata: ClusterMetadata) -> None:
+        """Takes scratch space and an id. It waits for the end of a recovery, which may change the cluster id."""
+        scratch = ExitStack()
+        starting.push_async_callback(on_disk, scratch.close)
+        dirs = await on_disk(scratch.enter_context, scratch_dirs(self.config.log_dirs))
+        self.config = self.config.started_as(await acquire_id(metadata.allocate_broker_id), dirs)
 
     async def _await_handover(self) -> None:
         """Controlled shutdown: serves until the new leaders are known, so that clients are sent to them."""
 
         def handed_over() -> bool:
             return self.view.broker_epoch < 0 or not any(
-                info.leader == self.config.node_id and len(info.isr) > 1
-                for _, info in self.view.partitions()
+                len(info.isr) > 1 or is_coordinated(topic.configs)
+                for topic, info in self.view.partitions()
+                if info.leader == self.config.node_id
             )
 
         if await self.view.wait_until(handed_over, _HANDOVER_WAIT_S):
@@ -224,6 +251,11 @@ class BrokerNode:
         if self._start_up is not None and not self.database_replaced:
             self._start_up.reschedule(0)  # it would wait for the metadata service forever
         self.database_replaced = True
+        self.stopping.set()
+
+    def _scratch_failed(self, path: Path) -> None:
+        """A log dir stays offline until a restart, which costs a stateless broker nothing."""
+        self.failed_scratch = path
         self.stopping.set()
 
     def _superseded(self) -> None:
@@ -284,6 +316,7 @@ class BrokerNode:
                 CHECKED_MARKERS_FEATURE,
                 *((METADATA_TOPIC_FEATURE,) if components.metadata_topic else ()),
                 *((COORDINATED_FEATURE,) if components.services.coordinated_wal else ()),
+                *((STATELESS_FEATURE,) if self.config.is_stateless else ()),
             ),
             previous_broker_epoch=logs.previous_broker_epoch(),
             topic_defaults=self.config.static_topic_defaults(),

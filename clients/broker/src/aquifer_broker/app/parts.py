@@ -6,6 +6,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 
 from aquifer_core.ports import Clock
+from aquifer_rpc.channel import Channel
 from aquifer_rpc.process.supervised import SupervisedLoop
 
 from aquifer_broker.app.dynamic_config import DynamicConfig
@@ -35,7 +36,11 @@ from aquifer_broker.transactions.components import Transactions, TransactionSett
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Foundation:
-    """What exists once the log dirs are open, and all later components are built from."""
+    """What exists once the log dirs are open, and all later components are built from.
+
+    Attributes:
+        metadata_channel: It presents the database position. None if `metadata` is not the service.
+    """
 
     config: BrokerConfig
     clock: Clock
@@ -43,6 +48,7 @@ class Foundation:
     metadata: ClusterMetadata
     logs: LogManager
     partitions: HostedPartitions
+    metadata_channel: Channel | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -7,12 +7,15 @@ from functools import partial
 from aquifer_client.journal.coordinator import CoordinatorClient
 from aquifer_client.journal.store import GrpcJournalStore
 from aquifer_client.topic_metadata.config import TopicManagerConfig
+from aquifer_core.cluster_metadata.metadata_topic import USE_POSTGRESQL, find_metadata_topic
 from aquifer_core.cluster_metadata.wal import WalStore
+from aquifer_core.config.definitions import refusal
 from aquifer_core.journal.logs import ONLY_SHARD, wal_namespace
 from aquifer_rpc.channel import Channel, connect
 
 from aquifer_broker.app.parts import Foundation
 from aquifer_broker.config.plugins import Plugins
+from aquifer_broker.config.stateless import STATELESS
 from aquifer_broker.config.suite_tls import client_settings
 from aquifer_broker.diskless.components import CoordinatedPorts, DisklessComponents
 from aquifer_broker.diskless.messages import Commit
@@ -116,6 +119,9 @@ async def start_remote_storage(
         wal_store_properties(config, cluster_id),
         config.read(DisklessSettings).storage_endpoints,
     )
+    if store is None and config.is_stateless:
+        remedy = "WAL files need the storage service; set diskless.storage.endpoints"
+        raise refusal(STATELESS, "true", remedy)
     if store is not None:
         released_tails = ReleasedTails(await _connect_metadata(running, base), store, base.view)
     tiering = TieringComponents(
@@ -132,6 +138,8 @@ async def start_remote_storage(
 
 
 async def _connect_metadata(running: AsyncExitStack, base: Foundation) -> Channel:
+    if base.metadata_channel is not None:
+        return base.metadata_channel
     channel = connect(base.config.metadata_endpoints, settings=client_settings(base.config.values))
     return await running.enter_async_context(channel)
 
@@ -145,6 +153,9 @@ async def _checked_metadata_topic(base: Foundation, channel: Channel) -> Metadat
         properties, channel, node_id=config.node_id, view=base.view, cluster=base.metadata
     )
     await keeper.check()
+    if config.is_stateless and find_metadata_topic(base.view.topics.values()) is None:
+        remedy = f"the metadata topic needs a disk; start a broker that has one first, or {USE_POSTGRESQL}"
+        raise refusal(STATELESS, "true", remedy)
     properties.check_listener(
         {each.name: config.security_protocols[each.name] for each in config.advertised_listeners}
     )

@@ -74,17 +74,19 @@ class BrokerIdClaim:
 
 
 async def acquire_id(attempt: Callable[[], Awaitable[T]]) -> T:
-    """Repeats a claim or registration through outages, and until the lease of a dead process has expired.
+    """Repeats an allocation, claim or registration through outages, and until the lease of a dead process has expired.
 
     Raises:
         InvalidConfigurationError: The process that has the id keeps renewing it, or the
-            registration exceeds a limit.
+            service refuses the request for good.
     """
     backoff, failures = Backoff.between(0.1, 2.0), count(1)
     lease_ends: set[str] = set()
     while True:
         try:
             return await attempt()
+        except InvalidConfigurationError:
+            raise
         except AquiferError as error:
             if "limit" in error.metadata:
                 raise InvalidConfigurationError(error.message, metadata=error.metadata) from error

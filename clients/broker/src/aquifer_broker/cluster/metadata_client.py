@@ -25,7 +25,7 @@ from aquifer_core.cluster_metadata.topology import (
     ReplicaReport,
     TopicResult,
 )
-from aquifer_core.errors import AquiferError
+from aquifer_core.errors import AquiferError, InvalidConfigurationError
 from aquifer_core.ids import KafkaUuid
 from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.calls import FOREVER, call_stream, call_unary
@@ -80,6 +80,20 @@ class GrpcClusterMetadata:
         self.access = GrpcAccessStore(channel)
         self.group_states = GrpcGroupStateStore(channel)
         self.transactions = GrpcTransactionLog(channel)
+
+    async def allocate_broker_id(self) -> int:
+        request = pb.AllocateBrokerIdRequest()
+        try:
+            answer = await call_unary(
+                self._stub.AllocateBrokerId, request, deadline_s=_LEASE_DEADLINE_S
+            )
+        except AquiferError as error:
+            if is_unimplemented(error):
+                raise InvalidConfigurationError(
+                    "the metadata service predates broker.stateless=true; upgrade it first"
+                ) from error
+            raise
+        return answer.broker_id
 
     async def claim_broker_id(self, broker_id: int, incarnation: str, lock_id: str) -> int | None:
         """Reserves the id; the claim's length in ms, or None if the service has no claims."""

@@ -122,6 +122,14 @@ class ClusterMetadata(OffsetStore, Protocol):
         """The state of consumer and share groups."""
         ...
 
+    async def allocate_broker_id(self) -> int:
+        """An id for a stateless broker, which no other process has or gets.
+
+        Raises:
+            InvalidConfigurationError: The service is too old.
+        """
+        ...
+
     async def claim_broker_id(self, broker_id: int, incarnation: str, lock_id: str) -> int | None:
         """Reserves the id for a starting process and returns for how many ms; None if the service is too old. Idempotent.
 
@@ -148,7 +156,7 @@ class ClusterMetadata(OffsetStore, Protocol):
         ...
 
     async def unregister_broker(self, broker_id: int, broker_epoch: int) -> None:
-        """Ends the lease. Idempotent."""
+        """Ends the lease, and with it the registration of a stateless broker. Idempotent."""
         ...
 
     async def remove_broker(self, broker_id: int) -> None:

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from aquifer_core.cluster_metadata.topology import (
     BrokerInfo,
@@ -17,13 +17,18 @@ __all__ = ["ClusterChange", "ClusterView"]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClusterChange:
-    """The effect of an update, omitting unchanged topics."""
+    """The effect of an update, omitting unchanged topics.
+
+    Attributes:
+        missed_broker: A broker has registered and been removed without appearing in the view.
+    """
 
     version: int
     topics: tuple[TopicInfo, ...]
     deleted_topics: tuple[TopicInfo, ...]
     brokers_changed: bool
     configs_changed: bool
+    missed_broker: bool = False
 
 
 class ClusterView:
@@ -126,7 +131,8 @@ class ClusterView:
         if not update.is_snapshot and update.version <= self.version:
             return self._nothing(self.version)
         changed, deleted = self._apply_topics(update)
-        brokers_changed = self._apply_brokers(update)
+        missed_broker = 0 < self.version < update.removed_broker_epoch
+        brokers_changed = self._apply_brokers(update) or missed_broker
         configs_changed = self._apply_broker_configs(update)
         self.version = update.version
         if update.cluster_id is not None:
@@ -137,6 +143,7 @@ class ClusterView:
             deleted_topics=tuple(deleted),
             brokers_changed=brokers_changed,
             configs_changed=configs_changed,
+            missed_broker=missed_broker,
         )
         if changed or deleted or brokers_changed or configs_changed:
             for listener in tuple(self._listeners):
@@ -174,6 +181,10 @@ class ClusterView:
     def _apply_brokers(self, update: ClusterUpdate) -> bool:
         brokers = {} if update.is_snapshot else dict(self._brokers)
         brokers.update({broker.broker_id: broker for broker in update.brokers})
+        for each in self._brokers.values():
+            # Removal only means that its lease has ended; it will register again.
+            if each.is_stateless and each.incarnation == self._incarnation:
+                brokers.setdefault(each.broker_id, replace(each, alive=False))
         changed = brokers != self._brokers
         self._brokers = brokers
         if self._incarnation is not None:

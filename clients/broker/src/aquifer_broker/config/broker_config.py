@@ -24,6 +24,7 @@ from aquifer_broker.config.remote_keys import METADATA_PREFIX, STORAGE_PREFIX
 from aquifer_broker.config.security import SecurityConfig, parse_security
 from aquifer_broker.config.security_keys import listener_of
 from aquifer_broker.config.settings import fields_from
+from aquifer_broker.config.stateless import STATELESS, check_stateless, log_dirs
 from aquifer_broker.config.suite_tls import check_tls
 from aquifer_broker.log.config import LogConfig, parse_server_defaults
 from aquifer_broker.protocol.admission import ConnectionLimits
@@ -37,6 +38,7 @@ class BrokerConfig:
     """The validated contents of `server.properties`.
 
     Attributes:
+        node_id: -1 for a stateless broker, until `started_as`.
         values: parsed value of every defined key, defaults included. Components use `read` instead.
         properties: every property as given in the file, without dynamic overrides.
         unknown_keys: unrecognised keys.
@@ -93,6 +95,7 @@ class BrokerConfig:
     telemetry_endpoint: Annotated[str | None, "aquifer.telemetry.endpoint"]
     fallbacks: Mapping[str, str] = field(default_factory=dict)
     connection_limits: ConnectionLimits = field(default_factory=ConnectionLimits)
+    is_stateless: Annotated[bool, STATELESS] = False
 
     @classmethod
     def parse(cls, properties: Mapping[str, str]) -> Self:
@@ -104,6 +107,9 @@ class BrokerConfig:
         given = properties
         properties, fallbacks = with_fallbacks(given)
         values = parse_all(BROKER_DEFINITIONS, properties)
+        check_stateless(values, properties)
+        if values[STATELESS]:
+            values["node.id"] = -1
         if values["node.id"] is None:
             raise InvalidConfigurationError(
                 "node.id is missing: set an id that is unique in the cluster",
@@ -142,7 +148,7 @@ class BrokerConfig:
             advertised_listeners=_advertised(values, listeners),
             security_protocols=protocols,
             security=parse_security(given, values, protocols, unknown),
-            log_dirs=tuple(Path(text) for text in values["log.dirs"]),
+            log_dirs=log_dirs(values, properties),
             lost_log_dirs=_lost_log_dirs(values),
             log_defaults=parse_server_defaults(properties),
         )
@@ -157,7 +163,18 @@ class BrokerConfig:
         Raises:
             InvalidConfigurationError: one of them is invalid, alone or in combination.
         """
-        return replace(self.parse({**self.properties, **dynamic}), properties=self.properties)
+        changed = replace(self.parse({**self.properties, **dynamic}), properties=self.properties)
+        return changed.started_as(self.node_id, self.log_dirs) if self.is_stateless else changed
+
+    def started_as(self, node_id: int, scratch: tuple[Path, ...]) -> Self:
+        """A stateless broker's configuration with the id and the log dirs of this process."""
+        values = {**self.values, "node.id": node_id}
+        return replace(self, node_id=node_id, values=values, log_dirs=scratch)
+
+    @property
+    def lasting_dirs(self) -> tuple[Path, ...]:
+        """The log dirs whose contents outlive the process."""
+        return () if self.is_stateless else self.log_dirs
 
     def static_topic_defaults(self) -> dict[str, str]:
         """The properties of the file that are defaults of topic configs."""

@@ -37,9 +37,15 @@ _NODE: Final = (
         "node.id",
         _I,
         None,
-        "Id of this broker, unique in the cluster. Required.",
+        "Id of this broker, unique in the cluster. Required, unless the broker is stateless. Stateless brokers get ids from 1000000000 up.",
         aliases=("broker.id",),
         validator=at_least(0),
+    ),
+    define(
+        "broker.stateless",
+        _B,
+        False,
+        "Keeps nothing on disk and gets its id from the metadata service. Such a broker has no replicas, and serves only topics with `diskless.mode=coordinator`.",
     ),
     define(
         "broker.rack",

@@ -34,7 +34,7 @@ LOG_DEFINITIONS: Final = (
         "log.dirs",
         _LIST,
         ("/tmp/kafka-logs",),
-        "Comma-separated directories that hold the logs.",
+        "Comma-separated directories that hold the logs. A stateless broker keeps only scratch space in them, and by default uses a temporary directory.",
         aliases=("log.dir",),
         validator=not_empty,
     ),

@@ -26,7 +26,7 @@ class GroupPlacement:
 
     The view may skip short-lived states: another broker coordinating briefly, or this one losing
     its lease. Both leave a newer registration, which invalidates the local state of the affected
-    groups.
+    groups. If that registration is removed already, any group may be affected.
     """
 
     def __init__(self, *, node_id: int, view: ClusterView) -> None:
@@ -94,7 +94,9 @@ class GroupPlacement:
         self._newest_epoch = max(
             (broker.broker_epoch for broker in self._view.brokers.values()), default=0
         )
-        self._notify(lambda group_id: not self._stayed(group_id, candidates))
+        self._notify(
+            lambda group_id: change.missed_broker or not self._stayed(group_id, candidates)
+        )
 
     def _stayed(self, group_id: str, candidates: Collection[int]) -> bool:
         stays = coordinator_of(group_id, candidates) == self._node_id

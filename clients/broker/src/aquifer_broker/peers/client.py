@@ -255,6 +255,10 @@ class PeerClient:
             for (broker_id, _), lane in self._lanes.items():
                 if before.get(broker_id) != self._registrations.get(broker_id):
                     lane.disconnect("its registration changed")
+            # Stateless brokers come and go, each with a new id.
+            self._lanes = {
+                key: lane for key, lane in self._lanes.items() if key[0] in self._registrations
+            }
 
 
 def _span(name: str) -> AbstractContextManager[object]:

@@ -31,7 +31,7 @@ class AccessCache:
     """Grants nothing until it is loaded, or while the stored state is suspended.
 
     The newest version is recorded in the log directories, so that a rollback of the database is
-    detected across restarts.
+    detected across restarts. A stateless broker has none, and detects one only while it runs.
     """
 
     def __init__(self, log_dirs: Sequence[Path], *, allow_by_default: bool) -> None:

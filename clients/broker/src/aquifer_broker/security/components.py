@@ -40,7 +40,9 @@ class Security:
             for each in listeners
             if each.jaas
         }
-        self.cache = AccessCache(config.log_dirs, allow_by_default=config.allow_everyone_if_no_acl)
+        self.cache = AccessCache(
+            config.lasting_dirs, allow_by_default=config.allow_everyone_if_no_acl
+        )
         self.authenticator = Authenticator(security, self.users, self.cache)
 
     async def start(self, starting: AsyncExitStack, store: AccessStore, view: ClusterView) -> None:

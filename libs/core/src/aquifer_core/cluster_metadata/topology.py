@@ -3,7 +3,7 @@
 Internal: applications use the values of `aquifer_client`.
 """
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from enum import Enum
 from typing import Final, Self
@@ -14,6 +14,8 @@ from aquifer_core.ids import KafkaUuid, TopicIdPartition
 NO_LEADER: Final = -1
 REPLICATION_FEATURE: Final = "replication"
 LEADER_RECOVERY_FEATURE: Final = "leader-recovery"
+STATELESS_FEATURE: Final = "stateless"
+"""The broker keeps nothing on disk: it gets no replicas, and its registration ends with its lease."""
 HELD_UNTIL: Final = "heldUntil"
 """Error metadata of a refused claim on a broker id; it changes whenever the holder renews."""
 
@@ -51,9 +53,19 @@ class BrokerInfo:
     previous_broker_epoch: int = -1
     topic_defaults: Mapping[str, str] | None = field(default=None, compare=False)
 
+    @property
+    def is_stateless(self) -> bool:
+        """Whether it runs with `broker.stateless=true`."""
+        return STATELESS_FEATURE in self.features
+
     def endpoint(self, listener: str) -> Endpoint | None:
         """The endpoint of a listener name; None: the broker has no such listener."""
         return next((each for each in self.endpoints if each.listener == listener), None)
+
+
+def are_all_stateless(brokers: Collection[BrokerInfo]) -> bool:
+    """Whether these are the brokers of a cluster in which topics are coordinated by default."""
+    return bool(brokers) and all(each.is_stateless for each in brokers)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True, order=True)
@@ -140,7 +152,11 @@ class TopicInfo:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClusterUpdate:
-    """One message of the watch: a snapshot replaces everything, a delta only what it names."""
+    """One message of the watch: a snapshot replaces everything, a delta only what it names.
+
+    Attributes:
+        removed_broker_epoch: In a snapshot, the highest epoch of a registration that was deleted.
+    """
 
     version: int
     is_snapshot: bool = False
@@ -151,6 +167,7 @@ class ClusterUpdate:
     broker_configs: Mapping[str, Mapping[str, str]] = field(default_factory=dict)
     wal_epoch: int = 0
     wal_floor: int = -1
+    removed_broker_epoch: int = 0
 
 
 class ConfigOperation(Enum):

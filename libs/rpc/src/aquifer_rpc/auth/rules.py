@@ -150,6 +150,7 @@ _SERVICES: Final = {
         "RemoveWalFiles": Rule(_MANAGER, audited=True),
     },
     "aquifer.metadata.v1.ClusterMetadataService": {
+        "AllocateBrokerId": Rule(_BROKER),
         "ClaimBrokerId": Rule(_BROKER),
         "RegisterBroker": Rule(_BROKER, audited=True),
         "Heartbeat": Rule(_BROKER),

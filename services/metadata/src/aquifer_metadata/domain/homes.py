@@ -1,36 +1,188 @@
-"""Chooses the home of a coordinated partition: its only replica and leader, which holds nothing that another broker could not fetch."""
+"""Homes of coordinated partitions.
 
-import hashlib
-from collections.abc import Collection
+A home is a partition's only replica and its leader, and holds nothing that another broker could not
+fetch. None of the election rules apply. `offline_replicas` names the live brokers that had no
+working log directory for the partition; they are no homes until they have registered anew.
+"""
 
-from aquifer_core.cluster_metadata.topology import NO_LEADER, PartitionInfo
+from collections import Counter
+from collections.abc import Collection, Hashable, Iterable, Mapping, Sequence
+from dataclasses import replace
+from itertools import cycle
+from typing import TypeVar
+
+from aquifer_core.cluster_metadata.topology import (
+    NO_LEADER,
+    BrokerInfo,
+    PartitionInfo,
+    ReplicaReport,
+)
+from aquifer_core.config.definitions import refusal
+from aquifer_core.config.topic import DISKLESS_MODE
+from aquifer_core.errors import ErrorReason, InvalidRequestError, NotLeaderError
+from aquifer_core.journal.logs import COORDINATED_FEATURE
+
+_Topic = TypeVar("_Topic", bound=Hashable)
 
 
-def homed(
-    partition: PartitionInfo, topic: str, live: Collection[int], *, registered: int | None = None
-) -> PartitionInfo:
-    """At the live broker with the highest rendezvous weight, so that one broker's coming or going moves only its own partitions.
+def candidates(brokers: Iterable[BrokerInfo]) -> list[int]:
+    """The brokers that can be homes."""
+    return sorted(
+        each.broker_id for each in brokers if each.alive and COORDINATED_FEATURE in each.features
+    )
 
-    A home that has just `registered` gets a new leader epoch too, because its previous process may still be running.
+
+def created(
+    numbers: Sequence[int],
+    brokers: Collection[BrokerInfo],
+    *,
+    present: Iterable[PartitionInfo],
+    load: Mapping[int, int],
+) -> tuple[PartitionInfo, ...]:
+    """New partitions of a topic, beside its `present` ones. `load` counts the homes of all topics by broker.
+
+    Raises:
+        InvalidConfigurationError: A live broker cannot serve coordinated topics, or none is alive.
     """
-    home = home_of(topic, partition.partition, live)
-    if home == partition.leader != registered:
+    able = candidates(brokers)
+    if lacking := [each.broker_id for each in brokers if each.alive and each.broker_id not in able]:
+        remedy = f"brokers {lacking} do not support it; upgrade them and set remote.log.storage.enable=true"
+        raise refusal(DISKLESS_MODE, "coordinator", remedy)
+    if not able:
+        raise refusal(DISKLESS_MODE, "coordinator", "no broker is running; start one")
+    in_topic, total = Counter(each.leader for each in present), Counter(load)
+    made = []
+    for number in numbers:
+        home = min(able, key=lambda each: (in_topic[each], total[each]))
+        in_topic[home] += 1
+        total[home] += 1
+        made.append(PartitionInfo(partition=number, replicas=(home,), isr=(home,), leader=home))
+    return tuple(made)
+
+
+def rehomed(
+    topics: Mapping[_Topic, Sequence[PartitionInfo]],
+    able: Sequence[int],
+    *,
+    registered: int | None = None,
+) -> dict[_Topic, list[PartitionInfo]]:
+    """All coordinated partitions, spread over the `able` brokers with few moves.
+
+    The brokers' shares differ by at most one partition, in each topic and in total. A home that has
+    just `registered` gets a new leader epoch too, because its previous process may still be running.
+    """
+    impaired = (set(able) - {registered}) & {
+        broker_id
+        for partitions in topics.values()
+        for each in partitions
+        for broker_id in each.offline_replicas
+    }
+    homes = {key: [each.leader for each in partitions] for key, partitions in topics.items()}
+    _balance(homes.values(), [each for each in able if each not in impaired] or [NO_LEADER])
+
+    def moved(partition: PartitionInfo, home: int) -> PartitionInfo:
+        offline = tuple(each for each in partition.offline_replicas if each in impaired)
+        return _at(partition, home, offline, is_new_process=home == registered)
+
+    return {key: list(map(moved, partitions, homes[key])) for key, partitions in topics.items()}
+
+
+def reported(partition: PartitionInfo, broker_id: int, report: ReplicaReport) -> PartitionInfo:
+    """After a broker has reported its copy. Only a failed log directory matters; `rehomed` must follow."""
+    is_current = (broker_id, report.leader_epoch) == (partition.leader, partition.leader_epoch)
+    if not (report.offline and is_current):
         return partition
+    return _at(partition, NO_LEADER, (*partition.offline_replicas, broker_id))
+
+
+def elected(partition: PartitionInfo) -> PartitionInfo:
+    """After an election of any type, which has nothing to choose from.
+
+    Raises:
+        NotLeaderError: The partition has no home.
+    """
+    if partition.leader == NO_LEADER:
+        raise NotLeaderError(
+            f"partition {partition.partition} is coordinated, and no running broker can serve it;"
+            " start one that supports diskless.mode=coordinator"
+        )
+    return partition
+
+
+def reassigned(partition: PartitionInfo, target: tuple[int, ...]) -> PartitionInfo:
+    """After a reassignment to its present home, or the cancellation of one.
+
+    Raises:
+        InvalidRequestError: The target is another (INVALID_REPLICATION_FACTOR).
+    """
+    if target not in ((), partition.replicas):
+        raise InvalidRequestError(
+            f"partition {partition.partition} is coordinated: it has no replicas, and moves by itself"
+            " when brokers start or stop; leave it out of the reassignment",
+            reason=ErrorReason.INVALID_REPLICATION_FACTOR,
+        )
+    return partition
+
+
+def _at(
+    partition: PartitionInfo, home: int, offline: tuple[int, ...], *, is_new_process: bool = False
+) -> PartitionInfo:
+    """Without a home it keeps the last one as its replica, since clients expect at least one."""
     replicas = partition.replicas if home == NO_LEADER else (home,)
-    return PartitionInfo(
+    after = PartitionInfo(
         partition=partition.partition,
         replicas=replicas,
         isr=replicas,
         leader=home,
-        leader_epoch=partition.leader_epoch + 1,
-        partition_epoch=partition.partition_epoch + 1,
+        leader_epoch=partition.leader_epoch + (is_new_process or home != partition.leader),
+        partition_epoch=partition.partition_epoch,
+        offline_replicas=offline,
     )
+    if after == partition:
+        return partition
+    return replace(after, partition_epoch=partition.partition_epoch + 1)
 
 
-def home_of(topic: str, number: int, live: Collection[int]) -> int:
-    """NO_LEADER if no broker is alive."""
+class _Shares:
+    """The homes of one topic's partitions, counted by broker. `total` counts those of all topics."""
 
-    def weight(broker_id: int) -> bytes:
-        return hashlib.blake2b(f"{broker_id}/{topic}/{number}".encode(), digest_size=8).digest()
+    def __init__(self, homes: list[int], total: Counter[int]) -> None:
+        self.counts = Counter(homes)
+        self._homes = homes
+        self._total = total
+        total.update(homes)
 
-    return max(live, key=weight, default=NO_LEADER)
+    def move(self, source: int, target: int) -> None:
+        self._homes[self._homes.index(source)] = target
+        for counts in (self.counts, self._total):
+            counts[source] -= 1
+            counts[target] += 1
+
+    def even_out(self, brokers: Collection[int]) -> None:
+        def weight(broker_id: int) -> tuple[int, int]:
+            return self.counts[broker_id], self._total[broker_id]
+
+        for source in [each for each in self._homes if each not in brokers]:
+            self.move(source, min(brokers, key=weight))
+        while max(self.counts.values(), default=0) > 1:
+            source, target = max(brokers, key=weight), min(brokers, key=weight)
+            if self.counts[source] - self.counts[target] <= 1:
+                return
+            self.move(source, target)
+
+
+def _balance(topics: Iterable[list[int]], able: Sequence[int]) -> None:
+    """Changes the lists, which hold the home of each partition of a topic."""
+    brokers = dict.fromkeys(able)
+    total: Counter[int] = Counter()
+    shares = [_Shares(homes, total) for homes in topics]
+    for each in shares:
+        each.even_out(brokers)
+    turns = cycle(shares)
+    while True:
+        source, target = max(brokers, key=total.__getitem__), min(brokers, key=total.__getitem__)
+        if total[source] - total[target] <= 1:
+            return
+        # A move from a topic's larger share to a smaller one keeps the topic even.
+        topic = next(each for each in turns if each.counts[source] > each.counts[target])
+        topic.move(source, target)

@@ -24,17 +24,39 @@ def check_replica_count(count: int, most: int | None) -> None:
     REPLICAS.check(count)
 
 
+def check_unused_factor(factor: int) -> None:
+    """Validates the replication factor of a coordinated topic, which need not fit the cluster.
+
+    Raises:
+        InvalidRequestError: No topic could have it (INVALID_REPLICATION_FACTOR).
+    """
+    if factor < 1 and factor != -1:
+        raise InvalidRequestError(
+            f"replication factor {factor} is not valid; use 1 or more, or -1 for the default",
+            reason=ErrorReason.INVALID_REPLICATION_FACTOR,
+        )
+    REPLICAS.check(factor)
+
+
 def check_can_replicate(
     replicas: Collection[int], brokers: Sequence[BrokerInfo], most: int | None
 ) -> None:
-    """Keeps shared partitions off brokers of a release without replication.
+    """Keeps replicas off stateless brokers, and shared partitions off brokers of a release without replication.
 
-    Such a broker would be listed as in sync without holding any record. An explicit
-    `max_replication_factor` (`most`) above 1 waives the check.
+    The latter would be listed as in sync without holding any record. An explicit
+    `max_replication_factor` (`most`) above 1 waives that check.
 
     Raises:
-        InvalidRequestError: One of several replicas is such a broker (INVALID_REPLICATION_FACTOR).
+        InvalidRequestError: A replica is such a broker (INVALID_REPLICATION_FACTOR).
     """
+    stateless = [
+        each.broker_id for each in brokers if each.broker_id in replicas and each.is_stateless
+    ]
+    if stateless:
+        raise InvalidRequestError(
+            f"brokers {stateless} are stateless and keep no replicas; choose brokers with a disk",
+            reason=ErrorReason.INVALID_REPLICATION_FACTOR,
+        )
     if len(replicas) == 1 or (most or 1) > 1:
         return
     outdated = [
@@ -63,7 +85,7 @@ def spread(
     Each follower goes to a rack that has the fewest of the partition's replicas.
 
     Args:
-        brokers: the live ones.
+        brokers: the live ones; stateless ones get no replica.
         start: where in the ring of brokers to begin, so that topics do not all begin with the same broker.
         fixed_followers: gives all partitions of a leader the same followers. A broker then hosts the
             partitions of few leaders, so its WAL files need few commit requests.
@@ -71,12 +93,17 @@ def spread(
     Raises:
         InvalidRequestError: fewer brokers than replicas (INVALID_REPLICATION_FACTOR).
     """
-    if not 0 < replication_factor <= len(brokers):
-        raise InvalidRequestError(
-            f"replication factor {replication_factor} is not possible with {len(brokers)} live brokers",
-            reason=ErrorReason.INVALID_REPLICATION_FACTOR,
+    ring = _rack_alternated([each for each in brokers if not each.is_stateless])
+    if not 0 < replication_factor <= len(ring):
+        problem = (
+            f"replication factor {replication_factor} is not possible with {len(ring)} live brokers"
         )
-    ring = _rack_alternated(brokers)
+        if stateless := len(brokers) - len(ring):
+            problem += (
+                f" that have a disk; the {stateless} stateless ones serve only topics with"
+                " diskless.enable=true and diskless.mode=coordinator"
+            )
+        raise InvalidRequestError(problem, reason=ErrorReason.INVALID_REPLICATION_FACTOR)
     size = len(ring)
     choose = _fixed_replicas if fixed_followers else _replicas
     return {

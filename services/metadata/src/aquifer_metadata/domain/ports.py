@@ -38,6 +38,14 @@ from aquifer_metadata.domain.cluster import (
 class BrokerStore(Protocol):
     """Brokers and their leases."""
 
+    async def allocate_id(self) -> int:
+        """An id for a stateless broker, which no other process has or gets.
+
+        Raises:
+            UnavailableError: A recovery is in progress.
+        """
+        ...
+
     async def claim(self, claim: BrokerClaim) -> int:
         """Reserves a broker id for a starting process and returns for how many ms; idempotent.
 
@@ -64,7 +72,7 @@ class BrokerStore(Protocol):
         ...
 
     async def unregister(self, broker_id: int, broker_epoch: int) -> None:
-        """Ends a lease at once and moves leadership away; idempotent."""
+        """Ends a lease at once and moves leadership away; idempotent. A stateless broker is removed when its lease ends."""
         ...
 
     async def remove(self, broker_id: int) -> None:

@@ -121,6 +121,7 @@ def _first_part(value: ClusterUpdate) -> pb.WatchClusterMetadataResponse:
         part.wal_floor = value.wal_floor
     if value.is_snapshot:
         part.snapshot.cluster_id = value.cluster_id or ""
+        part.snapshot.removed_broker_epoch = value.removed_broker_epoch
     return part
 
 

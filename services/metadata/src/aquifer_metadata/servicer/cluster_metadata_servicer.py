@@ -49,6 +49,11 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
     def __init__(self, stores: ClusterStores) -> None:
         self._stores = stores
 
+    async def AllocateBrokerId(
+        self, request: pb.AllocateBrokerIdRequest, context: Context
+    ) -> pb.AllocateBrokerIdResponse:
+        return pb.AllocateBrokerIdResponse(broker_id=await self._stores.brokers.allocate_id())
+
     async def ClaimBrokerId(
         self, request: pb.ClaimBrokerIdRequest, context: Context
     ) -> pb.ClaimBrokerIdResponse:

@@ -107,6 +107,9 @@ def broker_entries(
     names = set(wanted) if wanted is not None else None
     entries = []
     keys = {**config.properties, **dynamic.cluster_wide, **dynamic.own}
+    chosen: dict[str, object] = {}
+    if config.is_stateless:
+        chosen = {"node.id": config.node_id, "log.dirs": tuple(map(str, config.log_dirs))}
     for definition in (*BROKER_DEFINITIONS, *filter(None, map(listener_limit_definition, keys))):
         name = definition.name
         if names is not None and name not in names:
@@ -117,7 +120,7 @@ def broker_entries(
             for given in (name, *definition.aliases)
             if given in config.properties
         )
-        layers.append((_Source.DEFAULT, name, config_text(definition.default)))
+        layers.append((_Source.DEFAULT, name, config_text(chosen.get(name, definition.default))))
         entries.append(
             _entry(definition, layers, read_only=not definition.dynamic, as_given=as_given)
         )

@@ -145,7 +145,7 @@ class Broker(_message.Message):
 
     @_builtins.property
     def features(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Capabilities that older releases lack: `replication`."""
+        """Capabilities that older releases lack, such as `replication`; `stateless` for a broker that keeps nothing on disk."""
 
     def __init__(
         self,
@@ -1401,8 +1401,11 @@ class ClusterSnapshot(_message.Message):
     BROKERS_FIELD_NUMBER: _builtins.int
     TOPICS_FIELD_NUMBER: _builtins.int
     BROKER_CONFIGS_FIELD_NUMBER: _builtins.int
+    REMOVED_BROKER_EPOCH_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.str
     """Cluster id in Kafka's 22-character form."""
+    removed_broker_epoch: _builtins.int
+    """The highest epoch of a removed broker. A watcher whose last version was lower has never seen that registration."""
     @_builtins.property
     def brokers(self) -> _containers.RepeatedCompositeFieldContainer[Global___Broker]:
         """Every broker that ever registered and was not removed."""
@@ -1422,10 +1425,11 @@ class ClusterSnapshot(_message.Message):
         brokers: _abc.Iterable[Global___Broker] | None = ...,
         topics: _abc.Iterable[Global___Topic] | None = ...,
         broker_configs: _abc.Mapping[_builtins.str, Global___BrokerConfigs] | None = ...,
+        removed_broker_epoch: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["broker_configs", b"broker_configs", "brokers", b"brokers", "cluster_id", b"cluster_id", "topics", b"topics"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["broker_configs", b"broker_configs", "brokers", b"brokers", "cluster_id", b"cluster_id", "removed_broker_epoch", b"removed_broker_epoch", "topics", b"topics"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2567,6 +2571,45 @@ class ClaimBrokerIdResponse(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___ClaimBrokerIdResponse: _TypeAlias = ClaimBrokerIdResponse  # noqa: Y015
+
+@_typing.final
+class AllocateBrokerIdRequest(_message.Message):
+    """Requests an id for a stateless broker."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___AllocateBrokerIdRequest: _TypeAlias = AllocateBrokerIdRequest  # noqa: Y015
+
+@_typing.final
+class AllocateBrokerIdResponse(_message.Message):
+    """The id of a stateless broker."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    BROKER_ID_FIELD_NUMBER: _builtins.int
+    broker_id: _builtins.int
+    """Broker id, at least 1000000000."""
+    def __init__(
+        self,
+        *,
+        broker_id: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["broker_id", b"broker_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___AllocateBrokerIdResponse: _TypeAlias = AllocateBrokerIdResponse  # noqa: Y015
 
 @_typing.final
 class ClockSkew(_message.Message):

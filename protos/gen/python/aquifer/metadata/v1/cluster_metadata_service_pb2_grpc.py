@@ -43,6 +43,11 @@ class ClusterMetadataServiceStub:
         Args:
             channel: A grpc.Channel.
         """
+        self.AllocateBrokerId = channel.unary_unary(
+                '/aquifer.metadata.v1.ClusterMetadataService/AllocateBrokerId',
+                request_serializer=aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.AllocateBrokerIdRequest.SerializeToString,
+                response_deserializer=aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.AllocateBrokerIdResponse.FromString,
+                _registered_method=True)
         self.ClaimBrokerId = channel.unary_unary(
                 '/aquifer.metadata.v1.ClusterMetadataService/ClaimBrokerId',
                 request_serializer=aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.ClaimBrokerIdRequest.SerializeToString,
@@ -192,6 +197,15 @@ class ClusterMetadataServiceServicer:
     each, with its own error reason.
     """
 
+    def AllocateBrokerId(self, request, context):
+        """Gives a stateless broker an id that no broker has, and that no other process gets. It needs no claim.
+
+        Errors: only the common ones; UNAVAILABLE during a recovery. A repeat allocates another id.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def ClaimBrokerId(self, request, context):
         """Reserves a broker id for a starting process, which does nothing with its logs until it has the id. The claim lasts one lease;
         repeat the call until the process has registered. Idempotent.
@@ -211,6 +225,7 @@ class ClusterMetadataServiceServicer:
         Errors:
         * `FAILED_PRECONDITION` (STALE_BROKER_EPOCH): another incarnation holds a claim, or holds a live lease and is newer, claimed the id
         or has other log directories. Not for the holder of the claim.
+        * `INVALID_ARGUMENT` (INVALID_CONFIGURATION): a stateless broker has the id of one that keeps replicas.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -228,7 +243,8 @@ class ClusterMetadataServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def UnregisterBroker(self, request, context):
-        """Ends a broker's lease at once, on a clean shutdown. Idempotent.
+        """Ends a broker's lease at once, on a clean shutdown. Whenever a stateless broker's lease ends, it is removed as by
+        `RemoveBroker`. Idempotent.
 
         Errors: only the common ones.
         """
@@ -265,7 +281,8 @@ class ClusterMetadataServiceServicer:
 
     def CreateTopics(self, request, context):
         """Creates topics; partitions are spread over the live brokers. More replicas than `max_replication_factor` of the service are
-        refused with INVALID_REPLICATION_FACTOR.
+        refused with INVALID_REPLICATION_FACTOR. A coordinated partition gets one home instead of replicas. If all brokers are stateless,
+        topics are coordinated by default.
 
         Reasons per topic: TOPIC_ALREADY_EXISTS, INVALID_TOPIC, INVALID_PARTITIONS, INVALID_REPLICATION_FACTOR, INVALID_CONFIGURATION. With a
         topic id also: TOPIC_ALREADY_EXISTS (another topic has it), INVALID_TOPIC (its remote segments were written under another name),
@@ -362,7 +379,8 @@ class ClusterMetadataServiceServicer:
 
         Errors:
         * `NOT_FOUND` (PARTITION_NOT_FOUND): no such partition.
-        * `INVALID_ARGUMENT` (INVALID_REPLICATION_FACTOR): the brokers are unknown, repeated, too many, or cannot replicate.
+        * `INVALID_ARGUMENT` (INVALID_REPLICATION_FACTOR): the brokers are unknown, repeated, too many, stateless or cannot replicate,
+        or the partition is coordinated.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -472,6 +490,11 @@ class ClusterMetadataServiceServicer:
 
 def add_ClusterMetadataServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
+            'AllocateBrokerId': grpc.unary_unary_rpc_method_handler(
+                    servicer.AllocateBrokerId,
+                    request_deserializer=aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.AllocateBrokerIdRequest.FromString,
+                    response_serializer=aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.AllocateBrokerIdResponse.SerializeToString,
+            ),
             'ClaimBrokerId': grpc.unary_unary_rpc_method_handler(
                     servicer.ClaimBrokerId,
                     request_deserializer=aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.ClaimBrokerIdRequest.FromString,
@@ -626,6 +649,33 @@ class ClusterMetadataService:
     * `INTERNAL` (INTERNAL): report the request id. RPCs on several topics return a `TopicResult` for
     each, with its own error reason.
     """
+
+    @staticmethod
+    def AllocateBrokerId(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/aquifer.metadata.v1.ClusterMetadataService/AllocateBrokerId',
+            aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.AllocateBrokerIdRequest.SerializeToString,
+            aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.AllocateBrokerIdResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
 
     @staticmethod
     def ClaimBrokerId(request,

@@ -42,6 +42,11 @@ class ClusterMetadataServiceStub:
     def __new__(cls, channel: _grpc.Channel) -> _Self: ...
     @_typing.overload
     def __new__(cls, channel: _aio.Channel) -> ClusterMetadataServiceAsyncStub: ...
+    AllocateBrokerId: _grpc.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.AllocateBrokerIdRequest, _cluster_metadata_service_pb2.AllocateBrokerIdResponse]
+    """Gives a stateless broker an id that no broker has, and that no other process gets. It needs no claim.
+
+    Errors: only the common ones; UNAVAILABLE during a recovery. A repeat allocates another id.
+    """
     ClaimBrokerId: _grpc.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.ClaimBrokerIdRequest, _cluster_metadata_service_pb2.ClaimBrokerIdResponse]
     """Reserves a broker id for a starting process, which does nothing with its logs until it has the id. The claim lasts one lease;
     repeat the call until the process has registered. Idempotent.
@@ -57,6 +62,7 @@ class ClusterMetadataServiceStub:
     Errors:
     * `FAILED_PRECONDITION` (STALE_BROKER_EPOCH): another incarnation holds a claim, or holds a live lease and is newer, claimed the id
       or has other log directories. Not for the holder of the claim.
+    * `INVALID_ARGUMENT` (INVALID_CONFIGURATION): a stateless broker has the id of one that keeps replicas.
     """
     Heartbeat: _grpc.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.HeartbeatRequest, _cluster_metadata_service_pb2.HeartbeatResponse]
     """Renews a broker's lease.
@@ -66,7 +72,8 @@ class ClusterMetadataServiceStub:
     * `FAILED_PRECONDITION` (STALE_BROKER_EPOCH): another incarnation has registered. Stop serving.
     """
     UnregisterBroker: _grpc.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.UnregisterBrokerRequest, _cluster_metadata_service_pb2.UnregisterBrokerResponse]
-    """Ends a broker's lease at once, on a clean shutdown. Idempotent.
+    """Ends a broker's lease at once, on a clean shutdown. Whenever a stateless broker's lease ends, it is removed as by
+    `RemoveBroker`. Idempotent.
 
     Errors: only the common ones.
     """
@@ -87,7 +94,8 @@ class ClusterMetadataServiceStub:
     """
     CreateTopics: _grpc.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.CreateTopicsRequest, _cluster_metadata_service_pb2.CreateTopicsResponse]
     """Creates topics; partitions are spread over the live brokers. More replicas than `max_replication_factor` of the service are
-    refused with INVALID_REPLICATION_FACTOR.
+    refused with INVALID_REPLICATION_FACTOR. A coordinated partition gets one home instead of replicas. If all brokers are stateless,
+    topics are coordinated by default.
 
     Reasons per topic: TOPIC_ALREADY_EXISTS, INVALID_TOPIC, INVALID_PARTITIONS, INVALID_REPLICATION_FACTOR, INVALID_CONFIGURATION. With a
     topic id also: TOPIC_ALREADY_EXISTS (another topic has it), INVALID_TOPIC (its remote segments were written under another name),
@@ -148,7 +156,8 @@ class ClusterMetadataServiceStub:
 
     Errors:
     * `NOT_FOUND` (PARTITION_NOT_FOUND): no such partition.
-    * `INVALID_ARGUMENT` (INVALID_REPLICATION_FACTOR): the brokers are unknown, repeated, too many, or cannot replicate.
+    * `INVALID_ARGUMENT` (INVALID_REPLICATION_FACTOR): the brokers are unknown, repeated, too many, stateless or cannot replicate,
+      or the partition is coordinated.
     """
     WatchClusterMetadata: _grpc.UnaryStreamMultiCallable[_cluster_metadata_service_pb2.WatchClusterMetadataRequest, _cluster_metadata_service_pb2.WatchClusterMetadataResponse]
     """Streams the state of the cluster, until cancelled: first a snapshot when `from_version` is 0 or
@@ -226,6 +235,11 @@ class ClusterMetadataServiceAsyncStub(ClusterMetadataServiceStub):
     """
 
     def __init__(self, channel: _aio.Channel) -> None: ...
+    AllocateBrokerId: _aio.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.AllocateBrokerIdRequest, _cluster_metadata_service_pb2.AllocateBrokerIdResponse]  # type: ignore[assignment]
+    """Gives a stateless broker an id that no broker has, and that no other process gets. It needs no claim.
+
+    Errors: only the common ones; UNAVAILABLE during a recovery. A repeat allocates another id.
+    """
     ClaimBrokerId: _aio.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.ClaimBrokerIdRequest, _cluster_metadata_service_pb2.ClaimBrokerIdResponse]  # type: ignore[assignment]
     """Reserves a broker id for a starting process, which does nothing with its logs until it has the id. The claim lasts one lease;
     repeat the call until the process has registered. Idempotent.
@@ -241,6 +255,7 @@ class ClusterMetadataServiceAsyncStub(ClusterMetadataServiceStub):
     Errors:
     * `FAILED_PRECONDITION` (STALE_BROKER_EPOCH): another incarnation holds a claim, or holds a live lease and is newer, claimed the id
       or has other log directories. Not for the holder of the claim.
+    * `INVALID_ARGUMENT` (INVALID_CONFIGURATION): a stateless broker has the id of one that keeps replicas.
     """
     Heartbeat: _aio.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.HeartbeatRequest, _cluster_metadata_service_pb2.HeartbeatResponse]  # type: ignore[assignment]
     """Renews a broker's lease.
@@ -250,7 +265,8 @@ class ClusterMetadataServiceAsyncStub(ClusterMetadataServiceStub):
     * `FAILED_PRECONDITION` (STALE_BROKER_EPOCH): another incarnation has registered. Stop serving.
     """
     UnregisterBroker: _aio.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.UnregisterBrokerRequest, _cluster_metadata_service_pb2.UnregisterBrokerResponse]  # type: ignore[assignment]
-    """Ends a broker's lease at once, on a clean shutdown. Idempotent.
+    """Ends a broker's lease at once, on a clean shutdown. Whenever a stateless broker's lease ends, it is removed as by
+    `RemoveBroker`. Idempotent.
 
     Errors: only the common ones.
     """
@@ -271,7 +287,8 @@ class ClusterMetadataServiceAsyncStub(ClusterMetadataServiceStub):
     """
     CreateTopics: _aio.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.CreateTopicsRequest, _cluster_metadata_service_pb2.CreateTopicsResponse]  # type: ignore[assignment]
     """Creates topics; partitions are spread over the live brokers. More replicas than `max_replication_factor` of the service are
-    refused with INVALID_REPLICATION_FACTOR.
+    refused with INVALID_REPLICATION_FACTOR. A coordinated partition gets one home instead of replicas. If all brokers are stateless,
+    topics are coordinated by default.
 
     Reasons per topic: TOPIC_ALREADY_EXISTS, INVALID_TOPIC, INVALID_PARTITIONS, INVALID_REPLICATION_FACTOR, INVALID_CONFIGURATION. With a
     topic id also: TOPIC_ALREADY_EXISTS (another topic has it), INVALID_TOPIC (its remote segments were written under another name),
@@ -332,7 +349,8 @@ class ClusterMetadataServiceAsyncStub(ClusterMetadataServiceStub):
 
     Errors:
     * `NOT_FOUND` (PARTITION_NOT_FOUND): no such partition.
-    * `INVALID_ARGUMENT` (INVALID_REPLICATION_FACTOR): the brokers are unknown, repeated, too many, or cannot replicate.
+    * `INVALID_ARGUMENT` (INVALID_REPLICATION_FACTOR): the brokers are unknown, repeated, too many, stateless or cannot replicate,
+      or the partition is coordinated.
     """
     WatchClusterMetadata: _aio.UnaryStreamMultiCallable[_cluster_metadata_service_pb2.WatchClusterMetadataRequest, _cluster_metadata_service_pb2.WatchClusterMetadataResponse]  # type: ignore[assignment]
     """Streams the state of the cluster, until cancelled: first a snapshot when `from_version` is 0 or
@@ -409,6 +427,17 @@ class ClusterMetadataServiceServicer(metaclass=_abc_1.ABCMeta):
     """
 
     @_abc_1.abstractmethod
+    def AllocateBrokerId(
+        self,
+        request: _cluster_metadata_service_pb2.AllocateBrokerIdRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_metadata_service_pb2.AllocateBrokerIdResponse, _abc.Awaitable[_cluster_metadata_service_pb2.AllocateBrokerIdResponse]]:
+        """Gives a stateless broker an id that no broker has, and that no other process gets. It needs no claim.
+
+        Errors: only the common ones; UNAVAILABLE during a recovery. A repeat allocates another id.
+        """
+
+    @_abc_1.abstractmethod
     def ClaimBrokerId(
         self,
         request: _cluster_metadata_service_pb2.ClaimBrokerIdRequest,
@@ -434,6 +463,7 @@ class ClusterMetadataServiceServicer(metaclass=_abc_1.ABCMeta):
         Errors:
         * `FAILED_PRECONDITION` (STALE_BROKER_EPOCH): another incarnation holds a claim, or holds a live lease and is newer, claimed the id
           or has other log directories. Not for the holder of the claim.
+        * `INVALID_ARGUMENT` (INVALID_CONFIGURATION): a stateless broker has the id of one that keeps replicas.
         """
 
     @_abc_1.abstractmethod
@@ -455,7 +485,8 @@ class ClusterMetadataServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _cluster_metadata_service_pb2.UnregisterBrokerRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_cluster_metadata_service_pb2.UnregisterBrokerResponse, _abc.Awaitable[_cluster_metadata_service_pb2.UnregisterBrokerResponse]]:
-        """Ends a broker's lease at once, on a clean shutdown. Idempotent.
+        """Ends a broker's lease at once, on a clean shutdown. Whenever a stateless broker's lease ends, it is removed as by
+        `RemoveBroker`. Idempotent.
 
         Errors: only the common ones.
         """
@@ -500,7 +531,8 @@ class ClusterMetadataServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_cluster_metadata_service_pb2.CreateTopicsResponse, _abc.Awaitable[_cluster_metadata_service_pb2.CreateTopicsResponse]]:
         """Creates topics; partitions are spread over the live brokers. More replicas than `max_replication_factor` of the service are
-        refused with INVALID_REPLICATION_FACTOR.
+        refused with INVALID_REPLICATION_FACTOR. A coordinated partition gets one home instead of replicas. If all brokers are stateless,
+        topics are coordinated by default.
 
         Reasons per topic: TOPIC_ALREADY_EXISTS, INVALID_TOPIC, INVALID_PARTITIONS, INVALID_REPLICATION_FACTOR, INVALID_CONFIGURATION. With a
         topic id also: TOPIC_ALREADY_EXISTS (another topic has it), INVALID_TOPIC (its remote segments were written under another name),
@@ -615,7 +647,8 @@ class ClusterMetadataServiceServicer(metaclass=_abc_1.ABCMeta):
 
         Errors:
         * `NOT_FOUND` (PARTITION_NOT_FOUND): no such partition.
-        * `INVALID_ARGUMENT` (INVALID_REPLICATION_FACTOR): the brokers are unknown, repeated, too many, or cannot replicate.
+        * `INVALID_ARGUMENT` (INVALID_REPLICATION_FACTOR): the brokers are unknown, repeated, too many, stateless or cannot replicate,
+          or the partition is coordinated.
         """
 
     @_abc_1.abstractmethod

@@ -171,6 +171,7 @@ cluster = Table(
     Column("access_version", BigInteger, nullable=False, server_default="0"),
     Column("access_suspended", Boolean, nullable=False, server_default="false"),
     Column("quota_version", BigInteger, nullable=False, server_default="0"),
+    Column("removed_broker_epoch", BigInteger, nullable=False, server_default="0"),
 )
 
 cluster_change = Table(

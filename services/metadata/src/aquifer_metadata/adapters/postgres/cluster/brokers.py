@@ -6,14 +6,14 @@ from functools import partial
 from typing import Any
 
 from aquifer_core.bounds.stored import BROKERS
-from aquifer_core.cluster_metadata.topology import BrokerInfo, Lease
+from aquifer_core.cluster_metadata.topology import STATELESS_FEATURE, BrokerInfo, Lease
 from aquifer_core.errors import (
     ErrorReason,
     InvalidRequestError,
     PreconditionError,
     RemoteResourceNotFoundError,
 )
-from sqlalchemy import Row, delete, func, or_, select, text, update
+from sqlalchemy import ColumnElement, Row, delete, exists, func, or_, select, text, update
 from sqlalchemy.dialects.postgresql import insert
 from sqlalchemy.ext.asyncio import AsyncConnection
 
@@ -21,6 +21,7 @@ from aquifer_metadata.adapters.postgres.cluster import broker_claims
 from aquifer_metadata.adapters.postgres.cluster import change_log as cluster_log
 from aquifer_metadata.adapters.postgres.cluster.partitions import apply_transition, move_homes
 from aquifer_metadata.adapters.postgres.cluster.rows import (
+    IS_COORDINATED,
     broker_from_row,
     broker_values,
     load_partitions,
@@ -28,8 +29,14 @@ from aquifer_metadata.adapters.postgres.cluster.rows import (
 from aquifer_metadata.adapters.postgres.engine.change_signal import CLUSTER, ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.recovery.state import check_not_recovering
-from aquifer_metadata.adapters.postgres.tables import broker, broker_config, topic_partition
-from aquifer_metadata.domain import leadership
+from aquifer_metadata.adapters.postgres.tables import (
+    broker,
+    broker_claim,
+    broker_config,
+    cluster,
+    topic_partition,
+)
+from aquifer_metadata.domain import leadership, stateless
 from aquifer_metadata.domain.cluster import BrokerClaim, RenewedLease
 
 _CONTROLLER_LOCK = 4_919_405_002
@@ -48,6 +55,20 @@ class SqlBrokerStore:
         self._signal = signal
         self._lease_ms = lease_ms
         self._longest_lease = timedelta(milliseconds=lease_ms) + _OTHERS_LEASES
+
+    async def allocate_id(self) -> int:
+
+        async def work(connection: AsyncConnection) -> int:
+            while True:
+                changes = await cluster_log.begin(connection)
+                await check_not_recovering(connection)
+                broker_id = stateless.id_at(await changes.finish(force=True))
+                if not await connection.scalar(select(_is_used(broker_id))):
+                    return broker_id
+
+        allocated = await self._database.write(work)
+        self._signal.changed(CLUSTER)
+        return allocated
 
     async def claim(self, claim: BrokerClaim) -> int:
 
@@ -74,6 +95,7 @@ class SqlBrokerStore:
                 return await self._registered_again(changes, found, broker_)
             if found is not None:
                 _refuse_older(found, broker_)
+                stateless.check_successor(broker_, broker_from_row(found))
             else:
                 registered = await connection.execute(select(func.count()).select_from(broker))
                 BROKERS.check(registered.scalar_one() + 1)
@@ -131,20 +153,14 @@ class SqlBrokerStore:
                     metadata={"brokerId": str(broker_id)},
                 )
             hosted = topic_partition.c.replicas.contains([broker_id])
-            if replicas := await load_partitions(connection, hosted):
+            if replicas := await load_partitions(connection, hosted, ~IS_COORDINATED):
                 raise InvalidRequestError(
                     f"broker {broker_id} still has replicas ({len(replicas)}, including"
                     f" {replicas[0].topic}-{replicas[0].state.partition}); reassign them first"
                 )
             if found.alive:
                 raise InvalidRequestError(f"broker {broker_id} is running; stop it first")
-            await connection.execute(delete(broker).where(broker.c.broker_id == broker_id))
-            await connection.execute(
-                delete(broker_config).where(broker_config.c.name == str(broker_id))
-            )
-            await broker_claims.forget(connection, broker_id)
-            changes.broker_ids.add(broker_id)
-            changes.broker_configs.add(str(broker_id))
+            await _delete(changes, broker.c.broker_id == broker_id)
             await changes.finish()
 
         await self._database.write(work)
@@ -204,13 +220,14 @@ class SqlBrokerStore:
         self, changes: cluster_log.ClusterTransaction, found: Row[Any], announced: BrokerInfo
     ) -> Lease:
         """Handles a repeated registration: renews the lease and updates the broker, keeping its epoch."""
-        if broker_values(broker_from_row(found)) != broker_values(announced):
-            changes.broker_ids.add(announced.broker_id)
         await changes.connection.execute(
             update(broker)
             .where(broker.c.broker_id == announced.broker_id)
             .values(**broker_values(announced), lease_expires_at=self._lease_end())
         )
+        if broker_values(broker_from_row(found)) != broker_values(announced):
+            changes.broker_ids.add(announced.broker_id)
+            await move_homes(changes)
         await changes.finish()
         return self._registration(changes, found.broker_epoch)
 
@@ -265,6 +282,32 @@ async def _end_leases(changes: cluster_log.ClusterTransaction, gone: Collection[
         partial(leadership.fenced, broker_ids=gone),
     )
     await move_homes(changes)
+    await _delete(changes, ~broker.c.alive & broker.c.features.contains([STATELESS_FEATURE]))
+
+
+async def _delete(changes: cluster_log.ClusterTransaction, condition: ColumnElement[bool]) -> None:
+    """Deletes registrations with their settings and claims."""
+    connection = changes.connection
+    statement = delete(broker).where(condition).returning(broker.c.broker_id, broker.c.broker_epoch)
+    for broker_id, broker_epoch in (await connection.execute(statement)).all():
+        # The registration has moved groups, and must go on fencing coordinators that missed it.
+        highest = func.greatest(cluster.c.removed_broker_epoch, broker_epoch)
+        await connection.execute(update(cluster).values(removed_broker_epoch=highest))
+        await connection.execute(
+            delete(broker_config).where(broker_config.c.name == str(broker_id))
+        )
+        await broker_claims.forget(connection, broker_id)
+        changes.broker_ids.add(broker_id)
+        changes.broker_configs.add(str(broker_id))
+
+
+def _is_used(broker_id: int) -> ColumnElement[bool]:
+    """After a rebuild, only its replicas tell of a broker that has yet to return."""
+    return or_(
+        exists().where(broker.c.broker_id == broker_id),
+        exists().where(broker_claim.c.broker_id == broker_id),
+        exists().where(topic_partition.c.replicas.contains([broker_id])),
+    )
 
 
 def _refuse_older(found: Row[Any], announced: BrokerInfo) -> None:

@@ -17,7 +17,7 @@ from aquifer_metadata.domain.coordination import check_coordinator
 
 _REGISTRATIONS = text("""
 SELECT max(broker_epoch) FILTER (WHERE alive AND broker_id = :broker_id) AS live_epoch,
-  coalesce(max(broker_epoch), 0) AS newest_epoch FROM broker
+  greatest(max(broker_epoch), (SELECT removed_broker_epoch FROM cluster), 0) AS newest_epoch FROM broker
 """)
 _VALUES = ("offset", "leader_epoch", "metadata", "commit_timestamp_ms", "retention_ms")
 _RESUMED_AT = (

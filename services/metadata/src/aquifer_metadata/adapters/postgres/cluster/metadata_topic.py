@@ -181,7 +181,9 @@ class SqlMetadataTopicStore:
         await self._database.write(work)
 
     async def _insert(self, changes: ClusterTransaction, new: NewTopic, state: TopicState) -> None:
-        live = sum(each.alive for each in await load_brokers(changes.connection))
+        live = sum(
+            each.alive and not each.is_stateless for each in await load_brokers(changes.connection)
+        )
         factor = min(new.replication_factor, live, self._defaults.max_replication_factor or live)
         partitions = await PartitionFactory(self._defaults).of_new(
             changes.connection, replace(new, replication_factor=max(1, factor))

@@ -1,5 +1,6 @@
 """Partition count, replica assignment and initial leaders of new partitions."""
 
+from collections import Counter
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 
@@ -11,17 +12,15 @@ from aquifer_core.cluster_metadata.topology import (
     PartitionInfo,
     TopicInfo,
 )
-from aquifer_core.config.definitions import refusal
-from aquifer_core.config.topic import DISKLESS_ENABLE, DISKLESS_MODE, is_coordinated, is_true
+from aquifer_core.config.topic import DISKLESS_ENABLE, is_coordinated, is_true
 from aquifer_core.errors import ErrorReason, InvalidRequestError
-from aquifer_core.journal.logs import COORDINATED_FEATURE
+from aquifer_core.ids import KafkaUuid
 from sqlalchemy import func, select
 from sqlalchemy.ext.asyncio import AsyncConnection
 
-from aquifer_metadata.adapters.postgres.cluster.rows import load_brokers
+from aquifer_metadata.adapters.postgres.cluster.rows import IS_COORDINATED, load_brokers
 from aquifer_metadata.adapters.postgres.tables import topic_partition
-from aquifer_metadata.domain import leadership, placement
-from aquifer_metadata.domain.homes import home_of
+from aquifer_metadata.domain import homes, leadership, placement, stateless
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -46,6 +45,7 @@ class PartitionFactory:
         self._defaults = defaults
         self._brokers: tuple[BrokerInfo, ...] | None = None
         self._present: int | None = None
+        self._homes: Counter[int] | None = None
 
     def check_total(self, growths: Iterable[tuple[int, int]]) -> None:
         """Checks a request, given as the partition counts of its topics before and after.
@@ -65,6 +65,11 @@ class PartitionFactory:
             return len(new.assignments)
         return self._defaults.num_partitions if new.num_partitions == -1 else new.num_partitions
 
+    async def with_default_mode(self, connection: AsyncConnection, new: NewTopic) -> NewTopic:
+        """See `stateless.with_default_mode`."""
+        brokers = await self._all_brokers(connection)
+        return replace(new, configs=stateless.with_default_mode(new.configs, brokers))
+
     async def of_new(self, connection: AsyncConnection, new: NewTopic) -> tuple[PartitionInfo, ...]:
         """All partitions of a new topic.
 
@@ -72,11 +77,18 @@ class PartitionFactory:
             InvalidRequestError: the request is invalid (INVALID_PARTITIONS,
                 INVALID_REPLICATION_FACTOR).
         """
-        if is_coordinated(new.configs):
-            # Tools set a replication factor, which has no meaning here.
-            numbers = await self._replicas_of_new(connection, replace(new, replication_factor=1))
-            return await self._at_homes(connection, new.name, numbers)
-        return await self._placed(connection, await self._replicas_of_new(connection, new))
+        count, factor = self.count_of(new), new.replication_factor
+        if not 0 < count <= self._defaults.max_partitions:
+            raise self._partitions_refused(new.name, self._out_of_range(count, 1))
+        if new.assignments and new.num_partitions not in (-1, len(new.assignments)):
+            raise self._partitions_refused(new.name, "the count contradicts the assignments")
+        return await self._added(
+            connection,
+            TopicInfo(topic_id=KafkaUuid.ZERO, name=new.name, partitions=(), configs=new.configs),
+            count=count,
+            factor=self._defaults.replication_factor if factor == -1 else factor,
+            assignments=new.assignments,
+        )
 
     async def of_grown(
         self, connection: AsyncConnection, found: TopicInfo, new: NewPartitions
@@ -87,26 +99,60 @@ class PartitionFactory:
             InvalidRequestError: the request is invalid (INVALID_PARTITIONS,
                 INVALID_REPLICATION_FACTOR).
         """
-        replicas = await self._replicas_of_grown(connection, found, new)
-        if is_coordinated(found.configs):
-            return await self._at_homes(connection, found.name, replicas)
+        present = len(found.partitions)
+        count = new.total_count - present
+        if count <= 0 or new.total_count > self._defaults.max_partitions:
+            raise self._partitions_refused(
+                new.name, self._out_of_range(new.total_count, present + 1)
+            )
+        if new.assignments and len(new.assignments) != count:
+            raise self._partitions_refused(new.name, "the count contradicts the assignments")
+        return await self._added(
+            connection,
+            found,
+            count=count,
+            factor=found.partitions[0].replication_factor,
+            assignments=new.assignments,
+        )
+
+    async def _added(
+        self,
+        connection: AsyncConnection,
+        topic: TopicInfo,
+        *,
+        count: int,
+        factor: int,
+        assignments: Mapping[int, tuple[int, ...]],
+    ) -> tuple[PartitionInfo, ...]:
+        first, has_homes = len(topic.partitions), is_coordinated(topic.configs)
+        if assignments:
+            placement.check_assignments(
+                assignments,
+                first_partition=first,
+                known=frozenset(each.broker_id for each in await self._all_brokers(connection)),
+                most=None if has_homes else self._defaults.max_replication_factor,
+            )
+        elif has_homes:
+            placement.check_unused_factor(factor)
+        if has_homes:
+            return await self._at_homes(connection, topic, range(first, first + count))
+        replicas = assignments or await self._spread(
+            connection, topic.configs, first_partition=first, count=count, factor=factor
+        )
         return await self._placed(connection, replicas)
 
     async def _at_homes(
-        self, connection: AsyncConnection, name: str, numbers: Iterable[int]
+        self, connection: AsyncConnection, topic: TopicInfo, numbers: range
     ) -> tuple[PartitionInfo, ...]:
-        live = [each for each in await self._all_brokers(connection) if each.alive]
-        lacking = [each.broker_id for each in live if COORDINATED_FEATURE not in each.features]
-        if lacking or not live:
-            raise refusal(
-                DISKLESS_MODE,
-                "coordinator",
-                f"every broker must be upgraded and have remote storage enabled; check brokers {lacking}",
-            )
-        ids = [each.broker_id for each in live]
-        return await self._placed(
-            connection, {each: (home_of(name, each, ids),) for each in numbers}
+        if self._homes is None:
+            leader = topic_partition.c.leader
+            counts = select(leader, func.count()).where(IS_COORDINATED).group_by(leader)
+            self._homes = Counter({row[0]: row[1] for row in await connection.execute(counts)})
+        made = homes.created(
+            numbers, await self._all_brokers(connection), present=topic.partitions, load=self._homes
         )
+        self._homes.update(each.leader for each in made)
+        return made
 
     async def _placed(
         self, connection: AsyncConnection, replicas: Mapping[int, tuple[int, ...]]
@@ -120,57 +166,6 @@ class PartitionFactory:
         return tuple(
             leadership.created(number, replicas[number], live) for number in sorted(replicas)
         )
-
-    async def _replicas_of_new(
-        self, connection: AsyncConnection, new: NewTopic
-    ) -> dict[int, tuple[int, ...]]:
-        count = self.count_of(new)
-        if not 0 < count <= self._defaults.max_partitions:
-            raise self._partitions_refused(new.name, self._out_of_range(count, 1))
-        if new.assignments:
-            if new.num_partitions not in (-1, len(new.assignments)):
-                raise self._partitions_refused(new.name, "the count contradicts the assignments")
-            known = frozenset(known.broker_id for known in await self._all_brokers(connection))
-            placement.check_assignments(
-                new.assignments,
-                first_partition=0,
-                known=known,
-                most=self._defaults.max_replication_factor,
-            )
-            return dict(new.assignments)
-        factor = new.replication_factor
-        return await self._spread(
-            connection,
-            new.configs,
-            first_partition=0,
-            count=count,
-            factor=self._defaults.replication_factor if factor == -1 else factor,
-        )
-
-    async def _replicas_of_grown(
-        self, connection: AsyncConnection, found: TopicInfo, new: NewPartitions
-    ) -> Mapping[int, tuple[int, ...]]:
-        present = len(found.partitions)
-        count = new.total_count - present
-        if count <= 0 or new.total_count > self._defaults.max_partitions:
-            raise self._partitions_refused(
-                new.name, self._out_of_range(new.total_count, present + 1)
-            )
-        if not new.assignments:
-            factor = found.partitions[0].replication_factor
-            return await self._spread(
-                connection, found.configs, first_partition=present, count=count, factor=factor
-            )
-        if len(new.assignments) != count:
-            raise self._partitions_refused(new.name, "the count contradicts the assignments")
-        known = frozenset(known.broker_id for known in await self._all_brokers(connection))
-        placement.check_assignments(
-            new.assignments,
-            first_partition=present,
-            known=known,
-            most=self._defaults.max_replication_factor,
-        )
-        return new.assignments
 
     async def _spread(
         self,

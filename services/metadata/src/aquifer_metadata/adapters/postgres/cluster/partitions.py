@@ -1,5 +1,7 @@
 """Applies the election rules to stored partitions, one transaction per batch."""
 
+import uuid
+from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import Protocol, TypeVar
 
@@ -21,7 +23,7 @@ from aquifer_core.errors import (
     RemoteResourceNotFoundError,
 )
 from aquifer_core.text.escaping import shortened
-from sqlalchemy import ColumnElement, Integer, any_, literal, select
+from sqlalchemy import ColumnElement, Integer, any_, literal
 from sqlalchemy.dialects.postgresql import ARRAY
 from sqlalchemy.ext.asyncio import AsyncConnection
 
@@ -29,6 +31,7 @@ from aquifer_metadata.adapters.postgres.cluster import change_log as cluster_log
 from aquifer_metadata.adapters.postgres.cluster.change_log import ClusterTransaction
 from aquifer_metadata.adapters.postgres.cluster.group_rewind import ResumedLog, rewind_groups
 from aquifer_metadata.adapters.postgres.cluster.rows import (
+    IS_COORDINATED,
     PartitionKey,
     StoredPartition,
     has_id_of,
@@ -41,9 +44,8 @@ from aquifer_metadata.adapters.postgres.cluster.rows import (
 )
 from aquifer_metadata.adapters.postgres.engine.change_signal import CLUSTER, ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database
-from aquifer_metadata.adapters.postgres.tables import coordinated_log, topic, topic_partition
-from aquifer_metadata.domain import leadership, placement
-from aquifer_metadata.domain.homes import homed
+from aquifer_metadata.adapters.postgres.tables import topic, topic_partition
+from aquifer_metadata.domain import homes, leadership, placement
 
 _Request = TypeVar("_Request", bound=IsrChange | ReplicaReport | TopicPartition)
 
@@ -74,12 +76,18 @@ async def apply_transition(
 
 async def move_homes(changes: ClusterTransaction, *, registered: int | None = None) -> None:
     """Gives the coordinated partitions their homes among the brokers that are alive now."""
-    live = await live_broker_epochs(changes.connection)
-    has_log = topic_partition.c.topic_id.in_(select(coordinated_log.c.topic_id))
+    before: defaultdict[uuid.UUID, list[PartitionInfo]] = defaultdict(list)
+    for each in await load_partitions(changes.connection, IS_COORDINATED):
+        if each.coordinated:
+            before[each.key[0]].append(each.state)
+    if not before:
+        return
+    able = homes.candidates(await load_brokers(changes.connection))
     changed = {
-        each.key: after
-        for each in await load_partitions(changes.connection, has_log)
-        if (after := homed(each.state, each.topic, live, registered=registered)) != each.state
+        (topic_id, new.partition): new
+        for topic_id, partitions in homes.rehomed(before, able, registered=registered).items()
+        for old, new in zip(before[topic_id], partitions, strict=True)
+        if new is not old
     }
     await _store(changes, changed)
 
@@ -127,6 +135,8 @@ class SqlPartitionStore:
 
             def reported(report: ReplicaReport, stored: StoredPartition) -> PartitionInfo:
                 before = stored.state
+                if stored.coordinated:
+                    return homes.reported(before, broker_id, report)
                 after = leadership.reported(before, broker_id, report, live, unclean=stored.unclean)
                 has_recovered = before.leader_recovering and not after.leader_recovering
                 if has_recovered and report.resume_offset is not None:
@@ -138,6 +148,9 @@ class SqlPartitionStore:
             found = await _by_id(changes.connection, reports)
             results = await _apply_each(changes, zip(reports, found, strict=True), reported)
             await rewind_groups(changes.connection, resumed)
+            outcomes = zip(found, results, strict=True)
+            if any(stored and stored.coordinated and result.changed for stored, result in outcomes):
+                await move_homes(changes)
             return results
 
         await self._write(work)
@@ -148,6 +161,8 @@ class SqlPartitionStore:
         elect = leadership.elected_by_type if per_partition else leadership.elected
 
         def elected(stored: StoredPartition, live: Mapping[int, BrokerInfo]) -> PartitionInfo:
+            if stored.coordinated:
+                return homes.elected(stored.state)
             after = elect(stored.state, live, unclean=unclean)
             is_unclean = unclean and stored.state.leader == NO_LEADER
             if (
@@ -191,6 +206,8 @@ class SqlPartitionStore:
 
             def move(name: TopicPartition, stored: StoredPartition) -> PartitionInfo:
                 target = target_of[name]
+                if stored.coordinated:
+                    return homes.reassigned(stored.state, target)
                 if per_partition and not target:
                     return leadership.reassignment_cancelled(stored.state, live)
                 placement.check_replica_count(len(target), most)

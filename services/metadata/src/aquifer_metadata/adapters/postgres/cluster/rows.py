@@ -5,7 +5,7 @@ import uuid
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import asdict
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from aquifer_core.cluster_metadata.topology import (
     BrokerInfo,
@@ -40,7 +40,13 @@ from sqlalchemy.dialects.postgresql import ARRAY, insert
 from sqlalchemy.ext.asyncio import AsyncConnection
 from sqlalchemy.sql.expression import bindparam
 
-from aquifer_metadata.adapters.postgres.tables import broker, broker_config, topic, topic_partition
+from aquifer_metadata.adapters.postgres.tables import (
+    broker,
+    broker_config,
+    coordinated_log,
+    topic,
+    topic_partition,
+)
 from aquifer_metadata.domain.broker_defaults import BrokerDefaults
 from aquifer_metadata.domain.topic_config import UNCLEAN_ELECTION, is_true
 
@@ -48,6 +54,9 @@ PartitionKey = tuple[uuid.UUID, int]
 
 _ROWS_PER_STEP = 1_000
 _ELECTION_CONFIGS = (UNCLEAN_ELECTION, DISKLESS_ENABLE, DISKLESS_MODE, DISKLESS_USED)
+
+IS_COORDINATED: Final = topic_partition.c.topic_id.in_(select(coordinated_log.c.topic_id))
+"""A condition on partitions."""
 
 
 class StoredPartition(NamedTuple):

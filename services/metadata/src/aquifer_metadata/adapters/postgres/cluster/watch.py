@@ -72,7 +72,10 @@ class SqlClusterWatch:
             if row is None:
                 return await _snapshot(connection, 0)
             delta = await _delta(connection, version, row.version)
-            update = delta or await _snapshot(connection, row.version)
+            update = delta or replace(
+                await _snapshot(connection, row.version),
+                removed_broker_epoch=row.removed_broker_epoch,
+            )
             return replace(update, wal_epoch=row.wal_epoch, wal_floor=row.wal_floor)
 
         return await self._database.snapshot(work)

@@ -1,0 +1,43 @@
+"""The settings that `broker.stateless` requires or excludes."""
+
+from collections.abc import Container, Mapping
+from pathlib import Path
+from typing import Any, Final
+
+from aquifer_core.config.definitions import refusal
+
+from aquifer_broker.log.dirs.scratch import SCRATCH_NAME
+
+STATELESS: Final = "broker.stateless"
+
+
+def check_stateless(values: Mapping[str, Any], given: Mapping[str, str]) -> None:
+    """Raises `InvalidConfigurationError` for a setting that a stateless broker needs or cannot honour."""
+    if not values[STATELESS]:
+        return
+    for key, reason in (
+        ("node.id", "gets its id from the metadata service"),
+        ("broker.id", "gets its id from the metadata service"),
+        ("aquifer.lost.log.dirs", "has no logs to lose"),
+    ):
+        if key in given:
+            raise refusal(key, given[key], f"a stateless broker {reason}; remove it or {STATELESS}")
+    if not values["remote.log.storage.enable"]:
+        remedy = "a stateless broker keeps all records in remote storage; set remote.log.storage.enable=true"
+        raise refusal(STATELESS, "true", remedy)
+
+
+def log_dirs(values: Mapping[str, Any], given: Container[str]) -> tuple[Path, ...]:
+    """The configured directories. A stateless broker has no default.
+
+    Raises:
+        InvalidConfigurationError: One is inside scratch space.
+    """
+    if values[STATELESS] and "log.dirs" not in given and "log.dir" not in given:
+        return ()
+    paths = tuple(map(Path, values["log.dirs"]))
+    for each in paths:
+        if SCRATCH_NAME in each.absolute().parts:
+            remedy = f"stateless brokers empty directories named {SCRATCH_NAME}; use another one"
+            raise refusal("log.dirs", str(each), remedy)
+    return paths

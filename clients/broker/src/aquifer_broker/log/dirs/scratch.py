@@ -1,0 +1,96 @@
+"""The scratch space of a stateless broker: log dirs that last only as long as its process."""
+
+import fcntl
+import os
+import shutil
+import tempfile
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
+from typing import Final
+
+from aquifer_core.config.definitions import refusal
+from aquifer_core.formats.log_dir.segment_files import META_PROPERTIES_NAME
+
+SCRATCH_NAME: Final = "stateless.scratch"
+"""No other broker may have this name in the path of a log dir."""
+
+_KEY: Final = "log.dirs"
+_TEMPORARY_PREFIX: Final = "aquifer-broker-"
+
+
+@contextmanager
+def scratch_dirs(parents: Sequence[Path]) -> Iterator[tuple[Path, ...]]:
+    """An empty, locked directory `SCRATCH_NAME` in each parent, or without parents in a temporary one. Blocks.
+
+    Nothing else in a parent is ever deleted.
+
+    Raises:
+        InvalidConfigurationError: A parent is another broker's, or is not writable.
+    """
+    with ExitStack() as held:
+        unique = dict.fromkeys(each.resolve() for each in parents)
+        try:
+            dirs = tuple(
+                held.enter_context(_emptied(parent))
+                for parent in unique or [held.enter_context(_temporary())]
+            )
+        except OSError as error:
+            remedy = f"{error}; set it to a writable directory"
+            raise refusal(_KEY, ",".join(map(str, parents)), remedy) from error
+        yield dirs
+
+
+@contextmanager
+def _emptied(parent: Path) -> Iterator[Path]:
+    if (parent / META_PROPERTIES_NAME).exists():
+        remedy = "it holds the logs of a broker that is not stateless; use another directory"
+        raise refusal(_KEY, str(parent), remedy)
+    path = parent / SCRATCH_NAME
+    path.mkdir(parents=True, exist_ok=True)
+    with ExitStack() as held:
+        try:
+            held.enter_context(_locked(path))
+        except BlockingIOError as error:
+            remedy = "another process uses it; stop it or use another directory"
+            raise refusal(_KEY, str(parent), remedy) from error
+        _empty(path)
+        try:
+            yield path
+        finally:
+            with suppress(OSError):  # the next start empties it
+                _empty(path)
+
+
+@contextmanager
+def _temporary() -> Iterator[Path]:
+    """Also deletes the directories of killed brokers."""
+    pattern = f"{_TEMPORARY_PREFIX}*/{SCRATCH_NAME}/{META_PROPERTIES_NAME}"
+    # That file is written under the lock, so a directory that is only being made does not match.
+    for found in Path(tempfile.gettempdir()).glob(pattern):
+        with suppress(OSError), _locked(found.parent):
+            owner = found.parent.parent
+            if not owner.is_symlink() and owner.stat().st_uid == os.getuid():
+                shutil.rmtree(found.parent)
+                owner.rmdir()
+    with tempfile.TemporaryDirectory(prefix=_TEMPORARY_PREFIX, ignore_cleanup_errors=True) as name:
+        yield Path(name)
+
+
+@contextmanager
+def _locked(directory: Path) -> Iterator[None]:
+    """Locks the directory itself, because a lock file would be deleted with its contents."""
+    descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
+    try:
+        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        yield
+    finally:
+        os.close(descriptor)
+
+
+def _empty(directory: Path) -> None:
+    for each in directory.iterdir():
+        if each.is_dir() and not each.is_symlink():
+            shutil.rmtree(each)
+        else:
+            each.unlink()

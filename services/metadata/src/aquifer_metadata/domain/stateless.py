@@ -1,0 +1,66 @@
+"""Ids of stateless brokers, and the topics of a cluster that has no others."""
+
+from collections.abc import Collection, Mapping
+from typing import Final
+
+from aquifer_core.cluster_metadata.topology import BrokerInfo, are_all_stateless
+from aquifer_core.config.definitions import refusal
+from aquifer_core.config.topic import DISKLESS_ENABLE, DISKLESS_MODE, is_coordinated, is_true
+from aquifer_core.errors import InvalidConfigurationError
+
+from aquifer_metadata.domain.topic_config import list_items
+
+FIRST_ID: Final = 1_000_000_000
+# Ids stay below 2**30: Java clients name their connection to a coordinator 2**31 - 1 - id.
+_IDS: Final = 70_000_000
+
+_ONLY_COORDINATED: Final = "every broker is stateless, and those serve only coordinated topics"
+
+
+def id_at(version: int) -> int:
+    """The id that is allocated in a version of the cluster. Versions never repeat, even after a rebuild."""
+    return FIRST_ID + version % _IDS
+
+
+def check_successor(announced: BrokerInfo, previous: BrokerInfo) -> None:
+    """Keeps a stateless broker from taking the id, and so the replicas, of another kind of broker.
+
+    Raises:
+        InvalidConfigurationError: It would.
+    """
+    if announced.is_stateless and not previous.is_stateless:
+        raise InvalidConfigurationError(
+            f"another broker has been configured with node.id={announced.broker_id}; start this"
+            f" stateless broker again, and keep configured ids below {FIRST_ID}",
+            metadata={"brokerId": str(announced.broker_id)},
+        )
+
+
+def with_default_mode(
+    configs: Mapping[str, str], brokers: Collection[BrokerInfo]
+) -> Mapping[str, str]:
+    """The configs of a new topic, which is coordinated by default if all registered brokers are stateless.
+
+    A stopped broker counts: the mode is permanent, and must not depend on a passing outage.
+
+    Raises:
+        InvalidConfigurationError: The configs need a broker with a disk, and there is none.
+    """
+    if is_coordinated(configs) or not are_all_stateless(brokers):
+        return configs
+    chosen = {DISKLESS_ENABLE: "true", DISKLESS_MODE: "coordinator", **configs}
+    if "compact" in list_items(configs.get("cleanup.policy", "")):
+        raise refusal(
+            "cleanup.policy",
+            configs["cleanup.policy"],
+            f"{_ONLY_COORDINATED}, which cannot be compacted; add a broker with a disk, or keep every"
+            " record with cleanup.policy=delete and retention.ms=-1 (Kafka Streams: prefix both with 'topic.')",
+        )
+    for key, fits in (
+        (DISKLESS_ENABLE, is_true(chosen, DISKLESS_ENABLE)),
+        (DISKLESS_MODE, is_coordinated(chosen)),
+    ):
+        if not fits:
+            remedy = f"{_ONLY_COORDINATED}; remove the setting, or add a broker with a disk"
+            raise refusal(key, chosen[key], remedy)
+    return chosen
