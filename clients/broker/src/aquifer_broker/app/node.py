@@ -3,7 +3,6 @@
 import asyncio
 from contextlib import AsyncExitStack, ExitStack
 from dataclasses import replace
-from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -46,6 +45,7 @@ from aquifer_broker.handlers.registry import build_handlers
 from aquifer_broker.handlers.services import BrokerServices
 from aquifer_broker.log.dirs.scratch import scratch_dirs
 from aquifer_broker.log.disk_work import on_disk
+from aquifer_broker.log.manager import LogManager
 from aquifer_broker.peers.dispatch import PeerDispatcher
 from aquifer_broker.protocol.client import Client, Deferred, Reply
 from aquifer_broker.protocol.dispatch import Dispatcher
@@ -156,8 +156,7 @@ class BrokerNode:
             metadata, logs, broker_id=self.config.node_id, incarnation=self._incarnation
         )
         if self.config.is_stateless:
-            loop = asyncio.get_running_loop()
-            logs.on_log_dir_offline(partial(loop.call_soon_threadsafe, self._scratch_failed))
+            self._stop_on_failure_of(logs)
         else:
             await enter(claim)
         await self._security.start(starting, metadata.access, self.view)
@@ -186,8 +185,8 @@ class BrokerNode:
             )
         )
         await claim.release()
-        for each in (*parts.election_loops(base), services.producer_ids.loop):
-            await enter(each)
+        for loop in (*parts.election_loops(base), services.producer_ids.loop):
+            await enter(loop)
         await self._await_registration(lease, components)
         if components.metadata_topic is not None:
             await enter(components.metadata_topic.loop)
@@ -253,10 +252,15 @@ class BrokerNode:
         self.database_replaced = True
         self.stopping.set()
 
-    def _scratch_failed(self, path: Path) -> None:
+    def _stop_on_failure_of(self, logs: LogManager) -> None:
         """A log dir stays offline until a restart, which costs a stateless broker nothing."""
-        self.failed_scratch = path
-        self.stopping.set()
+        loop = asyncio.get_running_loop()
+
+        def from_any_thread(path: Path) -> None:
+            self.failed_scratch = path
+            loop.call_soon_threadsafe(self.stopping.set)
+
+        logs.on_log_dir_offline(from_any_thread)
 
     def _superseded(self) -> None:
         self.superseded = True
