@@ -1,10 +1,11 @@
-"""Atomic, durable replacement of small files."""
+"""Atomic, durable replacement of small files. Nothing in a stateless broker's scratch space is flushed."""
 
 import os
 from pathlib import Path
 
 from aquifer_core.formats.batches.checksum import Buffer
 
+from aquifer_broker.log.dirs.scratch import SCRATCH_NAME
 from aquifer_broker.log.segments.open_files import needs_free_file
 
 
@@ -23,7 +24,7 @@ def write_atomically(path: Path, data: Buffer) -> None:
         view = memoryview(data)
         while view:
             view = view[os.write(descriptor, view) :]
-        os.fsync(descriptor)
+        _fsync(descriptor, path)
     finally:
         os.close(descriptor)
     temporary.replace(path)
@@ -35,7 +36,7 @@ def fsync_directory(path: Path) -> None:
     with needs_free_file(path):
         descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
     try:
-        os.fsync(descriptor)
+        _fsync(descriptor, path)
     finally:
         os.close(descriptor)
 
@@ -48,6 +49,11 @@ def fsync_path(path: Path) -> None:
     except FileNotFoundError:
         return
     try:
-        os.fsync(descriptor)
+        _fsync(descriptor, path)
     finally:
         os.close(descriptor)
+
+
+def _fsync(descriptor: int, path: Path) -> None:
+    if SCRATCH_NAME not in path.parts:
+        os.fsync(descriptor)

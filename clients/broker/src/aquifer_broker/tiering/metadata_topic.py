@@ -110,7 +110,8 @@ class MetadataTopicKeeper:
             ) from error
 
     async def _add_replicas(self) -> None:
-        topic, live = find_metadata_topic(self._view.topics.values()), self._view.live_brokers()
+        topic = find_metadata_topic(self._view.topics.values())
+        live = [each for each in self._view.live_brokers() if not each.is_stateless]
         keepers = [each.broker_id for each in live if METADATA_TOPIC_FEATURE in each.features]
         if topic is None or keepers[:1] != [self._node_id]:
             return

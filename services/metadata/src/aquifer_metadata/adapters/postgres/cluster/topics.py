@@ -206,9 +206,12 @@ class SqlTopicStore:
 
     async def _created(self, creation: _Creation, new: NewTopic) -> TopicResult:
         connection = creation.changes.connection
-        given, new = new, replace(new, configs=configs_to_store(new.configs))
+        given = new
         try:
             check_topic_name(new.name)
+            if new.topic_id is None and collision_name(new.name) not in creation.taken:
+                new = await creation.factory.with_default_mode(connection, new)
+            new = replace(new, configs=configs_to_store(new.configs))
             creation.defaults.check(new.configs)
             check_protected_configs({}, new.configs)
             if (recovered := await _find_recovered(connection, new)) is not None:

@@ -36,7 +36,7 @@ _RAISE_COUNTERS: Final = text("""
 WITH clock AS (SELECT (extract(epoch FROM now()) * 1000000)::bigint AS micros),
 producers AS (UPDATE producer_id_block SET next_producer_id = greatest(next_producer_id, :next_producer_id)),
 watches AS (UPDATE remote_log_partition SET version = greatest(version, micros) FROM clock)
-UPDATE cluster SET cluster_id = :cluster_id, version = greatest(:version, micros),
+UPDATE cluster SET cluster_id = :cluster_id, version = greatest(:version, micros), removed_broker_epoch = 0,
   wal_floor = greatest(wal_epoch, micros / 1000), wal_epoch = greatest(wal_epoch, micros / 1000) + 1 FROM clock
 """)
 # Also cancels a deletion that was undone after the database's backup was taken.

@@ -92,7 +92,8 @@ class SqlRecoveryStore:
         async def snapshot(connection: AsyncConnection) -> manifest.ClusterManifest | None:
             overtaken = (await load_state(connection)).manifest_sequence != state.manifest_sequence
             # There are no brokers in a new database, nor during a recovery.
-            if overtaken or not await connection.scalar(select(exists(broker.select()))):
+            had_brokers = exists(broker.select()) | (cluster.c.removed_broker_epoch > 0)
+            if overtaken or not await connection.scalar(select(had_brokers)):
                 return None
             return await manifest.read_manifest(connection)
 
