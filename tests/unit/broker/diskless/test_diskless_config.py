@@ -3,7 +3,13 @@
 import pytest
 from aquifer_broker.config.topic_config import validate_topic_configs
 from aquifer_broker.log.config import LogConfig
-from aquifer_core.config.topic import check_topic_configs, implied_configs
+from aquifer_core.config.declared import (
+    configs_to_store,
+    declared_configs,
+    implied_of,
+    with_implied_mode,
+)
+from aquifer_core.config.topic import check_topic_configs, diskless_mode, implied_configs
 from aquifer_core.errors import InvalidConfigurationError
 
 DISKLESS = {"diskless.enable": "true"}
@@ -36,3 +42,24 @@ def test_broker_without_storage_refuses_diskless_topics(tiering, remedy):
         validate_topic_configs(
             DISKLESS, defaults=LogConfig(), remote_storage_available=tiering, wal_available=False
         )
+
+
+def test_a_mode_that_the_cluster_chose_is_a_default_until_it_is_set():
+    stored = configs_to_store(with_implied_mode({"retention.ms": "1"}))
+    assert diskless_mode(stored) == "coordinator"
+    assert declared_configs(stored) == {"retention.ms": "1"}
+    assert implied_of(stored).keys() == {
+        "diskless.enable",
+        "diskless.mode",
+        "remote.storage.enable",
+    }
+
+    # AlterConfigs deletes every stored key that it omits.
+    assert configs_to_store({"retention.ms": "1"}, stored, stored.keys()) == stored
+    declared = configs_to_store(stored, stored, {"diskless.mode"})
+    assert declared_configs(declared) == {"retention.ms": "1", "diskless.mode": "coordinator"}
+    for key, value in (("diskless.mode", "leader"), ("diskless.enable", "false")):
+        with pytest.raises(InvalidConfigurationError, match=key):
+            check_topic_configs(
+                configs_to_store(stored | {key: value}, stored, {key}), before=stored
+            )

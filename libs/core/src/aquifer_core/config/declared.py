@@ -10,6 +10,8 @@ from typing import Final
 
 from aquifer_core.cluster_metadata.recovery import EXPIRATION_PAUSED
 from aquifer_core.config.topic import (
+    DISKLESS_ENABLE,
+    DISKLESS_MODE,
     DISKLESS_USED,
     REMOTE_STORAGE_ENABLE,
     implied_configs,
@@ -22,13 +24,18 @@ __all__ = [
     "declared_configs",
     "implied_of",
     "operator_configs",
+    "with_implied_mode",
 ]
 
 _MARKERS: Final = {
     key: f"aquifer.declared.{key}" for key in (REMOTE_STORAGE_ENABLE, EXPIRATION_PAUSED)
 }
 
-INTERNAL_KEYS: Final = frozenset({DISKLESS_USED, *_MARKERS.values()})
+# Users normally set these two, so their markers record the opposite.
+_COORDINATED: Final = {DISKLESS_ENABLE: "true", DISKLESS_MODE: "coordinator"}
+_IMPLIED_MARKERS: Final = {key: f"aquifer.implied.{key}" for key in _COORDINATED}
+
+INTERNAL_KEYS: Final = frozenset({DISKLESS_USED, *_MARKERS.values(), *_IMPLIED_MARKERS.values()})
 """Keys with which the cluster keeps its own records among a topic's configs."""
 
 
@@ -44,6 +51,12 @@ def configs_to_store(
         before: What was stored before the change; None for a new topic.
         given: The keys that the change names.
     """
+    configs = dict(configs)
+    for key, marker in _IMPLIED_MARKERS.items():
+        if marker in (before or {}) and key in configs and key in given:
+            configs.pop(marker, None)
+        elif marker in (before or {}):
+            configs |= {key: _COORDINATED[key], marker: "true"}
     stored = {**configs, **implied_configs(configs, before)}
     for key, marker in _MARKERS.items():
         is_declared = key in configs and (
@@ -56,12 +69,22 @@ def configs_to_store(
     return stored
 
 
+def with_implied_mode(configs: Mapping[str, str]) -> dict[str, str]:
+    """The configs of a new topic that the cluster makes coordinated. What a user has set stays as it is."""
+    implied = {}
+    for key in _COORDINATED.keys() - configs.keys():
+        implied |= {key: _COORDINATED[key], _IMPLIED_MARKERS[key]: "true"}
+    return {**configs, **implied}
+
+
 def declared_configs(stored: Mapping[str, str]) -> dict[str, str]:
     """The stored configs of a topic that a user has set."""
     return {
         key: value
         for key, value in stored.items()
-        if key not in INTERNAL_KEYS and (not _may_be_added(key, stored) or _MARKERS[key] in stored)
+        if key not in INTERNAL_KEYS
+        and _IMPLIED_MARKERS.get(key) not in stored
+        and (not _may_be_added(key, stored) or _MARKERS[key] in stored)
     }
 
 
@@ -73,7 +96,7 @@ def operator_configs(stored: Mapping[str, str]) -> dict[str, str]:
 
 def implied_of(stored: Mapping[str, str]) -> dict[str, str]:
     """The stored configs that follow from a topic being diskless, now or earlier."""
-    hidden = stored.keys() - operator_configs(stored).keys() - set(_MARKERS.values())
+    hidden = stored.keys() - operator_configs(stored).keys() - (INTERNAL_KEYS - {DISKLESS_USED})
     return {key: stored[key] for key in sorted(hidden)}
 
 

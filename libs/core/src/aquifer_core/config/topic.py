@@ -32,7 +32,9 @@ __all__ = [
     "TOPIC_DEFINITIONS",
     "UNCLEAN_ELECTION",
     "check_topic_configs",
+    "diskless_mode",
     "implied_configs",
+    "is_coordinated",
     "is_true",
     "may_have_placeholders",
     "parse_topic_defaults",
@@ -376,6 +378,13 @@ def is_coordinated(configs: Mapping[str, str]) -> bool:
     return configs.get(DISKLESS_MODE, "").strip() == "coordinator"
 
 
+def diskless_mode(configs: Mapping[str, str]) -> str | None:
+    """`leader` or `coordinator`; None unless the topic is diskless."""
+    if not is_true(configs, DISKLESS_ENABLE):
+        return None
+    return "coordinator" if is_coordinated(configs) else "leader"
+
+
 def may_have_placeholders(configs: Mapping[str, str]) -> bool:
     """Whether a topic is or was diskless, so that its logs may refer to WAL files."""
     return is_true(configs, DISKLESS_ENABLE) or is_true(configs, DISKLESS_USED)
@@ -440,10 +449,13 @@ def check_topic_configs(
 
 def _check_mode(configs: Mapping[str, str], before: Mapping[str, str] | None) -> None:
     if before is not None and is_coordinated(before) != is_coordinated(configs):
-        remedy = "the mode is fixed when a topic is created; copy the records to a new topic"
-        raise refusal(DISKLESS_MODE, configs.get(DISKLESS_MODE, "leader"), remedy)
+        remedy = "to use the other mode, copy the records to a new topic"
+        if DISKLESS_MODE not in configs:
+            remedy = f"keep {DISKLESS_MODE}=coordinator among the topic's configs"
+        mode = configs.get(DISKLESS_MODE, "leader")
+        raise refusal(DISKLESS_MODE, mode, f"the mode is fixed when a topic is created; {remedy}")
     if is_coordinated(configs) and not is_true(configs, DISKLESS_ENABLE):
-        remedy = f"a topic with {DISKLESS_MODE}=coordinator is always diskless; set it to true"
+        remedy = f"a topic with {DISKLESS_MODE}=coordinator is always diskless; set {DISKLESS_ENABLE}=true"
         raise refusal(DISKLESS_ENABLE, "false", remedy)
 
 
