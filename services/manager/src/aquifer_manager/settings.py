@@ -131,7 +131,7 @@ class ManagerSettings(ServiceSettings):
     wal_interval_ms: int = Field(default=10_000, ge=1)
     """Interval at which leaders are asked for their references and released WAL files are deleted."""
     wal_scan_interval_ms: int = Field(default=900_000, ge=1)
-    """Interval between listings of the store that find unregistered WAL files; the first runs at startup."""
+    """Interval between listings of the store that find unregistered WAL files; the first runs at startup. Files of coordinated topics are listed at least this often."""
 
     lease_ms: int = Field(default=30_000, ge=100)
     """A broker is unregistered after this long without a heartbeat."""

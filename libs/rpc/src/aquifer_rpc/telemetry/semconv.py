@@ -630,19 +630,19 @@ WAL_FILES: Final = Metric(
     name="aquifer.wal.files",
     unit="{file}",
     kind=InstrumentKind.GAUGE,
-    doc="Recorded WAL files. Every manager reports the cluster's total.",
+    doc="WAL files that are recorded or, for coordinated topics, were listed. Every manager reports the cluster's total.",
 )
 WAL_BYTES: Final = Metric(
     name="aquifer.wal.bytes",
     unit="By",
     kind=InstrumentKind.GAUGE,
-    doc="Size of the recorded WAL files.",
+    doc="Size of the WAL files.",
 )
 WAL_OLDEST_AGE: Final = Metric(
     name="aquifer.wal.oldest_age",
     unit="s",
     kind=InstrumentKind.GAUGE,
-    doc="Age of the oldest recorded WAL file.",
+    doc="Age of the oldest WAL file.",
 )
 WAL_DELETED_FILES: Final = Metric(
     name="aquifer.wal.deleted_files",

@@ -1,7 +1,6 @@
 """Metrics of the WAL File Manager."""
 
 import weakref
-from collections.abc import Callable
 from typing import Final
 
 from aquifer_core.cluster_metadata.wal import WalSummary
@@ -9,20 +8,40 @@ from aquifer_rpc.telemetry import semconv
 from opentelemetry import metrics
 from opentelemetry.metrics import CallbackOptions, Observation
 
+from aquifer_manager.domain.wal_epochs import EpochCollector
 from aquifer_manager.domain.wal_file_manager import WalFileManager
 
 _METER: Final = metrics.get_meter("aquifer_manager")
-_MANAGERS: Final["weakref.WeakSet[WalFileManager]"] = weakref.WeakSet()
+_MANAGERS: Final["weakref.WeakKeyDictionary[WalFileManager, EpochCollector]"] = (
+    weakref.WeakKeyDictionary()
+)
 
 
-def observe_wal(manager: WalFileManager) -> None:
-    """Reports a manager's metrics for as long as it exists."""
-    _MANAGERS.add(manager)
+def observe_wal(manager: WalFileManager, epochs: EpochCollector) -> None:
+    """Reports the totals of both kinds of diskless topics for as long as the manager exists."""
+    _MANAGERS[manager] = epochs
 
 
-def _report(metric: semconv.Metric, value: Callable[[WalFileManager, WalSummary], float]) -> None:
+def wal_values(
+    manager: WalFileManager, summary: WalSummary, epochs: EpochCollector
+) -> dict[str, float]:
+    """By metric name."""
+    return {
+        semconv.WAL_FILES.name: summary.files + epochs.files,
+        semconv.WAL_BYTES.name: summary.size_bytes + epochs.size_bytes,
+        semconv.WAL_OLDEST_AGE.name: max(summary.oldest_age_ms, epochs.oldest_age_ms) / 1000,
+        semconv.WAL_DELETED_FILES.name: manager.deleted_files + epochs.deleted_files,
+        semconv.WAL_UNREADABLE_FILES.name: manager.unreadable_files,
+    }
+
+
+def _report(metric: semconv.Metric) -> None:
     def callback(_options: CallbackOptions) -> list[Observation]:
-        return [Observation(value(each, each.summary)) for each in list(_MANAGERS) if each.summary]
+        return [
+            Observation(wal_values(manager, manager.summary, epochs)[metric.name])
+            for manager, epochs in list(_MANAGERS.items())
+            if manager.summary
+        ]
 
     if metric.kind is semconv.InstrumentKind.COUNTER:
         _METER.create_observable_counter(**metric.arguments, callbacks=[callback])
@@ -30,8 +49,8 @@ def _report(metric: semconv.Metric, value: Callable[[WalFileManager, WalSummary]
         _METER.create_observable_gauge(**metric.arguments, callbacks=[callback])
 
 
-_report(semconv.WAL_FILES, lambda _, summary: summary.files)
-_report(semconv.WAL_BYTES, lambda _, summary: summary.size_bytes)
-_report(semconv.WAL_OLDEST_AGE, lambda _, summary: summary.oldest_age_ms / 1000)
-_report(semconv.WAL_DELETED_FILES, lambda manager, _: manager.deleted_files)
-_report(semconv.WAL_UNREADABLE_FILES, lambda manager, _: manager.unreadable_files)
+_report(semconv.WAL_FILES)
+_report(semconv.WAL_BYTES)
+_report(semconv.WAL_OLDEST_AGE)
+_report(semconv.WAL_DELETED_FILES)
+_report(semconv.WAL_UNREADABLE_FILES)

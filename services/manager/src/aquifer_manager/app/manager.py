@@ -231,6 +231,8 @@ class Manager:
                 GrpcJournalStore(channels[0]).epoch_use,
                 partial(GrpcWalStore, channels[1]),
                 partial(GrpcJournalMirror, channels[1]),
+                clock=self._clock,
+                scan_interval_s=settings.wal_scan_interval_ms / 1000,
             )
             await self._start_wal(stack, wal, epochs)
         await stack.enter_async_context(self.server)
@@ -267,7 +269,7 @@ class Manager:
         self, stack: AsyncExitStack, wal: WalFileManager, epochs: EpochCollector
     ) -> None:
         self.server.add(add_WalManagerServiceServicer_to_server, WalManagerServicer(wal))
-        observe_wal(wal)
+        observe_wal(wal, epochs)
         for name, body, interval_ms in (
             ("WAL scan", wal.scan, self._settings.wal_scan_interval_ms),
             ("WAL sweep", wal.sweep, self._settings.wal_interval_ms),

@@ -1,13 +1,24 @@
 """Deletes the WAL files and mirror objects of coordinated topics, a whole epoch at a time (rule J6)."""
 
 from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass
+from functools import cache
+from itertools import chain
 from typing import Final, Protocol
 
+import structlog
 from aquifer_core.cluster_metadata.wal import WalFile, WalFileId
 from aquifer_core.journal.logs import wal_namespace
-from aquifer_core.journal.store import EpochUse, JournalMirror
+from aquifer_core.journal.store import EpochUse, JournalMirror, MirrorObject
+from aquifer_core.ports import Clock
+
+logger = structlog.get_logger(__name__)
 
 _FILES_PER_REQUEST: Final = 500
+_LISTED_PER_S: Final = 100
+"""Spaces the listings, so that their average cost does not grow with the cluster."""
+_UNCHANGED_PAUSE_S: Final = 60.0
+"""Nothing more can be deleted then, but uploads continue and must be counted."""
 
 
 class ListedFiles(Protocol):
@@ -20,31 +31,99 @@ class ListedFiles(Protocol):
         """Deletes some. Idempotent."""
 
 
+@dataclass(slots=True, kw_only=True)
+class _Listing:
+    """What the store held at `listed_s`, without what was deleted since. `use` was read just before."""
+
+    use: EpochUse
+    listed_s: float
+    count: int
+    files: dict[int, list[WalFile]]
+    objects: Sequence[MirrorObject]
+
+
 class EpochCollector:
-    """Needs no record of the files, so it also finds those that were never committed."""
+    """Needs no record of the files, so it also finds those that were never committed or arrived late.
+
+    Several managers can run one each. The storage service refuses the deletions if it is read-only, has
+    another store, or the cluster belongs to another database.
+    """
 
     def __init__(
         self,
         read_use: Callable[[], Awaitable[EpochUse | None]],
         files_of: Callable[[str], ListedFiles],
         mirror_of: Callable[[str], JournalMirror],
+        *,
+        clock: Clock,
+        scan_interval_s: float,
     ) -> None:
+        """`files_of` takes a namespace and `mirror_of` a cluster id. `scan_interval_s` is the longest pause between listings."""
         self._read_use = read_use
         self._files_of = files_of
         self._mirror_of = mirror_of
-        self._collected: EpochUse | None = None
+        self._clock = clock
+        self._scan_interval_s = scan_interval_s
+        self._listing: _Listing | None = None
+        self._oldest_ms: int | None = None
+        self.files = self.size_bytes = self.deleted_files = 0
+
+    @property
+    def oldest_age_ms(self) -> int:
+        """Like `files` and `size_bytes`, it covers the listed files that are not deleted yet; 0 without any."""
+        return 0 if self._oldest_ms is None else max(0, self._clock.now_ms() - self._oldest_ms)
 
     async def collect(self) -> None:
-        """One pass, unless nothing has changed since the last."""
-        use = await self._read_use()
-        if use is None or use == self._collected:
+        """Lists the store if that is due, and deletes what is listed and no longer needed."""
+        if (use := await self._read_use()) is None:
             return
         store = self._files_of(wal_namespace(use.cluster_id))
-        files = [each.id for each in await store.scan() if use.is_free(each.id.epoch)]
-        for start in range(0, len(files), _FILES_PER_REQUEST):
-            await store.delete(files[start : start + _FILES_PER_REQUEST])
         mirror = self._mirror_of(use.cluster_id)
-        await mirror.delete(
-            [each for each in await mirror.objects() if use.is_free(each.wal_epoch)]
+        listing = self._listing
+        if listing is None or self._is_due(listing, use):
+            listing = self._listing = await self._list(use, store, mirror)
+            self._count(listing)
+        is_free = cache(use.is_free)
+        # The mirror goes first: an interrupted pass must not leave a rebuild entries without files.
+        await mirror.delete([each for each in listing.objects if is_free(each.wal_epoch)])
+        listing.objects = [each for each in listing.objects if not is_free(each.wal_epoch)]
+        if free := sorted(filter(is_free, listing.files)):
+            before = self.deleted_files
+            try:
+                for epoch in free:
+                    await self._delete(store, listing.files[epoch])
+                    del listing.files[epoch]
+            finally:
+                self._count(listing)
+            logger.info("wal_epochs_deleted", files=self.deleted_files - before, epochs=len(free))
+
+    def _is_due(self, listing: _Listing, use: EpochUse) -> bool:
+        if use.cluster_id != listing.use.cluster_id:
+            return True
+        pause_s = max(listing.count / _LISTED_PER_S, _UNCHANGED_PAUSE_S * (use == listing.use))
+        return self._clock.monotonic_s() - listing.listed_s >= min(pause_s, self._scan_interval_s)
+
+    async def _list(self, use: EpochUse, store: ListedFiles, mirror: JournalMirror) -> _Listing:
+        found, objects = await store.scan(), await mirror.objects()
+        files: dict[int, list[WalFile]] = {}
+        for each in found:
+            files.setdefault(each.id.epoch, []).append(each)
+        return _Listing(
+            use=use,
+            listed_s=self._clock.monotonic_s(),
+            count=len(found) + len(objects),
+            files=files,
+            objects=objects,
         )
-        self._collected = use
+
+    async def _delete(self, store: ListedFiles, files: list[WalFile]) -> None:
+        while batch := files[-_FILES_PER_REQUEST:]:
+            await store.delete([each.id for each in batch])
+            del files[-len(batch) :]
+            self.deleted_files += len(batch)
+
+    def _count(self, listing: _Listing) -> None:
+        files = list(chain.from_iterable(listing.files.values()))
+        self.files = len(files)
+        self.size_bytes = sum(each.size_bytes for each in files)
+        self._oldest_ms = min((each.created_ms for each in files if each.created_ms), default=None)
