@@ -60,6 +60,8 @@ from aquifer_metadata.adapters.postgres.engine.change_signal import ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database, DatabaseOptions
 from aquifer_metadata.adapters.postgres.engine.tracing import trace_statements
 from aquifer_metadata.adapters.postgres.journal.health import ShardHealth
+from aquifer_metadata.adapters.postgres.journal.inspection import SqlJournalInspection
+from aquifer_metadata.adapters.postgres.journal.release import release_logs
 from aquifer_metadata.adapters.postgres.journal.store import SqlJournalStore
 from aquifer_metadata.adapters.postgres.recovery.positions import SqlPositionStore
 from aquifer_metadata.adapters.postgres.recovery.store import SqlRecoveryStore
@@ -195,7 +197,10 @@ async def running_server(settings: MetadataSettings) -> AsyncIterator[GrpcServer
             await stack.enter_async_context(loop)
         server.add(add_JournalServiceServicer_to_server, JournalServicer(SqlJournalStore(database)))
         wal = SqlWalCatalog(database)
-        server.add(add_WalMetadataServiceServicer_to_server, WalMetadataServicer(wal))
+        server.add(
+            add_WalMetadataServiceServicer_to_server,
+            WalMetadataServicer(wal, SqlJournalInspection(database)),
+        )
         await epochs.set_epoch_length(database, settings.cluster.wal_epoch_ms)
         await epochs.tick(database, signal)  # a restored backup's floor must not be served
         for loop in _wal_loops(settings, database, signal, wal):
@@ -290,6 +295,7 @@ def _wal_loops(
     return [
         loop("WAL epoch", partial(epochs.tick, database, signal)),
         loop("WAL pins of deleted topics", catalog.release_deleted_topics),
+        loop("release of coordinated logs", partial(release_logs, database)),
     ]
 
 

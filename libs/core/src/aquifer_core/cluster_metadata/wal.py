@@ -87,6 +87,7 @@ class PinReason(StrEnum):
     GRACE_PERIOD = "grace_period"
     NOT_RELEASED = "not_released"
     NO_LEADER = "no_leader"
+    NO_COORDINATOR = "no_coordinator"
     EXPIRATION_PAUSED = "expiration_paused"
     TOPIC_DELETING = "topic_deleting"
     UNKNOWN_TOPIC = "unknown_topic"

@@ -117,7 +117,7 @@ _SERVICES: Final = {
     },
     "aquifer.storage.v1.JournalMirrorService": {
         "PutMirrorObject": Rule(_COORDINATOR | _OPERATOR),
-        "ListMirrorObjects": Rule(_COORDINATOR | _MANAGER | _OPERATOR),
+        "ListMirrorObjects": Rule(_COORDINATOR | _MANAGER | _OPERATOR | _VIEWER),
         "GetMirrorObject": Rule(_OPERATOR),
         "DeleteMirrorObjects": Rule(_MANAGER, audited=True),
     },
@@ -145,6 +145,9 @@ _SERVICES: Final = {
         "DescribeWal": Rule(_ANY),
         "ListWalFiles": Rule(_ANY),
         "ListWalPins": Rule(_ANY),
+        "ListJournalPins": Rule(_ANY),
+        "DescribeCoordinators": Rule(_ANY),
+        "ListJournalFiles": Rule(_OPERATOR | _VIEWER),
         "ApplyWalReport": Rule(_MANAGER),
         "ReleaseWalTopic": Rule(_OPERATOR, audited=True),
         "RemoveWalFiles": Rule(_MANAGER, audited=True),

@@ -4,20 +4,24 @@ from collections.abc import AsyncIterator
 from dataclasses import asdict
 
 from aquifer.metadata.v1 import wal_metadata_service_pb2 as pb
+from aquifer.metadata.v1.journal_service_pb2 import EpochRange
 from aquifer.metadata.v1.wal_metadata_service_pb2_grpc import WalMetadataServiceServicer
 from aquifer_core.bounds.services import WAL_PARTITION_LIST, check_topic_names
 from aquifer_core.cluster_metadata.wal import WalFileId
 from aquifer_core.ids import KafkaUuid
+from aquifer_rpc.convert import tip_to_pb
+from aquifer_rpc.group_pages import pages
 from aquifer_rpc.wal_convert import file_from_pb, file_to_pb, pins_to_pb, report_from_pb
 
-from aquifer_metadata.domain.wal import ManagedWalCatalog
+from aquifer_metadata.domain.wal import JournalInspection, ManagedWalCatalog
 
 
 class WalMetadataServicer(WalMetadataServiceServicer):
     """Serves `WalMetadataService`."""
 
-    def __init__(self, catalog: ManagedWalCatalog) -> None:
+    def __init__(self, catalog: ManagedWalCatalog, journal: JournalInspection) -> None:
         self._catalog = catalog
+        self._journal = journal
 
     async def AddWalFile(
         self, request: pb.AddWalFileRequest, context: object
@@ -65,3 +69,28 @@ class WalMetadataServicer(WalMetadataServiceServicer):
         """Removes the records of deleted files."""
         await self._catalog.remove([WalFileId.parse(name) for name in request.names])
         return pb.RemoveWalFilesResponse()
+
+    async def ListJournalPins(
+        self, request: pb.ListJournalPinsRequest, context: object
+    ) -> AsyncIterator[pb.ListJournalPinsResponse]:
+        topic_id = KafkaUuid.parse(request.topic_id) if request.topic_id else None
+        for pins in await self._journal.pins(topic_id):
+            yield pb.ListJournalPinsResponse(
+                topic_id_partition=tip_to_pb(pins.topic_id_partition),
+                leader=pins.leader,
+                oldest_age_ms=pins.oldest_age_ms,
+                reason=pins.reason.value,
+                epochs=(EpochRange(first=first, last=last) for first, last in pins.epochs),
+            )
+
+    async def ListJournalFiles(
+        self, request: pb.ListJournalFilesRequest, context: object
+    ) -> AsyncIterator[pb.ListJournalFilesResponse]:
+        async for partition, files in self._journal.files(KafkaUuid.parse(request.topic_id)):
+            for names in filter(None, pages(map(str, files))):
+                yield pb.ListJournalFilesResponse(partition=partition, names=names)
+
+    async def DescribeCoordinators(
+        self, request: pb.DescribeCoordinatorsRequest, context: object
+    ) -> pb.DescribeCoordinatorsResponse:
+        return pb.DescribeCoordinatorsResponse(**asdict(await self._journal.coordinators()))

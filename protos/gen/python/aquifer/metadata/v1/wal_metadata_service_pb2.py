@@ -24,43 +24,56 @@ _sym_db = _symbol_database.Default()
 
 from aquifer.common.v1 import partition_pb2 as aquifer_dot_common_dot_v1_dot_partition__pb2
 from aquifer.common.v1 import wal_pb2 as aquifer_dot_common_dot_v1_dot_wal__pb2
+from aquifer.metadata.v1 import journal_service_pb2 as aquifer_dot_metadata_dot_v1_dot_journal__service__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n.aquifer/metadata/v1/wal_metadata_service.proto\x12\x13\x61quifer.metadata.v1\x1a!aquifer/common/v1/partition.proto\x1a\x1b\x61quifer/common/v1/wal.proto\"=\n\x11\x41\x64\x64WalFileRequest\x12(\n\x04\x66ile\x18\x01 \x01(\x0b\x32\x1a.aquifer.common.v1.WalFile\"\x14\n\x12\x41\x64\x64WalFileResponse\"\x14\n\x12\x44\x65scribeWalRequest\"\x94\x01\n\x13\x44\x65scribeWalResponse\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\r\n\x05\x65poch\x18\x02 \x01(\x03\x12\r\n\x05\x66loor\x18\x03 \x01(\x03\x12\r\n\x05\x66iles\x18\x04 \x01(\x03\x12\x12\n\nsize_bytes\x18\x05 \x01(\x03\x12\x15\n\roldest_age_ms\x18\x06 \x01(\x03\x12\x11\n\tsuspended\x18\x07 \x01(\x08\";\n\x13ListWalFilesRequest\x12\x11\n\tdeletable\x18\x01 \x01(\x08\x12\x11\n\twith_pins\x18\x02 \x01(\x08\"@\n\x14ListWalFilesResponse\x12(\n\x04\x66ile\x18\x01 \x01(\x0b\x32\x1a.aquifer.common.v1.WalFile\"\x14\n\x12ListWalPinsRequest\"\x9c\x01\n\x13ListWalPinsResponse\x12?\n\x12topic_id_partition\x18\x01 \x01(\x0b\x32#.aquifer.common.v1.TopicIdPartition\x12\x0e\n\x06leader\x18\x02 \x01(\x05\x12\r\n\x05\x66iles\x18\x03 \x01(\x03\x12\x15\n\roldest_age_ms\x18\x04 \x01(\x03\x12\x0e\n\x06reason\x18\x05 \x01(\t\"E\n\x15\x41pplyWalReportRequest\x12,\n\x06report\x18\x01 \x01(\x0b\x32\x1c.aquifer.common.v1.WalReport\"\x18\n\x16\x41pplyWalReportResponse\"*\n\x16ReleaseWalTopicRequest\x12\x10\n\x08topic_id\x18\x01 \x01(\t\"+\n\x17ReleaseWalTopicResponse\x12\x10\n\x08released\x18\x01 \x01(\x03\"&\n\x15RemoveWalFilesRequest\x12\r\n\x05names\x18\x01 \x03(\t\"\x18\n\x16RemoveWalFilesResponse2\xe4\x05\n\x12WalMetadataService\x12]\n\nAddWalFile\x12&.aquifer.metadata.v1.AddWalFileRequest\x1a\'.aquifer.metadata.v1.AddWalFileResponse\x12`\n\x0b\x44\x65scribeWal\x12\'.aquifer.metadata.v1.DescribeWalRequest\x1a(.aquifer.metadata.v1.DescribeWalResponse\x12\x65\n\x0cListWalFiles\x12(.aquifer.metadata.v1.ListWalFilesRequest\x1a).aquifer.metadata.v1.ListWalFilesResponse0\x01\x12\x62\n\x0bListWalPins\x12\'.aquifer.metadata.v1.ListWalPinsRequest\x1a(.aquifer.metadata.v1.ListWalPinsResponse0\x01\x12i\n\x0e\x41pplyWalReport\x12*.aquifer.metadata.v1.ApplyWalReportRequest\x1a+.aquifer.metadata.v1.ApplyWalReportResponse\x12l\n\x0fReleaseWalTopic\x12+.aquifer.metadata.v1.ReleaseWalTopicRequest\x1a,.aquifer.metadata.v1.ReleaseWalTopicResponse\x12i\n\x0eRemoveWalFiles\x12*.aquifer.metadata.v1.RemoveWalFilesRequest\x1a+.aquifer.metadata.v1.RemoveWalFilesResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n.aquifer/metadata/v1/wal_metadata_service.proto\x12\x13\x61quifer.metadata.v1\x1a!aquifer/common/v1/partition.proto\x1a\x1b\x61quifer/common/v1/wal.proto\x1a)aquifer/metadata/v1/journal_service.proto\"=\n\x11\x41\x64\x64WalFileRequest\x12(\n\x04\x66ile\x18\x01 \x01(\x0b\x32\x1a.aquifer.common.v1.WalFile\"\x14\n\x12\x41\x64\x64WalFileResponse\"\x14\n\x12\x44\x65scribeWalRequest\"\x94\x01\n\x13\x44\x65scribeWalResponse\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\r\n\x05\x65poch\x18\x02 \x01(\x03\x12\r\n\x05\x66loor\x18\x03 \x01(\x03\x12\r\n\x05\x66iles\x18\x04 \x01(\x03\x12\x12\n\nsize_bytes\x18\x05 \x01(\x03\x12\x15\n\roldest_age_ms\x18\x06 \x01(\x03\x12\x11\n\tsuspended\x18\x07 \x01(\x08\";\n\x13ListWalFilesRequest\x12\x11\n\tdeletable\x18\x01 \x01(\x08\x12\x11\n\twith_pins\x18\x02 \x01(\x08\"@\n\x14ListWalFilesResponse\x12(\n\x04\x66ile\x18\x01 \x01(\x0b\x32\x1a.aquifer.common.v1.WalFile\"\x14\n\x12ListWalPinsRequest\"\x9c\x01\n\x13ListWalPinsResponse\x12?\n\x12topic_id_partition\x18\x01 \x01(\x0b\x32#.aquifer.common.v1.TopicIdPartition\x12\x0e\n\x06leader\x18\x02 \x01(\x05\x12\r\n\x05\x66iles\x18\x03 \x01(\x03\x12\x15\n\roldest_age_ms\x18\x04 \x01(\x03\x12\x0e\n\x06reason\x18\x05 \x01(\t\"E\n\x15\x41pplyWalReportRequest\x12,\n\x06report\x18\x01 \x01(\x0b\x32\x1c.aquifer.common.v1.WalReport\"\x18\n\x16\x41pplyWalReportResponse\"*\n\x16ReleaseWalTopicRequest\x12\x10\n\x08topic_id\x18\x01 \x01(\t\"+\n\x17ReleaseWalTopicResponse\x12\x10\n\x08released\x18\x01 \x01(\x03\"&\n\x15RemoveWalFilesRequest\x12\r\n\x05names\x18\x01 \x03(\t\"\x18\n\x16RemoveWalFilesResponse\"*\n\x16ListJournalPinsRequest\x12\x10\n\x08topic_id\x18\x01 \x01(\t\"\xc2\x01\n\x17ListJournalPinsResponse\x12?\n\x12topic_id_partition\x18\x01 \x01(\x0b\x32#.aquifer.common.v1.TopicIdPartition\x12\x0e\n\x06leader\x18\x02 \x01(\x05\x12\x15\n\roldest_age_ms\x18\x03 \x01(\x03\x12\x0e\n\x06reason\x18\x04 \x01(\t\x12/\n\x06\x65pochs\x18\x05 \x03(\x0b\x32\x1f.aquifer.metadata.v1.EpochRange\"+\n\x17ListJournalFilesRequest\x12\x10\n\x08topic_id\x18\x01 \x01(\t\"<\n\x18ListJournalFilesResponse\x12\x11\n\tpartition\x18\x01 \x01(\x05\x12\r\n\x05names\x18\x02 \x03(\t\"\x1d\n\x1b\x44\x65scribeCoordinatorsRequest\"a\n\x1c\x44\x65scribeCoordinatorsResponse\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\x11\n\taddresses\x18\x02 \x03(\t\x12\x1a\n\x12topics_without_log\x18\x03 \x03(\t2\xc4\x08\n\x12WalMetadataService\x12]\n\nAddWalFile\x12&.aquifer.metadata.v1.AddWalFileRequest\x1a\'.aquifer.metadata.v1.AddWalFileResponse\x12`\n\x0b\x44\x65scribeWal\x12\'.aquifer.metadata.v1.DescribeWalRequest\x1a(.aquifer.metadata.v1.DescribeWalResponse\x12\x65\n\x0cListWalFiles\x12(.aquifer.metadata.v1.ListWalFilesRequest\x1a).aquifer.metadata.v1.ListWalFilesResponse0\x01\x12\x62\n\x0bListWalPins\x12\'.aquifer.metadata.v1.ListWalPinsRequest\x1a(.aquifer.metadata.v1.ListWalPinsResponse0\x01\x12i\n\x0e\x41pplyWalReport\x12*.aquifer.metadata.v1.ApplyWalReportRequest\x1a+.aquifer.metadata.v1.ApplyWalReportResponse\x12l\n\x0fReleaseWalTopic\x12+.aquifer.metadata.v1.ReleaseWalTopicRequest\x1a,.aquifer.metadata.v1.ReleaseWalTopicResponse\x12i\n\x0eRemoveWalFiles\x12*.aquifer.metadata.v1.RemoveWalFilesRequest\x1a+.aquifer.metadata.v1.RemoveWalFilesResponse\x12n\n\x0fListJournalPins\x12+.aquifer.metadata.v1.ListJournalPinsRequest\x1a,.aquifer.metadata.v1.ListJournalPinsResponse0\x01\x12q\n\x10ListJournalFiles\x12,.aquifer.metadata.v1.ListJournalFilesRequest\x1a-.aquifer.metadata.v1.ListJournalFilesResponse0\x01\x12{\n\x14\x44\x65scribeCoordinators\x12\x30.aquifer.metadata.v1.DescribeCoordinatorsRequest\x1a\x31.aquifer.metadata.v1.DescribeCoordinatorsResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'aquifer.metadata.v1.wal_metadata_service_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
-  _globals['_ADDWALFILEREQUEST']._serialized_start=135
-  _globals['_ADDWALFILEREQUEST']._serialized_end=196
-  _globals['_ADDWALFILERESPONSE']._serialized_start=198
-  _globals['_ADDWALFILERESPONSE']._serialized_end=218
-  _globals['_DESCRIBEWALREQUEST']._serialized_start=220
-  _globals['_DESCRIBEWALREQUEST']._serialized_end=240
-  _globals['_DESCRIBEWALRESPONSE']._serialized_start=243
-  _globals['_DESCRIBEWALRESPONSE']._serialized_end=391
-  _globals['_LISTWALFILESREQUEST']._serialized_start=393
-  _globals['_LISTWALFILESREQUEST']._serialized_end=452
-  _globals['_LISTWALFILESRESPONSE']._serialized_start=454
-  _globals['_LISTWALFILESRESPONSE']._serialized_end=518
-  _globals['_LISTWALPINSREQUEST']._serialized_start=520
-  _globals['_LISTWALPINSREQUEST']._serialized_end=540
-  _globals['_LISTWALPINSRESPONSE']._serialized_start=543
-  _globals['_LISTWALPINSRESPONSE']._serialized_end=699
-  _globals['_APPLYWALREPORTREQUEST']._serialized_start=701
-  _globals['_APPLYWALREPORTREQUEST']._serialized_end=770
-  _globals['_APPLYWALREPORTRESPONSE']._serialized_start=772
-  _globals['_APPLYWALREPORTRESPONSE']._serialized_end=796
-  _globals['_RELEASEWALTOPICREQUEST']._serialized_start=798
-  _globals['_RELEASEWALTOPICREQUEST']._serialized_end=840
-  _globals['_RELEASEWALTOPICRESPONSE']._serialized_start=842
-  _globals['_RELEASEWALTOPICRESPONSE']._serialized_end=885
-  _globals['_REMOVEWALFILESREQUEST']._serialized_start=887
-  _globals['_REMOVEWALFILESREQUEST']._serialized_end=925
-  _globals['_REMOVEWALFILESRESPONSE']._serialized_start=927
-  _globals['_REMOVEWALFILESRESPONSE']._serialized_end=951
-  _globals['_WALMETADATASERVICE']._serialized_start=954
-  _globals['_WALMETADATASERVICE']._serialized_end=1694
+  _globals['_ADDWALFILEREQUEST']._serialized_start=178
+  _globals['_ADDWALFILEREQUEST']._serialized_end=239
+  _globals['_ADDWALFILERESPONSE']._serialized_start=241
+  _globals['_ADDWALFILERESPONSE']._serialized_end=261
+  _globals['_DESCRIBEWALREQUEST']._serialized_start=263
+  _globals['_DESCRIBEWALREQUEST']._serialized_end=283
+  _globals['_DESCRIBEWALRESPONSE']._serialized_start=286
+  _globals['_DESCRIBEWALRESPONSE']._serialized_end=434
+  _globals['_LISTWALFILESREQUEST']._serialized_start=436
+  _globals['_LISTWALFILESREQUEST']._serialized_end=495
+  _globals['_LISTWALFILESRESPONSE']._serialized_start=497
+  _globals['_LISTWALFILESRESPONSE']._serialized_end=561
+  _globals['_LISTWALPINSREQUEST']._serialized_start=563
+  _globals['_LISTWALPINSREQUEST']._serialized_end=583
+  _globals['_LISTWALPINSRESPONSE']._serialized_start=586
+  _globals['_LISTWALPINSRESPONSE']._serialized_end=742
+  _globals['_APPLYWALREPORTREQUEST']._serialized_start=744
+  _globals['_APPLYWALREPORTREQUEST']._serialized_end=813
+  _globals['_APPLYWALREPORTRESPONSE']._serialized_start=815
+  _globals['_APPLYWALREPORTRESPONSE']._serialized_end=839
+  _globals['_RELEASEWALTOPICREQUEST']._serialized_start=841
+  _globals['_RELEASEWALTOPICREQUEST']._serialized_end=883
+  _globals['_RELEASEWALTOPICRESPONSE']._serialized_start=885
+  _globals['_RELEASEWALTOPICRESPONSE']._serialized_end=928
+  _globals['_REMOVEWALFILESREQUEST']._serialized_start=930
+  _globals['_REMOVEWALFILESREQUEST']._serialized_end=968
+  _globals['_REMOVEWALFILESRESPONSE']._serialized_start=970
+  _globals['_REMOVEWALFILESRESPONSE']._serialized_end=994
+  _globals['_LISTJOURNALPINSREQUEST']._serialized_start=996
+  _globals['_LISTJOURNALPINSREQUEST']._serialized_end=1038
+  _globals['_LISTJOURNALPINSRESPONSE']._serialized_start=1041
+  _globals['_LISTJOURNALPINSRESPONSE']._serialized_end=1235
+  _globals['_LISTJOURNALFILESREQUEST']._serialized_start=1237
+  _globals['_LISTJOURNALFILESREQUEST']._serialized_end=1280
+  _globals['_LISTJOURNALFILESRESPONSE']._serialized_start=1282
+  _globals['_LISTJOURNALFILESRESPONSE']._serialized_end=1342
+  _globals['_DESCRIBECOORDINATORSREQUEST']._serialized_start=1344
+  _globals['_DESCRIBECOORDINATORSREQUEST']._serialized_end=1373
+  _globals['_DESCRIBECOORDINATORSRESPONSE']._serialized_start=1375
+  _globals['_DESCRIBECOORDINATORSRESPONSE']._serialized_end=1472
+  _globals['_WALMETADATASERVICE']._serialized_start=1475
+  _globals['_WALMETADATASERVICE']._serialized_end=2567
 # @@protoc_insertion_point(module_scope)

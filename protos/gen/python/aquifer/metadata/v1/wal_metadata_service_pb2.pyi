@@ -5,6 +5,7 @@ State of the WAL File Manager."""
 
 from aquifer.common.v1 import partition_pb2 as _partition_pb2
 from aquifer.common.v1 import wal_pb2 as _wal_pb2
+from aquifer.metadata.v1 import journal_service_pb2 as _journal_service_pb2
 from collections import abc as _abc
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
@@ -302,7 +303,7 @@ class ReleaseWalTopicResponse(_message.Message):
 
     RELEASED_FIELD_NUMBER: _builtins.int
     released: _builtins.int
-    """Pins released."""
+    """Pins and coordinated logs released."""
     def __init__(
         self,
         *,
@@ -356,3 +357,168 @@ class RemoveWalFilesResponse(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___RemoveWalFilesResponse: _TypeAlias = RemoveWalFilesResponse  # noqa: Y015
+
+@_typing.final
+class ListJournalPinsRequest(_message.Message):
+    """Requests the pins of coordinated partitions."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TOPIC_ID_FIELD_NUMBER: _builtins.int
+    topic_id: _builtins.str
+    """Topic id; empty: all topics."""
+    def __init__(
+        self,
+        *,
+        topic_id: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["topic_id", b"topic_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListJournalPinsRequest: _TypeAlias = ListJournalPinsRequest  # noqa: Y015
+
+@_typing.final
+class ListJournalPinsResponse(_message.Message):
+    """The epochs that one coordinated partition keeps."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TOPIC_ID_PARTITION_FIELD_NUMBER: _builtins.int
+    LEADER_FIELD_NUMBER: _builtins.int
+    OLDEST_AGE_MS_FIELD_NUMBER: _builtins.int
+    REASON_FIELD_NUMBER: _builtins.int
+    EPOCHS_FIELD_NUMBER: _builtins.int
+    leader: _builtins.int
+    """Its home; -1: none."""
+    oldest_age_ms: _builtins.int
+    """Time since the oldest epoch began."""
+    reason: _builtins.str
+    """As in `ListWalPinsResponse`, or `no_coordinator`."""
+    @_builtins.property
+    def topic_id_partition(self) -> _partition_pb2.TopicIdPartition:
+        """Partition. The name of an unknown topic is empty."""
+
+    @_builtins.property
+    def epochs(self) -> _containers.RepeatedCompositeFieldContainer[_journal_service_pb2.EpochRange]:
+        """In ascending order; they may overlap."""
+
+    def __init__(
+        self,
+        *,
+        topic_id_partition: _partition_pb2.TopicIdPartition | None = ...,
+        leader: _builtins.int = ...,
+        oldest_age_ms: _builtins.int = ...,
+        reason: _builtins.str = ...,
+        epochs: _abc.Iterable[_journal_service_pb2.EpochRange] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["topic_id_partition", b"topic_id_partition"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["epochs", b"epochs", "leader", b"leader", "oldest_age_ms", b"oldest_age_ms", "reason", b"reason", "topic_id_partition", b"topic_id_partition"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListJournalPinsResponse: _TypeAlias = ListJournalPinsResponse  # noqa: Y015
+
+@_typing.final
+class ListJournalFilesRequest(_message.Message):
+    """Names a coordinated topic."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TOPIC_ID_FIELD_NUMBER: _builtins.int
+    topic_id: _builtins.str
+    """Topic id."""
+    def __init__(
+        self,
+        *,
+        topic_id: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["topic_id", b"topic_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListJournalFilesRequest: _TypeAlias = ListJournalFilesRequest  # noqa: Y015
+
+@_typing.final
+class ListJournalFilesResponse(_message.Message):
+    """Some files of one partition."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PARTITION_FIELD_NUMBER: _builtins.int
+    NAMES_FIELD_NUMBER: _builtins.int
+    partition: _builtins.int
+    """Partition number."""
+    @_builtins.property
+    def names(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """File names."""
+
+    def __init__(
+        self,
+        *,
+        partition: _builtins.int = ...,
+        names: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["names", b"names", "partition", b"partition"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListJournalFilesResponse: _TypeAlias = ListJournalFilesResponse  # noqa: Y015
+
+@_typing.final
+class DescribeCoordinatorsRequest(_message.Message):
+    """Requests the coordinators."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DescribeCoordinatorsRequest: _TypeAlias = DescribeCoordinatorsRequest  # noqa: Y015
+
+@_typing.final
+class DescribeCoordinatorsResponse(_message.Message):
+    """The coordinators."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CLUSTER_ID_FIELD_NUMBER: _builtins.int
+    ADDRESSES_FIELD_NUMBER: _builtins.int
+    TOPICS_WITHOUT_LOG_FIELD_NUMBER: _builtins.int
+    cluster_id: _builtins.str
+    """Cluster id."""
+    @_builtins.property
+    def addresses(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Of the owners and standbys that have asked for shards within the length of a lease."""
+
+    @_builtins.property
+    def topics_without_log(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Up to five coordinated topics with a partition whose log is missing."""
+
+    def __init__(
+        self,
+        *,
+        cluster_id: _builtins.str = ...,
+        addresses: _abc.Iterable[_builtins.str] | None = ...,
+        topics_without_log: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "cluster_id", b"cluster_id", "topics_without_log", b"topics_without_log"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DescribeCoordinatorsResponse: _TypeAlias = DescribeCoordinatorsResponse  # noqa: Y015

@@ -27,6 +27,7 @@ if _version_not_supported:
 
 class WalMetadataServiceStub:
     """The catalog of WAL files. Each partition in a file pins it until a valid report or the topic's deletion releases the pin.
+    Files of coordinated topics are not in the catalog: their partitions pin whole epochs through the journal.
 
     Errors common to all RPCs:
     * `UNAVAILABLE` (DATABASE_UNAVAILABLE, NOT_READY): retry after the delay in `RetryInfo`.
@@ -74,10 +75,26 @@ class WalMetadataServiceStub:
                 request_serializer=aquifer_dot_metadata_dot_v1_dot_wal__metadata__service__pb2.RemoveWalFilesRequest.SerializeToString,
                 response_deserializer=aquifer_dot_metadata_dot_v1_dot_wal__metadata__service__pb2.RemoveWalFilesResponse.FromString,
                 _registered_method=True)
+        self.ListJournalPins = channel.unary_stream(
+                '/aquifer.metadata.v1.WalMetadataService/ListJournalPins',
+                request_serializer=aquifer_dot_metadata_dot_v1_dot_wal__metadata__service__pb2.ListJournalPinsRequest.SerializeToString,
+                response_deserializer=aquifer_dot_metadata_dot_v1_dot_wal__metadata__service__pb2.ListJournalPinsResponse.FromString,
+                _registered_method=True)
+        self.ListJournalFiles = channel.unary_stream(
+                '/aquifer.metadata.v1.WalMetadataService/ListJournalFiles',
+                request_serializer=aquifer_dot_metadata_dot_v1_dot_wal__metadata__service__pb2.ListJournalFilesRequest.SerializeToString,
+                response_deserializer=aquifer_dot_metadata_dot_v1_dot_wal__metadata__service__pb2.ListJournalFilesResponse.FromString,
+                _registered_method=True)
+        self.DescribeCoordinators = channel.unary_unary(
+                '/aquifer.metadata.v1.WalMetadataService/DescribeCoordinators',
+                request_serializer=aquifer_dot_metadata_dot_v1_dot_wal__metadata__service__pb2.DescribeCoordinatorsRequest.SerializeToString,
+                response_deserializer=aquifer_dot_metadata_dot_v1_dot_wal__metadata__service__pb2.DescribeCoordinatorsResponse.FromString,
+                _registered_method=True)
 
 
 class WalMetadataServiceServicer:
     """The catalog of WAL files. Each partition in a file pins it until a valid report or the topic's deletion releases the pin.
+    Files of coordinated topics are not in the catalog: their partitions pin whole epochs through the journal.
 
     Errors common to all RPCs:
     * `UNAVAILABLE` (DATABASE_UNAVAILABLE, NOT_READY): retry after the delay in `RetryInfo`.
@@ -130,10 +147,10 @@ class WalMetadataServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def ReleaseWalTopic(self, request, context):
-        """Releases the pins of an unknown topic, at an operator's request. Idempotent.
+        """Releases the pins and coordinated logs of an unknown topic, at an operator's request. Idempotent.
 
         Errors:
-        * `INVALID_ARGUMENT` (INVALID_REQUEST): the topic exists.
+        * `INVALID_ARGUMENT` (INVALID_REQUEST): the topic exists, or it is coordinated and its deletion can be undone.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -141,6 +158,33 @@ class WalMetadataServiceServicer:
 
     def RemoveWalFiles(self, request, context):
         """Removes the records of deleted files. Idempotent.
+
+        Errors: only the common ones.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListJournalPins(self, request, context):
+        """Lists the coordinated partitions that keep WAL epochs, including those that no checkpoint has seen yet.
+
+        Errors: only the common ones.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListJournalFiles(self, request, context):
+        """Lists the files that hold a coordinated topic's untiered records. Partitions and files can repeat.
+
+        Errors: only the common ones.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def DescribeCoordinators(self, request, context):
+        """Lists the running coordinators, and checks that every coordinated partition has a log.
 
         Errors: only the common ones.
         """
@@ -186,6 +230,21 @@ def add_WalMetadataServiceServicer_to_server(servicer, server):
                     request_deserializer=aquifer_dot_metadata_dot_v1_dot_wal__metadata__service__pb2.RemoveWalFilesRequest.FromString,
                     response_serializer=aquifer_dot_metadata_dot_v1_dot_wal__metadata__service__pb2.RemoveWalFilesResponse.SerializeToString,
             ),
+            'ListJournalPins': grpc.unary_stream_rpc_method_handler(
+                    servicer.ListJournalPins,
+                    request_deserializer=aquifer_dot_metadata_dot_v1_dot_wal__metadata__service__pb2.ListJournalPinsRequest.FromString,
+                    response_serializer=aquifer_dot_metadata_dot_v1_dot_wal__metadata__service__pb2.ListJournalPinsResponse.SerializeToString,
+            ),
+            'ListJournalFiles': grpc.unary_stream_rpc_method_handler(
+                    servicer.ListJournalFiles,
+                    request_deserializer=aquifer_dot_metadata_dot_v1_dot_wal__metadata__service__pb2.ListJournalFilesRequest.FromString,
+                    response_serializer=aquifer_dot_metadata_dot_v1_dot_wal__metadata__service__pb2.ListJournalFilesResponse.SerializeToString,
+            ),
+            'DescribeCoordinators': grpc.unary_unary_rpc_method_handler(
+                    servicer.DescribeCoordinators,
+                    request_deserializer=aquifer_dot_metadata_dot_v1_dot_wal__metadata__service__pb2.DescribeCoordinatorsRequest.FromString,
+                    response_serializer=aquifer_dot_metadata_dot_v1_dot_wal__metadata__service__pb2.DescribeCoordinatorsResponse.SerializeToString,
+            ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
             'aquifer.metadata.v1.WalMetadataService', rpc_method_handlers)
@@ -196,6 +255,7 @@ def add_WalMetadataServiceServicer_to_server(servicer, server):
  # This class is part of an EXPERIMENTAL API.
 class WalMetadataService:
     """The catalog of WAL files. Each partition in a file pins it until a valid report or the topic's deletion releases the pin.
+    Files of coordinated topics are not in the catalog: their partitions pin whole epochs through the journal.
 
     Errors common to all RPCs:
     * `UNAVAILABLE` (DATABASE_UNAVAILABLE, NOT_READY): retry after the delay in `RetryInfo`.
@@ -381,6 +441,87 @@ class WalMetadataService:
             '/aquifer.metadata.v1.WalMetadataService/RemoveWalFiles',
             aquifer_dot_metadata_dot_v1_dot_wal__metadata__service__pb2.RemoveWalFilesRequest.SerializeToString,
             aquifer_dot_metadata_dot_v1_dot_wal__metadata__service__pb2.RemoveWalFilesResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListJournalPins(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_stream(
+            request,
+            target,
+            '/aquifer.metadata.v1.WalMetadataService/ListJournalPins',
+            aquifer_dot_metadata_dot_v1_dot_wal__metadata__service__pb2.ListJournalPinsRequest.SerializeToString,
+            aquifer_dot_metadata_dot_v1_dot_wal__metadata__service__pb2.ListJournalPinsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListJournalFiles(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_stream(
+            request,
+            target,
+            '/aquifer.metadata.v1.WalMetadataService/ListJournalFiles',
+            aquifer_dot_metadata_dot_v1_dot_wal__metadata__service__pb2.ListJournalFilesRequest.SerializeToString,
+            aquifer_dot_metadata_dot_v1_dot_wal__metadata__service__pb2.ListJournalFilesResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def DescribeCoordinators(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/aquifer.metadata.v1.WalMetadataService/DescribeCoordinators',
+            aquifer_dot_metadata_dot_v1_dot_wal__metadata__service__pb2.DescribeCoordinatorsRequest.SerializeToString,
+            aquifer_dot_metadata_dot_v1_dot_wal__metadata__service__pb2.DescribeCoordinatorsResponse.FromString,
             options,
             channel_credentials,
             insecure,

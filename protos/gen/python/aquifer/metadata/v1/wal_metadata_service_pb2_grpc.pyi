@@ -28,6 +28,7 @@ GRPC_VERSION: str
 
 class WalMetadataServiceStub:
     """The catalog of WAL files. Each partition in a file pins it until a valid report or the topic's deletion releases the pin.
+    Files of coordinated topics are not in the catalog: their partitions pin whole epochs through the journal.
 
     Errors common to all RPCs:
     * `UNAVAILABLE` (DATABASE_UNAVAILABLE, NOT_READY): retry after the delay in `RetryInfo`.
@@ -64,13 +65,28 @@ class WalMetadataServiceStub:
     Errors: only the common ones.
     """
     ReleaseWalTopic: _grpc.UnaryUnaryMultiCallable[_wal_metadata_service_pb2.ReleaseWalTopicRequest, _wal_metadata_service_pb2.ReleaseWalTopicResponse]
-    """Releases the pins of an unknown topic, at an operator's request. Idempotent.
+    """Releases the pins and coordinated logs of an unknown topic, at an operator's request. Idempotent.
 
     Errors:
-    * `INVALID_ARGUMENT` (INVALID_REQUEST): the topic exists.
+    * `INVALID_ARGUMENT` (INVALID_REQUEST): the topic exists, or it is coordinated and its deletion can be undone.
     """
     RemoveWalFiles: _grpc.UnaryUnaryMultiCallable[_wal_metadata_service_pb2.RemoveWalFilesRequest, _wal_metadata_service_pb2.RemoveWalFilesResponse]
     """Removes the records of deleted files. Idempotent.
+
+    Errors: only the common ones.
+    """
+    ListJournalPins: _grpc.UnaryStreamMultiCallable[_wal_metadata_service_pb2.ListJournalPinsRequest, _wal_metadata_service_pb2.ListJournalPinsResponse]
+    """Lists the coordinated partitions that keep WAL epochs, including those that no checkpoint has seen yet.
+
+    Errors: only the common ones.
+    """
+    ListJournalFiles: _grpc.UnaryStreamMultiCallable[_wal_metadata_service_pb2.ListJournalFilesRequest, _wal_metadata_service_pb2.ListJournalFilesResponse]
+    """Lists the files that hold a coordinated topic's untiered records. Partitions and files can repeat.
+
+    Errors: only the common ones.
+    """
+    DescribeCoordinators: _grpc.UnaryUnaryMultiCallable[_wal_metadata_service_pb2.DescribeCoordinatorsRequest, _wal_metadata_service_pb2.DescribeCoordinatorsResponse]
+    """Lists the running coordinators, and checks that every coordinated partition has a log.
 
     Errors: only the common ones.
     """
@@ -78,6 +94,7 @@ class WalMetadataServiceStub:
 @_typing.type_check_only
 class WalMetadataServiceAsyncStub(WalMetadataServiceStub):
     """The catalog of WAL files. Each partition in a file pins it until a valid report or the topic's deletion releases the pin.
+    Files of coordinated topics are not in the catalog: their partitions pin whole epochs through the journal.
 
     Errors common to all RPCs:
     * `UNAVAILABLE` (DATABASE_UNAVAILABLE, NOT_READY): retry after the delay in `RetryInfo`.
@@ -111,19 +128,35 @@ class WalMetadataServiceAsyncStub(WalMetadataServiceStub):
     Errors: only the common ones.
     """
     ReleaseWalTopic: _aio.UnaryUnaryMultiCallable[_wal_metadata_service_pb2.ReleaseWalTopicRequest, _wal_metadata_service_pb2.ReleaseWalTopicResponse]  # type: ignore[assignment]
-    """Releases the pins of an unknown topic, at an operator's request. Idempotent.
+    """Releases the pins and coordinated logs of an unknown topic, at an operator's request. Idempotent.
 
     Errors:
-    * `INVALID_ARGUMENT` (INVALID_REQUEST): the topic exists.
+    * `INVALID_ARGUMENT` (INVALID_REQUEST): the topic exists, or it is coordinated and its deletion can be undone.
     """
     RemoveWalFiles: _aio.UnaryUnaryMultiCallable[_wal_metadata_service_pb2.RemoveWalFilesRequest, _wal_metadata_service_pb2.RemoveWalFilesResponse]  # type: ignore[assignment]
     """Removes the records of deleted files. Idempotent.
 
     Errors: only the common ones.
     """
+    ListJournalPins: _aio.UnaryStreamMultiCallable[_wal_metadata_service_pb2.ListJournalPinsRequest, _wal_metadata_service_pb2.ListJournalPinsResponse]  # type: ignore[assignment]
+    """Lists the coordinated partitions that keep WAL epochs, including those that no checkpoint has seen yet.
+
+    Errors: only the common ones.
+    """
+    ListJournalFiles: _aio.UnaryStreamMultiCallable[_wal_metadata_service_pb2.ListJournalFilesRequest, _wal_metadata_service_pb2.ListJournalFilesResponse]  # type: ignore[assignment]
+    """Lists the files that hold a coordinated topic's untiered records. Partitions and files can repeat.
+
+    Errors: only the common ones.
+    """
+    DescribeCoordinators: _aio.UnaryUnaryMultiCallable[_wal_metadata_service_pb2.DescribeCoordinatorsRequest, _wal_metadata_service_pb2.DescribeCoordinatorsResponse]  # type: ignore[assignment]
+    """Lists the running coordinators, and checks that every coordinated partition has a log.
+
+    Errors: only the common ones.
+    """
 
 class WalMetadataServiceServicer(metaclass=_abc_1.ABCMeta):
     """The catalog of WAL files. Each partition in a file pins it until a valid report or the topic's deletion releases the pin.
+    Files of coordinated topics are not in the catalog: their partitions pin whole epochs through the journal.
 
     Errors common to all RPCs:
     * `UNAVAILABLE` (DATABASE_UNAVAILABLE, NOT_READY): retry after the delay in `RetryInfo`.
@@ -191,10 +224,10 @@ class WalMetadataServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _wal_metadata_service_pb2.ReleaseWalTopicRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_wal_metadata_service_pb2.ReleaseWalTopicResponse, _abc.Awaitable[_wal_metadata_service_pb2.ReleaseWalTopicResponse]]:
-        """Releases the pins of an unknown topic, at an operator's request. Idempotent.
+        """Releases the pins and coordinated logs of an unknown topic, at an operator's request. Idempotent.
 
         Errors:
-        * `INVALID_ARGUMENT` (INVALID_REQUEST): the topic exists.
+        * `INVALID_ARGUMENT` (INVALID_REQUEST): the topic exists, or it is coordinated and its deletion can be undone.
         """
 
     @_abc_1.abstractmethod
@@ -204,6 +237,39 @@ class WalMetadataServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_wal_metadata_service_pb2.RemoveWalFilesResponse, _abc.Awaitable[_wal_metadata_service_pb2.RemoveWalFilesResponse]]:
         """Removes the records of deleted files. Idempotent.
+
+        Errors: only the common ones.
+        """
+
+    @_abc_1.abstractmethod
+    def ListJournalPins(
+        self,
+        request: _wal_metadata_service_pb2.ListJournalPinsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_abc.Iterator[_wal_metadata_service_pb2.ListJournalPinsResponse], _abc.AsyncIterator[_wal_metadata_service_pb2.ListJournalPinsResponse]]:
+        """Lists the coordinated partitions that keep WAL epochs, including those that no checkpoint has seen yet.
+
+        Errors: only the common ones.
+        """
+
+    @_abc_1.abstractmethod
+    def ListJournalFiles(
+        self,
+        request: _wal_metadata_service_pb2.ListJournalFilesRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_abc.Iterator[_wal_metadata_service_pb2.ListJournalFilesResponse], _abc.AsyncIterator[_wal_metadata_service_pb2.ListJournalFilesResponse]]:
+        """Lists the files that hold a coordinated topic's untiered records. Partitions and files can repeat.
+
+        Errors: only the common ones.
+        """
+
+    @_abc_1.abstractmethod
+    def DescribeCoordinators(
+        self,
+        request: _wal_metadata_service_pb2.DescribeCoordinatorsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_wal_metadata_service_pb2.DescribeCoordinatorsResponse, _abc.Awaitable[_wal_metadata_service_pb2.DescribeCoordinatorsResponse]]:
+        """Lists the running coordinators, and checks that every coordinated partition has a log.
 
         Errors: only the common ones.
         """

@@ -47,7 +47,9 @@ from aquifer_metadata.adapters.postgres.cluster.rows import (
 )
 from aquifer_metadata.adapters.postgres.engine.change_signal import CLUSTER, ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database, Work
+from aquifer_metadata.adapters.postgres.journal.coordinators import require_coordinator
 from aquifer_metadata.adapters.postgres.journal.new_logs import start_logs
+from aquifer_metadata.adapters.postgres.journal.release import keep_leader_epochs
 from aquifer_metadata.adapters.postgres.remote_log.deletions import mark_topic
 from aquifer_metadata.adapters.postgres.remote_log.ownership import STATE_IN_USE
 from aquifer_metadata.adapters.postgres.tables import (
@@ -221,6 +223,8 @@ class SqlTopicStore:
             partitions = await creation.factory.of_new(connection, new)
             if new.topic_id is not None:
                 partitions = await known_topics.attached(connection, new, partitions)
+            elif is_coordinated(new.configs):
+                await require_coordinator(connection)
             await creation.space.take(new.configs, {})
         except AquiferError as error:
             return TopicResult.failed(new.name, error, _existing_id(error))
@@ -266,6 +270,7 @@ class SqlTopicStore:
                 now_ms=self._clock.now_ms(),
                 trace_id=self._trace_id(),
             )
+        await keep_leader_epochs(connection, tiered)
         for table in (topic_partition, topic):
             await connection.execute(delete(table).where(has_id_of(table.c.topic_id, names)))
         await connection.execute(

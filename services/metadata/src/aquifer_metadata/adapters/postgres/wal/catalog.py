@@ -3,7 +3,6 @@
 from collections.abc import AsyncIterator, Sequence
 from typing import Any, Final
 
-from aquifer_core.cluster_metadata.recovery import EXPIRATION_PAUSED
 from aquifer_core.cluster_metadata.topology import NO_LEADER
 from aquifer_core.cluster_metadata.wal import (
     PinReason,
@@ -22,18 +21,16 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.cluster.rows import from_uuid, to_uuid
 from aquifer_metadata.adapters.postgres.engine.database import Database
+from aquifer_metadata.adapters.postgres.journal.release import release_unknown_topic
+from aquifer_metadata.adapters.postgres.wal.guards import DELETION_SUSPENDED, TOPIC_PAUSED
 
 _PAGE_SIZE: Final = 200
-_NOW_MS: Final = "(extract(epoch FROM now()) * 1000)::bigint"
-DELETION_SUSPENDED: Final = (
-    "EXISTS (SELECT FROM cluster_recovery WHERE outdated OR cardinality(awaited_brokers) > 0)"
-)
-_PAUSED: Final = f"coalesce(lower(trim(t.configs ->> '{EXPIRATION_PAUSED}')) = 'true', false)"
+NOW_MS: Final = "(extract(epoch FROM now()) * 1000)::bigint"
 
 _ADD: Final = text(f"""
 WITH added AS (
   INSERT INTO wal_file (epoch, name, size_bytes, created_ms)
-  VALUES (:epoch, :name, :size_bytes, coalesce(nullif(CAST(:created_ms AS bigint), 0), {_NOW_MS}))
+  VALUES (:epoch, :name, :size_bytes, coalesce(nullif(CAST(:created_ms AS bigint), 0), {NOW_MS}))
   ON CONFLICT DO NOTHING RETURNING epoch, name)
 INSERT INTO wal_pin (topic_id, partition, topic, name, epoch)
 SELECT p.*, name, epoch
@@ -44,7 +41,7 @@ _SUMMARY: Final = text(f"""
 SELECT cluster_id, wal_epoch AS epoch, wal_floor AS floor, {DELETION_SUSPENDED} AS suspended, f.*
 FROM cluster, (
   SELECT count(*) AS files, coalesce(sum(size_bytes), 0)::bigint AS size_bytes,
-    greatest({_NOW_MS} - min(created_ms), 0) AS oldest_age_ms FROM wal_file) f
+    greatest({NOW_MS} - min(created_ms), 0) AS oldest_age_ms FROM wal_file) f
 """)
 _FILES: Final = text(f"""
 SELECT f.*, pins.* FROM wal_file f, LATERAL (
@@ -56,10 +53,10 @@ WHERE (epoch, name) > (:epoch, :name) AND (NOT :deletable OR (
 ORDER BY epoch, name LIMIT {_PAGE_SIZE}
 """)
 _PINS: Final = text(f"""
-SELECT p.*, tp.leader, r.delete_state, {_PAUSED} AS paused, p.epoch > (SELECT wal_floor FROM cluster) AS recent
+SELECT p.*, tp.leader, r.delete_state, {TOPIC_PAUSED} AS paused, p.epoch > (SELECT wal_floor FROM cluster) AS recent
 FROM (
   SELECT topic_id, partition, min(topic) AS topic, count(*) AS files, min(epoch) AS epoch,
-    greatest({_NOW_MS} - min(created_ms), 0) AS oldest_age_ms
+    greatest({NOW_MS} - min(created_ms), 0) AS oldest_age_ms
   FROM wal_pin JOIN wal_file USING (epoch, name) GROUP BY topic_id, partition) p
 LEFT JOIN topic_partition tp USING (topic_id, partition)
 LEFT JOIN remote_log_partition r USING (topic_id, partition)
@@ -69,7 +66,7 @@ ORDER BY p.topic, p.partition
 # One statement, so the leader epoch is not older than the floor.
 _FLOOR_AND_LEADER_EPOCH: Final = text(f"""
 SELECT wal_floor, leader_epoch FROM cluster, topic_partition JOIN topic t USING (topic_id)
-WHERE topic_id = :topic_id AND partition = :partition AND NOT {_PAUSED} AND NOT {DELETION_SUSPENDED}
+WHERE topic_id = :topic_id AND partition = :partition AND NOT {TOPIC_PAUSED} AND NOT {DELETION_SUSPENDED}
 """)
 _RELEASE: Final = text("""
 DELETE FROM wal_pin WHERE topic_id = :topic_id AND partition = :partition AND epoch <= :floor
@@ -141,7 +138,7 @@ class SqlWalCatalog:
                 leader=NO_LEADER if row.leader is None else row.leader,
                 files=row.files,
                 oldest_age_ms=row.oldest_age_ms,
-                reason=_reason(row),
+                reason=pin_reason(row),
             )
             for row in await self._read(_PINS)
         ]
@@ -172,7 +169,8 @@ class SqlWalCatalog:
                 raise InvalidRequestError(
                     f"topic {topic_id} exists, or a recovery is incomplete; delete the topic or finish the recovery"
                 )
-            return (await connection.execute(_RELEASE_TOPIC, key)).rowcount
+            logs = await release_unknown_topic(connection, key["topic_id"])
+            return logs + (await connection.execute(_RELEASE_TOPIC, key)).rowcount
 
         return await self._database.write(work)
 
@@ -190,7 +188,8 @@ class SqlWalCatalog:
         await self._database.write(lambda connection: connection.execute(statement, values))
 
 
-def _reason(row: Row[Any]) -> PinReason:
+def pin_reason(row: Row[Any]) -> PinReason:
+    """From a partition's `leader`, `delete_state`, `paused`, and whether its oldest pin is `recent`."""
     if row.leader is None:
         return PinReason.UNKNOWN_TOPIC if row.delete_state is None else PinReason.TOPIC_DELETING
     if row.paused:

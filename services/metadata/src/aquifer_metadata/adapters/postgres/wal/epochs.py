@@ -9,10 +9,13 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 from aquifer_metadata.adapters.postgres.cluster import change_log
 from aquifer_metadata.adapters.postgres.engine.change_signal import CLUSTER, ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database
-from aquifer_metadata.adapters.postgres.tables import cluster, topic, wal_file
+from aquifer_metadata.adapters.postgres.tables import cluster, journal_shard, topic, wal_file
 
-_IN_USE: Final = exists(wal_file.select()) | exists().where(
-    topic.c.configs.has_key(DISKLESS_ENABLE)
+# The files of a deleted coordinated topic are recorded nowhere, and still wait for the floor.
+_IN_USE: Final = (
+    exists(wal_file.select())
+    | exists(journal_shard.select())
+    | exists().where(topic.c.configs.has_key(DISKLESS_ENABLE))
 )
 _DUE: Final = select((cluster.c.wal_epoch < change_log.CURRENT_WAL_EPOCH) & _IN_USE)
 
@@ -26,7 +29,7 @@ async def set_epoch_length(database: Database, epoch_ms: int) -> None:
 
 
 async def tick(database: Database, signal: ChangeSignal) -> None:
-    """Publishes a new epoch if one is due and the cluster has diskless topics or WAL files."""
+    """Publishes a new epoch if one is due and the cluster has diskless topics, WAL files or a journal."""
 
     async def is_due(connection: AsyncConnection) -> bool:
         return bool(await connection.scalar(_DUE))

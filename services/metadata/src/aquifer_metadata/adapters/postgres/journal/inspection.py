@@ -1,0 +1,171 @@
+"""What coordinated partitions keep in the WAL, for operators. Deletion does not depend on it.
+
+Rounds are read before chunks, so a checkpoint in between hides nothing.
+"""
+
+import uuid
+from collections import defaultdict
+from collections.abc import AsyncIterator, Collection, Sequence
+from typing import Any, Final
+
+from aquifer_core.cluster_metadata.topology import NO_LEADER
+from aquifer_core.cluster_metadata.wal import PinReason, WalFileId
+from aquifer_core.formats.batches.record_batch import RecordBatch
+from aquifer_core.ids import KafkaUuid, TopicIdPartition
+from aquifer_core.journal.entries import Bounds, Kind, split_entries
+from aquifer_core.journal.logs import LogKey, log_key, split_key
+from aquifer_core.journal.placeholder import Coordinates, encoded_coordinates
+from aquifer_core.journal.rounds import decode_rounds
+from sqlalchemy import Row, TextClause, text
+from sqlalchemy.ext.asyncio import AsyncConnection
+
+from aquifer_metadata.adapters.postgres.cluster.rows import from_uuid, to_uuid
+from aquifer_metadata.adapters.postgres.engine.database import Database
+from aquifer_metadata.adapters.postgres.journal.coordinators import describe_coordinators
+from aquifer_metadata.adapters.postgres.wal.catalog import NOW_MS, pin_reason
+from aquifer_metadata.adapters.postgres.wal.guards import TOPIC_PAUSED
+from aquifer_metadata.domain.wal import Coordinators, EpochPins
+
+_PAGE_BYTES: Final = 1 << 20
+
+_CHECKPOINTS: Final = text("SELECT shard, checkpoint_sequence, head_sequence FROM journal_shard")
+_ROUNDS: Final = text(f"""
+SELECT sequence, data FROM (
+  SELECT *, sum(length(data)) OVER (ORDER BY sequence) - length(data) AS before
+  FROM (
+    SELECT * FROM journal WHERE shard = :shard AND sequence > :after AND sequence <= :head ORDER BY sequence LIMIT 1000) page
+) sized WHERE before < {_PAGE_BYTES} ORDER BY sequence
+""")
+_CHUNKS: Final = text(f"""
+SELECT partition, end_offset, entries FROM (
+  SELECT *, sum(length(entries)) OVER (ORDER BY partition, end_offset) - length(entries) AS before FROM (
+    SELECT * FROM coordinated_chunk WHERE topic_id = :topic_id AND (partition, end_offset) > (:partition, :end_offset)
+    ORDER BY partition, end_offset LIMIT 1000) page
+) sized WHERE before < {_PAGE_BYTES} ORDER BY partition, end_offset
+""")
+_NEEDED_FROM: Final = text("""
+SELECT partition, greatest(log_start_offset, released_offset) AS offset FROM coordinated_log WHERE topic_id = :topic_id
+""")
+_RANGES: Final = text("""
+SELECT topic_id, partition, array_agg(ARRAY[first_wal_epoch, last_wal_epoch]) AS ranges FROM coordinated_chunk
+WHERE CAST(:topic_id AS uuid) IS NULL OR topic_id = :topic_id GROUP BY topic_id, partition
+""")
+_STATES: Final = text(f"""
+SELECT topic_id, partition, coalesce(t.name, r.topic, '') AS topic, tp.leader, r.delete_state, {TOPIC_PAUSED} AS paused,
+  k.epoch > (SELECT wal_floor FROM cluster) AS recent, greatest({NOW_MS} - k.epoch, 0) AS oldest_age_ms,
+  l.shard IS NOT NULL AS has_log, s.lease_expires_at > clock_timestamp() AS has_owner
+FROM unnest(CAST(:topic_ids AS uuid[]), CAST(:partitions AS int[]), CAST(:epochs AS bigint[])) k (topic_id, partition, epoch)
+LEFT JOIN coordinated_log l USING (topic_id, partition)
+LEFT JOIN topic_partition tp USING (topic_id, partition)
+LEFT JOIN remote_log_partition r USING (topic_id, partition)
+LEFT JOIN topic t USING (topic_id)
+LEFT JOIN journal_shard s USING (shard)
+ORDER BY 3, topic_id, partition
+""")
+
+
+class SqlJournalInspection:
+    """Implements `JournalInspection`."""
+
+    def __init__(self, database: Database) -> None:
+        self._database = database
+
+    async def coordinators(self) -> Coordinators:
+        return await self._database.read(describe_coordinators)
+
+    async def pins(self, topic_id: KafkaUuid | None) -> list[EpochPins]:
+        ranges: defaultdict[LogKey, set[tuple[int, int]]] = defaultdict(set)
+        async for key, entry, wal_epoch in self._recent_entries(topic_id):
+            if entry[0] == Kind.BATCH:
+                ranges[key].add((_file_of(entry).epoch, wal_epoch))
+            elif entry[0] == Kind.MARKER:
+                ranges[key].add((wal_epoch, wal_epoch))
+        with_chunks = set()
+        for row in await self._read(_RANGES, topic_id=topic_id and to_uuid(topic_id)):
+            with_chunks.add(key := _key(row.topic_id, row.partition))
+            ranges[key].update(map(tuple, row.ranges))
+        states = await self._read(
+            _STATES,
+            topic_ids=[to_uuid(split_key(key)[0]) for key in ranges],
+            partitions=[split_key(key)[1] for key in ranges],
+            epochs=[min(each)[0] for each in ranges.values()],
+        )
+        # No checkpoint will save the recent entries of a log that is gone.
+        return [
+            _pins(row, ranges[key])
+            for row in states
+            if (key := _key(row.topic_id, row.partition)) in with_chunks or row.has_log
+        ]
+
+    async def files(self, topic_id: KafkaUuid) -> AsyncIterator[tuple[int, Collection[WalFileId]]]:
+        recent: defaultdict[int, dict[WalFileId, int]] = defaultdict(dict)
+        needed_from: defaultdict[int, int] = defaultdict(int)
+        async for key, entry, _ in self._recent_entries(topic_id):
+            if entry[0] == Kind.BATCH:
+                recent[split_key(key)[1]][_file_of(entry)] = _last_offset_of(entry)
+            elif entry[0] == Kind.BOUNDS:
+                bounds = Bounds.decode(entry)
+                needed_from[split_key(key)[1]] = max(
+                    bounds.log_start_offset, bounds.released_offset
+                )
+        topic = {"topic_id": to_uuid(topic_id)}
+        for row in await self._read(_NEEDED_FROM, **topic):
+            needed_from[row.partition] = max(needed_from[row.partition], row.offset)
+
+        def needed(partition: int, last_offsets: dict[WalFileId, int]) -> list[WalFileId]:
+            return [file for file, last in last_offsets.items() if last >= needed_from[partition]]
+
+        after = {"partition": -1, "end_offset": -1}
+        while page := await self._read(_CHUNKS, **topic, **after):
+            for row in page:
+                batches = (each for each in split_entries(row.entries) if each[0] == Kind.BATCH)
+                last_offsets = {_file_of(each): _last_offset_of(each) for each in batches}
+                yield row.partition, needed(row.partition, last_offsets)
+            after = {"partition": page[-1].partition, "end_offset": page[-1].end_offset}
+        for partition, last_offsets in recent.items():
+            yield partition, needed(partition, last_offsets)
+
+    async def _recent_entries(
+        self, topic_id: KafkaUuid | None
+    ) -> AsyncIterator[tuple[LogKey, bytes, int]]:
+        """The entries that no checkpoint covers, each with the WAL epoch of its round."""
+        prefix = b"" if topic_id is None else topic_id.raw
+        for shard, checkpoint_sequence, head in await self._read(_CHECKPOINTS):
+            after = checkpoint_sequence
+            while page := await self._read(_ROUNDS, shard=shard, after=after, head=head):
+                for written in decode_rounds(b"".join(row.data for row in page)):
+                    for key, entry in written.entries():
+                        if key.startswith(prefix):
+                            yield key, entry, written.wal_epoch
+                after = page[-1].sequence
+
+    async def _read(self, query: TextClause, **values: object) -> Sequence[Row[Any]]:
+        async def work(connection: AsyncConnection) -> Sequence[Row[Any]]:
+            return (await connection.execute(query, values)).all()
+
+        return await self._database.read(work)
+
+
+def _pins(row: Row[Any], ranges: Collection[tuple[int, int]]) -> EpochPins:
+    reason = pin_reason(row)
+    if row.has_owner is False and reason in (PinReason.GRACE_PERIOD, PinReason.NOT_RELEASED):
+        reason = PinReason.NO_COORDINATOR
+    return EpochPins(
+        topic_id_partition=TopicIdPartition(from_uuid(row.topic_id), row.topic, row.partition),
+        leader=NO_LEADER if row.leader is None else row.leader,
+        oldest_age_ms=row.oldest_age_ms,
+        reason=reason,
+        epochs=sorted(ranges),
+    )
+
+
+def _key(topic_id: uuid.UUID, partition: int) -> LogKey:
+    return log_key(from_uuid(topic_id), partition)
+
+
+def _file_of(entry: bytes) -> WalFileId:
+    return Coordinates.decode(encoded_coordinates(entry[1:])).file
+
+
+def _last_offset_of(entry: bytes) -> int:
+    return RecordBatch(entry[1:]).last_offset
