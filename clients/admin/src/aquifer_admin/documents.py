@@ -9,6 +9,7 @@ from aquifer.metadata.v1 import cluster_metadata_service_pb2 as cluster_pb2
 from aquifer.metadata.v1 import remote_log_metadata_service_pb2 as metadata_pb2
 from aquifer.storage.v1 import remote_storage_service_pb2 as storage_pb2
 from aquifer_core.config.declared import operator_configs
+from aquifer_core.config.topic import diskless_mode
 
 Document = dict[str, Any]
 
@@ -95,6 +96,7 @@ def topic(known: cluster_pb2.Topic) -> Document:
         "replication_factor": max((len(each.replicas) for each in known.partitions), default=0),
         "leaderless_partitions": sum(each.leader < 0 for each in known.partitions),
         "tiered": known.configs.get(REMOTE_STORAGE_ENABLE, "false").lower() == "true",
+        "diskless_mode": diskless_mode(known.configs),
         "configs": dict(sorted(operator_configs(known.configs).items())),
         "remote_segments": None,
         "remote_bytes": None,

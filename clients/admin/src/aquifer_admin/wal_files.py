@@ -10,11 +10,13 @@ from aquifer.storage.v1.wal_storage_service_pb2_grpc import WalStorageServiceStu
 from aquifer_core.cluster_metadata.wal import WalFile, WalFileId
 from aquifer_core.errors import AquiferError, CorruptDataError, RemoteResourceNotFoundError
 from aquifer_core.ids import TopicIdPartition
+from aquifer_core.journal.logs import wal_namespace
 from aquifer_rpc.convert import tip_from_pb
 from aquifer_rpc.errors import is_unimplemented
 from aquifer_rpc.wal_convert import file_from_pb
 
 from aquifer_admin.connection import Role, Session
+from aquifer_admin.coordinated.journal import needed_files
 from aquifer_admin.documents import Document
 
 
@@ -40,36 +42,44 @@ async def recorded_files(session: Session, limit: int = 0) -> list[WalFile]:
 
 
 async def scrub_wal(
-    session: Session, partitions: Collection[TopicIdPartition], *, shallow: bool
+    session: Session, partitions: Collection[TopicIdPartition], *, coordinated: bool, shallow: bool
 ) -> list[Document]:
-    """Finds missing and corrupt files among those that the partitions pin."""
+    """Finds missing and corrupt files among those that the partitions need."""
     cluster_id = (await describe_wal(session)).cluster_id
+    namespace = wal_namespace(cluster_id) if coordinated else cluster_id
+    files_of = needed_files if coordinated else _pinned_files
     peer = session.peer(Role.STORAGE)
     stub = WalStorageServiceStub(peer.channel)
     found: dict[tuple[WalFileId, TopicIdPartition], str] = {}
-    for file in await recorded_files(session):
-        if not (affected := set(file.partitions).intersection(partitions)):
-            continue
+    for file, users in (await files_of(session, partitions)).items():
         request = storage_pb2.DescribeWalFileRequest(
-            cluster_id=cluster_id, name=str(file.id), verify=not shallow
+            cluster_id=namespace, name=str(file), verify=not shallow
         )
+        problem, intact = "corrupt", set()
         try:
             response = await peer.ask(stub.DescribeWalFile, request)
         except RemoteResourceNotFoundError:
             problem = "missing"
         except CorruptDataError:
-            problem = "corrupt"
+            pass
         else:
-            problem = "corrupt"
-            affected &= set(map(tip_from_pb, response.corrupt))
-        found |= {(file.id, each): problem for each in affected}
+            intact = set(map(tip_from_pb, response.partitions))
+            intact -= set(map(tip_from_pb, response.corrupt))
+        found |= {(file, each): problem for each in users - intact}
     # Listed again, because a file may have been released and deleted since.
+    needed = await files_of(session, partitions) if found else {}
     return [
-        {"partition": each.partition, "file": str(file.id), "problem": found[file.id, each]}
-        for file in (await recorded_files(session) if found else ())
-        for each in file.partitions
-        if (file.id, each) in found
+        {"partition": each.partition, "file": str(file), "problem": problem}
+        for (file, each), problem in sorted(found.items())
+        if each in needed.get(file, ())
     ]
+
+
+async def _pinned_files(
+    session: Session, partitions: Collection[TopicIdPartition]
+) -> dict[WalFileId, set[TopicIdPartition]]:
+    wanted, files = set(partitions), await recorded_files(session)
+    return {file.id: users for file in files if (users := wanted.intersection(file.partitions))}
 
 
 async def rewrap_wal(session: Session, key_id: str, timeout_s: float) -> int:

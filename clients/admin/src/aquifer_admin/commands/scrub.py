@@ -8,7 +8,7 @@ import typer
 from aquifer.common.v1 import partition_pb2
 from aquifer.manager.v1 import remote_log_manager_service_pb2 as manager_pb2
 from aquifer.manager.v1.remote_log_manager_service_pb2_grpc import RemoteLogManagerServiceStub
-from aquifer_core.config.topic import may_have_placeholders
+from aquifer_core.config.topic import is_coordinated, may_have_placeholders
 from aquifer_rpc.convert import tip_from_pb
 
 from aquifer_admin import documents
@@ -98,7 +98,12 @@ async def scrub(
         found = await find_topic(session.peer(Role.METADATA), topic, topic_id)
         partitions = partitions_of(found, partition)
         if may_have_placeholders(found.configs):
-            wal = await scrub_wal(session, set(map(tip_from_pb, partitions)), shallow=shallow)
+            wal = await scrub_wal(
+                session,
+                set(map(tip_from_pb, partitions)),
+                coordinated=is_coordinated(found.configs),
+                shallow=shallow,
+            )
     else:
         partitions = [deleted_partition(topic, topic_id, partition)]
     found_in_each, failed = await in_turn(

@@ -22,6 +22,7 @@ from aquifer_admin.clocks import clock_errors
 from aquifer_admin.cluster import in_parallel, read_snapshot
 from aquifer_admin.command import command
 from aquifer_admin.connection import Peer, Role, Session, cause
+from aquifer_admin.coordinated.status import CoordinatorStatus, coordinator_status
 from aquifer_admin.documents import Document
 from aquifer_admin.managed import read_partitions
 from aquifer_admin.partition_health import (
@@ -117,8 +118,15 @@ async def _check(session: Session) -> Report:
         totals.update(_managed_totals(await read_partitions(session, "")))
     except AquiferError as error:
         errors.append(f"partitions: {error.message}")
+    journal = await coordinator_status(session, snapshot, _health)
     return _report(
-        services, brokers, totals, errors, unhealthy_partitions(snapshot), warnings=warnings
+        services,
+        brokers,
+        totals,
+        errors + journal.errors,
+        unhealthy_partitions(snapshot),
+        warnings=warnings + journal.warnings,
+        journal=journal,
     )
 
 
@@ -130,9 +138,12 @@ def _report(
     unhealthy: Sequence[Document] = (),
     *,
     warnings: Sequence[str] = (),
+    journal: CoordinatorStatus | None = None,
 ) -> Report:
+    journal = journal or CoordinatorStatus()
     down = [f"{each['service']} at {each['address']}" for each in services if _is_down(each)]
     down += [f"broker {each['broker_id']}" for each in brokers or () if _broker_is_down(each)]
+    down += journal.down
     if partitions is not None and partitions["leaderless_partitions"]:
         down.append(f"{partitions['leaderless_partitions']} partitions without leader")
     ok = not down and not errors
@@ -143,12 +154,15 @@ def _report(
         "warnings": list(warnings),
         "services": services,
         "brokers": brokers,
+        "coordinators": list(journal.coordinators),
+        "shards": list(journal.shards),
         "partitions": partitions,
         "unhealthy_partitions": list(unhealthy),
     }
     parts: list[RenderableType] = [table("Services", _SERVICE, services)]
     if brokers is not None:
         parts.append(table("Brokers", _BROKER, brokers))
+    parts += journal.tables()
     if partitions is not None:
         parts.append(details("Partitions", _PARTITIONS, partitions))
     if unhealthy:

@@ -10,7 +10,7 @@ from aquifer.common.v1 import segment_pb2
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as cluster_pb2
 from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadataServiceStub
 from aquifer_core.config.declared import implied_of
-from aquifer_core.config.topic import DISKLESS_ENABLE
+from aquifer_core.config.topic import DISKLESS_ENABLE, DISKLESS_MODE
 from aquifer_core.errors import AquiferError, PreconditionError
 from aquifer_core.text.escaping import escaped
 
@@ -43,6 +43,7 @@ _TOPIC = (
     Column(key="replication_factor", header="REPLICAS", justify="right"),
     Column(key="leaderless_partitions", header="LEADERLESS", justify="right", bad=bool),
     Column(key="tiered", header="TIERED"),
+    Column(key="diskless_mode", header="DISKLESS"),
     *_SIZES,
 )
 _PARTITION = (
@@ -141,6 +142,13 @@ async def create(
     diskless: Annotated[
         bool, typer.Option("--diskless", help=f"Short for --config {DISKLESS_ENABLE}=true.")
     ] = False,
+    diskless_mode: Annotated[
+        str | None,
+        typer.Option(
+            metavar="leader|coordinator",
+            help=f"Short for --diskless --config {DISKLESS_MODE}=MODE. Cannot be changed later.",
+        ),
+    ] = None,
     topic_id: Annotated[
         str | None,
         typer.Option(
@@ -154,8 +162,11 @@ async def create(
     configs = dict(_pair("--config", text) for text in config or ())
     if tiered:
         configs[REMOTE_STORAGE_ENABLE] = "true"
-    if diskless and configs.setdefault(DISKLESS_ENABLE, "true").lower() != "true":
-        raise typer.BadParameter(f"--diskless contradicts --config {DISKLESS_ENABLE}; omit one")
+    if diskless:
+        _imply(configs, "--diskless", DISKLESS_ENABLE, "true")
+    if diskless_mode is not None:
+        _imply(configs, "--diskless-mode", DISKLESS_ENABLE, "true")
+        _imply(configs, "--diskless-mode", DISKLESS_MODE, diskless_mode)
     peer = session.peer(Role.METADATA)
     stub = ClusterMetadataServiceStub(peer.channel)
     request = cluster_pb2.CreateTopicsRequest(
@@ -309,6 +320,11 @@ def _changes(operation: str, texts: Sequence[str] | None) -> list[cluster_pb2.Co
         cluster_pb2.ConfigChange(key=key, value=value, operation=_OPERATIONS[operation])
         for key, value in pairs
     ]
+
+
+def _imply(configs: dict[str, str], option: str, key: str, value: str) -> None:
+    if configs.setdefault(key, value).lower() != value.lower():
+        raise typer.BadParameter(f"{option} contradicts --config {key}; omit one")
 
 
 def _pair(option: str, text: str) -> tuple[str, str]:

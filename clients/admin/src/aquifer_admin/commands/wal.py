@@ -1,16 +1,18 @@
 """`aquifer wal`: the WAL files of diskless topics, and what keeps them from being deleted."""
 
 from contextlib import aclosing
+from heapq import merge
+from itertools import islice
 from typing import Annotated, Final
 
 import typer
 from aquifer.metadata.v1 import wal_metadata_service_pb2 as pb
 from aquifer.metadata.v1.wal_metadata_service_pb2_grpc import WalMetadataServiceStub
-from aquifer_core.cluster_metadata.wal import PinReason
 from aquifer_core.runtime.clock import SystemClock
 
 from aquifer_admin.command import command
 from aquifer_admin.connection import Role, Session
+from aquifer_admin.coordinated.epochs import DELETABLE, PINNED, Epoch, read_coordinated_wal
 from aquifer_admin.documents import Document
 from aquifer_admin.render import (
     Column,
@@ -23,6 +25,7 @@ from aquifer_admin.render import (
     table,
 )
 from aquifer_admin.wal_files import describe_wal, recorded_files
+from aquifer_admin.wal_pins import WAITING_FOR, pin_document
 
 _NAMED_PARTITIONS: Final = 4
 
@@ -32,16 +35,13 @@ def _abbreviated(names: list[str]) -> str:
     return as_text(names[:_NAMED_PARTITIONS]) + (f" and {more} more" if more > 0 else "")
 
 
-_WAITING_FOR: Final[dict[str, str]] = {
-    PinReason.GRACE_PERIOD: "the floor to pass its files",
-    PinReason.NOT_RELEASED: "its records to be tiered, and the leader's report",
-    PinReason.NO_LEADER: "a leader; start the partition's brokers",
-    PinReason.EXPIRATION_PAUSED: "`aquifer metadata confirm --apply`",
-    PinReason.TOPIC_DELETING: "a manager to start the topic's deletion",
-    PinReason.UNKNOWN_TOPIC: "the topic to be recovered, or `aquifer wal --release={topic_id}`",
+_EPOCH_WAITING_FOR: Final = WAITING_FOR | {
+    PINNED: "its partitions; see their pins",
+    DELETABLE: "a manager to delete it",
 }
 _SIZE: Final = Column(key="size_bytes", header="SIZE", show=as_bytes, justify="right")
 _OLDEST: Final = Column(key="oldest_age_ms", header="OLDEST", show=as_duration, justify="right")
+_PINNED_BY: Final = Column(key="pinned_by", header="PINNED BY", show=_abbreviated, wraps=True)
 _SUMMARY: Final = (
     Column(key="file_count", header="FILES"),
     _SIZE,
@@ -61,7 +61,15 @@ _FILES: Final = (
     Column(key="file", header="FILE"),
     _SIZE,
     Column(key="age_ms", header="AGE", show=as_duration, justify="right"),
-    Column(key="pinned_by", header="PINNED BY", show=_abbreviated, wraps=True),
+    _PINNED_BY,
+)
+_EPOCHS: Final = (
+    Column(key="epoch", header="EPOCH"),
+    Column(key="files", header="FILES", justify="right"),
+    _SIZE,
+    _OLDEST,
+    _PINNED_BY,
+    Column(key="waiting_for", header="WAITING FOR", wraps=True),
 )
 
 
@@ -89,31 +97,50 @@ async def wal(
             raise typer.BadParameter("--release deletes records permanently; add --yes")
         return await _release(session, release)
     found = await describe_wal(session)
+    coordinated = await read_coordinated_wal(session)
+    pins = await _pins(session)
+    pins += [{**pin_document(each), "files": count} for each, count in coordinated.pins]
+    now_ms = SystemClock().now_ms()
+    epochs = [_epoch_document(each, now_ms) for each in coordinated.epochs]
+    ages = [each["oldest_age_ms"] for each in epochs] + [found.oldest_age_ms] * bool(found.files)
     summary: Document = {
-        "file_count": found.files,
-        "size_bytes": found.size_bytes,
-        "oldest_age_ms": found.oldest_age_ms if found.files else None,
+        "file_count": found.files + sum(each["files"] for each in epochs),
+        "size_bytes": found.size_bytes + sum(each["size_bytes"] for each in epochs),
+        "oldest_age_ms": max(ages, default=None),
         "epoch": found.epoch,
         "floor": found.floor,
         "suspended": found.suspended,
     }
-    pins, now_ms = await _pins(session), SystemClock().now_ms()
+    recorded = (
+        (file, "leader", [f"{each.topic}-{each.partition}" for each in file.partitions])
+        for file in await recorded_files(session, limit)
+    )
+    listed = (
+        (file, "coordinator", each.pinned_by) for each in coordinated.epochs for file in each.files
+    )
     files: list[Document] = [
         {
             "file": str(file.id),
+            "diskless_mode": mode,
             "size_bytes": file.size_bytes,
             "age_ms": max(0, now_ms - file.created_ms),
-            "pinned_by": [f"{each.topic}-{each.partition}" for each in file.partitions],
+            "pinned_by": pinned_by,
         }
-        for file in await recorded_files(session, limit)
+        for file, mode, pinned_by in islice(
+            merge(recorded, listed, key=lambda each: each[0].id.epoch), limit or None
+        )
     ]
     oldest_pins = sorted(pins, key=lambda pin: -pin["oldest_age_ms"])[: limit or None]
-    body = stacked(
+    parts = [
         details("WAL", _SUMMARY, summary),
         table("Pins", _PINS, oldest_pins, caption=_caption(limit, len(pins))),
-        table("Files", _FILES, files, caption=_caption(limit, found.files)),
-    )
-    return Report(document={**summary, "pins": pins, "files": files}, body=body)
+        table("Files", _FILES, files, caption=_caption(limit, summary["file_count"])),
+    ]
+    if epochs:
+        title, caption = "Epochs of coordinated topics", _caption(limit, len(epochs))
+        parts.append(table(title, _EPOCHS, epochs[: limit or None], caption=caption))
+    document = {**summary, "pins": pins, "files": files, "epochs": epochs}
+    return Report(document=document, body=stacked(*parts))
 
 
 def _caption(limit: int, total: int) -> str | None:
@@ -124,19 +151,18 @@ async def _pins(session: Session) -> list[Document]:
     peer = session.peer(Role.METADATA)
     stub = WalMetadataServiceStub(peer.channel)
     async with aclosing(peer.read(stub.ListWalPins, pb.ListWalPinsRequest())) as responses:
-        return [_pin_document(each) async for each in responses]
+        return [{**pin_document(each), "files": each.files} async for each in responses]
 
 
-def _pin_document(pins: pb.ListWalPinsResponse) -> Document:
-    where = pins.topic_id_partition
+def _epoch_document(epoch: Epoch, now_ms: int) -> Document:
     return {
-        "topic": where.topic,
-        "topic_id": where.topic_id,
-        "partition": where.partition,
-        "files": pins.files,
-        "oldest_age_ms": pins.oldest_age_ms,
-        "reason": pins.reason,
-        "waiting_for": _WAITING_FOR.get(pins.reason, "").format(topic_id=where.topic_id),
+        "epoch": epoch.number,
+        "files": len(epoch.files),
+        "size_bytes": sum(each.size_bytes for each in epoch.files),
+        "oldest_age_ms": max(0, now_ms - min(each.created_ms for each in epoch.files)),
+        "pinned_by": epoch.pinned_by,
+        "reason": epoch.reason,
+        "waiting_for": _EPOCH_WAITING_FOR[epoch.reason],
     }
 
 

@@ -6,16 +6,19 @@ import typer
 from aquifer.common.v1 import partition_pb2
 from aquifer.manager.v1 import remote_log_manager_service_pb2 as manager_pb2
 from aquifer.manager.v1.remote_log_manager_service_pb2_grpc import RemoteLogManagerServiceStub
+from aquifer_core.config.topic import is_coordinated
 
 from aquifer_admin import documents
 from aquifer_admin.bounds import MAX_INT32, MAX_INT64
 from aquifer_admin.cluster import find_topic, in_parallel, partitions_of
 from aquifer_admin.command import command
 from aquifer_admin.connection import Role, Session
+from aquifer_admin.coordinated.journal import read_pins
 from aquifer_admin.documents import Document
 from aquifer_admin.managed import managers_of
-from aquifer_admin.render import Column, Report, as_duration, table
+from aquifer_admin.render import Column, Report, as_duration, stacked, table
 from aquifer_admin.topic_lookup import TopicIdOption
+from aquifer_admin.wal_pins import pin_document
 
 _EXPLANATION = (
     Column(key="partition", header="PARTITION", justify="right"),
@@ -27,6 +30,12 @@ _EXPLANATION = (
     Column(key="text", header="TEXT", wraps=True),
     Column(key="last_error_reason", header="LAST ERROR", bad=bool),
     Column(key="segment_id", header="SEGMENT ID"),
+)
+_PIN = (
+    Column(key="partition", header="PARTITION", justify="right"),
+    Column(key="reason", header="REASON"),
+    Column(key="oldest_age_ms", header="FOR", show=as_duration, justify="right"),
+    Column(key="waiting_for", header="WAITING FOR", wraps=True),
 )
 
 
@@ -64,8 +73,13 @@ async def why(
         _explain(session, where, offset, segment) for where in partitions_of(found, partition)
     )
     rows = [row for each in answers for row in each]
-    document = {"topic": topic, "explanations": rows}
-    return Report(document=document, body=table(f"Explanations for {topic}", _EXPLANATION, rows))
+    document: Document = {"topic": topic, "explanations": rows}
+    body = table(f"Explanations for {topic}", _EXPLANATION, rows)
+    if is_coordinated(found.configs):
+        pins = map(pin_document, await read_pins(session, found.topic_id))
+        document["wal_pins"] = [each for each in pins if partition in (None, each["partition"])]
+        body = stacked(body, table("Still in the WAL", _PIN, document["wal_pins"]))
+    return Report(document=document, body=body)
 
 
 async def _explain(

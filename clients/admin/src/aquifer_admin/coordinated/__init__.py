@@ -1,0 +1,1 @@
+"""What the commands show of diskless topics that a batch coordinator orders."""

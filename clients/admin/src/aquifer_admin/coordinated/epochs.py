@@ -1,0 +1,94 @@
+"""The WAL files of coordinated topics by epoch, and what keeps each epoch."""
+
+from bisect import bisect_left, bisect_right
+from collections.abc import Sequence
+from contextlib import aclosing
+from dataclasses import dataclass, field
+from typing import Final
+
+from aquifer.metadata.v1.wal_metadata_service_pb2 import ListJournalPinsResponse
+from aquifer.storage.v1 import wal_storage_service_pb2 as storage_pb2
+from aquifer.storage.v1.wal_storage_service_pb2_grpc import WalStorageServiceStub
+from aquifer_core.cluster_metadata.wal import PinReason, WalFile
+from aquifer_core.journal.logs import wal_namespace
+from aquifer_core.journal.store import Shards
+from aquifer_rpc.wal_convert import file_from_pb
+
+from aquifer_admin.connection import Role, Session
+from aquifer_admin.coordinated.journal import LISTING_TIMEOUT_S, read_pins, read_shards
+
+PINNED: Final = "pinned"
+DELETABLE: Final = "deletable"
+
+
+@dataclass(slots=True, kw_only=True)
+class Epoch:
+    """The stored files of one WAL epoch, and the partitions that keep them all.
+
+    Attributes:
+        unpinned_reason: What it waits for once no partition keeps it.
+    """
+
+    number: int
+    unpinned_reason: str
+    files: list[WalFile] = field(default_factory=list)
+    pinned_by: list[str] = field(default_factory=list)
+
+    @property
+    def reason(self) -> str:
+        """`pinned`, `grace_period`, `no_coordinator` or `deletable`."""
+        return PINNED if self.pinned_by else self.unpinned_reason
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CoordinatedWal:
+    """The epochs, oldest first, and each pinning partition with the number of files that it keeps."""
+
+    epochs: Sequence[Epoch] = ()
+    pins: Sequence[tuple[ListJournalPinsResponse, int]] = ()
+
+
+async def read_coordinated_wal(session: Session) -> CoordinatedWal:
+    """Lists the store, unless the cluster has never had a coordinated topic."""
+    shards = await read_shards(session)
+    if shards is None or not shards.shards:
+        return CoordinatedWal()
+    epochs: dict[int, Epoch] = {}
+    for file in await _stored_files(session, shards.cluster_id):
+        if (number := file.id.epoch) not in epochs:
+            epochs[number] = Epoch(number=number, unpinned_reason=_unpinned_reason(shards, number))
+        epochs[number].files.append(file)
+    numbers = list(epochs)
+    pins = []
+    for each in await read_pins(session):
+        kept = {
+            number
+            for used in each.epochs
+            for number in numbers[
+                bisect_left(numbers, used.first) : bisect_right(numbers, used.last)
+            ]
+        }
+        where = each.topic_id_partition
+        for number in kept:
+            epochs[number].pinned_by.append(f"{where.topic or where.topic_id}-{where.partition}")
+        pins.append((each, sum(len(epochs[number].files) for number in kept)))
+    return CoordinatedWal(epochs=list(epochs.values()), pins=pins)
+
+
+async def _stored_files(session: Session, cluster_id: str) -> list[WalFile]:
+    peer = session.peer(Role.STORAGE)
+    stub = WalStorageServiceStub(peer.channel)
+    request = storage_pb2.ScanWalFilesRequest(cluster_id=wal_namespace(cluster_id))
+    responses = peer.read(stub.ScanWalFiles, request, timeout_s=LISTING_TIMEOUT_S)
+    async with aclosing(responses):
+        files = [file_from_pb(each.file) async for each in responses]
+    return sorted(files, key=lambda each: each.id)
+
+
+def _unpinned_reason(shards: Shards, wal_epoch: int) -> str:
+    behind = [each for each in shards.shards if each.floor < wal_epoch]
+    if not behind:
+        return DELETABLE
+    return (
+        PinReason.GRACE_PERIOD if all(each.owner for each in behind) else PinReason.NO_COORDINATOR
+    )
