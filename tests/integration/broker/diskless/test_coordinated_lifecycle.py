@@ -151,7 +151,7 @@ async def test_an_undo_returns_every_record_and_a_final_deletion_frees_everythin
 async def test_a_marker_after_the_last_segment_is_tiered_too(coordinated_cluster):
     """DL-63: it would keep its epoch, with the files of all other partitions."""
     cluster = coordinated_cluster
-    await cluster.create_topic(segment_ms="3600000")
+    await cluster.create_topic(segment_ms="500")
     producer = Producer({"bootstrap.servers": cluster.bootstrap, "transactional.id": "x"})
 
     def begin():
@@ -161,9 +161,8 @@ async def test_a_marker_after_the_last_segment_is_tiered_too(coordinated_cluster
         assert producer.flush(60) == 0
 
     await in_thread(begin)
-    await cluster.stop(1, 2)
-    await cluster.start(3, diskless_segment_ms="1000")
-    await eventually(lambda: cluster.log(3).active_base_offset == 1)
+    home = cluster.any.view.topic("t").partition(0).leader
+    await eventually(lambda: cluster.log(home).active_base_offset == 1)
     await in_thread(producer.commit_transaction, 60)
 
     async def is_released():

@@ -83,7 +83,7 @@ def declared_configs(stored: Mapping[str, str]) -> dict[str, str]:
         key: value
         for key, value in stored.items()
         if key not in INTERNAL_KEYS
-        and _IMPLIED_MARKERS.get(key) not in stored
+        and not (key in _IMPLIED_MARKERS and _IMPLIED_MARKERS[key] in stored)
         and (not _may_be_added(key, stored) or _MARKERS[key] in stored)
     }
 
