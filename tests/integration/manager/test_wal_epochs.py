@@ -26,6 +26,7 @@ from aquifer_core.journal.store import Checkpoint, Chunk, Lease, MirrorObject, S
 from aquifer_manager.adapters.wal_catalog import GrpcWalCatalog
 from aquifer_manager.adapters.wal_metrics import wal_values
 from aquifer_manager.app.manager import Manager
+from aquifer_manager.domain.retention.partition_deletions import PartitionDeletions
 from aquifer_manager.domain.wal_epochs import EpochCollector
 from aquifer_manager.domain.wal_file_manager import WalFileManager
 from aquifer_manager.settings import ManagerSettings
@@ -275,6 +276,17 @@ async def test_an_undo_continues_above_leader_epochs_that_no_manager_has_seen(wo
     topic_id = str(world.a.topic_id)
     await create(cluster_stub, "orders", num_partitions=2, configs=COORDINATED, topic_id=topic_id)
     assert (await partition_of(cluster_stub, "orders")).leader_epoch == 8
+
+
+async def test_a_late_report_of_an_undone_deletion_deletes_nothing(world, services, cluster_stub):
+    await cluster_stub.DeleteTopics(pb.DeleteTopicsRequest(names=["orders"]))
+    topic_id = str(world.a.topic_id)
+    await create(cluster_stub, "orders", num_partitions=2, configs=COORDINATED, topic_id=topic_id)
+    scheduled = []
+    deletions = PartitionDeletions(services.metadata, scheduled.append, clock=world.clock)
+    await deletions.begin(1, [world.a])
+    assert scheduled == []
+    assert await world.sql("SELECT DISTINCT delete_state FROM remote_log_partition") == [(None,)]
 
 
 async def test_only_the_operator_frees_an_unknown_topic(world, services):

@@ -77,6 +77,8 @@ DELETED_BEFORE = text("""
 SELECT delete_event_timestamp_ms IS NOT NULL FROM remote_log_partition WHERE topic_id = :topic_id AND partition = :partition
 """)
 
+TOPIC_CONFIGS = text("SELECT configs FROM topic WHERE topic_id = :topic_id")
+
 MOVE_DELETION = text("""
 WITH moved AS (
   UPDATE remote_log_partition SET delete_state = :delete_state, delete_event_timestamp_ms = :event_timestamp_ms,

@@ -6,6 +6,8 @@ from typing import Any
 from weakref import WeakValueDictionary
 
 from aquifer_core.capabilities.log_start import moves_log_start
+from aquifer_core.config.topic import may_have_placeholders
+from aquifer_core.errors import ErrorReason, InvalidStateTransitionError
 from aquifer_core.ids import KafkaUuid, RemoteLogSegmentId, TopicIdPartition
 from aquifer_core.ports import Clock
 from aquifer_core.remote_log import segment_lifecycle as lifecycle
@@ -125,6 +127,8 @@ class RemoteLogWrites:
             lifecycle.check_partition_delete_transition(tip, before, metadata.state)
             if before is metadata.state:
                 return False
+            if before is None:
+                await _check_may_be_marked(connection, metadata, values)
             await connection.execute(
                 statements.MOVE_DELETION, values | {"version": partition["version"]}
             )
@@ -240,6 +244,18 @@ async def _deletion_before(
     if state is None and await connection.scalar(statements.DELETED_BEFORE, values):
         return _FORGOTTEN
     return state
+
+
+async def _check_may_be_marked(
+    connection: AsyncConnection, metadata: RemotePartitionDeleteMetadata, values: Mapping[str, Any]
+) -> None:
+    """A diskless topic never leaves tiering. If it exists, this is a broker's late report of a deletion that was undone."""
+    if may_have_placeholders(await connection.scalar(statements.TOPIC_CONFIGS, values) or {}):
+        raise InvalidStateTransitionError(
+            f"{metadata.topic_id_partition} is diskless and exists; delete the topic instead",
+            reason=ErrorReason.INVALID_PARTITION_TRANSITION,
+            metadata={"from": "", "to": metadata.state.name},
+        )
 
 
 async def _find(
