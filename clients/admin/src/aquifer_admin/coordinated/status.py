@@ -1,9 +1,9 @@
 """The coordinators and their shards, for `aquifer status`."""
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Coroutine, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Any, Final
 
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as cluster_pb2
 from aquifer.metadata.v1 import wal_metadata_service_pb2 as pb
@@ -37,7 +37,7 @@ _SHARD: Final = (
     Column(key="floor_lag_ms", header="FLOOR LAG", show=as_duration, justify="right"),
 )
 
-Health = Callable[[Peer], Awaitable[Document]]
+Health = Callable[[Peer], Coroutine[Any, Any, Document]]
 """Gives a server's `state` and `error`."""
 
 

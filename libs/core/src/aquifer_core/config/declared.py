@@ -71,7 +71,7 @@ def configs_to_store(
 
 def with_implied_mode(configs: Mapping[str, str]) -> dict[str, str]:
     """The configs of a new topic that the cluster makes coordinated. What a user has set stays as it is."""
-    implied = {}
+    implied: dict[str, str] = {}
     for key in _COORDINATED.keys() - configs.keys():
         implied |= {key: _COORDINATED[key], _IMPLIED_MARKERS[key]: "true"}
     return {**configs, **implied}

@@ -130,8 +130,8 @@ class SqlJournalInspection:
     ) -> AsyncIterator[tuple[LogKey, bytes, int]]:
         """The entries that no checkpoint covers, each with the WAL epoch of its round."""
         prefix = b"" if topic_id is None else topic_id.raw
-        for shard, checkpoint_sequence, head in await self._read(_CHECKPOINTS):
-            after = checkpoint_sequence
+        for info in await self._read(_CHECKPOINTS):
+            shard, after, head = info.shard, info.checkpoint_sequence, info.head_sequence
             while page := await self._read(_ROUNDS, shard=shard, after=after, head=head):
                 for written in decode_rounds(b"".join(row.data for row in page)):
                     for key, entry in written.entries():
