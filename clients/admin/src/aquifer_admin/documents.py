@@ -88,7 +88,8 @@ def store_check(result: storage_pb2.CheckStoreResponse) -> Document:
 
 
 def topic(known: cluster_pb2.Topic) -> Document:
-    """A topic in one line."""
+    """A topic in one line. Only a diskless one has `diskless_mode`."""
+    mode = diskless_mode(known.configs)
     return {
         "topic": known.name,
         "topic_id": known.topic_id,
@@ -96,7 +97,7 @@ def topic(known: cluster_pb2.Topic) -> Document:
         "replication_factor": max((len(each.replicas) for each in known.partitions), default=0),
         "leaderless_partitions": sum(each.leader < 0 for each in known.partitions),
         "tiered": known.configs.get(REMOTE_STORAGE_ENABLE, "false").lower() == "true",
-        "diskless_mode": diskless_mode(known.configs),
+        **({"diskless_mode": mode} if mode else {}),
         "configs": dict(sorted(operator_configs(known.configs).items())),
         "remote_segments": None,
         "remote_bytes": None,

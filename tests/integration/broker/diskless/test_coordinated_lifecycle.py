@@ -1,5 +1,6 @@
 """Coordinated topics from creation to deletion, as their users and operators see them."""
 
+import re
 from functools import partial
 
 import pytest
@@ -65,6 +66,7 @@ async def test_the_mode_is_fixed_at_creation_and_tools_converge(coordinated_clus
     await command.json("topics", "create", "led", "--diskless")
     listed = (await command.json("topics", "list"))["topics"]
     assert [each["diskless_mode"] for each in listed] == ["leader", "coordinator"]
+    assert re.search(r"DISKLESS +coordinator", (await command.run("topics", "describe", "t")).out)
     await eventually(lambda: all(node.view.topic("led") for node in cluster.nodes.values()))
 
     async with ClusterMetadataClient.connect(command.metadata) as client:

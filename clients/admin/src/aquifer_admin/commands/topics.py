@@ -43,7 +43,6 @@ _TOPIC = (
     Column(key="replication_factor", header="REPLICAS", justify="right"),
     Column(key="leaderless_partitions", header="LEADERLESS", justify="right", bad=bool),
     Column(key="tiered", header="TIERED"),
-    Column(key="diskless_mode", header="DISKLESS"),
     *_SIZES,
 )
 _PARTITION = (
@@ -54,6 +53,7 @@ _PARTITION = (
     Column(key="isr", header="ISR"),
     *_SIZES,
 )
+_DISKLESS = Column(key="diskless_mode", header="DISKLESS")
 _CONFIGS = Column(key="configs", header="SETTINGS", show=as_configs)
 _OUTCOME = (Column(key="topic", header="TOPIC"), Column(key="topic_id", header="TOPIC ID"))
 _OPERATIONS = {
@@ -83,8 +83,11 @@ async def list_topics(
         for topic, row in zip(topics, rows, strict=True):
             listings = await read_segments_of_all(peer, partitions_of(topic))
             _set_sizes(row, [segment for listing in listings for segment in listing])
-    shown = _TOPIC if sizes else _TOPIC[: -len(_SIZES)]
-    return Report(document={"topics": rows}, body=table("Topics", shown, rows))
+    shown: Sequence[Column] = _TOPIC if sizes else _TOPIC[: -len(_SIZES)]
+    if any(_DISKLESS.key in row for row in rows):
+        shown = (*shown, _DISKLESS)
+    body = table("Topics", shown, [{_DISKLESS.key: None, **row} for row in rows])
+    return Report(document={"topics": rows}, body=body)
 
 
 @command(app, "describe")
@@ -95,7 +98,7 @@ async def describe(
     peer = session.peer(Role.METADATA)
     found = await find_topic(peer, topic, topic_id)
     row = documents.topic(found)
-    columns = [*_TOPIC, _CONFIGS]
+    columns = [each for each in (*_TOPIC, _DISKLESS, _CONFIGS) if each.key in row]
     if implied := implied_of(found.configs):
         row["implied_configs"] = implied
         columns.append(Column(key="implied_configs", header="IMPLIED", show=as_configs))
