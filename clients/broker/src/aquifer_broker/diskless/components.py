@@ -241,11 +241,15 @@ class DisklessComponents:
         """Rolls by time, and drops released placeholders unless their records are cached."""
         diskless = log.diskless
         diskless.raise_floor(self._view.wal_floor)
-        oldest_ms = self._clock.now_ms() - min(self._segment_ms, log.config.segment_ms)
+        age_ms = min(self._segment_ms, log.config.segment_ms)
+        oldest_ms = self._clock.now_ms() - age_ms
         has_obsolete = False
         for each in list(diskless.segments):
             if each.segment.base_offset == log.active_base_offset:
-                if each.started_ms <= oldest_ms:
+                # A new home's segment is young, but its batches need not be.
+                if each.started_ms <= oldest_ms or (
+                    log.config.is_coordinated and each.predates(diskless.floor - age_ms, oldest_ms)
+                ):
                     await log.roll_active()
             elif (
                 each.end_offset <= diskless.released_offset and each.newest_epoch <= diskless.floor

@@ -78,6 +78,13 @@ class DisklessSegment:
         """Logical size minus file size."""
         return self.logical_positions[-1] - self._positions[-1]
 
+    def predates(self, wal_epoch: int, time_ms: int) -> bool:
+        """Whether the first batch is from that WAL epoch or, if it is a marker, that time, or earlier."""
+        if not self.files:
+            return False
+        first = self.files[0]
+        return self.max_timestamps[0] <= time_ms if first is None else first.epoch <= wal_epoch
+
     def check(self) -> None:
         """Raises `CorruptRecordError` unless every batch is known."""
         if not self.is_complete:
