@@ -2,6 +2,7 @@
 
 import pytest
 from aquifer_broker.cluster.metadata_client import GrpcClusterMetadata
+from aquifer_client.journal.store import GrpcJournalStore
 from aquifer_metadata.app import running_server
 from aquifer_rpc.channel import connect
 from fixtures.broker.cluster_metadata import InMemoryClusterMetadata
@@ -30,4 +31,6 @@ async def service_metadata(metadata_dsn, lease_ms):
         running_server(metadata_settings(metadata_dsn, broker_lease_ms=lease_ms)) as server,
         connect(f"127.0.0.1:{server.port}") as channel,
     ):
+        # Coordinated topics are refused until a coordinator has run.
+        await GrpcJournalStore(channel).claim("coordinator", "127.0.0.1:1")
         yield GrpcClusterMetadata(channel)

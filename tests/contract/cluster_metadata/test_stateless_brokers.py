@@ -6,6 +6,7 @@ import pytest
 from aquifer_broker.cluster.ports import ConfigResource
 from aquifer_broker.cluster.view import ClusterView
 from aquifer_core.cluster_metadata.topology import GroupOffset, NewPartitions, NewTopic
+from aquifer_core.config.declared import declared_configs
 from aquifer_core.config.topic import is_coordinated
 from aquifer_core.errors import (
     ConcurrentUpdateError,
@@ -113,7 +114,8 @@ async def test_topics_are_coordinated_by_default_if_all_brokers_are_stateless(me
     )
 
     assert is_coordinated(plain.topic.configs)
-    assert plain.topic.configs == diskless.topic.configs
+    assert is_coordinated(diskless.topic.configs)
+    assert [declared_configs(each.topic.configs) for each in (plain, diskless)] == configs[:2]
     keys = ("diskless.enable", "diskless.mode", "cleanup.policy")
     for key, each in zip(keys, refused, strict=True):
         assert each.reason is ErrorReason.INVALID_CONFIGURATION

@@ -3,6 +3,7 @@
 from aquifer.metadata.v1.cluster_recovery_service_pb2 import ExportManifestRequest
 from aquifer.metadata.v1.cluster_recovery_service_pb2_grpc import ClusterRecoveryServiceStub
 from aquifer_broker.cluster.metadata_client import GrpcClusterMetadata
+from aquifer_client.journal.store import GrpcJournalStore
 from aquifer_core.cluster_metadata.topology import NewTopic
 from aquifer_metadata.adapters.postgres.recovery import manifest
 from aquifer_metadata.app import running_server
@@ -18,6 +19,7 @@ async def test_expired_brokers_are_removed_and_the_manifest_is_still_exported(
     metadata = GrpcClusterMetadata(metadata_channel)
     for _ in range(2):
         await register_stateless(metadata)
+    await GrpcJournalStore(metadata_channel).claim("coordinator", "127.0.0.1:1")
     await metadata.create_topics([NewTopic(name="t")])
 
     async def all_removed():

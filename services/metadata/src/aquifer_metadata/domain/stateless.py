@@ -4,6 +4,7 @@ from collections.abc import Collection, Mapping
 from typing import Final
 
 from aquifer_core.cluster_metadata.topology import BrokerInfo, are_all_stateless
+from aquifer_core.config.declared import with_implied_mode
 from aquifer_core.config.definitions import refusal
 from aquifer_core.config.topic import DISKLESS_ENABLE, DISKLESS_MODE, is_coordinated, is_true
 from aquifer_core.errors import InvalidConfigurationError
@@ -48,7 +49,7 @@ def with_default_mode(
     """
     if is_coordinated(configs) or not are_all_stateless(brokers):
         return configs
-    chosen = {DISKLESS_ENABLE: "true", DISKLESS_MODE: "coordinator", **configs}
+    chosen = with_implied_mode(configs)
     if "compact" in list_items(configs.get("cleanup.policy", "")):
         raise refusal(
             "cleanup.policy",

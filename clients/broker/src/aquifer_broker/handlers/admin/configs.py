@@ -9,8 +9,7 @@ import structlog
 from aquifer_core.bounds.requests import DESCRIBED_CONFIG_BYTES
 from aquifer_core.bounds.stored import CONFIG_VALUE, size_of
 from aquifer_core.cluster_metadata.recovery import EXPIRATION_PAUSED
-from aquifer_core.cluster_metadata.topology import ConfigChange, ConfigOperation, are_all_stateless
-from aquifer_core.config.topic import DISKLESS_ENABLE, DISKLESS_MODE
+from aquifer_core.cluster_metadata.topology import ConfigChange, ConfigOperation
 from aquifer_core.errors import InvalidRequestError
 from kio.schema.errors import ErrorCode
 
@@ -186,7 +185,6 @@ class AlterConfigsHandler:
 
     def __init__(self, services: BrokerServices) -> None:
         self._alteration = ConfigAlteration(services)
-        self._view = services.view
 
     async def __call__(self, call: Call) -> Answer:
         """Replaces each resource's configs atomically."""
@@ -199,8 +197,6 @@ class AlterConfigsHandler:
                 given = {each.name: each.value for each in resource.configs}
                 gone = self._alteration.current(resource).keys() - given.keys()
                 gone.discard(EXPIRATION_PAUSED)  # omitting it does not confirm a recovery
-                if are_all_stateless(self._view.brokers.values()):
-                    gone -= {DISKLESS_ENABLE, DISKLESS_MODE}  # they are the default
                 changes = [ConfigChange(key=key, value=value) for key, value in given.items()]
                 changes += [
                     ConfigChange(key=key, value=None, operation=ConfigOperation.DELETE)

@@ -8,7 +8,7 @@ from typing import Any, Final
 import structlog
 from aquifer_core.bounds.stored import TOPICS_PER_REQUEST
 from aquifer_core.cluster_metadata.topology import NewPartitions, NewTopic, TopicResult
-from aquifer_core.config.declared import configs_to_store, declared_configs
+from aquifer_core.config.declared import configs_to_store
 from aquifer_core.config.topic import is_coordinated
 from aquifer_core.errors import AquiferError
 from aquifer_core.ids import KafkaUuid
@@ -75,10 +75,10 @@ class CreateTopicsHandler:
         replicas = next(
             (len(each) for each in topic.assignments.values()), topic.replication_factor
         )
-        configs = dict(topic.configs)
+        configs = configs_to_store(topic.configs)
         # A large response omits the topics. The metadata service may have chosen the mode.
         if result.topic is not None and is_coordinated(result.topic.configs):
-            configs = declared_configs(result.topic.configs)
+            configs = dict(result.topic.configs)
         if is_coordinated(configs):
             replicas = 1  # the home, as in Metadata responses
         return {
@@ -93,8 +93,8 @@ class CreateTopicsHandler:
                 for entry in topic_entries(
                     self._services.config,
                     dynamic_of(self._services),
-                    configs_to_store(configs),
-                    None if with_defaults else configs,
+                    configs,
+                    None if with_defaults else topic.configs,
                     as_given=True,
                 )
             ],
