@@ -13,6 +13,7 @@ from kio.schema.errors import ErrorCode
 from aquifer_broker.log.errors import OutOfOrderSequenceError
 from aquifer_broker.log.values import AppendInfo
 from aquifer_broker.replication.partition import Partition
+from aquifer_broker.transactions.coordinator import MAX_ID_BYTES
 from aquifer_broker.transactions.coordinator_client import CoordinatorClient
 from aquifer_broker.transactions.errors import TransactionError, coordinator_errors
 from aquifer_broker.transactions.last_ended import LastEnded
@@ -20,7 +21,7 @@ from aquifer_broker.transactions.lost_markers import Fate, abort_command, fate_o
 from aquifer_broker.transactions.markers import MarkerWriter
 
 _ABORTABLE_FROM_VERSION: Final = 11
-_IMPLICIT_ADD_FROM_VERSION: Final = 12
+IMPLICIT_ADD_FROM_VERSION: Final = 12
 _NEW_PRODUCERS: Final = 100_000
 
 
@@ -45,6 +46,7 @@ class VerifyingAppender:
         self._first_sequences: LRUCache[tuple[TopicIdPartition, ProducerIdentity], int] = LRUCache(
             _NEW_PRODUCERS
         )
+        # Coordinated partitions that this broker added. With implicit additions, every transaction has its own producer epoch.
         self._added: LRUCache[tuple[TopicIdPartition, ProducerIdentity], bool] = LRUCache(
             _NEW_PRODUCERS
         )
@@ -52,24 +54,24 @@ class VerifyingAppender:
     async def add_implicitly(
         self,
         partition: TopicIdPartition,
-        batch: RecordBatch,
-        transactional_id: str | None,
+        producer: ProducerIdentity,
+        transactional_id: str,
         produce_version: int,
     ) -> None:
-        """Prepares a transactional batch for a batch coordinator, which verifies the transaction but cannot add to it.
+        """Adds a partition for a batch coordinator, which verifies the transaction but cannot add to it.
 
         Raises:
             TransactionError: The partition cannot be added.
         """
-        if transactional_id is None:
-            raise _without_id()
-        # With these versions every transaction has its own producer epoch.
-        producer = ProducerIdentity(batch.producer_id, batch.producer_epoch)
-        if produce_version < _IMPLICIT_ADD_FROM_VERSION or (partition, producer) in self._added:
+        if (partition, producer) in self._added:
             return
         if code := await self._coordinators.verify(transactional_id, producer, partition, add=True):
             raise _produce_error(code, produce_version)
         self._added[partition, producer] = True
+
+    def forget_addition(self, partition: TopicIdPartition, producer: ProducerIdentity) -> None:
+        """Call if the partition is not in the transaction after all: the last one ended without an epoch bump."""
+        self._added.pop((partition, producer), None)
 
     async def append(
         self,
@@ -96,7 +98,7 @@ class VerifyingAppender:
             raise _without_id()
         tip = partition.topic_id_partition
         producer = ProducerIdentity(batch.producer_id, batch.producer_epoch)
-        add = produce_version >= _IMPLICIT_ADD_FROM_VERSION
+        add = produce_version >= IMPLICIT_ADD_FROM_VERSION
         if partition.log.producer(producer.producer_id) is None:
             # An unknown producer may start at any sequence, so a later batch could overtake one whose verification is retried.
             lowest = self._first_sequences.get((tip, producer), batch.base_sequence)
@@ -170,6 +172,17 @@ class VerifyingAppender:
                 raise OutOfOrderSequenceError(
                     f"producer {batch.producer_id} must start at sequence {first}, not {batch.base_sequence}"
                 )
+
+
+def checked_id(transactional_id: str | None) -> str:
+    """Returns the id of a transactional batch's request, or raises the `TransactionError` of its verification."""
+    if transactional_id is None:
+        raise _without_id()
+    if not 0 < len(transactional_id.encode()) <= MAX_ID_BYTES:
+        raise TransactionError(
+            ErrorCode.invalid_request, f"a transactional id must have 1 to {MAX_ID_BYTES} bytes"
+        )
+    return transactional_id
 
 
 def _without_id() -> TransactionError:

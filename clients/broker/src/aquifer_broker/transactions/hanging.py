@@ -10,6 +10,7 @@ from aquifer_core.ids import TopicIdPartition
 
 from aquifer_broker.replication.hosted_partitions import HostedPartitions
 from aquifer_broker.replication.partition import Partition
+from aquifer_broker.transactions.copies import catch_up
 from aquifer_broker.transactions.last_ended import Ended, LastEnded
 from aquifer_broker.transactions.lost_markers import Fate, abort_command, fate_of
 from aquifer_broker.transactions.markers import MarkerWriter
@@ -55,6 +56,9 @@ class HangingTransactions:
         abandoned = await self._abandoned(suspects)
         if new := abandoned - self.found:
             abandoned -= await self._restore_recorded({each: suspects[each] for each in new})
+        # A copy that lags behind its journal may only lack the marker so far.
+        behind = await catch_up({suspects[each] for each in abandoned - self.found})
+        abandoned -= {each for each in abandoned - self.found if suspects[each] in behind}
         abandoned.intersection_update(self._open())
         for each in abandoned - self.found:
             logger.error(

@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import contextmanager, suppress
+from dataclasses import replace
 from functools import partial
 from typing import Final
 
@@ -55,6 +56,7 @@ logger = structlog.get_logger(__name__)
 _REPLICATION_TIMEOUT_S: Final = 5.0
 # A partition with a later producer epoch, or with an earlier transaction that hangs, will never accept the marker.
 _FINAL: Final = (ErrorCode.none, ErrorCode.invalid_producer_epoch)
+_DECIDED: Final = (Fate.COMMITTED, Fate.ABORTED)
 _NO_RESPONSE: Final = MarkerResult(ErrorCode.network_exception)
 
 
@@ -119,14 +121,21 @@ class MarkerWriter:
         """
         if min(request.producer) < 0:
             return dict.fromkeys(request.partitions, MarkerResult(ErrorCode.invalid_request))
+        logs = self.coordinated.logs(request.partitions) if self.coordinated else {}
+        if not (self.coordinated and logs):
+            return await self._end_led(request)
+        others = {name: last for name, last in request.partitions.items() if name not in logs}
+        ordered, led = await asyncio.gather(
+            self.coordinated.end(request, logs), self._end_led(replace(request, partitions=others))
+        )
+        return ordered | led
+
+    async def _end_led(self, request: MarkerRequest) -> dict[PartitionName, MarkerResult]:
         batch = self._batch(request.producer, request.commit, request.coordinator_epoch)
         codes: dict[PartitionName, ErrorCode] = {}
         ended: dict[PartitionName, Ended] = {}
         commits = PendingCommits(_REPLICATION_TIMEOUT_S)
-        ordered = await self.coordinated.end(request) if self.coordinated else {}
         for name, last in request.partitions.items():
-            if name in ordered:
-                continue
             partition = self._partitions.leader(*name)
             if isinstance(partition, ErrorCode):
                 codes[name] = partition
@@ -140,19 +149,21 @@ class MarkerWriter:
             else:
                 commits.add(partition, offset, epoch, partial(codes.__setitem__, name))
         await commits.wait()
-        return ordered | {
+        return {
             name: MarkerResult(code, None if code else ended[name]) for name, code in codes.items()
         }
 
     async def restore(self, partition: Partition, producer_id: int, last: Ended | None) -> bool:
         """Appends the lost marker of the producer's open transaction if its outcome is known; returns whether it was.
 
+        A copy of a coordinated partition cannot tell a lost marker from one that it has yet to receive.
+
         Raises:
             AquiferError: See `Partition.append`.
         """
         log = partition.log
         entry, fate = log.producer(producer_id), fate_of(log, producer_id, last=last)
-        if entry is None or fate not in (Fate.COMMITTED, Fate.ABORTED):
+        if entry is None or fate not in _DECIDED or log.config.is_coordinated:
             return False
         start, commit = open_position(log, producer_id), fate is Fate.COMMITTED
 

@@ -410,6 +410,10 @@ DISKLESS_PUT_SPAN: Final = Span(
     name="diskless/put",
     doc="Upload of a WAL file; child of its first produce span and linked to the others.",
 )
+DISKLESS_COMMIT_SPAN: Final = Span(
+    name="diskless/commit",
+    doc="A commit request to the batch coordinator; child of its first put span and linked to the others.",
+)
 DISKLESS_REPLICATE_SPAN: Final = Span(
     name="diskless/replicate",
     doc="A leader appends the placeholders of a commit request and awaits their replication.",
@@ -438,7 +442,7 @@ DISKLESS_COMMIT_REQUESTS: Final = Metric(
     name="aquifer.diskless.commit.requests",
     unit="{request}",
     kind=InstrumentKind.COUNTER,
-    doc="Commit requests to leaders, this broker included.",
+    doc="Commit requests to the batch coordinator and to leaders, this broker included.",
 )
 DISKLESS_COMMIT_BYTES: Final = Metric(
     name="aquifer.diskless.commit.bytes",

@@ -2,58 +2,114 @@
 
 import asyncio
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
-from itertools import islice
+from math import inf
 from typing import Final
 
+import structlog
 from aquifer_client.journal.coordinator import CoordinatorClient
 from aquifer_core.bounds.services import COORDINATOR_REQUEST
 from aquifer_core.errors import AquiferError
 from aquifer_core.formats.batches.record_batch import RecordBatch
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.journal.commits import Code, Commit, Result
-from aquifer_core.journal.logs import log_key
+from aquifer_core.journal.logs import LogKey, log_key
 from aquifer_core.journal.placeholder import Coordinates, coordinates_of
+from aquifer_rpc.telemetry import semconv
+from cachetools import LRUCache
 from kio.schema.errors import ErrorCode
+from opentelemetry import trace
 
 from aquifer_broker.diskless import telemetry
 from aquifer_broker.diskless.messages import CommitResult, ProduceOptions
 from aquifer_broker.diskless.tasks import BackgroundTasks
+from aquifer_broker.protocol.traffic_metrics import produced
+
+logger = structlog.get_logger(__name__)
 
 _GAP_WAIT_S: Final = 1.0
-_GAP_RETRY_S: Final = 0.05
-_BACKOFF_S: Final = 0.1
-# Later responses on the producer's connection wait behind this batch, so it fails early.
-_MAX_FAILURES: Final = 4
+_RESEND_S: Final = 0.05
+_PROBE_S: Final = 0.2
+# Covers an orderly handover. Later responses on the producer's connection wait behind a batch, so it fails early.
+_PATIENCE_S: Final = 2.0
+# Covers a standby's takeover. Without a producer id, the client's retry of a committed batch would be a duplicate.
+_PATIENCE_IN_DOUBT_S: Final = 15.0
+# The coordinator may read each one from the database, and they must fit a request.
+_MAX_TRANSACTIONAL_IDS: Final = 1024
+_REFUSED_PRODUCERS: Final = 10_000
 _ABORTABLE_FROM_VERSION: Final = 11
 _MESSAGES: Final[dict[int, str]] = {
-    Code.UNKNOWN_TOPIC_OR_PARTITION: "the batch coordinator has no log of this partition",
-    Code.REQUEST_TIMED_OUT: "the WAL file is too old to commit; the batch may or may not be in the log",
-    Code.KAFKA_STORAGE_ERROR: "an earlier batch of this producer was not committed; retry",
-    Code.TRANSACTION_ABORTABLE: "the partition was not added to the transaction",
+    ErrorCode.unknown_topic_or_partition: "the batch coordinator has no log of this partition",
+    ErrorCode.request_timed_out: "the WAL file is too old to commit; the batch may or may not be in the log",
+    ErrorCode.kafka_storage_error: "an earlier batch of this producer was not committed; retry",
+    ErrorCode.out_of_order_sequence_number: "the batch does not continue the producer's sequence",
+    ErrorCode.invalid_producer_epoch: "the transaction has ended or timed out, or a newer producer has its id",
+    ErrorCode.invalid_producer_id_mapping: "the producer does not hold this transactional id",
+    ErrorCode.transaction_abortable: "the partition was not added to the transaction",
+    ErrorCode.invalid_txn_state: "an earlier transaction of this producer is open in the partition;"
+    " if it hangs, end it with kafka-transactions.sh abort",
 }
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False)
 class _Pending:
+    """A stored batch without a result. Times are the event loop's.
+
+    Attributes:
+        added: The addition of the partition to the batch's transaction, which must succeed first.
+        is_strict: A sequence gap is an error even if the coordinator does not know the producer.
+        is_in_doubt: It was in a request that got no response.
+        timer: Fails it, if the coordinator stays unavailable.
+    """
+
+    topic: str
+    stored: Coordinates
+    batch: RecordBatch
     commit: Commit
-    producer_id: int
     options: ProduceOptions
     on_result: Callable[[CommitResult], None]
-    last_try_s: float | None = None
-    failures: int = 0
+    span: trace.Span
+    transactional_id: str | None = None
+    added: asyncio.Future[CommitResult | None] | None = None
+    is_strict: bool = False
+    is_in_doubt: bool = False
+    due_s: float = -inf
+    last_try_s: float = inf
+    timer: asyncio.TimerHandle | None = None
+
+    @property
+    def producer(self) -> tuple[LogKey, int, int]:
+        return self.commit.key, self.batch.producer_id, self.batch.producer_epoch
+
+    def stop_timer(self) -> None:
+        if self.timer is not None:
+            self.timer.cancel()
+            self.timer = None
 
 
 class CoordinatorCommitter:
-    """Implements `Committer`. One request is in flight; the batches that arrive meanwhile share the next."""
+    """Implements `Committer`. One request is in flight; the batches that arrive meanwhile share the next.
+
+    After a failure it sends empty requests until one succeeds, so that no more batches get an unknown outcome.
+    """
 
     def __init__(self, client: CoordinatorClient, tasks: BackgroundTasks) -> None:
         self._client = client
         self._tasks = tasks
         self._loop = asyncio.get_running_loop()
         self._pending: dict[Coordinates, _Pending] = {}
-        self._arrived = asyncio.Event()
+        # The lowest sequence whose transaction could not be verified.
+        self._unverified: LRUCache[tuple[LogKey, int, int], int] = LRUCache(_REFUSED_PRODUCERS)
+        self._changed = asyncio.Event()
         self._is_sending = False
+        self._failing_since_s = inf
+        self._failure = ""
+
+    def refusal(self) -> CommitResult | None:
+        if self._loop.time() - self._failing_since_s < _PATIENCE_S:
+            return None
+        return CommitResult(ErrorCode.kafka_storage_error, self._failure)
 
     def commit(
         self,
@@ -70,62 +126,159 @@ class CoordinatorCommitter:
             predecessor.encode() if predecessor else b"",
             partition.topic in options.log_append_time_topics,
         )
-        pending = _Pending(commit, placeholder.producer_id, options, on_result)
-        self._pending[coordinates_of(placeholder)] = pending
-        self._arrived.set()
+        stored, span = coordinates_of(placeholder), trace.get_current_span()
+        pending = _Pending(partition.topic, stored, placeholder, commit, options, on_result, span)
+        if placeholder.is_transactional:
+            self._prepare_transactional(pending, options.additions.get(partition))
+        self._pending[stored] = pending
+        if self._failing_since_s < inf:
+            self._start_timer(pending)
+        self._changed.set()
         if not self._is_sending:
             self._is_sending = True
             self._tasks.start(self._send_all())
 
     def abandon(self, stored: Coordinates) -> None:
-        self._pending.pop(stored, None)
+        if (pending := self._pending.pop(stored, None)) is not None:
+            pending.stop_timer()
+
+    def _prepare_transactional(
+        self, pending: _Pending, added: asyncio.Future[CommitResult | None] | None
+    ) -> None:
+        pending.transactional_id, pending.added = pending.options.transactional_id, added
+        sequence = pending.batch.base_sequence
+        # Where partitions are added implicitly, each transaction has its own epoch.
+        first = self._unverified.get(pending.producer, sequence) if added is None else 0
+        if sequence > first and not pending.commit.has_predecessor:
+            pending.is_strict = True
+            pending.commit = pending.commit._replace(has_predecessor=True)
+        if added is not None and not added.done():
+            added.add_done_callback(lambda _: self._changed.set())
 
     async def _send_all(self) -> None:
         try:
-            while self._pending:
-                self._arrived.clear()
-                await self._send(list(islice(self._pending.items(), COORDINATOR_REQUEST.most)))
-                if self._pending and not self._arrived.is_set():
-                    await asyncio.sleep(_GAP_RETRY_S)
+            while self._pending or self._failing_since_s < inf:
+                self._changed.clear()
+                if self._failing_since_s < inf:
+                    await asyncio.sleep(_PROBE_S)
+                    with trace.use_span(trace.INVALID_SPAN):
+                        await self._send((), {})
+                    continue
+                due, ids = self._next_request()
+                if due:
+                    await self._send_traced(due, ids)
+                else:
+                    with suppress(TimeoutError):
+                        async with asyncio.timeout(_RESEND_S):
+                            await self._changed.wait()
         finally:
-            self._is_sending = False
+            self._is_sending, self._failing_since_s = False, inf
 
-    async def _send(self, sent: Sequence[tuple[Coordinates, _Pending]]) -> None:
+    def _next_request(self) -> tuple[list[_Pending], dict[int, str]]:
+        """The batches that are due, with their transactional ids by producer id."""
+        for each in [each for each in self._pending.values() if each.added is not None]:
+            if each.added is not None and each.added.done():
+                failure, each.added = each.added.result(), None
+                if failure is not None:
+                    self._complete(each, failure)
         now_s = self._loop.time()
-        commits = [
-            each.commit._replace(is_last_try=True)
-            if each.last_try_s is not None and each.last_try_s <= now_s
-            else each.commit
-            for _, each in sent
-        ]
-        ids = {
-            each.producer_id: each.options.transactional_id
-            for _, each in sent
-            if each.options.transactional_id is not None
-        }
+        due: list[_Pending] = []
+        ids: dict[int, str] = {}
+        for each in self._pending.values():
+            if each.added is not None or each.due_s > now_s:
+                continue
+            # A client that claims another's producer id must not share its verification.
+            key = each.transactional_id
+            if key is None or ids.setdefault(each.batch.producer_id, key) == key:
+                due.append(each)
+            if len(due) == COORDINATOR_REQUEST.most or len(ids) == _MAX_TRANSACTIONAL_IDS:
+                break
+        return due, ids
+
+    async def _send_traced(self, due: Sequence[_Pending], ids: dict[int, str]) -> None:
+        parent, *others = dict.fromkeys(each.span for each in due)
         telemetry.COMMIT_REQUESTS.add(1)
+        with telemetry.TRACER.start_as_current_span(
+            semconv.DISKLESS_COMMIT_SPAN.name,
+            context=trace.set_span_in_context(parent),
+            links=[trace.Link(span.get_span_context()) for span in others],
+        ) as span:
+            await self._send(due, ids)
+            if self._failing_since_s < inf:
+                span.set_status(trace.StatusCode.ERROR, self._failure)
+
+    async def _send(self, due: Sequence[_Pending], ids: dict[int, str]) -> None:
+        now_s, commits = self._loop.time(), []
+        for each in due:
+            if not each.is_in_doubt:
+                each.stop_timer()
+            is_last_try = each.last_try_s <= now_s
+            commits.append(each.commit._replace(is_last_try=True) if is_last_try else each.commit)
         try:
             results = await self._client.commit(commits, ids)
         except AquiferError as error:
-            for stored, pending in sent:
-                pending.failures += 1
-                if pending.failures >= _MAX_FAILURES:
-                    self._complete(stored, CommitResult(ErrorCode.request_timed_out, str(error)))
-            await asyncio.sleep(_BACKOFF_S * sent[0][1].failures)
+            self._note_failure(due, now_s, error)
             return
-        for (stored, pending), result in zip(sent, results, strict=True):
-            if result.error_code != Code.EARLY:
-                self._complete(stored, _response(result, pending.options.version))
-            elif pending.last_try_s is None:
-                pending.last_try_s = now_s + _GAP_WAIT_S
+        self._failing_since_s = inf
+        for each, result in zip(due, results, strict=True):
+            if result.error_code == Code.EARLY:
+                each.stop_timer()
+                each.is_in_doubt = False
+                each.due_s = self._loop.time() + _RESEND_S
+                each.last_try_s = min(each.last_try_s, self._loop.time() + _GAP_WAIT_S)
+            else:
+                self._note_result(each, result)
+                self._complete(each, _response(each, result))
 
-    def _complete(self, stored: Coordinates, result: CommitResult) -> None:
-        if (pending := self._pending.pop(stored, None)) is not None:
+    def _note_failure(self, sent: Sequence[_Pending], sent_s: float, error: AquiferError) -> None:
+        self._failure = str(error)
+        if self._failing_since_s < inf:
+            return
+        logger.warning("commit_failed", error=self._failure)
+        self._failing_since_s = sent_s
+        for each in sent:
+            each.is_in_doubt = True
+        for each in self._pending.values():
+            # A predecessor at another broker is held up as well.
+            each.last_try_s = inf
+            self._start_timer(each)
+
+    def _start_timer(self, pending: _Pending) -> None:
+        if pending.timer is None:
+            could_repeat = pending.is_in_doubt and pending.batch.producer_id < 0
+            patience_s = _PATIENCE_IN_DOUBT_S if could_repeat else _PATIENCE_S
+            pending.timer = self._loop.call_at(
+                self._failing_since_s + patience_s, self._give_up, pending
+            )
+
+    def _give_up(self, pending: _Pending) -> None:
+        code = ErrorCode.request_timed_out if pending.is_in_doubt else ErrorCode.kafka_storage_error
+        self._complete(pending, CommitResult(code, self._failure))
+
+    def _note_result(self, pending: _Pending, result: Result) -> None:
+        if result.error_code == Code.NONE:
+            produced(pending.topic, pending.stored.size_bytes)
+            if self._unverified:
+                self._unverified.pop(pending.producer, None)
+        elif result.error_code == Code.TRANSACTION_ABORTABLE:
+            sequence = pending.batch.base_sequence
+            lowest = self._unverified.get(pending.producer, sequence)
+            self._unverified[pending.producer] = min(lowest, sequence)
+
+    def _complete(self, pending: _Pending, result: CommitResult) -> None:
+        if pending.stored in self._pending:
+            self.abandon(pending.stored)
             pending.on_result(result)
 
 
-def _response(result: Result, version: int) -> CommitResult:
+def _response(pending: _Pending, result: Result) -> CommitResult:
     code = ErrorCode(result.error_code)
-    if code is ErrorCode.transaction_abortable and version < _ABORTABLE_FROM_VERSION:
+    if code is ErrorCode.kafka_storage_error and pending.is_strict:
+        code = ErrorCode.out_of_order_sequence_number
+    message = _MESSAGES.get(code)
+    is_abortable = code is ErrorCode.transaction_abortable
+    if is_abortable and pending.options.version < _ABORTABLE_FROM_VERSION:
         code = ErrorCode.invalid_txn_state
-    return CommitResult(code, _MESSAGES.get(result.error_code), *result[1:])
+    return CommitResult(
+        code, message, result.base_offset, result.log_append_time_ms, result.log_start_offset
+    )

@@ -6,10 +6,12 @@ from functools import lru_cache, partial
 from typing import Final
 
 from aquifer_core.cluster_metadata.topology import TopicInfo
+from aquifer_core.cluster_metadata.transactions import ProducerIdentity
 from aquifer_core.errors import UnavailableError
 from aquifer_core.formats.batches.record_batch import RecordBatch, TimestampType
 from aquifer_core.ids import TopicIdPartition
 from aquifer_rpc.telemetry import semconv
+from kio.schema.errors import ErrorCode
 
 from aquifer_broker.config.topic_config import effective_log_config
 from aquifer_broker.diskless.messages import CommitResult, ProduceOptions
@@ -23,9 +25,15 @@ from aquifer_broker.log.values import AppendOrigin
 from aquifer_broker.protocol.client import Client
 from aquifer_broker.protocol.entities import millis
 from aquifer_broker.protocol.messages.produce import PartitionResponse, ProduceRequest
+from aquifer_broker.transactions.appender import IMPLICIT_ADD_FROM_VERSION, checked_id
+from aquifer_broker.transactions.errors import TransactionError
 
 _DEFAULT_TIMEOUT_S: Final = 30.0
 _MAX_TIMEOUT_S: Final = 120.0
+_INTERRUPTED: Final = CommitResult(ErrorCode.request_timed_out)
+_NOT_ADDED: Final = CommitResult(
+    ErrorCode.not_enough_replicas, "the partition is not in the transaction yet; retry"
+)
 
 
 class DisklessWrites:
@@ -37,6 +45,7 @@ class DisklessWrites:
         self._admission = admission
         self._request: WriteRequest | None = None
         self._log_append_time_topics: set[str] = set()
+        self._additions: dict[TopicIdPartition, asyncio.Future[CommitResult | None]] = {}
         self._results: list[asyncio.Future[CommitResult]] = []
 
     async def add(
@@ -45,7 +54,7 @@ class DisklessWrites:
         """Returns a function that gives the partition's response once the future of `seal` is done.
 
         Raises:
-            AquiferError: The batch is invalid, or this broker cannot write WAL files.
+            AquiferError: The batch or its transactional id is invalid, or this broker cannot write WAL files.
         """
         services = self._services
         if services.wal is None:
@@ -56,18 +65,13 @@ class DisklessWrites:
         config = _log_config(tuple(topic.configs.items()), services.config.log_defaults)
         batch = await self._admission.validate(records, config)
         analyze_records(batch, AppendOrigin.CLIENT, config, services.clock.now_ms())
-        writer = services.wal
+        request = self._request = self._request or self._begin(body, version)
         if config.is_coordinated:
-            assert services.coordinated_wal is not None
-            writer = services.coordinated_wal
-            if batch.is_transactional:
-                await services.transactions.appender.add_implicitly(
-                    topic.id_of(index), batch, body.transactional_id, version
-                )
             if config.message_timestamp_type is TimestampType.LOG_APPEND_TIME:
                 self._log_append_time_topics.add(topic.name)
-        self._request = self._request or self._begin(body, version)
-        result = await writer.write(topic.id_of(index), batch, self._request)
+            result = await self._write_coordinated(topic.id_of(index), batch, request)
+        else:
+            result = await services.wal.write(topic.id_of(index), batch, request)
         if body.acks == 0:
             result.add_done_callback(self._close_on_failure)
         self._results.append(result)
@@ -91,13 +95,53 @@ class DisklessWrites:
         done.add_done_callback(lambda _: span.end())
         return done
 
+    async def _write_coordinated(
+        self, partition: TopicIdPartition, batch: RecordBatch, request: WriteRequest
+    ) -> asyncio.Future[CommitResult]:
+        """The partition is added to a transaction during the upload. If that fails, the writer fails the batches behind it."""
+        writer, appender = self._services.coordinated_wal, self._services.transactions.appender
+        assert writer is not None
+        if not batch.is_transactional:
+            return await writer.write(partition, batch, request)
+        key, version = checked_id(request.options.transactional_id), request.options.version
+        if version < IMPLICIT_ADD_FROM_VERSION:
+            return await writer.write(partition, batch, request)
+        producer = ProducerIdentity(batch.producer_id, batch.producer_epoch)
+        loop = asyncio.get_running_loop()
+        added = self._additions[partition] = loop.create_future()
+        failure: CommitResult | None = _INTERRUPTED
+        try:
+            written = await writer.write(partition, batch, request)
+            if not written.done():
+                await appender.add_implicitly(partition, producer, key, version)
+                failure = None
+        except TransactionError as error:
+            failure = CommitResult(error.kafka_error_code, str(error))
+        finally:
+            added.set_result(failure)
+        result: asyncio.Future[CommitResult] = loop.create_future()
+
+        def finish(done: asyncio.Future[CommitResult]) -> None:
+            if failure is None and done.result().error is ErrorCode.transaction_abortable:
+                appender.forget_addition(partition, producer)
+                result.set_result(_NOT_ADDED)
+            else:
+                result.set_result(done.result())
+
+        written.add_done_callback(finish)
+        return result
+
     def _begin(self, body: ProduceRequest, version: int) -> WriteRequest:
         # As in Kafka, the request's timeout applies to acks=all only.
         timeout_s = millis(body.timeout) / 1000 if body.acks == -1 else _DEFAULT_TIMEOUT_S
         return WriteRequest(
             connection=self._client,
             options=ProduceOptions(
-                body.acks == -1, version, body.transactional_id, self._log_append_time_topics
+                body.acks == -1,
+                version,
+                body.transactional_id,
+                self._log_append_time_topics,
+                self._additions,
             ),
             deadline_s=asyncio.get_running_loop().time() + min(timeout_s, _MAX_TIMEOUT_S),
             span=TRACER.start_span(semconv.DISKLESS_PRODUCE_SPAN.name),
