@@ -2,7 +2,8 @@
 
 import pytest
 from fixtures.programs import require_program
-from history import failovers, faults, misconfigurations, stale_disks
+from history import coordinators, failovers, faults, misconfigurations, stale_disks
+from history.coordinated import CoordinatedTransactions
 from history.faults import Injection
 from history.run import run_history
 from history.workloads import Workload, standard_workloads
@@ -17,15 +18,22 @@ async def test_only_the_topic_with_a_broken_election_rule_loses_records(tmp_path
     broken = Workload("broken", unclean_leader_election_enable="true")
     # The leases outlast the stalls of a busy machine, so the faults end them explicitly.
     rounds = [
-        [Injection(faults.isolate, 1, 4), Injection(faults.fence, 1, delay_s=1)],
+        [
+            Injection(faults.isolate, 1, 4),
+            Injection(faults.fence, 1, delay_s=1),
+            Injection(coordinators.split_coordinators, 1, 1),
+        ],
         [
             Injection(faults.pause, 2, 4),
             Injection(faults.fence, 2, delay_s=1),
             Injection(faults.kill, 3),
+            Injection(coordinators.kill_coordinator, 1, 0),
         ],
         [Injection(faults.kill_all_and_wipe_one, 1)],
     ]
-    violations = await run_history(tmp_path, [*standard_workloads(), broken], rounds, lease_s=15)
+    coordinated = CoordinatedTransactions("coordinated-transactions", coordinator=2)
+    workloads = [*standard_workloads(), coordinated, broken]
+    violations = await run_history(tmp_path, workloads, rounds, lease_s=15)
     assert violations.pop("broken").keys() >= {(0, "lost"), (1, "lost"), (2, "lost")}
     assert violations == {}
 

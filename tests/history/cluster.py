@@ -1,4 +1,4 @@
-"""The whole suite as processes, with a proxy on each broker's replication and metadata link."""
+"""The whole suite as processes, with a proxy on each link that a fault can cut."""
 
 import asyncio
 import signal
@@ -37,6 +37,8 @@ class Cluster(Stack):
         self._open_link = open_link
         self.replication_links = {}
         self.metadata_links = {}
+        self.coordinator_links = {}
+        self.journal_links = {}
         self.metadata = None
         self.segments = None
         self.traffic = None
@@ -170,6 +172,17 @@ class Cluster(Stack):
             )
         )
 
+    def _coordinator_environment(self, number):
+        name = self.coordinators[number]
+        self.coordinator_links[name] = self._open_link(self._ports["coordinator"][number].number)
+        self.journal_links[name] = self._open_link(self._ports["metadata"][0].number)
+        return super()._coordinator_environment(number) | {
+            "AQUIFER_COORDINATOR_METADATA__ENDPOINTS": self.journal_links[name].address
+        }
+
+    def _coordinator_address(self, number):
+        return self.coordinator_links[self.coordinators[number]].address
+
     def _broker_spec(self, number):
         spec = super()._broker_spec(number)
         return replace(
@@ -194,11 +207,12 @@ class Cluster(Stack):
 
 
 @asynccontextmanager
-async def running_cluster(data_dir, broker_properties, lease_s=LEASE_S):
+async def running_cluster(data_dir, broker_properties, lease_s=LEASE_S, coordinators=0):
     """A failure inside the context gets the state of the cluster as a note."""
     settings = quick_settings(
         data_dir,
         brokers=len(BROKER_IDS),
+        coordinators=coordinators,
         metadata={
             "AQUIFER_METADATA_CLUSTER__BROKER_LEASE_MS": str(lease_s * 1000),
             "AQUIFER_METADATA_CLUSTER__LEASE_CHECK_INTERVAL_S": "0.2",

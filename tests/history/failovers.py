@@ -25,7 +25,7 @@ async def fail_over_to_lagging_standby(cluster, *_):
     async with streaming_standby(cluster) as standby:
         await cluster.standby_link.refuse()
         await cluster.traffic.until_newer_records_are_tiered()
-        with cluster.exits_expected(*_REBUILT):
+        with cluster.exits_expected(*_REBUILT, *cluster.coordinators):
             await _forget_transactions(cluster)
             await standby.take_over()
             await _rebuild(cluster)
@@ -37,12 +37,17 @@ async def fail_over_while_all_restart(cluster, broker_id, _):
         await cluster.standby_link.refuse()
         await cluster.leave_behind(broker_id)
         await cluster.traffic.until_progress()
-        with cluster.exits_expected(*_REBUILT):
+        with cluster.exits_expected(*_REBUILT, *cluster.coordinators):
             await _forget_transactions(cluster)
             await asyncio.gather(*map(cluster.kill, (*_REBUILT, "metadata")))
+            # They complete the journal's mirror. Otherwise the last second's records could get other offsets.
+            await asyncio.gather(
+                *(cluster.supervisor.child(name).stop() for name in cluster.coordinators)
+            )
             await standby.take_over()
             await cluster.supervisor.child("metadata").start()
-            await _rebuild(cluster, attempting=[f"broker-{each}" for each in BROKER_IDS])
+            brokers = [f"broker-{each}" for each in BROKER_IDS]
+            await _rebuild(cluster, attempting=[*brokers, *cluster.coordinators])
 
 
 async def _forget_transactions(cluster):
@@ -51,7 +56,7 @@ async def _forget_transactions(cluster):
 
 async def _rebuild(cluster, attempting=()):
     """Follows docs/recovery.md, once `status` asks for it. Until then the `attempting` brokers try to start."""
-    child = cluster.supervisor.child
+    child, rebuilt = cluster.supervisor.child, (*_REBUILT, *cluster.coordinators)
 
     async def attempt(name):
         with suppress(ProcessFailedError):
@@ -62,10 +67,10 @@ async def _rebuild(cluster, attempting=()):
         await cluster.expect_status(1, "lost commits unnoticed", "aquifer metadata rebuild")
         for each in attempts:
             each.cancel()
-    await asyncio.gather(*(child(name).stop() for name in _REBUILT))
+    await asyncio.gather(*(child(name).stop() for name in rebuilt))
     # It is refused until the brokers' leases and the cluster's heartbeat have expired.
     await _until_succeeds(cluster, "metadata", "rebuild", "--apply")
-    await asyncio.gather(*(child(name).start() for name in _REBUILT))
+    await asyncio.gather(*(child(name).start() for name in rebuilt))
     await cluster.until_in_sync()
     await _until_succeeds(cluster, "metadata", "confirm", "--apply")
     await cluster.traffic.on_all(lambda workload: workload.resume_after_rebuild())

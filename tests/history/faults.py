@@ -74,6 +74,11 @@ async def kill_all_and_wipe_one(cluster, broker_id, _):
     await cluster.start_brokers(*others)
 
 
+async def wipe_every_broker(cluster, *_):
+    """Only coordinated topics survive it."""
+    await cluster.replace_brokers(*BROKER_IDS, kill=True)
+
+
 async def fence(cluster, broker_id, _):
     await cluster.fence(broker_id)
 

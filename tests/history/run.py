@@ -23,7 +23,8 @@ async def run_history(data_dir, workloads, rounds, lease_s=LEASE_S):
     """
     properties = ChainMap(*(workload.broker_properties for workload in workloads))
     journal = _Journal(workloads)
-    async with running_cluster(data_dir, properties, lease_s) as cluster:
+    coordinators = 2 if any(each.coordinated for each in workloads) else 0
+    async with running_cluster(data_dir, properties, lease_s, coordinators) as cluster:
         traffic = cluster.traffic = Traffic(cluster, workloads)
         await traffic.on_all(lambda workload: workload.create(cluster.bootstrap))
         with ExitStack() as clients:
@@ -104,11 +105,11 @@ class _Journal:
         print(f"{self._injected.total()} faults in {time.monotonic() - self._started:.0f} s:")
         for kind, count in self._injected.most_common():
             print(f"{count:6} {kind}")
-        print(f"{'topic':22} acknowledged   tailed  to groups  at risk  given up  violations")
+        print(f"{'topic':24} acknowledged   tailed  to groups  at risk  given up  violations")
         for topic, workload in self._workloads.items():
             histories = workload.histories
             print(
-                f"{topic:22} {sum(len(each.acknowledged) for each in histories):12}"
+                f"{topic:24} {sum(len(each.acknowledged) for each in histories):12}"
                 f" {sum(len(each.consumed) for each in histories):8}"
                 f" {sum(len(got) for each in histories for got in each.delivered.values()):10}"
                 f" {sum(len(values) for each in histories for values in each.at_risk):8}"

@@ -2,7 +2,7 @@
 
 import random
 
-from history import failovers, faults, misconfigurations, stale_disks
+from history import coordinators, failovers, faults, misconfigurations, stale_disks
 from history.cluster import BROKER_IDS, LEASE_S
 from history.faults import Injection
 
@@ -35,9 +35,33 @@ _REPEATABLE = {
     faults.stall_metadata_link: 2,
     faults.isolate: 4,
 }
-_WEIGHTS = _ALONE | _ONCE_PER_ROUND | _REPEATABLE
+_COORDINATED = {
+    faults.wipe_every_broker: 4,
+    coordinators.kill_coordinator: 4,
+    coordinators.restart_coordinator: 2,
+    coordinators.pause_coordinator: 4,
+    coordinators.split_coordinators: 4,
+    coordinators.stall_coordinator_link: 3,
+}
+_WEIGHTS = _ALONE | _ONCE_PER_ROUND | _REPEATABLE | _COORDINATED
+_UNSHARED = {*_ALONE, faults.wipe_every_broker}
 
-KINDS = {fault.__name__: fault for fault in _WEIGHTS}
+KINDS = {fault.__name__: fault for fault in _WEIGHTS if fault not in _COORDINATED}
+COORDINATED_KINDS = {fault.__name__: fault for fault in _WEIGHTS}
+"""For runs that have only coordinated topics."""
+STATELESS_KINDS = {
+    fault.__name__: fault
+    for fault in (
+        *_REPEATABLE,
+        *_COORDINATED,
+        faults.kill_metadata,
+        faults.kill_manager,
+        faults.kill_storage,
+        faults.stop_postgres,
+        failovers.fail_over_without_loss,
+    )
+}
+"""Those that involve neither a broker's disk nor its `node.id`."""
 FROM_FULL_ISRS = {
     *_ALONE,
     faults.wipe_disk,
@@ -53,8 +77,9 @@ def random_rounds(seed, count, kinds=KINDS):
 
     No kind starts a second round before every kind has started one, so that rare kinds are not left out.
     """
-    if unknown := set(kinds) - KINDS.keys():
-        raise ValueError(f"unknown faults {sorted(unknown)}; choose from {', '.join(KINDS)}")
+    if unknown := set(kinds) - COORDINATED_KINDS.keys():
+        known = ", ".join(COORDINATED_KINDS)
+        raise ValueError(f"unknown faults {sorted(unknown)}; choose from {known}")
     rng = random.Random(seed)
     weights = {fault: weight for fault, weight in _WEIGHTS.items() if fault.__name__ in kinds}
     repeatable = {fault: weight for fault, weight in weights.items() if fault in _REPEATABLE}
@@ -65,7 +90,7 @@ def random_rounds(seed, count, kinds=KINDS):
 
     while count:
         chosen = [unused.pop() if unused else draw(weights)]
-        if repeatable and chosen[0] not in _ALONE:
+        if repeatable and chosen[0] not in _UNSHARED:
             chosen += [draw(repeatable) for _ in range(min(count - 1, rng.choice((1, 2, 2, 2))))]
         count -= len(chosen)
         yield [

@@ -46,6 +46,9 @@ def standard_workloads():
 class Workload:
     """One topic, an idempotent acks=all producer and a tailing consumer."""
 
+    coordinated = False
+    consumer_id = "tail"
+
     def __init__(
         self, topic, *, groups=False, identical_replicas=False, broker_properties=None, **configs
     ):
@@ -68,11 +71,14 @@ class Workload:
         self._readers = ClientThreads(self.errors, self._tail, *members)
         self._interrupted = False
 
-    def create(self, bootstrap):
+    def new_topic(self, configs):
         # Explicit replicas work even while a lease has lapsed on a busy machine.
         replicas = [[*BROKER_IDS[first:], *BROKER_IDS[:first]] for first in range(len(BROKER_IDS))]
+        return NewTopic(self.topic, len(replicas), replica_assignment=replicas, config=configs)
+
+    def create(self, bootstrap):
         configs = {key.replace("_", "."): value for key, value in self._configs.items()}
-        topic = NewTopic(self.topic, len(replicas), replica_assignment=replicas, config=configs)
+        topic = self.new_topic(configs)
         admin = AdminClient({**CLIENT, "bootstrap.servers": bootstrap})
         admin.create_topics([topic])[self.topic].result(RECOVERY_S)
         if self._groups:
@@ -242,6 +248,7 @@ class Workload:
             {
                 **CLIENT,
                 "bootstrap.servers": bootstrap,
+                "client.id": self.consumer_id,
                 "group.id": self.topic,
                 "enable.auto.commit": False,
                 "enable.partition.eof": True,
@@ -271,9 +278,14 @@ class DisklessWorkload(Workload):
         return super().producer(bootstrap, {"client.id": "diskless_az=zone-2", **(settings or {})})
 
     def check(self, cluster):
-        """Reads the log only after the WAL prefix has emptied."""
+        """Reads the log only after the WAL files of all topics of its mode are deleted."""
+
+        def keys():
+            found = cluster.wal_keys()
+            return [each for each in found if ("-coordinated/" in each) == self.coordinated]
+
         deadline = time.monotonic() + RECOVERY_S
-        while (left := cluster.wal_keys()) and time.monotonic() < deadline:
+        while (left := keys()) and time.monotonic() < deadline:
             time.sleep(0.5)
         return super().check(cluster) | ({(None, "WAL files remain"): left} if left else {})
 

@@ -1,7 +1,7 @@
 """Schedules of faults depend only on the seed, the count and the kinds."""
 
 import pytest
-from history.schedule import KINDS, random_rounds
+from history.schedule import COORDINATED_KINDS, KINDS, random_rounds
 
 
 def names(rounds):
@@ -15,6 +15,11 @@ def test_a_soak_has_every_kind_and_is_repeatable(seed):
     assert set(names(rounds)) == KINDS.keys()
     assert rounds == list(random_rounds(seed, 200))
     assert rounds != list(random_rounds(seed + 1, 200))
+
+
+def test_a_soak_of_coordinated_topics_has_more_kinds():
+    kinds = set(names(random_rounds(1, 200, COORDINATED_KINDS)))
+    assert kinds == COORDINATED_KINDS.keys() > {*KINDS, "wipe_every_broker", "split_coordinators"}
 
 
 def test_kinds_can_be_chosen_and_a_disaster_has_its_round_to_itself():

@@ -1,0 +1,26 @@
+"""Runs with random faults.
+
+AQUIFER_SOAK_SEED, AQUIFER_SOAK_FAULTS (a count) and AQUIFER_SOAK_KINDS (names from `history.schedule`,
+separated by commas) change the schedule. Process logs are kept in build/soak.
+"""
+
+import os
+import shutil
+from pathlib import Path
+
+from history.run import run_history
+from history.schedule import random_rounds
+
+SEED = int(os.environ.get("AQUIFER_SOAK_SEED", "1"))
+FAULTS = int(os.environ.get("AQUIFER_SOAK_FAULTS", "200"))
+_CHOSEN = os.environ.get("AQUIFER_SOAK_KINDS", "").replace(",", " ").split()
+
+
+async def run_soak(name, data_dir, workloads, kinds, count=FAULTS):
+    """Returns the violations."""
+    rounds = list(random_rounds(SEED, count, _CHOSEN or kinds))
+    logs = Path(__file__).parents[2] / "build" / "soak" / f"{name}-seed-{SEED}"
+    shutil.rmtree(logs, ignore_errors=True)
+    logs.mkdir(parents=True)
+    (data_dir / "logs").symlink_to(logs)
+    return await run_history(data_dir, workloads, rounds)
