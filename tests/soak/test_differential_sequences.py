@@ -5,7 +5,7 @@ from fixtures.apache_kafka.differential import SEED
 from fixtures.apache_kafka.sequences.classic_group import ClassicGroup
 from fixtures.apache_kafka.sequences.consumer_group import ConsumerGroup
 from fixtures.apache_kafka.sequences.lockstep import compare_sequences
-from fixtures.apache_kafka.sequences.log import ClassicLog, DisklessLog, TieredLog
+from fixtures.apache_kafka.sequences.log import ClassicLog, CoordinatedLog, DisklessLog, TieredLog
 from fixtures.apache_kafka.sequences.share_group import ShareGroup
 
 pytestmark = pytest.mark.timeout(3600)
@@ -20,5 +20,6 @@ async def test_sequences_around_two_restarts(broker_pair, batch):
         ClassicLog: 5,
         TieredLog: 3,
         DisklessLog: 3,
+        CoordinatedLog: 3,
     }
     await compare_sequences(broker_pair, kinds, seed=f"{SEED}-{batch}", steps=40, restarts=2)
