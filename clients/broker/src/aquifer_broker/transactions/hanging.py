@@ -10,7 +10,6 @@ from aquifer_core.ids import TopicIdPartition
 
 from aquifer_broker.replication.hosted_partitions import HostedPartitions
 from aquifer_broker.replication.partition import Partition
-from aquifer_broker.transactions.copies import catch_up
 from aquifer_broker.transactions.last_ended import Ended, LastEnded
 from aquifer_broker.transactions.lost_markers import Fate, abort_command, fate_of
 from aquifer_broker.transactions.markers import MarkerWriter
@@ -56,9 +55,7 @@ class HangingTransactions:
         abandoned = await self._abandoned(suspects)
         if new := abandoned - self.found:
             abandoned -= await self._restore_recorded({each: suspects[each] for each in new})
-        # A copy that lags behind its journal may only lack the marker so far.
-        behind = await catch_up({suspects[each] for each in abandoned - self.found})
-        abandoned -= {each for each in abandoned - self.found if suspects[each] in behind}
+        abandoned -= await self._behind(abandoned - self.found)
         abandoned.intersection_update(self._open())
         for each in abandoned - self.found:
             logger.error(
@@ -84,6 +81,12 @@ class HangingTransactions:
             if each.partition in state.partitions and fate is Fate.CURRENT:
                 abandoned.discard(each)
         return abandoned
+
+    async def _behind(self, transactions: set[OpenTransaction]) -> set[OpenTransaction]:
+        """Those in copies that cannot catch up with their journal, which may have the marker."""
+        names = {each: (each.partition.topic, each.partition.partition) for each in transactions}
+        behind = await self._partitions.catch_up((topic, [n]) for topic, n in names.values())
+        return {each for each, name in names.items() if name in behind}
 
     async def _restore_recorded(
         self, abandoned: Mapping[OpenTransaction, Partition]
