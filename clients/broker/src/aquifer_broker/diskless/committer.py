@@ -31,6 +31,9 @@ _MAX_FAILURES: Final = 4
 class Committer(Protocol):
     """Assigns offsets to stored batches. It is all that the WAL writer knows of sequencing."""
 
+    def refusal(self) -> CommitResult | None:
+        """The result of a new batch while nothing can be committed, so that it is not uploaded in vain."""
+
     def commit(
         self,
         partition: TopicIdPartition,
@@ -61,6 +64,10 @@ class LeaderCommitter:
         self._outbox = outbox
         self._pending: dict[Coordinates, _Pending] = {}
         view.on_change(self._follow_leaders)
+
+    def refusal(self) -> CommitResult | None:
+        """None, because leaders fail one at a time."""
+        return None
 
     def commit(
         self,

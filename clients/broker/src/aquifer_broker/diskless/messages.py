@@ -4,12 +4,14 @@ Results are separate requests in the opposite direction rather than responses, s
 whose followers are slow delays no other. Either message may be lost; the uploader then resends.
 """
 
+import asyncio
 import struct
-from collections.abc import Container, Iterator
+from collections.abc import Container, Iterator, Mapping
+from types import MappingProxyType
 from typing import Final, NamedTuple
 
 from aquifer_core.formats.batches.record_batch import RecordBatch
-from aquifer_core.ids import KafkaUuid
+from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.journal.placeholder import PLACEHOLDER_BYTES, Coordinates
 from kio.schema.errors import ErrorCode
 
@@ -18,12 +20,20 @@ _RESULT: Final = struct.Struct(">40shqqqi")
 
 
 class ProduceOptions(NamedTuple):
-    """What the leader or coordinator needs to know of a Produce request. A leader knows its topics' timestamp type itself."""
+    """What the leader or coordinator needs to know of a Produce request.
+
+    Attributes:
+        log_append_time_topics: Of coordinated topics; a leader knows the timestamp type itself.
+        additions: Coordinated partitions that are added to the transaction during the upload, each with its failure or None.
+    """
 
     acks_all: bool
     version: int
     transactional_id: str | None = None
     log_append_time_topics: Container[str] = ()
+    additions: Mapping[TopicIdPartition, "asyncio.Future[CommitResult | None]"] = MappingProxyType(
+        {}
+    )
 
 
 class Commit(NamedTuple):

@@ -116,13 +116,15 @@ class WalWriter:
             self._loop.create_future(),
             batch.base_sequence if batch.producer_id >= 0 else -1,
         )
-        if not await self._reserve(batch.size_bytes + _ENTRY_BYTES, request.deadline_s):
+        refusal, size_bytes = self._committer.refusal(), batch.size_bytes + _ENTRY_BYTES
+        if refusal is None and not await self._reserve(size_bytes, request.deadline_s):
             message = (
                 "the WAL buffer is full; check the object store or raise diskless.wal.buffer.bytes"
             )
-            result = CommitResult(ErrorCode.kafka_storage_error, message)
-            self._note_failure(entry, result)
-            _set_result(entry, result)
+            refusal = CommitResult(ErrorCode.kafka_storage_error, message)
+        if refusal is not None:
+            self._note_failure(entry, refusal)
+            _set_result(entry, refusal)
             return entry.result
         self._streams.setdefault(entry.key, {})[entry] = None
         entry.timer = self._loop.call_at(request.deadline_s, self._complete, entry, _TIMED_OUT)

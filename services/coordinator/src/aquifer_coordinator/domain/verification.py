@@ -46,10 +46,10 @@ class Verification:
         """Implements `Verdict`."""
         if (key, batch.producer_id) not in self._unmarked:
             return Code.EARLY
-        if batch.producer_id not in self._states:
-            return Code.TRANSACTION_ABORTABLE
-        state, keys = self._states[batch.producer_id]
-        if state.producer != (batch.producer_id, batch.producer_epoch):
+        state, keys = self._states.get(batch.producer_id, (None, ()))
+        if state is None or state.producer.producer_id != batch.producer_id:
+            return Code.INVALID_PRODUCER_ID_MAPPING
+        if state.producer.epoch != batch.producer_epoch:
             return Code.INVALID_PRODUCER_EPOCH
         is_ongoing = state.phase is TransactionPhase.ONGOING and key in keys
         return Code.NONE if is_ongoing else Code.TRANSACTION_ABORTABLE
